@@ -81,12 +81,13 @@ impl State {
     pub(crate) fn list(
         &self,
         collection: Collection,
+        prefix: &str,
         range: &Range,
         at: Option<u64>,
     ) -> Result<Snapshot, ListError> {
         let current = self.revision;
         let table = self.table(collection);
-        let (start, end) = bounds(range);
+        let (start, end) = bounds(prefix, range);
         let limit = range.limit.unwrap_or(usize::MAX);
         let here = table.entries.range::<str, _>((bound(&start), bound(&end)));
         let Some(at) = at.filter(|at| *at != current) else {
@@ -145,10 +146,12 @@ fn bound(bound: &Bound<String>) -> Bound<&str> {
 
 /// The bounds of a range. `0` is the character after `/`. A range that would end before its start (a token of
 /// another namespace) is empty, since `BTreeMap` panics on those.
-fn bounds(range: &Range) -> (Bound<String>, Bound<String>) {
-    let namespace = range.namespace.as_ref();
-    let first = namespace.map_or(Bound::Unbounded, |ns| Bound::Included(format!("{ns}/")));
-    let end = namespace.map_or(Bound::Unbounded, |ns| Bound::Excluded(format!("{ns}0")));
+fn bounds(prefix: &str, range: &Range) -> (Bound<String>, Bound<String>) {
+    let (first, end) = match &range.namespace {
+        Some(ns) => (Bound::Included(format!("{prefix}{ns}/")), Bound::Excluded(format!("{prefix}{ns}0"))),
+        None if prefix.is_empty() => (Bound::Unbounded, Bound::Unbounded),
+        None => (Bound::Included(prefix.to_string()), Bound::Excluded(format!("{prefix}{}", char::MAX))),
+    };
     let start = match (&first, &range.after) {
         (Bound::Included(first), Some(after)) if after < first => Bound::Included(first.clone()),
         (_, Some(after)) => Bound::Excluded(after.clone()),
@@ -182,6 +185,25 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_prefix_selects_only_its_own_paths() {
+        let mut state = empty();
+        for path in ["a:/x", "a:n/x", "a:o/x", "a.b:n/x", "ab:n/x", "b:n/x"] {
+            change(&mut state, path, false);
+        }
+        let list = |namespace: Option<&str>, after: Option<&str>| {
+            let range = Range { namespace: namespace.map(str::to_string), after: after.map(str::to_string), limit: None };
+            let entries = state.list(COLLECTION, "a:", &range, None).unwrap().entries;
+            entries.iter().map(|(path, _)| path.to_string()).collect::<Vec<_>>()
+        };
+
+        assert_eq!(list(None, None), ["a:/x", "a:n/x", "a:o/x"]);
+        assert_eq!(list(Some("n"), None), ["a:n/x"]);
+        assert_eq!(list(None, Some("a:n/x")), ["a:o/x"]);
+        assert_eq!(list(None, Some("/")).len(), 3);
+        assert_eq!(list(None, Some("ab:")), [""; 0]);
+    }
+
     fn change(state: &mut State, path: &str, deleted: bool) {
         let previous = state.table(COLLECTION).entries.get(path).cloned();
         if deleted && previous.is_none() {
@@ -207,10 +229,10 @@ mod tests {
             let mut was = Vec::new();
             for (ns, name, deleted) in changes {
                 change(&mut state, &format!("n{ns}/{name}"), deleted);
-                was.push(state.list(COLLECTION, &Range::default(), None).unwrap());
+                was.push(state.list(COLLECTION, "", &Range::default(), None).unwrap());
             }
             for snapshot in was {
-                let again = state.list(COLLECTION, &Range::default(), Some(snapshot.revision)).unwrap();
+                let again = state.list(COLLECTION, "", &Range::default(), Some(snapshot.revision)).unwrap();
                 prop_assert_eq!(again, snapshot);
             }
         }
@@ -224,12 +246,12 @@ mod tests {
             }
             for namespace in [None, Some("n1".to_string()), Some("n".to_string())] {
                 let all = Range { namespace, ..Range::default() };
-                let whole = state.list(COLLECTION, &all, None).unwrap().entries;
+                let whole = state.list(COLLECTION, "", &all, None).unwrap().entries;
                 let mut pages = Vec::new();
                 let mut after = None;
                 loop {
                     let range = Range { after: after.clone(), limit: Some(limit), ..all.clone() };
-                    let page = state.list(COLLECTION, &range, None).unwrap();
+                    let page = state.list(COLLECTION, "", &range, None).unwrap();
                     let Some((last, _)) = page.entries.last() else { break };
                     after = Some(last.to_string());
                     pages.extend(page.entries);
@@ -252,7 +274,7 @@ mod tests {
                 after: after.map(str::to_string),
                 limit: None,
             };
-            let entries = state.list(COLLECTION, &range, None).unwrap().entries;
+            let entries = state.list(COLLECTION, "", &range, None).unwrap().entries;
             entries.iter().map(|(p, _)| p.to_string()).collect::<Vec<_>>()
         };
         assert_eq!(list("a", None), ["a/x"]);

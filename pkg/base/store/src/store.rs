@@ -205,7 +205,19 @@ impl Store {
         range: &Range,
         at: Option<u64>,
     ) -> Result<Snapshot, ListError> {
-        self.shared.read().list(collection, range, at)
+        self.list_prefixed(collection, "", range, at)
+    }
+
+    /// Like [`list`](Self::list), for the objects whose namespace starts with `prefix`. The namespace of `range`
+    /// is the part after the prefix.
+    pub fn list_prefixed(
+        &self,
+        collection: Collection,
+        prefix: &str,
+        range: &Range,
+        at: Option<u64>,
+    ) -> Result<Snapshot, ListError> {
+        self.shared.read().list(collection, prefix, range, at)
     }
 
     /// Watches a collection for changes after the revision.

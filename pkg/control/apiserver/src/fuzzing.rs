@@ -114,7 +114,7 @@ pub fn manifest(data: &[u8]) {
         _ => FieldValidation::Warn,
     };
     let body = body.get(1..).unwrap_or_default();
-    if let Ok((object, _)) = decode::object(kind, media, body, validation) {
+    if let Ok((object, _)) = decode::object(kind, None, media, body, validation) {
         through(kind, object, None);
     }
 }
@@ -151,7 +151,7 @@ fn through(served: &'static Kind, object: Value, old: Option<&Value>) {
         (kind.default)(&mut updated, Some(&object));
         assert_eq!(updated, object, "writing back what was created changes it");
     }
-    table::table(kind, &[object.clone()], IncludeObject::Metadata, &json!({}));
+    table::table(kind, None, &[object.clone()], IncludeObject::Metadata, &json!({}));
     for field in kind.selectable_fields {
         field_value(&object, field);
     }
@@ -170,7 +170,7 @@ pub fn protobuf(data: &[u8]) {
     let said = |field: &str| object.get(field).and_then(Value::as_str).unwrap_or_default();
     if let Some(kind) = registry::by_kind(said("apiVersion"), said("kind")) {
         let media = "application/vnd.kubernetes.protobuf";
-        if let Ok((object, _)) = decode::object(kind, media, data, FieldValidation::Warn) {
+        if let Ok((object, _)) = decode::object(kind, None, media, data, FieldValidation::Warn) {
             through(kind, object, None);
         }
     }

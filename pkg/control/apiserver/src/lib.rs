@@ -75,7 +75,7 @@ use crate::kubeconfigs::Kubeconfigs;
 use crate::pki::{Authority, ClusterKeys, Serving, Token};
 use crate::records::Records;
 pub use crate::registry::Advertiser;
-use crate::registry::{compaction, garbage_collector, interception, quota};
+use crate::registry::{compaction, definitions, garbage_collector, interception, quota};
 use crate::server::Server;
 pub use compat::*;
 
@@ -222,6 +222,7 @@ impl ApiServer {
             spawn(quota::run(registry.clone(), stopping.clone())),
             spawn(compaction::run(registry.clone(), stopping.clone())),
             spawn(default_roles::run(registry.clone(), stopping.clone())),
+            spawn(definitions::run(registry.clone(), stopping.clone())),
             spawn(interception::run(registry.clone(), stopping.clone())),
             spawn(aggregation::run(server.clone())),
             spawn(signing_requests::run(server.clone())),

@@ -18,6 +18,10 @@ impl<'a> Node<'a> {
         self.0.property(name).map(Self)
     }
 
+    pub fn has_properties(self) -> bool {
+        !self.0.properties.is_empty()
+    }
+
     /// The values of a map.
     pub fn additional_properties(self) -> Option<Self> {
         self.0.values().map(Self)

@@ -112,7 +112,8 @@ async fn authenticate(
 ) -> Result<Response, ErrorResponse> {
     let path = request.uri().path();
     let mut query = Query::parse(request.uri().query());
-    let mut info = request_info::parse(request.method(), path, &mut query)?;
+    let lookup = |group: &str, version: &str, plural: &str| server.registry.catalog.by_resource(group, version, plural);
+    let mut info = request_info::parse_with(&lookup, request.method(), path, &mut query)?;
     if let Some(info) = &mut info {
         info.is_by_kubelet = kubelet::is_client(request.headers());
     }

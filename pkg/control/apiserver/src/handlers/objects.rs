@@ -1,6 +1,8 @@
 //! Requests for objects.
 
+mod deletion;
 mod eviction;
+mod interception;
 mod scale;
 
 use std::sync::Arc;
@@ -8,12 +10,15 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::{Extension, FromRequestParts};
 use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
 use http::header::RETRY_AFTER;
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, Uri};
 use hyper::upgrade::OnUpgrade;
 use serde_json::{Value, json};
-use svcnet_api::{ApiError, Kind, Reason};
+use svcnet_api::{ApiError, Reason};
+use svcnet_crd::schema::Schema;
+use svcnet_store::Entry;
 
 use super::write_options::Options;
 use super::{accounts, kubelet, list_options, proxy, read, verbs, watch};
@@ -29,8 +34,10 @@ use crate::object::decode::{self, FieldValidation};
 use crate::object::owner_references::{self, DuplicateSource};
 use crate::object::{self, managed, patch, warnings};
 use crate::registry::{
-    AdmissionNotes, DeleteOptions, Outcome, WriteRequest, WriteResult, no_revision, no_uid,
+    AdmissionNotes, Outcome, WriteRequest, WriteResult, no_revision, no_uid,
 };
+use crate::registry::catalog::CustomKind;
+use crate::registry::interception::Operation;
 use crate::server::Server;
 
 /// Maximum attempts of an apply whose object is concurrently created or deleted.
@@ -43,6 +50,8 @@ pub(super) struct Call {
     trail: AuditTrail,
     user: User,
     info: RequestInfo,
+    /// The definition of a custom kind.
+    custom: Option<CustomKind>,
     query: Query,
     headers: HeaderMap,
     form: Form,
@@ -65,12 +74,15 @@ impl FromRequestParts<Arc<Server>> for Call {
         );
         let extensions = Extensions::from_request_parts(parts, server).await?;
         let (Extension(connection), Extension(trail), Extension(caller), Extension(query)) = extensions;
+        let info = info.map_err(ErrorResponse::into_response)?;
+        let custom = server.registry.catalog.custom(info.kind);
         Ok(Self {
             server: server.clone(),
             connection,
             trail,
             user: caller.user,
-            info: info.map_err(ErrorResponse::into_response)?,
+            info,
+            custom: custom.map_err(|error| ErrorResponse(error).into_response())?,
             query,
             headers: parts.headers.clone(),
             form: negotiate::form(&parts.headers),
@@ -110,9 +122,7 @@ pub(super) async fn handle(method: Method, uri: Uri, call: Call, body: Body) -> 
 
 impl Call {
     async fn forward(self, method: Method, uri: Uri, body: Body) -> Result<Response, ApiError> {
-        let Self {
-            server, info, query, ..
-        } = self;
+        let Self { server, info, query, .. } = &self;
         let served = verbs::verbs(info.kind, &info.subresource).unwrap_or_default();
         if !served.contains(&info.verb) && info.verb != VERB_OPTIONS {
             return Err(method_not_allowed());
@@ -126,6 +136,8 @@ impl Call {
         if auth::is_pod_or_node_access(&info.subresource) && !(is_proxy && info.kind.namespaced) {
             self.trail.set_side_effects();
         }
+        self.intercept_connect(uri.path()).await?;
+
         let mut request = Request::new(body);
         (*request.method_mut(), *request.uri_mut()) = (method, uri);
         *request.headers_mut() = self.headers;
@@ -136,9 +148,9 @@ impl Call {
             permit: self.permit,
         };
         if is_proxy {
-            proxy::forward(&server, &info, client, request).await
+            proxy::forward(server, info, client, request).await
         } else {
-            proxy::serve_containers(&server, &info, &query, client, request).await
+            proxy::serve_containers(server, info, query, client, request).await
         }
     }
 
@@ -161,16 +173,16 @@ impl Call {
             list_options::check(query, verb == "watch")?;
         }
         match verb {
-            "get" if info.subresource == verbs::SCALE => return self.scale(),
-            "get" => return read::get(registry, info, query, self.form),
-            "list" => return read::list(registry, info, query, self.form),
+            "get" if info.subresource == verbs::SCALE => return self.scale().await,
+            "get" => return read::get(registry, info, self.custom.as_ref(), query, self.form).await,
+            "list" => return read::list(registry, info, self.custom.as_ref(), query, self.form).await,
             "watch" => {
                 let client = watch::Client {
                     user: self.user.clone(),
                     form: self.form,
                     abort: self.connection.abort.clone(),
                 };
-                return watch::watch(server, info, query, client);
+                return watch::watch(server, info, self.custom.clone(), query, client);
             }
             _ => {}
         }
@@ -240,7 +252,7 @@ impl Call {
     async fn write(&self, body: &[u8]) -> Result<Response, ApiError> {
         match self.info.verb {
             "create" if self.info.subresource == verbs::BINDING => self.bind(body).await,
-            "create" if self.info.subresource == TOKEN => self.issue_token(body),
+            "create" if self.info.subresource == TOKEN => self.issue_token(body).await,
             "create" if self.info.subresource == verbs::EVICTION => self.evict(body).await,
             "update" | "patch" if self.info.subresource == verbs::SCALE => self.rescale(body).await,
             "create" => self.create(body).await,
@@ -263,20 +275,42 @@ impl Call {
             subresource: info.subresource.clone(),
             dry_run: options.dry_run,
             manager: options.manager.clone(),
+            options: options.for_admission(&self.query),
             notes: self.admission.clone(),
             ..WriteRequest::internal(info.verb, info.kind.stored(), &info.namespace, &info.name)
         }
     }
 
+    /// The schema of a custom kind.
+    fn schema(&self) -> Result<Option<&Schema>, ApiError> {
+        self.custom.as_ref().map(CustomKind::schema).transpose()
+    }
+
+    /// The result of a write. A custom resource is in the requested version.
+    async fn served(&self, done: &WriteResult) -> Result<Bytes, ApiError> {
+        // What was just written has the current defaults.
+        let revision = if done.outcome == Outcome::Deleted { 0 } else { u64::MAX };
+        let mut entry = Entry { revision, value: done.object.clone() };
+        self.server.registry.serve(self.custom.as_ref(), std::slice::from_mut(&mut entry)).await?;
+        Ok(entry.value)
+    }
+
+    /// Adds warnings to a response, followed by those of admission.
+    fn with_warnings(&self, mut response: Response, mut warnings: Vec<String>) -> Response {
+        warnings.extend(self.admission.take_warnings());
+        notes(&mut response).warnings = warnings;
+        response
+    }
+
     /// The object in the body, with warnings.
     fn object(&self, body: &[u8], options: &Options) -> Result<(Value, Vec<String>), ApiError> {
         let media = request_body::media_type(&self.headers);
-        let (mut object, mut warnings) = decode::object(self.info.kind, media, body, options.validation)?;
+        let (mut object, mut warnings) = decode::object(self.info.kind, self.schema()?, media, body, options.validation)?;
         warnings.extend(owner_references::dedup(&mut object, DuplicateSource::InRequest));
         Ok((object, warnings))
     }
 
-    fn written(&self, done: &WriteResult, mut warnings: Vec<String>) -> Result<Response, ApiError> {
+    async fn written(&self, done: &WriteResult, mut warnings: Vec<String>) -> Result<Response, ApiError> {
         let info = &self.info;
         let creates = done.outcome == Outcome::Created;
         if creates {
@@ -295,11 +329,10 @@ impl Call {
                 warnings.extend(warning(kind));
             }
         }
-        warnings.extend(self.admission.take_warnings());
         let code = if creates { 201 } else { 200 };
-        let mut response = read::render(info.kind, code, &done.object, &self.query, self.form)?;
-        notes(&mut response).warnings = warnings;
-        Ok(response)
+        let object = self.served(done).await?;
+        let response = read::render(info.kind, self.custom.as_ref(), code, &object, &self.query, self.form)?;
+        Ok(self.with_warnings(response, warnings))
     }
 
     async fn create(&self, body: &[u8]) -> Result<Response, ApiError> {
@@ -314,13 +347,15 @@ impl Call {
             let created: Value = serde_json::from_slice(&done.object).unwrap_or_default();
             self.trail.set_name(object::meta_text(&created, "name"));
         }
-        self.written(&done, warnings)
+        self.written(&done, warnings).await
     }
 
     /// Assigns the object to a node.
     async fn bind(&self, body: &[u8]) -> Result<Response, ApiError> {
         let request = self.request(&self.options(false)?);
-        let (given, _) = decode::value(request_body::media_type(&self.headers), body)?;
+        let (mut given, _) = decode::value(request_body::media_type(&self.headers), body)?;
+        self.intercept(&request, Operation::Create, &mut given).await?;
+        let request = WriteRequest { is_admitted: true, ..request };
         let binding = Binding::parse(&given, &request.name)?;
         let bind = |object: &Value| binding.apply(request.kind, object);
         self.server.registry.modify(request.clone(), bind).await?;
@@ -329,8 +364,9 @@ impl Call {
         Ok(response::json(201, &done))
     }
 
-    fn issue_token(&self, body: &[u8]) -> Result<Response, ApiError> {
-        let (request, _) = decode::value(request_body::media_type(&self.headers), body)?;
+    async fn issue_token(&self, body: &[u8]) -> Result<Response, ApiError> {
+        let (mut request, _) = decode::value(request_body::media_type(&self.headers), body)?;
+        self.intercept(&self.request(&self.options(false)?), Operation::Create, &mut request).await?;
         let issued = accounts::issue(&self.server, &self.user, &self.info, request)?;
         Ok(response::json(201, &issued))
     }
@@ -370,7 +406,7 @@ impl Call {
             }
             done => done?,
         };
-        self.written(&done, warnings)
+        self.written(&done, warnings).await
     }
 
     async fn patch(&self, body: &[u8]) -> Result<Response, ApiError> {
@@ -381,17 +417,17 @@ impl Call {
         if how == patch::PatchKind::Apply {
             return self.apply(&patch, &strict_errors, &options).await;
         }
-        let mut warnings = Vec::new();
+        let (schema, mut warnings) = (self.schema()?, Vec::new());
         let done = self.server.registry.modify(self.request(&options), |current| {
             let served = kind.is_view().then(|| kind.to_served(current.clone()));
             let mut new = patch::apply(kind, how, &patch, served.as_ref().unwrap_or(current))?;
-            warnings = decode::check_schema(kind, &mut new, &strict_errors, options.validation)
+            warnings = decode::check_schema(kind, schema, &mut new, &strict_errors, options.validation)
                 .map_err(|why| patch::unreadable(how, &patch, &new, &why))?;
             warnings.extend(owner_references::dedup(&mut new, DuplicateSource::InPatched));
             Ok(kind.to_stored(new))
         });
         let done = done.await?;
-        self.written(&done, warnings)
+        self.written(&done, warnings).await
     }
 
     async fn apply(
@@ -403,10 +439,10 @@ impl Call {
         let served = self.info.kind;
         patch::check_applied(served, patch)?;
         // Errors name the fields of the kind that the client has applied.
-        managed::check(served, patch)?;
+        managed::check(served, self.schema()?, patch)?;
         let patch = served.to_stored(patch.clone());
         let (done, warnings) = self.merge_applied(&patch, strict_errors, options).await?;
-        self.written(&done, warnings)
+        self.written(&done, warnings).await
     }
 
     /// Merges an applied configuration of the stored kind into its object.
@@ -421,16 +457,18 @@ impl Call {
             applies: true,
             ..self.request(options)
         };
+        let schema = self.schema()?;
         let merge = |current: &Value| {
             let now = object::now();
             let writer = managed::Writer {
                 kind,
+ schema,
                 subresource: &self.info.subresource,
                 manager: &options.manager,
                 now: &now,
             };
             let mut new = managed::apply(writer, current, patch, options.force)?;
-            decode::checked(kind, &mut new, &[], FieldValidation::Ignore)?;
+            decode::checked(kind, schema, &mut new, &[], FieldValidation::Ignore)?;
             match strict_errors {
                 [strict_error, ..] if options.validation == FieldValidation::Strict => {
                     let why =
@@ -462,85 +500,10 @@ impl Call {
         }
         Err(ApiError::already_exists(kind, &request.name))
     }
-
-    async fn delete(&self, body: &[u8]) -> Result<Response, ApiError> {
-        let (request, options) = self.deletion(body)?;
-        let done = self.server.registry.delete(request, &options).await?;
-        let kind = self.info.kind;
-        if done.outcome == Outcome::Terminating || kind.returns_deleted {
-            return self.written(&done, Vec::new());
-        }
-        Ok(response::json(
-            200,
-            &deletion_status(kind, &self.info.name, &done.object),
-        ))
-    }
-
-    /// The options of a deletion are in its body: `DeleteOptions` in JSON, YAML or protobuf. Without a body
-    /// they are in the query.
-    fn deletion(&self, body: &[u8]) -> Result<(WriteRequest, DeleteOptions), ApiError> {
-        let mut request = self.request(&self.options(false)?);
-        let given = match body {
-            [] => delete_parameters(&self.query)?,
-            body => decode::value(request_body::media_type(&self.headers), body)?.0,
-        };
-        let options = DeleteOptions::of(&given)?;
-        request.dry_run |= options.dry_run;
-        Ok((request, options))
-    }
-
-    async fn delete_collection(&self, body: &[u8]) -> Result<Response, ApiError> {
-        let (request, options) = self.deletion(body)?;
-        let registry = &self.server.registry;
-        let mut deleted = Vec::new();
-        for name in read::names(registry, &self.info, &self.query)? {
-            let request = WriteRequest {
-                name,
-                ..request.clone()
-            };
-            match registry.delete(request, &options).await {
-                Ok(done) => deleted.push(done.object),
-                // Another client deleted it first.
-                Err(error) if error.reason == Reason::NotFound => {}
-                Err(error) => return Err(error),
-            }
-        }
-        let revision = registry.store.revision();
-        Ok(read::deleted_list(self.info.kind, deleted, revision))
-    }
 }
 
 /// Whether a write failed because its own object does not exist, rather than one that it refers to.
 fn is_missing(request: &WriteRequest, error: &ApiError) -> bool {
     error.reason == Reason::NotFound
         && error.message == ApiError::not_found(request.kind, &request.name).message
-}
-
-fn delete_parameters(query: &Query) -> Result<Value, ApiError> {
-    let mut options = json!({});
-    if let Some(seconds) = query.get("gracePeriodSeconds") {
-        let seconds: i64 = seconds.parse().map_err(|_| {
-            let why = format!("strconv.ParseInt: parsing {seconds:?}: invalid syntax");
-            ApiError::bad_request(why)
-        })?;
-        options["gracePeriodSeconds"] = seconds.into();
-    }
-    if let Some(policy) = query.get("propagationPolicy") {
-        options["propagationPolicy"] = policy.into();
-    }
-    if query.get("orphanDependents").is_some() {
-        options["orphanDependents"] = query.flag("orphanDependents").into();
-    }
-    Ok(options)
-}
-
-/// The response to a deletion after which the object is gone.
-fn deletion_status(kind: &Kind, name: &str, object: &[u8]) -> Value {
-    let object: Value = serde_json::from_slice(object).unwrap_or_default();
-    let uid = object::meta_text(&object, "uid");
-    let mut details = json!({"name": name, "kind": kind.plural, "uid": uid});
-    if !kind.group.is_empty() {
-        details["group"] = kind.group.into();
-    }
-    json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details})
 }

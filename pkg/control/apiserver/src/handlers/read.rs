@@ -19,6 +19,7 @@ use crate::http::response::{self, ChunkedBody};
 use crate::http::{Form, Query, RequestInfo};
 use crate::object;
 use crate::registry::Registry;
+use crate::registry::catalog::CustomKind;
 
 const CONTINUE_EXPIRED: &str = "The provided continue parameter is too old to display a consistent list result. You can start a new list \
     without the continue parameter, or use the continue token in this response to retrieve the remainder of the results. \
@@ -61,6 +62,11 @@ impl Selection {
 
     pub(crate) fn is_everything(&self) -> bool {
         self.labels.is_everything() && self.fields.is_everything() && !self.for_kubelet
+    }
+
+    /// Whether the selection may depend on the version and the defaults of an object.
+    pub(crate) fn reads_content(&self) -> bool {
+        !self.fields.is_everything()
     }
 
     pub(crate) fn matches(&self, object: &Value) -> bool {
@@ -126,16 +132,18 @@ pub(crate) fn selected(kind: &Kind, query: &Query, field: &str) -> Option<String
 }
 
 /// Gets one object. The store must have reached the revision that the client specifies, if any.
-pub(crate) fn get(
-    registry: &Registry,
-    info: &RequestInfo,
-    query: &Query,
-    form: Form,
-) -> Result<Response, ApiError> {
+pub(crate) async fn get(registry: &Registry, info: &RequestInfo, custom: Option<&CustomKind>, query: &Query, form: Form) -> Result<Response, ApiError> {
     reached_revision(registry, query)?;
+    let entry = one(registry, info, custom).await?;
+    render(info.kind, custom, 200, &entry.value, query, form)
+}
+
+/// The object that a request names. A custom resource is in the requested version.
+pub(crate) async fn one(registry: &Registry, info: &RequestInfo, custom: Option<&CustomKind>) -> Result<Entry, ApiError> {
     let entry = registry.get(info.kind, &info.namespace, &info.name);
-    let entry = entry.ok_or_else(|| ApiError::not_found(info.kind, &info.name))?;
-    render(info.kind, 200, &entry.value, query, form)
+    let mut entry = entry.ok_or_else(|| ApiError::not_found(info.kind, &info.name))?;
+    registry.serve(custom, std::slice::from_mut(&mut entry)).await?;
+    Ok(entry)
 }
 
 /// A stored object in the form of a kind, which may be a view of the stored one.
@@ -150,6 +158,7 @@ pub(crate) fn served(kind: &Kind, stored: Bytes) -> Bytes {
 /// A stored object in the representation that the client requests.
 pub(crate) fn render(
     kind: &Kind,
+    custom: Option<&CustomKind>,
     code: u16,
     stored: &Bytes,
     query: &Query,
@@ -167,6 +176,7 @@ pub(crate) fn render(
             let revision = object::meta_text(&object, "resourceVersion").to_string();
             table::table(
                 kind,
+ custom,
                 &[object],
                 table::include(query)?,
                 &json!({"resourceVersion": revision}),
@@ -184,14 +194,18 @@ fn json(code: u16, value: &Value, query: &Query) -> Response {
     response::json(code, value)
 }
 
-pub(crate) fn list(
+pub(crate) async fn list(
     registry: &Registry,
     info: &RequestInfo,
+    custom: Option<&CustomKind>,
     query: &Query,
     form: Form,
 ) -> Result<Response, ApiError> {
     let selection = Selection::of(info, query)?;
-    let (mut entries, meta) = page(registry, info, query, &selection)?;
+    let (mut entries, meta) = page(registry, info, custom, query, &selection).await?;
+    if !selection.reads_content() {
+        registry.serve(custom, &mut entries).await?;
+    }
     let kind = info.kind;
     for entry in entries.iter_mut().filter(|_| kind.is_view()) {
         entry.value = served(kind, std::mem::take(&mut entry.value));
@@ -204,9 +218,9 @@ pub(crate) fn list(
     let objects = objects?;
     let value = match form {
         Form::Plain => json!({
-            "kind": format!("{}List", kind.kind), "apiVersion": kind.api_version(), "metadata": meta, "items": objects,
+            "kind": kind.list_kind(), "apiVersion": kind.api_version(), "metadata": meta, "items": objects,
         }),
-        Form::Table => table::table(kind, &objects, table::include(query)?, &meta),
+        Form::Table => table::table(kind, custom, &objects, table::include(query)?, &meta),
         Form::Metadata => {
             let items: Vec<Value> = objects.iter().map(table::metadata_only).collect();
             json!({
@@ -220,8 +234,8 @@ pub(crate) fn list(
 /// A list of stored objects, which are not parsed.
 fn plain_list(kind: &Kind, values: impl ExactSizeIterator<Item = Bytes>, meta: &Value) -> Response {
     let head = format!(
-        "{{\"kind\":\"{}List\",\"apiVersion\":\"{}\",\"metadata\":{meta},\"items\":[",
-        kind.kind,
+        "{{\"kind\":\"{}\",\"apiVersion\":\"{}\",\"metadata\":{meta},\"items\":[",
+        kind.list_kind(),
         kind.api_version()
     );
     let mut pieces = VecDeque::with_capacity(2 * values.len() + 2);
@@ -243,37 +257,27 @@ pub(crate) fn deleted_list(kind: &Kind, values: Vec<Bytes>, revision: u64) -> Re
 }
 
 /// The names of the selected objects.
-pub(crate) fn names(registry: &Registry, info: &RequestInfo, query: &Query) -> Result<Vec<String>, ApiError> {
+pub(crate) async fn names(registry: &Registry, info: &RequestInfo, custom: Option<&CustomKind>, query: &Query) -> Result<Vec<String>, ApiError> {
     let selection = Selection::of(info, query)?;
-    let (entries, _) = page(registry, info, query, &selection)?;
+    let (entries, _) = page(registry, info, custom, query, &selection).await?;
     let name = |entry: &Entry| Ok(object::meta_text(&object::parse(entry)?, "name").to_string());
     entries.iter().map(name).collect()
 }
 
-/// One page of the selected objects, and the metadata of the list.
-fn page(
+/// One page of the selected objects, and the metadata of the list. Custom resources are in the requested version if
+/// the selection [reads their content](Selection::reads_content).
+async fn page(
     registry: &Registry,
     info: &RequestInfo,
+    custom: Option<&CustomKind>,
     query: &Query,
     selection: &Selection,
 ) -> Result<(Vec<Entry>, Value), ApiError> {
     let limit = number(query, "limit")?
         .and_then(|l| usize::try_from(l).ok())
         .filter(|l| *l > 0);
-    if query.get("continue").is_some() && query.get("resourceVersion").is_some_and(|r| r != "0") {
-        let why = "specifying resource version is not allowed when using continue";
-        return Err(ApiError::bad_request(why));
-    }
-    let token = query.get("continue").map(|text| {
-        Continue::decode(text)
-            .ok_or_else(|| ApiError::bad_request("continue key is not valid: this server did not issue it"))
-    });
-    let token = token.transpose()?;
-    let at = match &token {
-        Some(token) => Some(token.revision).filter(|r| *r > 0),
-        None => exact_revision(registry, query)?,
-    };
-    let collection = registry.collection(info.kind);
+    let (token, at) = position(registry, query)?;
+    let before_matching = custom.filter(|_| selection.reads_content());
     let all = selection.is_everything();
     let mut range = Range {
         namespace: Some(info.namespace.clone()).filter(|n| !n.is_empty()),
@@ -286,7 +290,8 @@ fn page(
         && at.is_none()
     {
         let meta = json!({"resourceVersion": registry.store.revision().to_string()});
-        let found = registry.get(info.kind, &info.namespace, name);
+        let mut found = registry.get(info.kind, &info.namespace, name);
+        registry.serve(before_matching, found.as_mut_slice()).await?;
         let found = found.filter(|e| selection.matches_bytes(&e.value));
         return Ok((found.into_iter().collect(), meta));
     }
@@ -295,13 +300,16 @@ fn page(
         entries,
         remaining,
     } = registry
-        .list_at(collection, &range, at)
+        .list_at(&registry.place(info.kind), &range, at)
         .map_err(|e| list_error(e, range.after.as_deref()))?;
     range.after = None;
+    let (paths, mut entries): (Vec<_>, Vec<_>) = entries.into_iter().unzip();
+    registry.serve(before_matching, &mut entries).await?;
+
     let mut meta = json!({"resourceVersion": revision.to_string()});
     let mut taken = Vec::new();
     let mut last = None;
-    for (path, entry) in entries {
+    for (path, entry) in paths.into_iter().zip(entries) {
         if !all && !selection.matches_bytes(&entry.value) {
             continue;
         }
@@ -321,6 +329,24 @@ fn page(
         meta["remainingItemCount"] = remaining.into();
     }
     Ok((taken, meta))
+}
+
+/// Where a page begins, and at which revision.
+fn position(registry: &Registry, query: &Query) -> Result<(Option<Continue>, Option<u64>), ApiError> {
+    if query.get("continue").is_some() && query.get("resourceVersion").is_some_and(|r| r != "0") {
+        let why = "specifying resource version is not allowed when using continue";
+        return Err(ApiError::bad_request(why));
+    }
+    let token = query.get("continue").map(|text| {
+        Continue::decode(text)
+            .ok_or_else(|| ApiError::bad_request("continue key is not valid: this server did not issue it"))
+    });
+    let token = token.transpose()?;
+    let at = match &token {
+        Some(token) => Some(token.revision).filter(|r| *r > 0),
+        None => exact_revision(registry, query)?,
+    };
+    Ok((token, at))
 }
 
 /// A parameter that is a non-negative integer.

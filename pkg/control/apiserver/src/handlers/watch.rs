@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use svcnet_api::columns::IncludeObject;
 use svcnet_api::{ApiError, Kind};
-use svcnet_store::{Event, ListError, Range, Watcher};
+use svcnet_store::{Entry, Event, ListError, Range, Watcher};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -19,6 +19,8 @@ use super::{accounts, table};
 use crate::auth::User;
 use crate::http::{Form, Query, RequestInfo, response};
 use crate::object;
+use crate::registry::catalog::CustomKind;
+use crate::registry::{Place, Registry};
 use crate::server::Server;
 
 /// Interval of bookmarks, which tell the client the revision that it has reached.
@@ -34,6 +36,8 @@ const CHUNK: usize = 64 << 10;
 struct Watch {
     watcher: Watcher,
     kind: &'static Kind,
+    custom: Option<CustomKind>,
+    place: Place,
     namespace: String,
     selection: Selection,
     form: Form,
@@ -57,13 +61,14 @@ pub(crate) struct Client {
 pub(crate) fn watch(
     server: &Arc<Server>,
     info: &RequestInfo,
+    custom: Option<CustomKind>,
     query: &Query,
     client: Client,
 ) -> Result<Response, ApiError> {
     let store = &server.registry.store;
     let selection = Selection::of(info, query)?;
     let asked = read::number(query, "resourceVersion")?.unwrap_or_default();
-    let collection = server.registry.collection(info.kind);
+    let place = server.registry.place(info.kind);
     // A client without a revision needs the existing objects first.
     let send_initial = if query.has("sendInitialEvents") {
         query.flag("sendInitialEvents")
@@ -75,7 +80,7 @@ pub(crate) fn watch(
         ..Range::default()
     };
     let snapshot = send_initial
-        .then(|| store.list(collection, &range, None))
+        .then(|| place.list(store, &range, None))
         .transpose();
     let snapshot = snapshot.map_err(|e| read::list_error(e, None))?;
     let from = match &snapshot {
@@ -83,16 +88,17 @@ pub(crate) fn watch(
         None if asked == 0 => store.revision(),
         None => asked,
     };
-    let watcher = match store.watch(collection, from) {
+    let watcher = match store.watch(place.collection, from) {
         Ok(watcher) => watcher,
         Err(error) => return Ok(gone(error)),
     };
     let seconds = read::number(query, "timeoutSeconds")?.filter(|s| *s > 0);
     // Random, so that the clients of a restarted server do not all reconnect at the same time.
     let seconds = seconds.unwrap_or_else(|| TIMEOUT_MIN_SECS + rand::random::<u64>() % TIMEOUT_MIN_SECS);
-    let mut watch = Watch {
+    let watch = Watch {
         watcher,
         kind: info.kind,
+ custom, place,
         namespace: info.namespace.clone(),
         selection,
         form: client.form,
@@ -109,20 +115,9 @@ pub(crate) fn watch(
     };
     let (server, marks_end) = (server.clone(), query.flag("sendInitialEvents"));
     let deadline = Instant::now() + Duration::from_secs(seconds.min(24 * 60 * 60));
-    svcnet_runtime::task::spawn(async move {
-        metrics::gauge!("svcnet_apiserver_watches", "resource" => watch.kind.plural).increment(1);
-        let entries = snapshot.map(|s| s.entries).unwrap_or_default();
-        let initial = entries.into_iter().map(|(_, entry)| entry.value);
-        if watch.initial(initial, marks_end, &sender).await.is_some() {
-            tokio::select! {
-                // A change that follows a revocation must not be delivered.
-                biased;
-                () = invalidated(&server, &client.user) => {}
-                () = watch.follow(&server, deadline, &sender) => {}
-            }
-        }
-        metrics::gauge!("svcnet_apiserver_watches", "resource" => watch.kind.plural).decrement(1);
-    });
+    let entries = snapshot.map(|s| s.entries).unwrap_or_default();
+    let initial = entries.into_iter().map(|(_, entry)| entry).collect();
+    svcnet_runtime::task::spawn(watch.run(server, client.user, initial, marks_end, deadline, sender));
     Ok(response::events(response::stream(receiver)))
 }
 
@@ -134,23 +129,51 @@ fn gone(error: ListError) -> Response {
         ListError::Compacted(compacted) => compacted.to_string(),
         ListError::Future { asked, current } => format!("too old resource version: {asked} ({current})"),
     };
-    response::events(Body::from(error_event(&why)))
+    response::events(Body::from(error_event(&expired(why))))
 }
 
-fn error_event(why: &str) -> String {
-    let status = ApiError::new(svcnet_api::Reason::Expired, why).to_status();
-    format!("{{\"type\":\"ERROR\",\"object\":{status}}}\n")
+fn expired(why: String) -> ApiError {
+    ApiError::new(svcnet_api::Reason::Expired, why)
+}
+
+fn error_event(error: &ApiError) -> String {
+    format!("{{\"type\":\"ERROR\",\"object\":{}}}\n", error.to_status())
+}
+
+/// Returns once a custom kind is no longer served as it was.
+async fn redefined(registry: &Registry, custom: Option<CustomKind>) {
+    let Some(before) = custom.map(|custom| custom.installed) else {
+        return std::future::pending().await;
+    };
+    while let Some(mut changes) = registry.catalog.changes() {
+        let current = registry.catalog.installed(&before.definition.name);
+        if !current.is_some_and(|current| current.is_like(&before)) || changes.changed().await.is_err() {
+            return;
+        }
+    }
 }
 
 impl Watch {
-    /// Sends the existing objects. Returns `None` if the client has disconnected.
-    async fn initial(
-        &mut self,
-        values: impl Iterator<Item = Bytes>,
-        marks_end: bool,
-        sender: &Sender,
-    ) -> Option<()> {
-        for value in values {
+    async fn run(mut self, server: Arc<Server>, user: User, initial: Vec<Entry>, marks_end: bool, deadline: Instant, sender: Sender) {
+        metrics::gauge!("svcnet_apiserver_watches", "resource" => self.kind.plural).increment(1);
+        if self.initial(&server.registry, initial, marks_end, &sender).await.is_some() {
+            tokio::select! {
+                // A change that follows a revocation must not be delivered.
+                biased;
+                () = invalidated(&server, &user) => {}
+                () = self.follow(&server, deadline, &sender) => {}
+            }
+        }
+        metrics::gauge!("svcnet_apiserver_watches", "resource" => self.kind.plural).decrement(1);
+    }
+
+    /// Sends the existing objects. Returns `None` if the watch has ended.
+    async fn initial(&mut self, registry: &Registry, mut entries: Vec<Entry>, marks_end: bool, sender: &Sender) -> Option<()> {
+        if let Err(error) = registry.serve(self.custom.as_ref(), &mut entries).await {
+            self.fail(&error, sender).await;
+            return None;
+        }
+        for Entry { value, .. } in entries {
             if self.selection.matches_bytes(&value) {
                 self.event("ADDED", &value);
             }
@@ -164,21 +187,53 @@ impl Watch {
         self.flush(sender).await
     }
 
+    async fn fail(&mut self, error: &ApiError, sender: &Sender) {
+        self.chunk.extend_from_slice(error_event(error).as_bytes());
+        self.flush(sender).await;
+    }
+
+    /// The changes of the watched objects, in the requested version.
+    async fn own(&self, registry: &Registry, mut events: Vec<Arc<Event>>) -> Result<Vec<Arc<Event>>, ApiError> {
+        events.retain(|event| self.place.concerns(event, &self.namespace));
+        if self.custom.is_none() {
+            return Ok(events);
+        }
+
+        // The previous states matter only to selectors. A deleted object may be older than its revision says.
+        let selects = !self.selection.is_everything();
+        let mut states = Vec::new();
+        for event in &events {
+            let revision = if event.deleted { 0 } else { event.revision };
+            states.push(Entry { revision, value: event.value.clone() });
+            states.extend(event.previous.clone().filter(|_| selects));
+        }
+        registry.serve(self.custom.as_ref(), &mut states).await?;
+
+        let mut states = states.into_iter();
+        for event in events.iter_mut().map(Arc::make_mut) {
+            event.value = states.next().map(|state| state.value).unwrap_or_default();
+            if selects && event.previous.is_some() {
+                event.previous = states.next();
+            }
+        }
+        Ok(events)
+    }
+
     async fn follow(&mut self, server: &Server, deadline: Instant, sender: &Sender) {
         let mut bookmarks = interval_at(Instant::now() + BOOKMARK_INTERVAL, BOOKMARK_INTERVAL);
         bookmarks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut mark_due = false;
+        let mut redefined = Box::pin(redefined(&server.registry, self.custom.clone()));
+        let (mut mark_due, mut is_last) = (false, false);
         loop {
             let pending = match self.watcher.pending() {
                 Ok(pending) => pending,
-                Err(compacted) => {
-                    self.chunk
-                        .extend_from_slice(error_event(&compacted.to_string()).as_bytes());
-                    self.flush(sender).await;
-                    return;
-                }
+                Err(compacted) => return self.fail(&expired(compacted.to_string()), sender).await,
             };
-            for event in &pending.events {
+            let events = match self.own(&server.registry, pending.events).await {
+                Ok(events) => events,
+                Err(error) => return self.fail(&error, sender).await,
+            };
+            for event in &events {
                 self.change(event);
                 if self.chunk.len() >= CHUNK && self.flush(sender).await.is_none() {
                     return;
@@ -195,7 +250,12 @@ impl Watch {
             if pending.more {
                 continue;
             }
+            if is_last {
+                return;
+            }
             tokio::select! {
+                // The deletions that preceded that of the definition are still sent.
+                () = &mut redefined => is_last = true,
                 changed = self.watcher.changed() => if changed.is_err() { return },
                 _ = bookmarks.tick(), if self.bookmarks => mark_due = true,
                 () = sleep_until(deadline) => return,
@@ -207,9 +267,6 @@ impl Watch {
 
     /// Sends a change. An object that no longer matches the selectors is reported as deleted.
     fn change(&mut self, event: &Event) {
-        if !self.namespace.is_empty() && event.namespace() != self.namespace {
-            return;
-        }
         let is = !event.deleted && self.selection.matches_bytes(&event.value);
         let was = event
             .previous
@@ -280,7 +337,7 @@ impl Watch {
 
     /// A Table of one row. Only the first one defines the columns.
     fn table(&mut self, object: &Value, include: IncludeObject, meta: &Value) -> Value {
-        let mut table = table::table(self.kind, std::slice::from_ref(object), include, meta);
+        let mut table = table::table(self.kind, self.custom.as_ref(), std::slice::from_ref(object), include, meta);
         if std::mem::replace(&mut self.columns_sent, true) {
             table["columnDefinitions"] = Value::Null;
         }

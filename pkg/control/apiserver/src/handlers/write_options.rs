@@ -89,6 +89,20 @@ impl Options {
             force: query.flag("force"),
         })
     }
+
+    /// The options as webhooks and policies see them. Null if the request has none.
+    pub(crate) fn for_admission(&self, query: &Query) -> serde_json::Value {
+        let mut options = serde_json::Value::Null;
+        for name in ["fieldManager", "fieldValidation"] {
+            if let Some(value) = query.get(name) {
+                options[name] = value.into();
+            }
+        }
+        if self.dry_run {
+            options["dryRun"] = serde_json::json!(["All"]);
+        }
+        options
+    }
 }
 
 fn kind_of(verb: &str) -> &'static str {

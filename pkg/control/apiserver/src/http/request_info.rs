@@ -4,7 +4,6 @@ use axum::extract::FromRequestParts;
 use http::Method;
 use http::request::Parts;
 use percent_encoding::percent_decode_str;
-use svcnet_api::registry::by_resource;
 use svcnet_api::{ApiError, Kind};
 
 use super::errors::not_found;
@@ -82,11 +81,20 @@ pub(crate) fn proxied(path: &str) -> Option<(&str, Option<&str>)> {
     Some((&path[..length], path[length..].strip_prefix('/')))
 }
 
+/// Finds a kind by group, version and plural.
+type Lookup<'a> = &'a dyn Fn(&str, &str, &str) -> Option<&'static Kind>;
+
+/// Like [`parse_with`], for the built-in kinds.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn parse(method: &Method, path: &str, query: &mut Query) -> Result<Option<RequestInfo>, ApiError> {
+    parse_with(&svcnet_api::registry::by_resource, method, path, query)
+}
+
 /// Parses a resource request. Returns `None` for non-resource paths.
 ///
 /// Deprecated watches (`/api/v1/watch/services`) become lists with the parameter `watch`, and a field
 /// selector if they specify an object (apiserver, pkg/endpoints/handlers/get.go, ListResource).
-pub(crate) fn parse(method: &Method, path: &str, query: &mut Query) -> Result<Option<RequestInfo>, ApiError> {
+pub(crate) fn parse_with(by_resource: Lookup<'_>, method: &Method, path: &str, query: &mut Query) -> Result<Option<RequestInfo>, ApiError> {
     let path = proxied(path).map_or(path, |(path, _)| path);
     let segments = segments(path).unwrap_or_default();
     let words: Vec<&str> = segments.iter().map(String::as_str).collect();
@@ -96,13 +104,13 @@ pub(crate) fn parse(method: &Method, path: &str, query: &mut Query) -> Result<Op
         _ => return Ok(None),
     };
     let ["watch", ref watched @ ..] = *rest else {
-        let mut info = resource(group, version, rest);
+        let mut info = resource(by_resource, group, version, rest);
         if let Some(info) = &mut info {
             info.set_verb(method, query);
         }
         return Ok(info);
     };
-    let info = resource(group, version, watched).filter(|info| info.subresource.is_empty());
+    let info = resource(by_resource, group, version, watched).filter(|info| info.subresource.is_empty());
     let Some(mut info) = info else {
         return Ok(None);
     };
@@ -134,7 +142,7 @@ fn segments(path: &str) -> Option<Vec<String>> {
     segments.collect()
 }
 
-fn resource(group: &str, version: &str, rest: &[&str]) -> Option<RequestInfo> {
+fn resource(by_resource: Lookup<'_>, group: &str, version: &str, rest: &[&str]) -> Option<RequestInfo> {
     // `services//status` is not the status of all Services.
     if rest.contains(&"") {
         return None;

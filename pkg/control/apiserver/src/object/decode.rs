@@ -2,7 +2,9 @@
 
 use serde_json::{Map, Value};
 use serde_saphyr::options::DuplicateKeyPolicy;
-use svcnet_api::{ApiError, Kind, Reason, registry, schema};
+use svcnet_api::schema::Check;
+use svcnet_api::{ApiError, FieldError, FieldPath, Kind, Reason, registry, schema};
+use svcnet_crd::schema::Schema;
 
 use super::protobuf;
 
@@ -77,15 +79,19 @@ pub(crate) fn unsupported(known: &[&str]) -> ApiError {
 }
 
 /// Decodes an object of a kind, checks it against the schema, and drops unknown fields. Also returns
-/// warnings.
+/// warnings. `custom` is the schema of a custom kind.
 pub(crate) fn object(
     kind: &'static Kind,
+    custom: Option<&Schema>,
     media: &str,
     body: &[u8],
     validation: FieldValidation,
 ) -> Result<(Value, Vec<String>), ApiError> {
     if body.is_empty() {
         return Err(ApiError::bad_request("the request has no body"));
+    }
+    if custom.is_some() && media == "application/vnd.kubernetes.protobuf" {
+        return Err(unsupported(&["application/json", "application/yaml"]));
     }
     let unrecognized = |why: &str| {
         let (kind, summary) = (kind.kind, summary(body));
@@ -115,12 +121,19 @@ pub(crate) fn object(
             kind.api_version()
         )));
     }
+    if custom.is_some() && name.is_empty() {
+        return Err(unrecognized(&format!("Object 'Kind' is missing in '{}'", summary(body))));
+    }
+    if custom.is_some() && name != kind.kind {
+        let error = FieldError::invalid(FieldPath::new("kind"), name, format!("must be {}", kind.kind));
+        return Err(ApiError::invalid(kind, super::meta_text(&value, "name"), &[error]));
+    }
     if !name.is_empty() && name != kind.kind {
         return Err(ApiError::bad_request(other_kind(kind, &version, &name)));
     }
     fields.insert("apiVersion".to_string(), kind.api_version().into());
     fields.insert("kind".to_string(), kind.kind.into());
-    let warnings = checked(kind, &mut value, &strict_errors, validation)?;
+    let warnings = checked(kind, custom, &mut value, &strict_errors, validation)?;
     Ok((value, warnings))
 }
 
@@ -170,21 +183,26 @@ fn summary(body: &[u8]) -> String {
 /// decoder.
 pub(crate) fn checked(
     kind: &'static Kind,
+    custom: Option<&Schema>,
     value: &mut Value,
     strict_errors: &[String],
     validation: FieldValidation,
 ) -> Result<Vec<String>, ApiError> {
-    check_schema(kind, value, strict_errors, validation).map_err(|why| schema::encode_error(kind, &why))
+    check_schema(kind, custom, value, strict_errors, validation).map_err(|why| schema::encode_error(kind, &why))
 }
 
 /// Like [`checked`], but fails with the bare reason.
 pub(crate) fn check_schema(
     kind: &'static Kind,
+    custom: Option<&Schema>,
     value: &mut Value,
     strict_errors: &[String],
     validation: FieldValidation,
 ) -> Result<Vec<String>, String> {
-    let check = schema::check(kind, value);
+    let check = match custom {
+        Some(custom) => prune_custom(custom, value),
+        None => schema::check(kind, value),
+    };
     if let Some(error) = check.type_error {
         return Err(error);
     }
@@ -193,7 +211,9 @@ pub(crate) fn check_schema(
         FieldValidation::Warn => check.warnings(strict_errors),
         FieldValidation::Strict => check.strict_error(strict_errors).map_or(Ok(Vec::new()), Err)?,
     };
-    schema::prune(kind, value);
+    if custom.is_none() {
+        schema::prune(kind, value);
+    }
     match value.get_mut("metadata") {
         Some(Value::Object(metadata)) => metadata.retain(|name, value| {
             let is_empty =
@@ -203,4 +223,18 @@ pub(crate) fn check_schema(
         _ => value["metadata"] = Value::Object(Map::new()),
     }
     Ok(warnings)
+}
+
+/// Removes the unknown fields of a custom resource, and reports them.
+fn prune_custom(custom: &Schema, value: &mut Value) -> Check {
+    let mut check = Check::default();
+    // Any built-in kind provides the schema of the metadata.
+    if let (Some(carrier), Some(metadata)) = (registry::by_kind("v1", "ConfigMap"), value.get_mut("metadata")) {
+        let mut carried = Value::Object(Map::from_iter([("metadata".to_string(), metadata.take())]));
+        check = schema::check(carrier, &carried);
+        schema::prune(carrier, &mut carried);
+        *metadata = carried["metadata"].take();
+    }
+    check.unknown.extend(custom.prune(value));
+    check
 }

@@ -2,6 +2,7 @@
 //! I/O.
 
 pub(crate) mod binding;
+pub(crate) mod conversion_review;
 pub(crate) mod decode;
 pub(crate) mod eviction;
 pub(crate) mod managed;

@@ -1,29 +1,88 @@
-//! The subresource `scale` of workloads: an `autoscaling/v1` Scale, which has the same form for all of them.
+//! The subresource `scale` of workloads and custom resources: an `autoscaling/v1` Scale, which has the same form for all of them.
 
 use serde_json::{Value, json};
 use svcnet_api::registry::SCALE;
 use svcnet_api::selector::LabelSelector;
 use svcnet_api::{ApiError, FieldError, FieldPath, Kind};
+use svcnet_crd::definition::Scale as Paths;
+use svcnet_crd::schema::Part;
 
 use super::{meta_text, metadata};
 
-/// The Scale of a workload.
-pub(crate) fn of(workload: &Value) -> Value {
+/// The Scale of a workload. `paths` locates the fields of a custom resource.
+pub(crate) fn of(workload: &Value, paths: Option<&Paths>) -> Value {
     let kept = ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"];
     let kept = kept
         .into_iter()
         .filter_map(|name| Some((name.to_string(), workload["metadata"].get(name)?.clone())));
     let metadata: Value = kept.collect();
-    let number = |part: &str| workload[part]["replicas"].as_i64().unwrap_or_default();
-    let mut status = json!({"replicas": number("status")});
-    let selector = selector(&workload["spec"]["selector"]);
+    let number = |path: &str| field(workload, path).as_i64().unwrap_or_default();
+    let mut status = json!({"replicas": number(paths.map_or(".status.replicas", |paths| &paths.status_replicas_path))});
+    let selector = match paths.map(|paths| paths.label_selector_path.as_ref()) {
+        None => selector(&workload["spec"]["selector"]),
+        Some(path) => path.and_then(|path| field(workload, path).as_str()).unwrap_or_default().to_string(),
+    };
     if !selector.is_empty() {
         status["selector"] = selector.into();
     }
     json!({
         "kind": SCALE.kind, "apiVersion": SCALE.api_version(), "metadata": metadata,
-        "spec": {"replicas": number("spec")}, "status": status,
+        "spec": {"replicas": number(replicas_path(paths))}, "status": status,
     })
+}
+
+/// Fails if a custom resource has no replica count.
+pub(crate) fn check_present(workload: &Value, paths: Option<&Paths>) -> Result<(), ApiError> {
+    match paths.map(|paths| &paths.spec_replicas_path) {
+        Some(path) if field(workload, path).is_null() => Err(ApiError::internal(format!("the spec replicas field {path:?} does not exist"))),
+        _ => Ok(()),
+    }
+}
+
+/// Validates the fields of a custom resource that its Scale shows.
+pub(crate) fn validate(object: &Value, paths: &Paths, part: Part) -> Vec<FieldError> {
+    let spec = Some(&paths.spec_replicas_path).filter(|_| part == Part::Object);
+    let mut errors = Vec::new();
+    for path in spec.into_iter().chain([&paths.status_replicas_path]) {
+        let value = field(object, path);
+        let (shown, detail) = match value.as_i64() {
+            Some(count) if count < 0 => (count, "should be a non-negative integer".to_string()),
+            Some(count) if count > i32::MAX.into() => (count, format!("should be less than or equal to {}", i32::MAX)),
+            None if !value.is_null() => (0, format!("{path} accessor error: {value} is not an int64")),
+            _ => continue,
+        };
+        errors.push(FieldError::invalid(FieldPath::new(path), shown, detail));
+    }
+
+    if let Some(path) = &paths.label_selector_path
+        && let value = field(object, path)
+        && !(value.is_null() || value.is_string())
+    {
+        errors.push(FieldError::invalid(FieldPath::new(path), "", format!("{path} accessor error: {value} is not a string")));
+    }
+    errors
+}
+
+fn replicas_path(paths: Option<&Paths>) -> &str {
+    paths.map_or(".spec.replicas", |paths| &paths.spec_replicas_path)
+}
+
+/// The value at a path such as `.spec.replicas`.
+fn field<'a>(object: &'a Value, path: &str) -> &'a Value {
+    path.split('.').skip(1).fold(object, |value, name| &value[name])
+}
+
+/// Sets the value at a path, unless it leads through something other than objects.
+fn set_field(object: &mut Value, path: &str, new: Value) -> Result<(), ApiError> {
+    let mut value = object;
+    for name in path.split('.').skip(1) {
+        if !(value.is_object() || value.is_null()) {
+            return Err(ApiError::bad_request(format!("{path} cannot be set: the parent of {name} is not an object")));
+        }
+        value = &mut value[name];
+    }
+    *value = new;
+    Ok(())
 }
 
 /// The selector as a string. A ReplicationController's selector is a map of labels.
@@ -40,7 +99,7 @@ fn selector(selector: &Value) -> String {
 }
 
 /// The workload with the replica count from a Scale.
-pub(crate) fn apply(workload: &Value, scale: &Value) -> Result<Value, ApiError> {
+pub(crate) fn apply(workload: &Value, scale: &Value, paths: Option<&Paths>) -> Result<Value, ApiError> {
     let replicas = scale["spec"]["replicas"].as_i64().unwrap_or_default();
     if replicas < 0 {
         let path = FieldPath::new("spec").child("replicas");
@@ -48,7 +107,7 @@ pub(crate) fn apply(workload: &Value, scale: &Value) -> Result<Value, ApiError> 
         return Err(ApiError::invalid(&SCALE, meta_text(workload, "name"), &[error]));
     }
     let mut new = workload.clone();
-    new["spec"]["replicas"] = replicas.into();
+    set_field(&mut new, replicas_path(paths), replicas.into())?;
     // The write fails if the client has seen another revision.
     for field in ["resourceVersion", "uid"] {
         match meta_text(scale, field) {
@@ -60,16 +119,16 @@ pub(crate) fn apply(workload: &Value, scale: &Value) -> Result<Value, ApiError> 
 }
 
 /// The applied configuration of a workload that has the fields of an applied Scale.
-pub(crate) fn applied(kind: &Kind, scale: &Value) -> Value {
+pub(crate) fn applied(kind: &Kind, scale: &Value, paths: Option<&Paths>) -> Result<Value, ApiError> {
     let kept = ["name", "namespace", "uid", "resourceVersion"].into_iter();
     let metadata: Value = kept
         .filter_map(|name| Some((name.to_string(), scale["metadata"].get(name)?.clone())))
         .collect();
     let mut workload = json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": metadata});
     if let Some(replicas) = scale["spec"].get("replicas") {
-        workload["spec"]["replicas"] = replicas.clone();
+        set_field(&mut workload, replicas_path(paths), replicas.clone())?;
     }
-    workload
+    Ok(workload)
 }
 
 #[cfg(test)]
@@ -84,7 +143,7 @@ mod tests {
                 "spec": {"replicas": 3, "selector": selector}, "status": {"replicas": 2},
             })
         };
-        let scale = of(&workload(json!({"matchLabels": {"app": "web", "tier": "a"}})));
+        let scale = of(&workload(json!({"matchLabels": {"app": "web", "tier": "a"}})), None);
         assert_eq!(
             scale,
             json!({
@@ -92,7 +151,7 @@ mod tests {
                 "spec": {"replicas": 3}, "status": {"replicas": 2, "selector": "app=web,tier=a"},
             })
         );
-        let labels = of(&workload(json!({"app": "web"})));
+        let labels = of(&workload(json!({"app": "web"})), None);
         assert_eq!(labels["status"]["selector"], "app=web");
     }
 
@@ -102,10 +161,10 @@ mod tests {
             json!({"metadata": {"name": "web", "resourceVersion": "7"}, "spec": {"replicas": 3, "a": 1}});
         let scale = json!({"metadata": {"resourceVersion": "6"}, "spec": {"replicas": 5}});
         assert_eq!(
-            apply(&workload, &scale).unwrap(),
+            apply(&workload, &scale, None).unwrap(),
             json!({"metadata": {"name": "web", "resourceVersion": "6"}, "spec": {"replicas": 5, "a": 1}})
         );
-        let refused = apply(&workload, &json!({"spec": {"replicas": -1}})).unwrap_err();
+        let refused = apply(&workload, &json!({"spec": {"replicas": -1}}), None).unwrap_err();
         assert_eq!(
             refused.message,
             "Scale.autoscaling \"web\" is invalid: spec.replicas: Invalid value: -1: must be greater than or equal to 0"

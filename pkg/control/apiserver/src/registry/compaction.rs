@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use svcnet_store::{Collection, Compacted, ListError, Range, Snapshot};
+use svcnet_store::{Compacted, ListError, Range, Snapshot};
 use tokio_util::sync::CancellationToken;
 
-use super::Registry;
+use super::{Place, Registry};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
 /// A superseded revision can be listed for at least this many intervals: five minutes, kube-apiserver's
@@ -40,7 +40,7 @@ impl Registry {
     /// Lists objects for a client, now or at a revision that has not expired.
     pub(crate) fn list_at(
         &self,
-        collection: Collection,
+        place: &Place,
         range: &Range,
         at: Option<u64>,
     ) -> Result<Snapshot, ListError> {
@@ -51,7 +51,7 @@ impl Registry {
             .min(self.store.revision());
         match at {
             Some(asked) if asked < oldest => Err(ListError::Compacted(Compacted { asked, oldest })),
-            _ => self.store.list(collection, range, at),
+            _ => place.list(&self.store, range, at),
         }
     }
 }

@@ -17,10 +17,11 @@ use svcnet_api::wellknown::{ANNOTATION_NOT_FOR_KUBELETS, LABEL_CREATED_BY, is_ku
 use svcnet_api::{ApiError, Fields as _, Kind, Operation, Reason};
 use svcnet_store::{Change, Write};
 
-use super::Registry;
+use super::attempt::{Attempt, Stop};
+use super::{Registry, interception, rules};
 use super::garbage_collector::Propagation;
 use super::update::{bump_generation, metadata_generation, preconditions};
-use super::write::{GUARD_TRIES, Outcome, Stop, WriteRequest, WriteResult};
+use super::write::{GUARD_TRIES, Outcome, WriteRequest, WriteResult};
 use crate::object::{self, text};
 
 /// How long after the grace period the server waits for confirmation of the deletion of a pod without a
@@ -206,9 +207,8 @@ impl Registry {
         request: &WriteRequest,
         options: &DeleteOptions,
     ) -> Result<WriteResult, Stop> {
-        let key = self.key(request.kind, &request.namespace, &request.name);
-        let _lock = self.lock(&key).await;
-        let stored = self.stored(request, &key)?;
+        let mut attempt = Attempt::begin(self, request, interception::Operation::Delete).await?;
+        let stored = attempt.read(request)?;
         self.authorizer
             .admit(&request.user, &request.attributes(), Some(&stored.object), None)?;
         let kind = request.kind;
@@ -217,6 +217,13 @@ impl Registry {
             return Err(ApiError::forbidden(request.kind, &request.name, &why).into());
         }
         preconditions(request, &stored, options)?;
+        if let Some(chain) = &attempt.chain {
+            let old = attempt.in_requested_version(stored.object.clone()).await?;
+            chain.mutate(self, request, Some(&old), None).await?;
+            chain.validate(self, request, Some(&old), None).await?;
+        }
+
+        attempt.lock(Some(&stored)).await?;
         let now = Timestamp::now();
         let node = if kind.graceful {
             self.node_of(&stored.object)?
@@ -233,9 +240,10 @@ impl Registry {
         let mut new = stored.object.clone();
         if !object::is_terminating(&new) {
             options.propagation.mark(&mut new);
+            rules::hold_definition(kind, &mut new);
         }
         if grace == GracePeriod::Over && !object::is_held(&new, kind.finalize) {
-            return self.remove(request, stored, key).await;
+            return self.remove(request, attempt, stored).await;
         }
         let new = marked(new, kind, &grace, now);
         let object = if request.dry_run || new == stored.object {
@@ -243,10 +251,10 @@ impl Registry {
         } else {
             // Neither admission nor validation depends on these changes.
             let write = Write {
-                key,
+                key: attempt.key.clone(),
                 change: Change::Put(object::template(&new)),
                 expect: Some(stored.entry.revision),
-                guards: Vec::new(),
+                guards: std::mem::take(&mut attempt.guards),
             };
             self.commit(request, Operation::Update, write, Vec::new(), &[])
                 .await?

@@ -2,20 +2,26 @@
 //! committed. No step knows a kind by name: its special cases are fields of [`Kind`].
 
 mod address_pools;
+mod attempt;
 pub(crate) mod catalog;
 mod certificates;
 pub(crate) mod compaction;
+mod conversion;
 mod default_class;
+pub(crate) mod definitions;
 mod delete;
 pub(crate) mod garbage_collector;
 pub(crate) mod interception;
 mod limit_range;
 mod migration;
+mod mutation;
 mod namespace;
 mod notes;
+mod place;
 mod pod_security;
 pub(crate) mod quota;
 pub(crate) mod replaced;
+mod rules;
 mod runtime_class;
 mod servers;
 pub(crate) mod service_account;
@@ -36,6 +42,7 @@ use tokio::sync::{Mutex, MutexGuard};
 
 pub(crate) use self::delete::DeleteOptions;
 pub(crate) use self::notes::AdmissionNotes;
+pub(crate) use self::place::Place;
 pub use self::servers::Advertiser;
 use self::servers::Servers;
 use self::shared_allocations::SharedAllocations;
@@ -61,6 +68,8 @@ pub(crate) struct Registry {
     pub(crate) outbound: Outbound,
     allocations: SharedAllocations,
     collections: HashMap<(&'static str, &'static str), Collection>,
+    /// The collections of custom resources.
+    shared_collections: Vec<Collection>,
     locks: Vec<Mutex<()>>,
     quotas: quota::Quotas,
     /// Lists at earlier revisions have expired ([`compaction`]).
@@ -87,7 +96,8 @@ pub(crate) fn collection_specs() -> Vec<CollectionSpec> {
         volatile,
         encrypted: false,
     });
-    stored_kinds().map(spec).chain(own).collect()
+    let custom = place::shared_names().map(|name| CollectionSpec { name, ..CollectionSpec::default() });
+    stored_kinds().map(spec).chain(own).chain(custom).collect()
 }
 
 impl Registry {
@@ -100,7 +110,8 @@ impl Registry {
             authorizer: Authorizer::new(&store, config.ingress_secrets.clone()),
             disabled: replaced::Disabled::new(),
             allocations: SharedAllocations::new(&store, config.clone()),
-            catalog: catalog::Catalog,
+            catalog: catalog::Catalog::new(&store),
+            shared_collections: place::shared_names().filter_map(|name| store.collection(&name)).collect(),
             interceptors: interception::Interceptors::new(&store),
             outbound: Outbound::new(&store, config.clone()),
             config,
@@ -130,14 +141,22 @@ impl Registry {
         Ok(())
     }
 
-    pub(crate) fn collection(&self, kind: &Kind) -> Collection {
+    pub(crate) fn place(&self, kind: &Kind) -> Place {
+        if kind.defined.is_some() {
+            return Place::custom(&self.shared_collections, kind);
+        }
         let kind = kind.stored();
         // The store was opened with a collection for each kind.
-        self.collections[&(kind.group, kind.plural)]
+        Place::built_in(self.collections[&(kind.group, kind.plural)])
+    }
+
+    /// The collection to watch for changes. A custom kind shares it with others.
+    pub(crate) fn collection(&self, kind: &Kind) -> Collection {
+        self.place(kind).collection
     }
 
     pub(crate) fn key(&self, kind: &Kind, namespace: &str, name: &str) -> Key {
-        Key::new(self.collection(kind), namespace, name)
+        self.place(kind).key(namespace, name)
     }
 
     pub(crate) fn get(&self, kind: &Kind, namespace: &str, name: &str) -> Option<Entry> {
@@ -154,7 +173,7 @@ impl Registry {
             namespace: namespace.map(str::to_string),
             ..Range::default()
         };
-        let snapshot = self.store.list(self.collection(kind), &range, None);
+        let snapshot = self.place(kind).list(&self.store, &range, None);
         let entries = snapshot.map(|s| s.entries).unwrap_or_default();
         entries.into_iter().map(|(_, entry)| entry)
     }

@@ -4,7 +4,8 @@ use serde_json::Value;
 use svcnet_api::{ApiError, FieldError, FieldPath};
 
 use super::delete::DeleteOptions;
-use super::write::{MODIFIED, Stored, WriteRequest};
+use super::attempt::Stored;
+use super::write::{MODIFIED, WriteRequest};
 use crate::object;
 
 /// Sets the object's namespace to that of the URL. It is cleared for cluster-scoped objects, on which many
@@ -136,8 +137,10 @@ fn same_ephemeral_containers(old: &Value, new: &Value) -> Result<(), FieldError>
 /// Whether a change increments `metadata.generation`.
 pub(super) fn counts(request: &WriteRequest, old: &Value, new: &Value) -> bool {
     let relabelled = request.kind.labels_count && old["metadata"]["labels"] != new["metadata"]["labels"];
-    // Binding by a scheduler does not count as a change of the spec.
-    let is_changed = relabelled || request.subresource != "binding" && object::spec_differs(old, new);
+    // Binding by a scheduler does not count as a change of the spec. A custom resource's status does, unless it
+    // has a subresource.
+    let is_restated = request.kind.defined.is_some() && !request.kind.status && old["status"] != new["status"];
+    let is_changed = relabelled || is_restated || request.subresource != "binding" && object::spec_differs(old, new);
     is_changed && metadata_generation(old).is_some()
 }
 

@@ -4,16 +4,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::Value;
-use svcnet_api::{ApiError, Kind, Operation, Reason, Request, Reservation, schema};
-use svcnet_store::{Change, CommitError, Entry, Key, SyncError, Write};
+use svcnet_api::{ApiError, Kind, Operation, Reason, Request, Reservation};
+use svcnet_store::{Change, CommitError, SyncError, Write};
 
-use super::update::{bump_generation, counts, name_mismatch, prepare, set_namespace};
-use super::{
-    AdmissionNotes, Registry, address_pools, certificates, default_class, delete, limit_range, namespace,
-    pod_security, runtime_class, service_account,
-};
+use super::attempt::{Attempt, Stop, Stored};
+use super::mutation::clear_server_fields;
+use super::update::{name_mismatch, prepare, set_namespace};
+use super::{AdmissionNotes, Registry, certificates, delete, interception, limit_range, namespace, pod_security, runtime_class};
 use crate::auth::{Attributes, User};
-use crate::object::{self, managed};
+use crate::object::{self, managed, scale};
 
 /// Maximum attempts to generate an unused name.
 const GENERATE_TRIES: usize = 8;
@@ -47,6 +46,8 @@ pub(crate) struct WriteRequest {
     pub(crate) applies: bool,
     /// `CreateOptions`, `UpdateOptions` or `DeleteOptions`, for admission. Null for the defaults.
     pub(crate) options: Value,
+    /// Whether webhooks and policies are skipped, because the write results from a request that they have seen.
+    pub(crate) is_admitted: bool,
     pub(crate) notes: AdmissionNotes,
 }
 
@@ -69,11 +70,6 @@ pub(crate) enum Outcome {
     Terminating,
 }
 
-pub(super) struct Stored {
-    pub(super) entry: Entry,
-    pub(super) object: Value,
-}
-
 impl WriteRequest {
     /// A write by the server itself.
     pub(crate) fn internal(verb: &'static str, kind: &'static Kind, namespace: &str, name: &str) -> Self {
@@ -89,6 +85,7 @@ impl WriteRequest {
             manager: MANAGER.to_string(),
             applies: false,
             options: Value::Null,
+            is_admitted: false,
             notes: AdmissionNotes::default(),
         }
     }
@@ -97,22 +94,6 @@ impl WriteRequest {
         Attributes {
             subresource: &self.subresource,
             ..Attributes::of(self.verb, self.kind, &self.namespace, &self.name)
-        }
-    }
-
-    /// Updates the managed fields. `given` is a new object as the client sent it.
-    fn track_fields(&self, old: Option<&Value>, given: &Value, new: &mut Value) {
-        let now = object::now();
-        let writer = managed::Writer {
-            kind: self.kind,
-            subresource: &self.subresource,
-            manager: &self.manager,
-            now: &now,
-        };
-        match old {
-            _ if self.applies => {}
-            Some(old) => managed::update(writer, old, new),
-            None => managed::create(writer, given, new),
         }
     }
 
@@ -169,7 +150,7 @@ impl Registry {
             } else {
                 given.clone()
             };
-            match self.create_named(&request, new.clone()).await {
+            match self.create_named(&request, !generates, new.clone()).await {
                 Err(error) if error.reason == Reason::AlreadyExists && generates => {}
                 done => return done,
             }
@@ -177,34 +158,18 @@ impl Registry {
         Err(ApiError::already_exists(request.kind, &request.name))
     }
 
-    async fn create_named(&self, request: &WriteRequest, mut new: Value) -> Result<WriteResult, ApiError> {
+    async fn create_named(&self, request: &WriteRequest, is_named: bool, mut new: Value) -> Result<WriteResult, ApiError> {
+        clear_server_fields(request, &mut new);
         let metadata = object::metadata(&mut new);
-        for field in [
-            "deletionTimestamp",
-            "deletionGracePeriodSeconds",
-            "generation",
-            "selfLink",
-            "resourceVersion",
-        ] {
-            metadata.remove(field);
-        }
         metadata.insert("name".to_string(), request.name.as_str().into());
         metadata.insert("uid".to_string(), uuid::Uuid::new_v4().to_string().into());
         metadata.insert("creationTimestamp".to_string(), object::now().into());
         if request.kind.generation {
             metadata.insert("generation".to_string(), 1.into());
         }
-        if request.kind.status && !request.kind.status_on_create {
-            new.as_object_mut().map(|o| o.remove("status"));
-        }
+
         for _ in 0..GUARD_TRIES {
-            let guards = namespace::guard(self, request)?;
-            let key = self.key(request.kind, &request.namespace, &request.name);
-            let _lock = self.lock(&key).await;
-            if self.store.get(&key).is_some() {
-                return Err(ApiError::already_exists(request.kind, &request.name));
-            }
-            match self.finish(request, None, new.clone(), key, guards).await {
+            match self.create_once(request, is_named, new.clone()).await {
                 Err(Stop::Conflict) => self.catch_up().await?,
                 done => return done.map_err(Stop::into_error),
             }
@@ -213,6 +178,31 @@ impl Registry {
             Reason::ServiceUnavailable,
             "the namespace keeps changing; try again",
         ))
+    }
+
+    async fn create_once(&self, request: &WriteRequest, is_named: bool, new: Value) -> Result<WriteResult, Stop> {
+        let guards = namespace::guard(self, request)?;
+        let mut attempt = Attempt::begin(self, request, interception::Operation::Create).await?;
+        attempt.guards.extend(guards);
+        if attempt.custom.as_ref().is_some_and(|custom| custom.installed.definition.is_terminating) {
+            let why = "create not allowed while custom resource definition is terminating";
+            return Err(ApiError::forbidden(request.kind, &request.name, why).into());
+        }
+        let vacant = |attempt: &Attempt<'_>, name: &str| match self.store.get(&attempt.key) {
+            Some(_) => Err(ApiError::already_exists(request.kind, name)),
+            None => Ok(()),
+        };
+        vacant(&attempt, &request.name)?;
+
+        let new = self.mutate(request, &attempt, None, is_named, new).await?;
+        let name = object::meta_text(&new, "name");
+        let renamed = (name != request.name).then(|| WriteRequest { name: name.to_string(), ..request.clone() });
+        if let Some(renamed) = &renamed {
+            // Only a webhook changes the name, so no lock is held.
+            attempt.key = self.key(request.kind, &request.namespace, &renamed.name);
+            vacant(&attempt, &renamed.name)?;
+        }
+        self.finish(renamed.as_ref().unwrap_or(request), attempt, None, new).await
     }
 
     /// Updates an object. `change` derives the new object from the stored one, and may be called again.
@@ -235,71 +225,66 @@ impl Registry {
         request: &WriteRequest,
         change: &mut impl FnMut(&Value) -> Result<Value, ApiError>,
     ) -> Result<WriteResult, Stop> {
-        let key = self.key(request.kind, &request.namespace, &request.name);
-        let _lock = self.lock(&key).await;
-        let stored = self.stored(request, &key)?;
+        let attempt = Attempt::begin(self, request, interception::Operation::Update).await?;
+        let mut stored = attempt.read(request)?;
+        stored.object = attempt.in_requested_version(stored.object).await?;
         let wanted = change(&stored.object)?;
         let new = prepare(request, &stored, wanted)?;
-        if delete::is_done(&new, request.kind) && !request.dry_run {
-            self.remove(request, stored, key).await
-        } else {
-            self.finish(request, Some(stored), new, key, Vec::new()).await
+        if !delete::is_done(&new, request.kind) || request.dry_run {
+            let new = self.mutate(request, &attempt, Some(&stored), true, new).await?;
+            return self.finish(request, attempt, Some(stored), new).await;
         }
+
+        // The update removes the last finalizer, unless admission objects.
+        if attempt.chain.is_some() {
+            let new = self.mutate(request, &attempt, Some(&stored), true, new).await?;
+            if !delete::is_done(&new, request.kind) {
+                return self.finish(request, attempt, Some(stored), new).await;
+            }
+            self.review(request, &attempt, Some(&stored.object), &new).await?;
+        }
+        self.remove(request, attempt, stored).await
     }
 
-    pub(super) fn stored(&self, request: &WriteRequest, key: &Key) -> Result<Stored, ApiError> {
-        let entry = self.store.get(key);
-        let entry = entry.ok_or_else(|| ApiError::not_found(request.kind, &request.name))?;
-        let mut object = object::parse(&entry)?;
-        // A server of an earlier release may have written it since this one started.
-        schema::complete(request.kind, &mut object);
-        Ok(Stored { entry, object })
-    }
-
-    /// Defaulting, field ownership, admission, validation and commit. The caller holds the object's lock.
+    /// The second half of a create or update: allocation, validation, quotas and commit.
     async fn finish(
         &self,
         request: &WriteRequest,
+        mut attempt: Attempt<'_>,
         stored: Option<Stored>,
         mut new: Value,
-        key: Key,
-        guards: Vec<(Key, u64)>,
     ) -> Result<WriteResult, Stop> {
-        let old = stored.as_ref().map(|s| &s.object);
-        self.authorizer
-            .admit(&request.user, &request.attributes(), old, Some(&new))?;
-        self.allocations.follow();
-        let (operation, outcome, given) = match old {
-            Some(_) => (Operation::Update, Outcome::Updated, Value::Null),
-            None => (Operation::Create, Outcome::Created, new.clone()),
+        let old = stored.as_ref().map(|stored| &stored.object);
+        let (operation, outcome) = match old {
+            Some(_) => (Operation::Update, Outcome::Updated),
+            None => (Operation::Create, Outcome::Created),
         };
+        let admission = request.admission(operation, old);
 
-        // Omitting a default is not a change, and neither is a default that an earlier release did not set.
-        let is_edited = old.is_some_and(|old| counts(request, old, &new));
-        (request.kind.default)(&mut new, old);
-        schema::complete(request.kind, &mut new);
-        if is_edited && old.is_some_and(|old| counts(request, old, &new)) {
-            bump_generation(&mut new);
+        attempt.lock(stored.as_ref()).await?;
+        self.allocations.follow();
+        let mut reservations = self.admit(&admission, Some(&mut new))?;
+        self.check(request, &attempt, old, &new).await?;
+
+        if attempt.calls_out() {
+            reservations.clear();
+            attempt.unlock();
+            self.review(request, &attempt, old, &new).await?;
+        }
+        if let Some(custom) = &attempt.custom {
+            new = self.encode(new, custom).await?;
+        }
+        if attempt.calls_out() {
+            attempt.lock(stored.as_ref()).await?;
+            // The object now names what was allocated. Another write may have taken that meanwhile.
+            self.allocations.follow();
+            reservations = self.admit(&admission, Some(&mut new)).map_err(|_| Stop::Conflict)?;
         }
 
-        request.track_fields(old, &given, &mut new);
-        object::check_depth(&new)?;
-        if old.is_none() {
-            default_class::set(self, request.kind, &mut new);
-            service_account::set(self, request, &mut new)?;
-            runtime_class::set(self, request, &mut new)?;
-        }
-        limit_range::set(self, request, old, &mut new)?;
-        certificates::set(self, request, old, &mut new)?;
-        let reservations = self.admit(&request.admission(operation, old), Some(&mut new))?;
-        self.validate(request, old, &new)?;
-        limit_range::check(self, request, old, &new)?;
-        certificates::check(self, request, old, &new)?;
-        pod_security::admit(self, request, old, &new).await?;
         let charge = self.within_quota(request, old, &new).await?;
-        let before = stored.as_ref().map(|s| s.entry.value.clone());
+        let before = stored.as_ref().map(|stored| stored.entry.value.clone());
         if let Some(stored) = &stored
-            && managed::is_same(&stored.object, &new)
+            && is_unchanged(&attempt, stored, &new)?
         {
             let unchanged = WriteResult::new(Outcome::Unchanged, stored.entry.value.clone());
             return Ok(WriteResult { before, ..unchanged });
@@ -308,19 +293,40 @@ impl Registry {
             new.to_string().into()
         } else {
             let write = Write {
-                key,
+                key: attempt.key.clone(),
                 change: Change::Put(object::template(&new)),
-                expect: stored.as_ref().map(|s| s.entry.revision),
-                guards,
+                expect: stored.as_ref().map(|stored| stored.entry.revision),
+                guards: std::mem::take(&mut attempt.guards),
             };
-            self.commit(request, operation, write, reservations, &charge.writes)
-                .await?
+            self.commit(request, operation, write, reservations, &charge.writes).await?
         };
-        Ok(WriteResult {
-            outcome,
-            object,
-            before,
-        })
+        Ok(WriteResult { outcome, object, before })
+    }
+
+    /// Validation, and the built-in validating admission.
+    async fn check(&self, request: &WriteRequest, attempt: &Attempt<'_>, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {
+        self.validate(request, attempt.custom.as_ref(), old, new)?;
+        if attempt.custom.is_some() {
+            return Ok(());
+        }
+        runtime_class::check(self, request, old, new)?;
+        limit_range::check(self, request, old, new)?;
+        certificates::check(self, request, old, new)?;
+        pod_security::admit(self, request, old, new).await
+    }
+
+    /// Policies and validating webhooks.
+    async fn review(&self, request: &WriteRequest, attempt: &Attempt<'_>, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {
+        let Some(chain) = &attempt.chain else {
+            return Ok(());
+        };
+        if request.subresource != "scale" {
+            return chain.validate(self, request, old, Some(new)).await;
+        }
+
+        let paths = attempt.custom.as_ref().and_then(|custom| custom.version().scale.as_ref());
+        let (old, new) = (old.map(|old| scale::of(old, paths)), scale::of(new, paths));
+        chain.validate(self, request, old.as_ref(), Some(&new)).await
     }
 
     /// Calls every admission hook. If one denies the write, dropping the reservations releases what the
@@ -331,24 +337,11 @@ impl Registry {
         mut new: Option<&mut Value>,
     ) -> Result<Vec<Box<dyn Reservation>>, ApiError> {
         let mut reservations = Vec::new();
-        for admission in &self.config.admissions {
+        // Hooks recognize kinds by name, which a custom kind may share.
+        for admission in self.config.admissions.iter().filter(|_| request.kind.defined.is_none()) {
             reservations.extend(admission.admit(request, new.as_deref_mut())?);
         }
         Ok(reservations)
-    }
-
-    fn validate(&self, request: &WriteRequest, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {
-        let mut errors = request.kind.validate(new, old);
-        if request.served.is_view() {
-            errors.extend(request.served.validate(new, old));
-        }
-        if errors.is_empty() && request.kind.exclusive_addresses {
-            errors = address_pools::conflicts(self, new, old);
-        }
-        if errors.is_empty() {
-            return Ok(());
-        }
-        Err(ApiError::invalid(request.kind, &request.name, &errors))
     }
 
     /// Commits a write along with its allocations and quota charges. Its reservations are kept if it
@@ -386,20 +379,16 @@ impl Registry {
         self.store.sync().await.map(|_| ()).map_err(unavailable)
     }
 
-    /// Deletes an object from the store. The caller holds its lock.
-    pub(super) async fn remove(
-        &self,
-        request: &WriteRequest,
-        stored: Stored,
-        key: Key,
-    ) -> Result<WriteResult, Stop> {
+    /// Deletes an object from the store.
+    pub(super) async fn remove(&self, request: &WriteRequest, mut attempt: Attempt<'_>, stored: Stored) -> Result<WriteResult, Stop> {
+        attempt.lock(Some(&stored)).await?;
         let admission = request.admission(Operation::Delete, Some(&stored.object));
         let reservations = self.admit(&admission, None)?;
         let object = if request.dry_run {
             stored.entry.value
         } else {
             let write = Write {
-                key,
+                key: attempt.key.clone(),
                 change: Change::Delete(object::template(&stored.object)),
                 expect: Some(stored.entry.revision),
                 guards: Vec::new(),
@@ -428,34 +417,18 @@ impl Registry {
     }
 }
 
+/// Whether an update needs no write. A custom resource is rewritten if its version or defaults are outdated:
+/// storage migrations consist of such updates.
+fn is_unchanged(attempt: &Attempt<'_>, stored: &Stored, new: &Value) -> Result<bool, ApiError> {
+    Ok(match &attempt.custom {
+        Some(_) => managed::is_same(&object::parse(&stored.entry)?, new),
+        None => managed::is_same(&stored.object, new),
+    })
+}
+
 /// The error for an unavailable shared datastore.
 pub(crate) fn unavailable(error: SyncError) -> ApiError {
     ApiError::new(Reason::ServiceUnavailable, error.to_string())
-}
-
-/// Why a write was not committed.
-pub(super) enum Stop {
-    Refused(ApiError),
-    /// A concurrent write won: retry.
-    Conflict,
-}
-
-impl Stop {
-    pub(super) fn into_error(self) -> ApiError {
-        match self {
-            Self::Refused(error) => error,
-            Self::Conflict => ApiError::new(
-                Reason::ServiceUnavailable,
-                "the object was changed by another write; try again",
-            ),
-        }
-    }
-}
-
-impl From<ApiError> for Stop {
-    fn from(error: ApiError) -> Self {
-        Self::Refused(error)
-    }
 }
 
 /// Marks a write that must survive a restart although its kind is kept in memory.

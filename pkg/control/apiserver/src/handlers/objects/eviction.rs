@@ -10,13 +10,15 @@ use super::{Call, request_body};
 use crate::http::response;
 use crate::object::eviction::{Decision, decide, take_one};
 use crate::object::{self, decode, meta_text};
+use crate::registry::interception::Operation;
 use crate::registry::{DeleteOptions, WriteRequest};
 
 impl Call {
     pub(super) async fn evict(&self, body: &[u8]) -> Result<Response, ApiError> {
         let options = self.options(false)?;
         let media = request_body::media_type(&self.headers);
-        let (eviction, _) = decode::object(&EVICTION, media, body, options.validation)?;
+        let (mut eviction, _) = decode::object(&EVICTION, None, media, body, options.validation)?;
+        self.intercept(&self.request(&options), Operation::Create, &mut eviction).await?;
         let (info, registry) = (&self.info, &self.server.registry);
         let given = meta_text(&eviction, "name");
         if !given.is_empty() && given != info.name {
@@ -44,6 +46,7 @@ impl Call {
         self.mark(&mut deletion, is_dry_run).await?;
         let request = WriteRequest {
             verb: "delete",
+ is_admitted: true,
             subresource: String::new(),
             dry_run: is_dry_run,
             ..self.request(&options)
@@ -59,6 +62,7 @@ impl Call {
         let info = &self.info;
         let request = WriteRequest {
             subresource: "status".to_string(),
+ is_admitted: true,
             dry_run: is_dry_run,
             ..WriteRequest::internal("update", info.kind, &info.namespace, &info.name)
         };
@@ -91,6 +95,7 @@ impl Call {
     ) -> Result<(), ApiError> {
         let request = WriteRequest {
             subresource: "status".to_string(),
+ is_admitted: true,
             dry_run: is_dry_run,
             ..WriteRequest::internal("update", kind, &self.info.namespace, name)
         };

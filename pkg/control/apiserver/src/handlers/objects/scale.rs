@@ -5,21 +5,26 @@ use bytes::Bytes;
 use serde_json::Value;
 use svcnet_api::ApiError;
 use svcnet_api::registry::SCALE;
+use svcnet_crd::definition::Scale;
 
 use super::{Call, read, request_body};
 use crate::object::decode::{self, FieldValidation};
 use crate::object::patch::{self, PatchKind};
 use crate::object::{self, managed, scale};
+use crate::registry::WriteResult;
 
 /// Derives a new Scale from the current one.
 type Change = Box<dyn Fn(&Value) -> Result<Value, ApiError> + Send + Sync>;
 
 impl Call {
-    pub(super) fn scale(&self) -> Result<Response, ApiError> {
-        let info = &self.info;
-        let entry = self.server.registry.get(info.kind, &info.namespace, &info.name);
-        let entry = entry.ok_or_else(|| ApiError::not_found(info.kind, &info.name))?;
-        self.scale_of(&object::parse(&entry)?)
+    pub(super) async fn scale(&self) -> Result<Response, ApiError> {
+        let workload = object::parse(&read::one(&self.server.registry, &self.info, self.custom.as_ref()).await?)?;
+        scale::check_present(&workload, self.scale_paths())?;
+        self.scale_of(&workload)
+    }
+
+    fn scale_paths(&self) -> Option<&Scale> {
+        self.custom.as_ref()?.version().scale.as_ref()
     }
 
     /// Changes the number of replicas, given a complete Scale or a patch.
@@ -34,20 +39,21 @@ impl Call {
             let (patch, _) = patch::parse(how, body)?;
             Box::new(move |current| {
                 let mut new = patch::apply(&SCALE, how, &patch, current)?;
-                decode::checked(&SCALE, &mut new, &[], FieldValidation::Ignore)?;
+                decode::checked(&SCALE, None, &mut new, &[], FieldValidation::Ignore)?;
                 Ok(new)
             })
         } else {
-            let (scale, _) = decode::object(&SCALE, media, body, options.validation)?;
+            let (scale, _) = decode::object(&SCALE, None, media, body, options.validation)?;
             Box::new(move |_| Ok(scale.clone()))
         };
-        let rescale = |workload: &Value| scale::apply(workload, &change(&scale::of(workload))?);
+        let paths = self.scale_paths();
+        let rescale = |workload: &Value| scale::apply(workload, &change(&scale::of(workload, paths))?, paths);
         let done = self
             .server
             .registry
             .modify(self.request(&options), rescale)
             .await?;
-        self.scale_of(&serde_json::from_slice(&done.object).map_err(ApiError::internal)?)
+        self.rescaled(&done).await
     }
 
     /// Applies a Scale. Its field belongs to the same managers as `spec.replicas` of the workload.
@@ -55,14 +61,19 @@ impl Call {
         let options = self.options(true)?;
         let (patch, strict_errors) = patch::parse(PatchKind::Apply, body)?;
         patch::check_applied(&SCALE, &patch)?;
-        managed::check(&SCALE, &patch)?;
-        let workload = scale::applied(self.info.kind, &patch);
+        managed::check(&SCALE, None, &patch)?;
+        let workload = scale::applied(self.info.kind, &patch, self.scale_paths())?;
         let (done, _) = self.merge_applied(&workload, &strict_errors, &options).await?;
-        self.scale_of(&serde_json::from_slice(&done.object).map_err(ApiError::internal)?)
+        self.rescaled(&done).await
+    }
+
+    async fn rescaled(&self, done: &WriteResult) -> Result<Response, ApiError> {
+        let workload = serde_json::from_slice(&self.served(done).await?).map_err(ApiError::internal)?;
+        Ok(self.with_warnings(self.scale_of(&workload)?, Vec::new()))
     }
 
     fn scale_of(&self, workload: &Value) -> Result<Response, ApiError> {
-        let scale = Bytes::from(scale::of(workload).to_string());
-        read::render(&SCALE, 200, &scale, &self.query, self.form)
+        let scale = Bytes::from(scale::of(workload, self.scale_paths()).to_string());
+        read::render(&SCALE, None, 200, &scale, &self.query, self.form)
     }
 }

@@ -3,8 +3,8 @@
 
 use serde_json::Value;
 use svcnet_api::meta;
-use svcnet_api::schema::SchemaNode;
 
+use super::shape::Shape;
 use super::merge::compare;
 use super::set::Set;
 use super::walk::fields_of;
@@ -15,7 +15,7 @@ const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 const ANNOTATIONS_SIZE_MAX: usize = 256 * 1024;
 
 /// The fields that client-side apply has set and that are unchanged.
-pub(super) fn fields(live: &Value, api_version: &str, schema: Option<SchemaNode>) -> Set {
+pub(super) fn fields(live: &Value, api_version: &str, schema: Option<Shape>) -> Set {
     let last = meta::annotation(live, ANNOTATION).and_then(|text| serde_json::from_str::<Value>(text).ok());
     let Some(last) = last.filter(|l| l.get("apiVersion").and_then(Value::as_str) == Some(api_version)) else {
         return Set::default();

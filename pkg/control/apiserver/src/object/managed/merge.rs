@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde_json::{Map, Value};
-use svcnet_api::schema::SchemaNode;
 
+use super::shape::Shape;
 use super::path::{Path, PathElement};
 use super::set::Set;
 use super::walk::{MergeType, entries, indexed, items, shape, step_to};
@@ -34,13 +34,13 @@ impl Comparison {
     }
 }
 
-pub(crate) fn compare(old: &Value, new: &Value, schema: Option<SchemaNode>) -> Comparison {
+pub(crate) fn compare(old: &Value, new: &Value, schema: Option<Shape>) -> Comparison {
     let mut found = Comparison::default();
     compare_at([Some(old), Some(new)], schema, &mut Path::default(), &mut found);
     found
 }
 
-fn compare_at(both: [Option<&Value>; 2], schema: Option<SchemaNode>, at: &mut Path, found: &mut Comparison) {
+fn compare_at(both: [Option<&Value>; 2], schema: Option<Shape>, at: &mut Path, found: &mut Comparison) {
     let [old, new] = both;
     let leaf = match shape(schema, both) {
         MergeType::Leaf => true,
@@ -79,7 +79,7 @@ fn compare_at(both: [Option<&Value>; 2], schema: Option<SchemaNode>, at: &mut Pa
         at.within(step.clone(), |at| match (old, new) {
             ([] | [_], [] | [_]) => {
                 let children = [old.first().copied(), new.first().copied()];
-                compare_at(children, schema.and_then(SchemaNode::items), at, found);
+                compare_at(children, schema.and_then(Shape::items), at, found);
             }
             // Items with the same key are compared as one.
             ([], _) => found.added.insert(at),
@@ -92,11 +92,11 @@ fn compare_at(both: [Option<&Value>; 2], schema: Option<SchemaNode>, at: &mut Pa
 
 /// Merges an applied configuration into an object: nothing is removed, and the configuration's values win.
 /// [`validate`](super::walk::validate) has checked the configuration.
-pub(crate) fn merge(live: &Value, applied: &Value, schema: Option<SchemaNode>) -> Value {
+pub(crate) fn merge(live: &Value, applied: &Value, schema: Option<Shape>) -> Value {
     merge_at(Some(live), Some(applied), schema).unwrap_or_default()
 }
 
-fn merge_at(live: Option<&Value>, applied: Option<&Value>, schema: Option<SchemaNode>) -> Option<Value> {
+fn merge_at(live: Option<&Value>, applied: Option<&Value>, schema: Option<Shape>) -> Option<Value> {
     let both = [live, applied];
     let whole = || applied.or(live).cloned();
     match shape(schema, both) {
@@ -125,8 +125,8 @@ fn merge_at(live: Option<&Value>, applied: Option<&Value>, schema: Option<Schema
 }
 
 /// Merges the items of two lists, in the order of the applied one. Other items keep their place among them.
-fn merge_lists(live: &[Value], applied: &[Value], schema: Option<SchemaNode>) -> Vec<Value> {
-    let below = schema.and_then(SchemaNode::items);
+fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<Value> {
+    let below = schema.and_then(Shape::items);
     let named = |list: &[Value]| -> Vec<(PathElement, Value)> {
         let steps = list
             .iter()
@@ -187,7 +187,7 @@ fn merge_lists(live: &[Value], applied: &[Value], schema: Option<SchemaNode>) ->
 }
 
 /// The object without these fields. Containers that become empty are null, which the decoder drops.
-pub(crate) fn remove(object: &Value, gone: &Set, schema: Option<SchemaNode>) -> Value {
+pub(crate) fn remove(object: &Value, gone: &Set, schema: Option<Shape>) -> Value {
     match shape(schema, [Some(object), None]) {
         MergeType::Leaf if object.is_object() || object.is_array() => Value::Null,
         MergeType::Leaf => object.clone(),
@@ -222,7 +222,7 @@ pub(crate) fn remove(object: &Value, gone: &Set, schema: Option<SchemaNode>) -> 
                     return None;
                 }
                 Some(match gone.below(&step) {
-                    Some(gone) => remove(item, gone, schema.and_then(SchemaNode::items)),
+                    Some(gone) => remove(item, gone, schema.and_then(Shape::items)),
                     None => item.clone(),
                 })
             });

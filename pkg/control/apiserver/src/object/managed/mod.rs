@@ -18,6 +18,7 @@ mod merge;
 mod owners;
 mod path;
 mod set;
+mod shape;
 mod updater;
 mod walk;
 
@@ -30,11 +31,13 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use svcnet_api::schema::{self, SchemaNode};
+use svcnet_crd::schema::Schema;
 use svcnet_api::{ApiError, Kind, Reason};
 
 use self::owners::{Conflict, ManagedFieldsEntry, Manager, Operation, Owners};
 use self::path::Path;
 use self::set::Set;
+use self::shape::Shape;
 use self::updater::Updater;
 use super::{meta_text, metadata};
 
@@ -50,6 +53,8 @@ const KUBECTL: &str = "kubectl";
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Writer<'a> {
     pub(crate) kind: &'static Kind,
+    /// The schema of a custom kind.
+    pub(crate) schema: Option<&'a Schema>,
     pub(crate) subresource: &'a str,
     /// Empty if unknown.
     pub(crate) manager: &'a str,
@@ -133,8 +138,8 @@ pub(crate) fn update(writer: Writer<'_>, live: &Value, new: &mut Value) {
 
 /// Rejects a configuration that does not match the schema of its kind, with kube-apiserver's status (500) and
 /// message.
-pub(crate) fn check(kind: &Kind, applied: &Value) -> Result<(), ApiError> {
-    let errors = walk::validate(applied, SchemaNode::root(kind));
+pub(crate) fn check(kind: &Kind, schema: Option<&Schema>, applied: &Value) -> Result<(), ApiError> {
+    let errors = walk::validate(applied, Shape::root(kind, schema));
     if errors.is_empty() {
         Ok(())
     } else {
@@ -152,11 +157,11 @@ pub(crate) fn apply(
     applied: &Value,
     force: bool,
 ) -> Result<Value, ApiError> {
-    let schema = SchemaNode::root(writer.kind);
+    let schema = Shape::root(writer.kind, writer.schema);
     if owners::managed_fields(applied).is_some_and(|given| !given.is_null()) {
         return Err(ApiError::bad_request("metadata.managedFields must be nil"));
     }
-    check(writer.kind, applied)?;
+    check(writer.kind, writer.schema, applied)?;
     let mut owners =
         Owners::of(live).map_err(|e| ApiError::internal(format!("failed to decode managed fields: {e}")))?;
     if owners.is_empty() {
@@ -203,9 +208,9 @@ impl Writer<'_> {
         Manager::new(name, operation, &self.kind.api_version(), self.subresource)
     }
 
-    fn updater<'a>(&self, api_version: &'a str) -> Updater<'a> {
+    fn updater<'a>(&'a self, api_version: &'a str) -> Updater<'a> {
         Updater {
-            schema: SchemaNode::root(self.kind),
+            schema: Shape::root(self.kind, self.schema),
             api_version,
             reset: reset_fields(self.kind, self.subresource),
         }

@@ -6,8 +6,8 @@ use std::fmt;
 
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
-use svcnet_api::schema::SchemaNode;
 
+use super::shape::Shape;
 use super::path::Path;
 use super::set::{Set, SetError};
 
@@ -212,7 +212,7 @@ impl ManagedFieldsEntry {
     }
 
     /// The owned fields, including their parent structs.
-    pub(crate) fn named(&self, schema: Option<SchemaNode>) -> Set {
+    pub(crate) fn named(&self, schema: Option<Shape>) -> Set {
         self.fields.with_named_members(schema)
     }
 }

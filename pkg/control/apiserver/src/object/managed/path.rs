@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde_json::Value;
-use svcnet_api::schema::SchemaNode;
+
+use super::shape::Shape;
 
 /// One step of a path. Values are held as canonical JSON, so that equal steps have equal text.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,7 +41,7 @@ pub(crate) enum StepError {
 
 impl PathElement {
     /// The step to an item of a list with keys.
-    pub(crate) fn keyed(list: SchemaNode, item: &Value) -> Result<Self, StepError> {
+    pub(crate) fn keyed(list: Shape, item: &Value) -> Result<Self, StepError> {
         let fields = match item {
             Value::Object(fields) => fields,
             Value::Null => return Err(StepError::NullItem),
@@ -50,7 +51,7 @@ impl PathElement {
         for name in list.list_map_keys() {
             let value = match fields.get(name) {
                 Some(value) => value.clone(),
-                None => key_default(name).ok_or_else(|| StepError::KeyMissing(name.clone()))?,
+                None => list.key_default(name).ok_or_else(|| StepError::KeyMissing(name.clone()))?,
             };
             keys.insert(name.as_str(), value);
         }
@@ -91,12 +92,6 @@ impl PathElement {
             _ => None,
         }
     }
-}
-
-/// The default of a key field. Only the `protocol` of ports has one; the package that the schemas are
-/// generated from omits defaults.
-fn key_default(name: &str) -> Option<Value> {
-    (name == "protocol").then(|| "TCP".into())
 }
 
 /// Formats the step as in conflict messages: `.spec`, `[port=80,protocol="TCP"]`, `[="a"]`.

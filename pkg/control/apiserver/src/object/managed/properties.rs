@@ -96,7 +96,7 @@ proptest! {
                 json_patch::merge(new, &part);
             });
             let stored = object.stored.as_ref().unwrap();
-            let schema = SchemaNode::root(object.kind);
+            let schema = Shape::root(object.kind, None);
             let there = walk::fields_of(stored, schema).with_named_members(schema);
             let owned = Owners::of(stored).unwrap().fields();
             for path in owned.paths() {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
-use svcnet_api::schema::SchemaNode;
 
+use super::shape::Shape;
 use super::path::{Path, PathElement};
 
 /// A set of paths, as a tree. A path does not include the paths below it.
@@ -132,14 +132,14 @@ impl Set {
     /// Adds the struct fields that have members below them (`EnsureNamedFieldsAreMembers`): the owner of
     /// `.spec.type` also owns `.spec`, but the owner of one label does not own the map of labels.
     #[must_use]
-    pub(crate) fn with_named_members(&self, schema: Option<SchemaNode>) -> Self {
+    pub(crate) fn with_named_members(&self, schema: Option<Shape>) -> Self {
         let all = self.0.iter().map(|(step, node)| {
             let (named, below) = match step {
                 PathElement::Field(name) => (
                     schema.and_then(|s| s.property(name)).is_some(),
                     schema.and_then(|s| s.child(name)),
                 ),
-                _ => (false, schema.and_then(SchemaNode::items)),
+                _ => (false, schema.and_then(Shape::items)),
             };
             let node = Node {
                 member: node.member || named,

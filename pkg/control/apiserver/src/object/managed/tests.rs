@@ -39,6 +39,7 @@ impl Object {
         let now = self.now();
         let writer = Writer {
             kind: self.kind,
+            schema: None,
             subresource,
             manager,
             now: &now,
@@ -63,6 +64,7 @@ impl Object {
         let now = self.now();
         let writer = Writer {
             kind: self.kind,
+            schema: None,
             subresource: "",
             manager,
             now: &now,

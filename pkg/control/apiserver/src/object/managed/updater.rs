@@ -1,15 +1,15 @@
 //! Updates the owners of an object's fields for a write (structured-merge-diff, merge/update.go).
 
 use serde_json::Value;
-use svcnet_api::schema::SchemaNode;
 
+use super::shape::Shape;
 use super::merge::{Comparison, compare, merge, remove};
 use super::owners::{Conflict, ManagedFieldsEntry, Manager, Owners};
 use super::set::Set;
 use super::walk::fields_of;
 
 pub(crate) struct Updater<'a> {
-    pub(crate) schema: Option<SchemaNode>,
+    pub(crate) schema: Option<Shape<'a>>,
     pub(crate) api_version: &'a str,
     /// Fields that a write of this (sub)resource cannot change.
     pub(crate) reset: Set,

@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
-use svcnet_api::schema::{SchemaNode, Type};
+use svcnet_api::schema::Type;
 
+use super::shape::Shape;
 use super::path::{Path, PathElement, StepError};
 use super::set::Set;
 
@@ -22,12 +23,12 @@ pub(crate) enum MergeType {
 
 /// The shape of these values, which have the same path. Without a schema the values decide
 /// (`__untyped_deduced_`): maps are merged by key, lists are atomic.
-pub(crate) fn shape(schema: Option<SchemaNode>, values: [Option<&Value>; 2]) -> MergeType {
+pub(crate) fn shape(schema: Option<Shape>, values: [Option<&Value>; 2]) -> MergeType {
     let given = || values.into_iter().flatten().filter(|v| !v.is_null());
-    match schema.map(SchemaNode::type_) {
+    match schema.map(Shape::type_) {
         None | Some(Type::Any) if given().next().is_some() && given().all(Value::is_object) => MergeType::Map,
         Some(Type::Object | Type::Map) if schema.is_some_and(|s| !s.atomic_map()) => MergeType::Map,
-        Some(Type::List) if matches!(schema.and_then(SchemaNode::list_type), Some("set" | "map")) => {
+        Some(Type::List) if matches!(schema.and_then(Shape::list_type), Some("set" | "map")) => {
             MergeType::List
         }
         _ => MergeType::Leaf,
@@ -50,7 +51,7 @@ pub(crate) fn items(value: Option<&Value>) -> &[Value] {
 }
 
 /// The step to an item of an associative list.
-pub(crate) fn step_to(list: Option<SchemaNode>, item: &Value) -> Result<PathElement, StepError> {
+pub(crate) fn step_to(list: Option<Shape>, item: &Value) -> Result<PathElement, StepError> {
     match list {
         Some(list) if list.list_type() == Some("map") => PathElement::keyed(list, item),
         _ => PathElement::of_set(item),
@@ -58,7 +59,7 @@ pub(crate) fn step_to(list: Option<SchemaNode>, item: &Value) -> Result<PathElem
 }
 
 /// The items of a list by the steps to them. Items without a step are left out.
-pub(crate) fn indexed(list: Option<SchemaNode>, items: &[Value]) -> BTreeMap<PathElement, Vec<&Value>> {
+pub(crate) fn indexed(list: Option<Shape>, items: &[Value]) -> BTreeMap<PathElement, Vec<&Value>> {
     let mut found: BTreeMap<PathElement, Vec<&Value>> = BTreeMap::new();
     for item in items {
         if let Ok(step) = step_to(list, item) {
@@ -69,13 +70,13 @@ pub(crate) fn indexed(list: Option<SchemaNode>, items: &[Value]) -> BTreeMap<Pat
 }
 
 /// All fields of an object.
-pub(crate) fn fields_of(object: &Value, schema: Option<SchemaNode>) -> Set {
+pub(crate) fn fields_of(object: &Value, schema: Option<Shape>) -> Set {
     let mut found = Set::default();
     gather(object, schema, &mut Path::default(), &mut found);
     found
 }
 
-fn gather(value: &Value, schema: Option<SchemaNode>, at: &mut Path, found: &mut Set) {
+fn gather(value: &Value, schema: Option<Shape>, at: &mut Path, found: &mut Set) {
     match shape(schema, [Some(value), None]) {
         MergeType::Leaf => found.insert(at),
         MergeType::Map => {
@@ -93,7 +94,7 @@ fn gather(value: &Value, schema: Option<SchemaNode>, at: &mut Path, found: &mut 
             }
         }
         MergeType::List => {
-            let below = schema.and_then(SchemaNode::items);
+            let below = schema.and_then(Shape::items);
             for (step, same) in indexed(schema, items(Some(value))) {
                 at.within(step, |at| {
                     // Items with the same key are owned together.
@@ -108,13 +109,13 @@ fn gather(value: &Value, schema: Option<SchemaNode>, at: &mut Path, found: &mut 
 }
 
 /// The schema violations of a configuration, with structured-merge-diff's messages.
-pub(crate) fn validate(object: &Value, schema: Option<SchemaNode>) -> Vec<String> {
+pub(crate) fn validate(object: &Value, schema: Option<Shape>) -> Vec<String> {
     let mut errors = Vec::new();
     check(object, schema, &mut Path::default(), &mut errors);
     errors
 }
 
-fn check(value: &Value, schema: Option<SchemaNode>, at: &mut Path, errors: &mut Vec<String>) {
+fn check(value: &Value, schema: Option<Shape>, at: &mut Path, errors: &mut Vec<String>) {
     let Some(schema) = schema.filter(|s| s.type_() != Type::Any && !value.is_null()) else {
         return;
     };
@@ -140,7 +141,7 @@ fn check(value: &Value, schema: Option<SchemaNode>, at: &mut Path, errors: &mut 
     }
 }
 
-fn check_list(items: &[Value], schema: SchemaNode, at: &mut Path, errors: &mut Vec<String>) {
+fn check_list(items: &[Value], schema: Shape, at: &mut Path, errors: &mut Vec<String>) {
     let associative = matches!(schema.list_type(), Some("set" | "map"));
     let mut seen = BTreeSet::new();
     for (index, item) in items.iter().enumerate() {

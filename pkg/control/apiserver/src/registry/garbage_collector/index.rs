@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use serde::Deserialize;
 use svcnet_api::Kind;
-use svcnet_api::registry::by_kind;
 use svcnet_api::types::ObjectKey;
 use svcnet_store::Event;
 
@@ -150,15 +149,15 @@ struct Held {
 }
 
 impl Index {
-    /// Replaces all objects of a kind.
-    pub(super) fn replace(&mut self, kind: &'static Kind, all: impl Iterator<Item = Meta>) {
-        let is_of = |id: &Id| std::ptr::eq(id.kind, kind);
+    /// Replaces all objects of the kinds that `is_replaced` selects.
+    pub(super) fn replace(&mut self, is_replaced: impl Fn(&Kind) -> bool, all: impl Iterator<Item = (&'static Kind, Meta)>) {
+        let is_of = |id: &Id| is_replaced(id.kind);
         let before: Vec<Id> = self.named.keys().filter(|id| is_of(id)).cloned().collect();
         for id in before {
             self.forget(&id);
         }
         self.held.retain(|_, held| !is_of(&held.id));
-        for meta in all.filter(Meta::is_relevant) {
+        for (kind, meta) in all.filter(|(_, meta)| meta.is_relevant()) {
             self.put(kind, &meta);
         }
     }
@@ -251,7 +250,7 @@ impl Index {
 
 /// The state of an owner. Owners of unknown kinds, or in a namespace where they cannot be, count as present.
 pub(super) fn owner(registry: &Registry, of: &Id, owner: &Reference) -> Owner {
-    let Some(kind) = by_kind(&owner.api_version, &owner.kind).map(Kind::stored) else {
+    let Some(kind) = registry.catalog.owner_kind(&owner.api_version, &owner.kind) else {
         return Owner::Present;
     };
     let namespace = match (kind.namespaced, of.key.namespace.as_str()) {
@@ -272,6 +271,7 @@ pub(super) fn owner(registry: &Registry, of: &Id, owner: &Reference) -> Owner {
 mod tests {
     use bytes::Bytes;
     use serde_json::{Value, json};
+    use svcnet_api::registry::by_kind;
 
     use super::*;
 

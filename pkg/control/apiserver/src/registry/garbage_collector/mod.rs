@@ -16,7 +16,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use svcnet_api::registry::stored_kinds;
 use svcnet_api::{ApiError, FieldError, FieldPath, Kind, Reason};
-use svcnet_store::{Event, Range, WatchError};
+use svcnet_store::{Collection, Entry, Event, Range, WatchError};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use self::index::{Id, Index, Meta, Owner};
 use self::queue::Queue;
 use super::delete::DeleteOptions;
-use super::{Registry, WriteRequest};
+use super::{Registry, WriteRequest, place};
 use crate::object;
 
 /// metav1.FinalizerDeleteDependents.
@@ -82,19 +82,45 @@ impl Propagation {
     }
 }
 
+/// A collection of the store.
+#[derive(Clone, Copy)]
+enum Source {
+    BuiltIn(&'static Kind),
+    /// A collection that custom kinds share.
+    Shared(Collection),
+}
+
 /// An update of the index.
 enum Update {
-    /// All objects of a kind.
-    All(&'static Kind, Vec<bytes::Bytes>),
-    Change(&'static Kind, Arc<Event>),
+    /// All objects of a collection, by path.
+    All(Source, Vec<(Arc<str>, Entry)>),
+    Change(Source, Arc<Event>),
+}
+
+impl Source {
+    fn collection(self, registry: &Registry) -> Collection {
+        match self {
+            Self::BuiltIn(kind) => registry.collection(kind),
+            Self::Shared(collection) => collection,
+        }
+    }
+
+    /// The kind of the object at a path.
+    fn kind(self, registry: &Registry, path: &str) -> Option<&'static Kind> {
+        match self {
+            Self::BuiltIn(kind) => Some(kind),
+            Self::Shared(_) => registry.catalog.last_stored(place::resource_of(path)),
+        }
+    }
 }
 
 /// Runs the garbage collector until shutdown.
 pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
     let (sender, mut updates) = mpsc::channel(QUEUE_MAX);
     let mut followers = tokio::task::JoinSet::new();
-    for kind in stored_kinds() {
-        followers.spawn(follow(registry.clone(), kind, sender.clone()));
+    let shared = registry.shared_collections.iter().copied().map(Source::Shared);
+    for source in stored_kinds().map(Source::BuiltIn).chain(shared) {
+        followers.spawn(follow(registry.clone(), source, sender.clone()));
     }
     drop(sender);
 
@@ -102,7 +128,7 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
         registry,
         index: Index::default(),
         queue: Queue::default(),
-        unlisted: stored_kinds().count(),
+        unlisted: followers.len(),
     };
     while !shutdown.is_cancelled() {
         // Updates come first, so that checks see a recent index, and many changes of one object cause one
@@ -130,11 +156,10 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
     }
 }
 
-async fn follow(registry: Arc<Registry>, kind: &'static Kind, sender: mpsc::Sender<Update>) {
-    let collection = registry.collection(kind);
+async fn follow(registry: Arc<Registry>, source: Source, sender: mpsc::Sender<Update>) {
+    let collection = source.collection(&registry);
     while let Ok(snapshot) = registry.store.list(collection, &Range::default(), None) {
-        let values = snapshot.entries.into_iter().map(|(_, entry)| entry.value);
-        if sender.send(Update::All(kind, values.collect())).await.is_err() {
+        if sender.send(Update::All(source, snapshot.entries)).await.is_err() {
             return;
         }
         let Ok(mut changes) = registry.store.watch(collection, snapshot.revision) else {
@@ -144,7 +169,7 @@ async fn follow(registry: Arc<Registry>, kind: &'static Kind, sender: mpsc::Send
             match changes.next().await {
                 Ok(pending) => {
                     for event in pending.events {
-                        if sender.send(Update::Change(kind, event)).await.is_err() {
+                        if sender.send(Update::Change(source, event)).await.is_err() {
                             return;
                         }
                     }
@@ -160,7 +185,7 @@ struct Collector {
     registry: Arc<Registry>,
     index: Index,
     queue: Queue,
-    /// Number of kinds that are not listed yet. Nothing is checked before, because the index would lack
+    /// Number of collections that are not listed yet. Nothing is checked before, because the index would lack
     /// dependents.
     unlisted: usize,
 }
@@ -168,16 +193,20 @@ struct Collector {
 impl Collector {
     fn update(&mut self, update: Update) {
         let touched = match update {
-            Update::All(kind, values) => {
-                self.index
-                    .replace(kind, values.iter().filter_map(|value| Meta::parse(value)));
+            Update::All(source, entries) => {
+                let (registry, collection) = (&self.registry, source.collection(&self.registry));
+                let objects = entries.iter().filter_map(|(path, entry)| Some((source.kind(registry, path)?, Meta::parse(&entry.value)?)));
+                self.index.replace(|kind| registry.collection(kind) == collection, objects);
                 self.unlisted = self.unlisted.saturating_sub(1);
                 if self.unlisted > 0 {
                     return;
                 }
                 self.index.ids()
             }
-            Update::Change(kind, event) => self.index.change(kind, &event),
+            Update::Change(source, event) => match source.kind(&self.registry, &event.path) {
+                Some(kind) => self.index.change(kind, &event),
+                None => return,
+            },
         };
 
         if self.unlisted == 0 {
@@ -261,7 +290,7 @@ impl Collector {
             object.name = id.key.name,
             "deleting a dependent object"
         );
-        let deleted = self.registry.delete(request(id, "delete"), &options).await;
+        let deleted = self.registry.delete(self.request(id, "delete"), &options).await;
         deleted.map(|_| ())
     }
 
@@ -327,11 +356,13 @@ impl Collector {
         id: &Id,
         change: impl Fn(&Value) -> Result<Value, ApiError>,
     ) -> Result<(), ApiError> {
-        let patched = self.registry.modify(request(id, "patch"), change).await;
+        let patched = self.registry.modify(self.request(id, "patch"), change).await;
         patched.map(|_| ())
     }
-}
 
-fn request(id: &Id, verb: &'static str) -> WriteRequest {
-    WriteRequest::internal(verb, id.kind, &id.key.namespace, &id.key.name)
+    fn request(&self, id: &Id, verb: &'static str) -> WriteRequest {
+        // The storage version of a custom kind may have changed since the object was indexed.
+        let custom = id.kind.defined.and_then(|_| self.registry.catalog.last_stored(&id.kind.resource()));
+        WriteRequest::internal(verb, custom.unwrap_or(id.kind), &id.key.namespace, &id.key.name)
+    }
 }

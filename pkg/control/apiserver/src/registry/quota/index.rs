@@ -15,7 +15,7 @@ use svcnet_api::types::{Total, Usage};
 use svcnet_store::{Range, Watcher};
 
 use crate::object::meta_text;
-use crate::registry::Registry;
+use crate::registry::{Place, Registry};
 use crate::registry::delete::{deletion_time, grace_period, later};
 
 /// The uid of a quota, and the resource that is counted.
@@ -53,7 +53,7 @@ impl UsageIndex {
 
         let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
         let scopes = json!([quota["spec"]["scopes"], quota["spec"]["scopeSelector"]]);
-        if tally.scopes != scopes || tally.apply_changes(quota, kind).is_none() {
+        if tally.scopes != scopes || tally.apply_changes(&registry.place(kind), quota, kind).is_none() {
             *tally = Tally::list(registry, quota, kind, scopes);
         }
 
@@ -70,13 +70,13 @@ impl UsageIndex {
 
 impl Tally {
     fn list(registry: &Registry, quota: &Value, kind: &Kind, scopes: Value) -> Self {
-        let collection = registry.collection(kind);
+        let place = registry.place(kind);
         let range = Range {
             namespace: Some(meta_text(quota, "namespace").to_string()),
             ..Range::default()
         };
         // Only lists at a given revision can fail.
-        let Ok(snapshot) = registry.store.list(collection, &range, None) else {
+        let Ok(snapshot) = place.list(&registry.store, &range, None) else {
             return Self::default();
         };
 
@@ -86,19 +86,19 @@ impl Tally {
                 sum.add(kind, &object);
             }
         }
-        let watcher = registry.store.watch(collection, snapshot.revision).ok();
+        let watcher = registry.store.watch(place.collection, snapshot.revision).ok();
         Self { scopes, watcher, sum }
     }
 
     /// Returns `None` if the objects must be listed again.
-    fn apply_changes(&mut self, quota: &Value, kind: &Kind) -> Option<()> {
+    fn apply_changes(&mut self, place: &Place, quota: &Value, kind: &Kind) -> Option<()> {
         let namespace = meta_text(quota, "namespace");
         loop {
             let pending = self.watcher.as_mut()?.pending().ok()?;
             for event in pending
                 .events
                 .iter()
-                .filter(|event| event.namespace() == namespace)
+                .filter(|event| place.concerns(event, namespace))
             {
                 let previous = event.previous.as_ref();
                 if let Some(old) = previous.and_then(|entry| counted(quota, kind, &entry.value)) {

@@ -1,0 +1,86 @@
+//! Requests that delete an object or a collection.
+
+use axum::response::Response;
+use serde_json::{Value, json};
+use svcnet_api::{ApiError, Kind, Reason};
+
+use super::{Call, read, request_body};
+use crate::http::{Query, response};
+use crate::object::{self, decode};
+use crate::registry::{DeleteOptions, Outcome, WriteRequest};
+
+impl Call {
+    pub(super) async fn delete(&self, body: &[u8]) -> Result<Response, ApiError> {
+        let (request, options) = self.deletion(body)?;
+        let done = self.server.registry.delete(request, &options).await?;
+        let kind = self.info.kind;
+        if done.outcome == Outcome::Terminating || kind.returns_deleted {
+            return self.written(&done, Vec::new()).await;
+        }
+        let status = deletion_status(kind, &self.info.name, &done.object);
+        Ok(self.with_warnings(response::json(200, &status), Vec::new()))
+    }
+
+    /// The options of a deletion are in its body: `DeleteOptions` in JSON, YAML or protobuf. Without a body
+    /// they are in the query.
+    fn deletion(&self, body: &[u8]) -> Result<(WriteRequest, DeleteOptions), ApiError> {
+        let mut request = self.request(&self.options(false)?);
+        let given = match body {
+            [] => delete_parameters(&self.query)?,
+            body => decode::value(request_body::media_type(&self.headers), body)?.0,
+        };
+        let options = DeleteOptions::of(&given)?;
+        request.dry_run |= options.dry_run;
+        request.options = given;
+        Ok((request, options))
+    }
+
+    pub(super) async fn delete_collection(&self, body: &[u8]) -> Result<Response, ApiError> {
+        let (request, options) = self.deletion(body)?;
+        let registry = &self.server.registry;
+        let mut deleted = Vec::new();
+        for name in read::names(registry, &self.info, self.custom.as_ref(), &self.query).await? {
+            let request = WriteRequest {
+                name,
+                ..request.clone()
+            };
+            match registry.delete(request, &options).await {
+                Ok(done) => deleted.push(self.served(&done).await?),
+                // Another client deleted it first.
+                Err(error) if error.reason == Reason::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let revision = registry.store.revision();
+        Ok(self.with_warnings(read::deleted_list(self.info.kind, deleted, revision), Vec::new()))
+    }
+}
+
+fn delete_parameters(query: &Query) -> Result<Value, ApiError> {
+    let mut options = json!({});
+    if let Some(seconds) = query.get("gracePeriodSeconds") {
+        let seconds: i64 = seconds.parse().map_err(|_| {
+            let why = format!("strconv.ParseInt: parsing {seconds:?}: invalid syntax");
+            ApiError::bad_request(why)
+        })?;
+        options["gracePeriodSeconds"] = seconds.into();
+    }
+    if let Some(policy) = query.get("propagationPolicy") {
+        options["propagationPolicy"] = policy.into();
+    }
+    if query.get("orphanDependents").is_some() {
+        options["orphanDependents"] = query.flag("orphanDependents").into();
+    }
+    Ok(options)
+}
+
+/// The response to a deletion after which the object is gone.
+fn deletion_status(kind: &Kind, name: &str, object: &[u8]) -> Value {
+    let object: Value = serde_json::from_slice(object).unwrap_or_default();
+    let uid = object::meta_text(&object, "uid");
+    let mut details = json!({"name": name, "kind": kind.plural, "uid": uid});
+    if !kind.group.is_empty() {
+        details["group"] = kind.group.into();
+    }
+    json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details})
+}

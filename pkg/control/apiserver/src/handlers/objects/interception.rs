@@ -1,0 +1,78 @@
+//! Webhooks and policies for subresources whose objects are not stored: bindings, evictions, token requests,
+//! and the options of connections.
+
+use serde_json::{Value, json};
+use svcnet_api::ApiError;
+
+use super::{Call, verbs};
+use crate::auth::{LOG, PROXY};
+use crate::http::request_info;
+use crate::registry::WriteRequest;
+use crate::registry::interception::{Chain, Operation};
+
+impl Call {
+    pub(super) async fn intercept(&self, request: &WriteRequest, operation: Operation, object: &mut Value) -> Result<(), ApiError> {
+        let registry = &self.server.registry;
+        let Some(chain) = Chain::of(registry, request, operation).filter(|_| object.is_object()) else {
+            return Ok(());
+        };
+
+        let version = verbs::foreign_kind(&request.subresource).map_or_else(|| "v1".to_string(), |kind| kind.api_version());
+        object["apiVersion"] = version.into();
+        object["kind"] = verbs::kind_of(request.kind, &request.subresource).into();
+        chain.mutate(registry, request, None, Some(object)).await?;
+        chain.validate(registry, request, None, Some(object)).await
+    }
+
+    /// Admits `exec`, `attach`, `portforward` or `proxy`.
+    pub(super) async fn intercept_connect(&self, path: &str) -> Result<(), ApiError> {
+        let info = &self.info;
+        if info.subresource == LOG {
+            return Ok(());
+        }
+
+        let request = WriteRequest {
+            user: self.user.clone(),
+            subresource: info.subresource.clone(),
+            notes: self.admission.clone(),
+            ..WriteRequest::internal(info.verb, info.kind, &info.namespace, &info.name)
+        };
+        let options = self.connect_options(path);
+        let mut admitted = options.clone();
+        self.intercept(&request, Operation::Connect, &mut admitted).await?;
+
+        // The request is forwarded with its own query, so a patch must not be ignored silently.
+        admitted.as_object_mut().map(|fields| (fields.remove("apiVersion"), fields.remove("kind")));
+        if admitted == options {
+            return Ok(());
+        }
+        let why = format!("a mutating webhook changed the options of {}, which svcnet does not support", info.subresource);
+        Err(ApiError::forbidden(info.kind, &info.name, &why))
+    }
+
+    fn connect_options(&self, path: &str) -> Value {
+        let (query, mut options) = (&self.query, json!({}));
+        if self.info.subresource == PROXY {
+            if let Some((_, Some(rest))) = request_info::proxied(path) {
+                options["path"] = format!("/{rest}").into();
+            }
+            return options;
+        }
+
+        for name in ["stdin", "stdout", "stderr", "tty"].into_iter().filter(|name| query.flag(name)) {
+            options[name] = true.into();
+        }
+        if let Some(container) = query.get("container") {
+            options["container"] = container.into();
+        }
+        if self.info.subresource == "exec" {
+            options["command"] = query.all("command").collect();
+        }
+        let ports = query.all("ports").flat_map(|ports| ports.split(','));
+        let ports: Vec<u16> = ports.filter_map(|port| port.parse().ok()).collect();
+        if !ports.is_empty() {
+            options["ports"] = ports.into();
+        }
+        options
+    }
+}

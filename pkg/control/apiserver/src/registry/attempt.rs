@@ -1,0 +1,114 @@
+//! One attempt of a write, and its lock.
+//!
+//! A write normally holds its object's lock from reading it until the commit. Objects share locks, so a write
+//! that calls a webhook must not: a webhook that hangs would stop heartbeats, and one that writes to the API
+//! could deadlock. Such a write locks only between the calls, and starts over if the object has changed.
+
+use serde_json::Value;
+use svcnet_api::{ApiError, schema};
+use svcnet_store::{Entry, Key};
+use tokio::sync::MutexGuard;
+
+use super::catalog::CustomKind;
+use super::interception::{Chain, Operation};
+use super::{Registry, WriteRequest};
+use crate::object;
+
+pub(super) struct Attempt<'a> {
+    registry: &'a Registry,
+    lock: Option<MutexGuard<'a, ()>>,
+    pub(super) key: Key,
+    /// The webhooks and policies that match the write.
+    pub(super) chain: Option<Chain>,
+    pub(super) custom: Option<CustomKind>,
+    /// The revisions of other objects that the commit depends on.
+    pub(super) guards: Vec<(Key, u64)>,
+}
+
+pub(super) struct Stored {
+    pub(super) entry: Entry,
+    pub(super) object: Value,
+}
+
+/// Why a write was not committed.
+pub(super) enum Stop {
+    Refused(ApiError),
+    /// A concurrent write won: retry.
+    Conflict,
+}
+
+impl<'a> Attempt<'a> {
+    pub(super) async fn begin(registry: &'a Registry, request: &WriteRequest, operation: Operation) -> Result<Self, ApiError> {
+        let custom = registry.catalog.custom(request.kind)?;
+        let guard = custom.as_ref().and_then(|custom| registry.catalog.guard(&custom.installed));
+        let mut attempt = Self {
+            registry,
+            lock: None,
+            key: registry.key(request.kind, &request.namespace, &request.name),
+            chain: (!request.is_admitted).then(|| Chain::of(registry, request, operation)).flatten(),
+            custom,
+            guards: guard.into_iter().collect(),
+        };
+        if !attempt.calls_out() {
+            attempt.lock = Some(registry.lock(&attempt.key).await);
+        }
+        Ok(attempt)
+    }
+
+    /// Whether the write may wait for a webhook.
+    pub(super) fn calls_out(&self) -> bool {
+        let converts = |custom: &CustomKind| custom.installed.definition.conversion.is_some();
+        self.chain.is_some() || self.custom.as_ref().is_some_and(converts)
+    }
+
+    /// Locks the object, which must still be as it was read.
+    pub(super) async fn lock(&mut self, read: Option<&Stored>) -> Result<(), Stop> {
+        if self.lock.is_some() {
+            return Ok(());
+        }
+        self.lock = Some(self.registry.lock(&self.key).await);
+        let current = self.registry.store.get(&self.key).map(|entry| entry.revision);
+        if current == read.map(|stored| stored.entry.revision) { Ok(()) } else { Err(Stop::Conflict) }
+    }
+
+    pub(super) fn unlock(&mut self) {
+        self.lock = None;
+    }
+
+    /// Reads the object. A custom resource stays in the version in which it is stored.
+    pub(super) fn read(&self, request: &WriteRequest) -> Result<Stored, ApiError> {
+        let entry = self.registry.store.get(&self.key);
+        let entry = entry.ok_or_else(|| ApiError::not_found(request.kind, &request.name))?;
+        let mut object = object::parse(&entry)?;
+        match &self.custom {
+            Some(custom) if custom.is_current(&entry) => {}
+            Some(custom) => custom.installed.refresh(&mut object)?,
+            // A server of an earlier release may have written it since this one started.
+            None => _ = schema::complete(request.kind, &mut object),
+        }
+        Ok(Stored { entry, object })
+    }
+
+    /// Converts a stored object to the version of the request.
+    pub(super) async fn in_requested_version(&self, object: Value) -> Result<Value, ApiError> {
+        match &self.custom {
+            Some(custom) => self.registry.convert_custom(object, custom).await,
+            None => Ok(object),
+        }
+    }
+}
+
+impl Stop {
+    pub(super) fn into_error(self) -> ApiError {
+        match self {
+            Self::Refused(error) => error,
+            Self::Conflict => ApiError::new(svcnet_api::Reason::ServiceUnavailable, "the object was changed by another write; try again"),
+        }
+    }
+}
+
+impl From<ApiError> for Stop {
+    fn from(error: ApiError) -> Self {
+        Self::Refused(error)
+    }
+}

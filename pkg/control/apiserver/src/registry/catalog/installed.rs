@@ -1,0 +1,143 @@
+//! A stored definition, with its kinds and schemas.
+
+use std::sync::{Arc, OnceLock};
+
+use serde_json::Value;
+use svcnet_api::{ApiError, Kind};
+use svcnet_crd::definition::{self, Definition, Version};
+use svcnet_crd::schema::Schema;
+use svcnet_store::Entry;
+
+use super::interner::Interner;
+
+/// One revision of a CustomResourceDefinition.
+#[derive(Debug)]
+pub(crate) struct Installed {
+    pub(crate) definition: Definition,
+    pub(crate) entry: Entry,
+    serving: Arc<Serving>,
+}
+
+/// The state that revisions with the same spec and accepted names share.
+#[derive(Debug)]
+struct Serving {
+    /// Objects that were written after this revision are pruned and defaulted by these schemas.
+    since: u64,
+    /// In the order of the versions. Empty until the definition is established.
+    kinds: Vec<&'static Kind>,
+    schemas: Vec<OnceLock<Result<Schema, String>>>,
+}
+
+/// One version of an installed definition.
+#[derive(Debug, Clone)]
+pub(crate) struct CustomKind {
+    pub(crate) installed: Arc<Installed>,
+    index: usize,
+}
+
+impl Installed {
+    pub(super) fn new(definition: Definition, entry: Entry, before: Option<&Self>, interner: &mut Interner) -> Self {
+        let serving = match before.filter(|before| serves_alike(&before.definition, &definition)) {
+            Some(before) => before.serving.clone(),
+            None => {
+                let versions = definition.versions.iter().filter(|_| definition.is_established);
+                Arc::new(Serving {
+                    since: entry.revision,
+                    kinds: versions.map(|version| interner.kind(&definition, version)).collect(),
+                    schemas: definition.versions.iter().map(|_| OnceLock::new()).collect(),
+                })
+            }
+        };
+        Self { definition, entry, serving }
+    }
+
+    /// The kinds of the versions that are served.
+    pub(super) fn served(&self) -> impl Iterator<Item = &'static Kind> {
+        let versions = self.definition.versions.iter().zip(&self.serving.kinds);
+        versions.filter(|(version, _)| version.served).map(|(_, kind)| *kind)
+    }
+
+    /// A version, whether it is served or not.
+    pub(crate) fn version(self: &Arc<Self>, name: &str) -> Option<CustomKind> {
+        self.find(|version| version.name == name)
+    }
+
+    /// The version in which objects are written.
+    pub(crate) fn storage(self: &Arc<Self>) -> Option<CustomKind> {
+        self.find(|version| version.storage)
+    }
+
+    /// The version that an object has.
+    pub(crate) fn version_of(self: &Arc<Self>, object: &Value) -> Option<CustomKind> {
+        let (_, version) = object["apiVersion"].as_str()?.split_once('/')?;
+        self.version(version)
+    }
+
+    fn find(self: &Arc<Self>, matches: impl Fn(&Version) -> bool) -> Option<CustomKind> {
+        let index = self.definition.versions.iter().position(matches)?;
+        (index < self.serving.kinds.len()).then(|| CustomKind { installed: self.clone(), index })
+    }
+
+    /// Whether both revisions serve objects in the same way.
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.serving, &other.serving)
+    }
+
+    /// Applies the current schema of its own version to a stored object.
+    pub(crate) fn refresh(self: &Arc<Self>, object: &mut Value) -> Result<(), ApiError> {
+        self.version_of(object).map_or(Ok(()), |version| version.complete(object))
+    }
+}
+
+fn serves_alike(before: &Definition, after: &Definition) -> bool {
+    // A deletion increments the generation without changing the spec.
+    let deleted = i64::from(after.is_terminating && !before.is_terminating);
+    before.uid == after.uid
+        && before.generation + deleted == after.generation
+        && before.accepted == after.accepted
+        && before.is_established == after.is_established
+}
+
+impl CustomKind {
+    pub(crate) fn kind(&self) -> &'static Kind {
+        self.installed.serving.kinds[self.index]
+    }
+
+    pub(crate) fn version(&self) -> &Version {
+        &self.installed.definition.versions[self.index]
+    }
+
+    /// The schema, which is compiled on first use.
+    pub(crate) fn schema(&self) -> Result<&Schema, ApiError> {
+        let compile = || Schema::compile(&self.schema_source()?);
+        let compiled = self.installed.serving.schemas[self.index].get_or_init(compile);
+        compiled.as_ref().map_err(|why| {
+            let name = &self.installed.definition.name;
+            ApiError::internal(format!("the schema of the CustomResourceDefinition {name} is unusable: {why}"))
+        })
+    }
+
+    pub(super) fn schema_source(&self) -> Result<Value, String> {
+        definition::schema_of(&self.installed.entry.value, &self.version().name)
+    }
+
+    /// Prunes and defaults an object of this version.
+    pub(crate) fn complete(&self, object: &mut Value) -> Result<(), ApiError> {
+        let schema = self.schema()?;
+        schema.prune(object);
+        schema.default(object);
+        if let Some(kind) = object.get_mut("kind") {
+            *kind = self.kind().kind.into();
+        }
+        Ok(())
+    }
+
+    /// Whether a stored object can be served in this version as it is.
+    pub(crate) fn is_current(&self, entry: &Entry) -> bool {
+        let kind = self.kind();
+        // Stored objects start with their `apiVersion`.
+        let parts = ["{\"apiVersion\":\"", kind.group, "/", kind.version, "\""];
+        let rest = parts.iter().try_fold(&entry.value[..], |rest, part| rest.strip_prefix(part.as_bytes()));
+        rest.is_some() && entry.revision > self.installed.serving.since
+    }
+}

@@ -1,0 +1,131 @@
+//! Converts objects between the versions of their kind.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use svcnet_api::{ApiError, Fields as _, Kind, Reason, registry};
+use svcnet_store::Entry;
+
+use super::Registry;
+use super::catalog::CustomKind;
+use crate::object;
+use crate::object::conversion_review::Review;
+use crate::outbound::Target;
+
+/// Kubernetes waits for the whole request's timeout. This is the longest that it allows admission webhooks.
+const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Stored bytes that are parsed, and sent to a webhook, at a time.
+const BATCH_BYTES: usize = 512 << 10;
+
+/// The name under which `svcnet status` reports the webhook of a definition, followed by its name.
+pub(super) const CALLER: &str = "conversion webhook of ";
+
+impl Registry {
+    /// Converts an object of any version of a kind.
+    pub(crate) async fn convert(&self, object: Value, to: &'static Kind) -> Result<Value, ApiError> {
+        if let Some(custom) = self.catalog.custom(to)? {
+            return self.convert_custom(object, &custom).await;
+        }
+        let from = registry::by_kind(object.text("apiVersion"), object.text("kind")).unwrap_or(to);
+        Ok(to.to_served(from.to_stored(object)))
+    }
+
+    pub(super) async fn convert_custom(&self, object: Value, to: &CustomKind) -> Result<Value, ApiError> {
+        let mut objects = [object];
+        self.convert_all(&mut objects, to).await?;
+        let [object] = objects;
+        Ok(object)
+    }
+
+    /// Converts a custom resource to the form in which it is stored.
+    pub(super) async fn encode(&self, object: Value, of: &CustomKind) -> Result<Value, ApiError> {
+        let Some(storage) = of.installed.storage().filter(|_| !of.version().storage) else {
+            return Ok(object);
+        };
+        let mut object = self.convert_custom(object, &storage).await?;
+        storage.complete(&mut object)?;
+        Ok(object)
+    }
+
+    /// Brings stored custom resources into a version, with the defaults of the current schema. Objects that
+    /// were written in that version under that schema are not parsed. `to` is `None` for a built-in kind.
+    pub(crate) async fn serve(&self, to: Option<&CustomKind>, entries: &mut [Entry]) -> Result<(), ApiError> {
+        let Some(to) = to else {
+            return Ok(());
+        };
+        let mut outdated: Vec<&mut Entry> = entries.iter_mut().filter(|entry| !to.is_current(entry)).collect();
+        let mut rest = outdated.as_mut_slice();
+        while !rest.is_empty() {
+            let mut bytes = 0;
+            let fitting = rest.iter().take_while(|entry| {
+                bytes += entry.value.len();
+                bytes <= BATCH_BYTES
+            });
+            let count = fitting.count().max(1);
+            let (batch, more) = rest.split_at_mut(count);
+            rest = more;
+
+            let mut objects = Vec::with_capacity(count);
+            for entry in batch.iter() {
+                let mut object = object::parse(entry)?;
+                to.installed.refresh(&mut object)?;
+                objects.push(object);
+            }
+            self.convert_all(&mut objects, to).await?;
+            for (entry, object) in batch.iter_mut().zip(objects) {
+                entry.value = object.to_string().into();
+            }
+            tokio::task::consume_budget().await;
+        }
+        Ok(())
+    }
+
+    async fn convert_all(&self, objects: &mut [Value], to: &CustomKind) -> Result<(), ApiError> {
+        let wanted = to.kind().api_version();
+        let mut others: Vec<&mut Value> = objects.iter_mut().filter(|o| o.text("apiVersion") != wanted).collect();
+        if others.is_empty() {
+            return Ok(());
+        }
+        if let Some(unknown) = others.iter().find(|object| to.installed.version_of(object).is_none()) {
+            let version = unknown.text("apiVersion");
+            let why = format!("request to convert CR from an invalid group/version: {version}");
+            return Err(ApiError::new(Reason::Unknown, why));
+        }
+
+        if let Some(webhook) = &to.installed.definition.conversion {
+            let originals: Vec<&Value> = others.iter().map(|object| &**object).collect();
+            // Boxed, so that the futures of requests without a webhook stay small.
+            let converted = Box::pin(self.call_converter(webhook, &originals, to)).await?;
+            for (object, converted) in others.iter_mut().zip(converted) {
+                **object = converted;
+            }
+        }
+
+        let schema = to.schema()?;
+        for object in others {
+            object["apiVersion"] = wanted.as_str().into();
+            schema.prune(object);
+        }
+        Ok(())
+    }
+
+    async fn call_converter(&self, webhook: &Value, originals: &[&Value], to: &CustomKind) -> Result<Vec<Value>, ApiError> {
+        let uid = uuid::Uuid::new_v4().to_string();
+        let call = async {
+            let failed = |why: String| format!("failed: {why}");
+            let review = Review::new(webhook, &uid, to.kind()).map_err(failed)?;
+            let target = Target::parse(&webhook["clientConfig"]).map_err(failed)?;
+            let body = self.outbound.exchange(&target, review.request(originals), WEBHOOK_TIMEOUT).await;
+            review.converted(originals, &body.map_err(|error| failed(error.to_string()))?)
+        };
+        let converted = call.await;
+
+        let caller = format!("{CALLER}{}", to.installed.definition.name);
+        self.outbound.record(&caller, converted.as_ref().err().map(String::as_str));
+        converted.map_err(|why| {
+            let from = originals.first().map_or("", |object| object.text("apiVersion"));
+            let why = format!("conversion webhook for {from}, Kind={} {why}", to.kind().kind);
+            ApiError::new(Reason::Unknown, why)
+        })
+    }
+}

@@ -1,0 +1,171 @@
+//! The controller of CustomResourceDefinitions: accepts their names, establishes them, and deletes their
+//! objects before a definition is removed.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use serde_json::Value;
+use svcnet_api::registry::by_kind;
+use svcnet_api::{ApiError, Kind, Reason};
+use svcnet_crd::definition::Definition;
+use svcnet_crd::status::{self, CLEANUP_FINALIZER};
+use svcnet_store::Watcher;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::catalog::Installed;
+use super::{DeleteOptions, Registry, WriteRequest, conversion};
+use crate::object::{self, meta_text};
+
+/// Interval of retries, and of checks for objects that finalizers hold.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Concurrent deletions, which share a flush of the store.
+const DELETIONS_MAX: usize = 32;
+
+/// Runs until shutdown.
+pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
+    let Some(kind) = by_kind("apiextensions.k8s.io/v1", "CustomResourceDefinition") else {
+        return;
+    };
+    // Separate, so that a long deletion does not delay new definitions.
+    let loops = futures::future::join(keep_status(&registry, kind), keep_deleting(&registry, kind));
+    shutdown.run_until_cancelled(loops).await;
+}
+
+async fn keep_status(registry: &Registry, kind: &'static Kind) {
+    // The revisions whose status is up to date, by name.
+    let mut reconciled: HashMap<String, u64> = HashMap::new();
+    let mut is_failing = false;
+    loop {
+        let changes = registry.catalog.changes();
+        let all = registry.catalog.all_installed();
+        let before = std::mem::take(&mut reconciled);
+        let mut failure = None;
+        for installed in &all {
+            let (definition, revision) = (&installed.definition, installed.entry.revision);
+            // Another definition may have released a name.
+            let is_waiting = definition.names != definition.accepted;
+            if (is_waiting || before.get(&definition.name) != Some(&revision))
+                && let Err(error) = ignore_missing(update_status(registry, kind, installed).await)
+            {
+                failure = Some((definition.name.clone(), error));
+                continue;
+            }
+            reconciled.insert(definition.name.clone(), revision);
+        }
+
+        registry.outbound.forget(&|caller| {
+            let calls = |name| all.iter().any(|i| i.definition.name == name && i.definition.conversion.is_some());
+            caller.strip_prefix(conversion::CALLER).is_some_and(|name| !calls(name))
+        });
+        drop(all);
+        is_failing = report(failure, is_failing, "cannot write the status of a CustomResourceDefinition");
+        wait(changes, is_failing).await;
+    }
+}
+
+async fn update_status(registry: &Registry, kind: &'static Kind, installed: &Installed) -> Result<(), ApiError> {
+    let own = &installed.definition;
+    let desired = |current: &Value| {
+        let all = registry.catalog.all_installed();
+        let others = all.iter().map(|other| &other.definition);
+        let others: Vec<&Definition> = others.filter(|o| o.group == own.group && o.name != own.name).collect();
+        status::desired(current, &others, &object::now())
+    };
+    let current = object::parse(&installed.entry)?;
+    if desired(&current) == current["status"] {
+        return Ok(());
+    }
+    drop(current);
+
+    let request = WriteRequest { subresource: "status".to_string(), ..WriteRequest::internal("update", kind, "", &own.name) };
+    let change = |current: &Value| {
+        let mut new = current.clone();
+        new["status"] = desired(current);
+        Ok(new)
+    };
+    registry.modify(request, change).await.map(drop)
+}
+
+async fn keep_deleting(registry: &Registry, kind: &'static Kind) {
+    let mut is_failing = false;
+    loop {
+        let changes = registry.catalog.changes();
+        let mut terminating = registry.catalog.all_installed();
+        terminating.retain(|installed| installed.definition.is_terminating);
+
+        let mut failure = None;
+        for installed in &terminating {
+            if let Err(error) = ignore_missing(clean_up(registry, kind, installed).await) {
+                failure = Some((installed.definition.name.clone(), error));
+            }
+        }
+        is_failing = report(failure, is_failing, "cannot delete the objects of a CustomResourceDefinition");
+        wait(changes, !terminating.is_empty()).await;
+    }
+}
+
+/// Deletes the objects of a terminating definition, and releases it once they are gone. No object can be
+/// created meanwhile: each write is guarded by the revision of its definition.
+async fn clean_up(registry: &Registry, kind: &'static Kind, installed: &Arc<Installed>) -> Result<(), ApiError> {
+    if let Some(stored) = installed.storage().map(|storage| storage.kind()) {
+        let deletions = futures::stream::iter(registry.objects(Some(stored), None));
+        let deletions = deletions.map(|object| delete(registry, stored, object));
+        let results: Vec<_> = deletions.buffer_unordered(DELETIONS_MAX).collect().await;
+        results.into_iter().try_for_each(ignore_missing)?;
+        if registry.entries(stored, None).next().is_some() {
+            return Ok(());
+        }
+    }
+
+    let release = |current: &Value| {
+        let mut new = current.clone();
+        let is_same = meta_text(current, "uid") == installed.definition.uid;
+        if let Some(finalizers) = new.pointer_mut("/metadata/finalizers").and_then(Value::as_array_mut) {
+            finalizers.retain(|finalizer| finalizer != CLEANUP_FINALIZER || !is_same);
+        }
+        Ok(new)
+    };
+    let request = WriteRequest::internal("update", kind, "", &installed.definition.name);
+    registry.modify(request, release).await.map(drop)
+}
+
+async fn delete(registry: &Registry, kind: &'static Kind, object: Value) -> Result<(), ApiError> {
+    if object::is_terminating(&object) {
+        return Ok(());
+    }
+    let (namespace, name) = (meta_text(&object, "namespace"), meta_text(&object, "name"));
+    // As in Kubernetes. An operator's webhook is usually gone by the time its definitions are deleted.
+    let request = WriteRequest { is_admitted: true, ..WriteRequest::internal("delete", kind, namespace, name) };
+    let options = DeleteOptions { uid: meta_text(&object, "uid").to_string(), ..DeleteOptions::default() };
+    registry.delete(request, &options).await.map(drop)
+}
+
+fn ignore_missing(result: Result<(), ApiError>) -> Result<(), ApiError> {
+    match result {
+        Err(error) if error.reason == Reason::NotFound => Ok(()),
+        result => result,
+    }
+}
+
+/// Logs the first of a series of failures. Returns whether there was one.
+fn report(failure: Option<(String, ApiError)>, was_failing: bool, message: &str) -> bool {
+    if let (Some((name, error)), false) = (&failure, was_failing) {
+        tracing::warn!(object.name = name, reason = %error, "{message}; retrying");
+    }
+    failure.is_some()
+}
+
+async fn wait(changes: Option<Watcher>, retries: bool) {
+    let Some(mut changes) = changes else {
+        return sleep(RETRY_INTERVAL).await;
+    };
+    tokio::select! {
+        changed = changes.next() => if changed.is_err() {
+            sleep(RETRY_INTERVAL).await;
+        },
+        () = sleep(RETRY_INTERVAL), if retries => {}
+    }
+}

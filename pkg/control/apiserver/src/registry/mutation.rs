@@ -1,0 +1,151 @@
+//! The first half of a create or update, which may change the object: defaulting, field ownership, and
+//! mutating admission.
+
+use serde_json::Value;
+use svcnet_api::ApiError;
+
+use super::attempt::{Attempt, Stored};
+use super::catalog::CustomKind;
+use super::interception::Chain;
+use super::update::{bump_generation, counts, prepare, set_namespace};
+use super::{Registry, WriteRequest, certificates, default_class, limit_range, replaced, rules, runtime_class, service_account};
+use crate::object::{self, managed, meta_text, scale};
+
+/// The metadata that the server sets on a new object.
+const IDENTITY: [&str; 3] = ["uid", "creationTimestamp", "generation"];
+
+/// Removes what a client cannot set on a new object.
+pub(super) fn clear_server_fields(request: &WriteRequest, new: &mut Value) {
+    let metadata = object::metadata(new);
+    for field in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink", "resourceVersion"].iter().chain(&IDENTITY) {
+        metadata.remove(*field);
+    }
+    if request.kind.status && !request.kind.status_on_create {
+        new.as_object_mut().map(|fields| fields.remove("status"));
+    }
+}
+
+impl Registry {
+    /// `is_named` tells whether the client has chosen the name of a new object.
+    pub(super) async fn mutate(
+        &self,
+        request: &WriteRequest,
+        attempt: &Attempt<'_>,
+        stored: Option<&Stored>,
+        is_named: bool,
+        mut new: Value,
+    ) -> Result<Value, ApiError> {
+        let (old, custom) = (stored.map(|stored| &stored.object), attempt.custom.as_ref());
+        self.authorizer.admit(&request.user, &request.attributes(), old, Some(&new))?;
+        let given = if old.is_none() { new.clone() } else { Value::Null };
+
+        // Omitting a default is not a change, and neither is a default that an earlier release did not set.
+        let mut is_edited = old.is_some_and(|old| counts(request, old, &new));
+        rules::default(request.kind, custom, &mut new, old)?;
+        track_fields(request, custom, old, &given, &mut new)?;
+        object::check_depth(&new)?;
+        self.set_built_in(request, old, &mut new)?;
+
+        if let Some(chain) = &attempt.chain {
+            let mut patched = match stored {
+                Some(stored) => self.intercept_update(request, chain, custom, stored, new.clone()).await?,
+                None => self.intercept_create(request, chain, is_named, new.clone()).await?,
+            };
+            if patched != new {
+                is_edited |= counts(request, &new, &patched);
+                rules::default(request.kind, custom, &mut patched, old)?;
+                object::check_depth(&patched)?;
+                // As in Kubernetes, built-in admission also applies to what webhooks have added.
+                self.set_built_in(request, old, &mut patched)?;
+                new = patched;
+            }
+        }
+
+        if is_edited && old.is_some_and(|old| counts(request, old, &new)) {
+            bump_generation(&mut new);
+        }
+        Ok(new)
+    }
+
+    fn set_built_in(&self, request: &WriteRequest, old: Option<&Value>, new: &mut Value) -> Result<(), ApiError> {
+        if request.kind.defined.is_some() {
+            return Ok(());
+        }
+        if old.is_none() {
+            default_class::set(self, request.kind, new);
+            service_account::set(self, request, new)?;
+            runtime_class::set(self, request, new)?;
+        }
+        limit_range::set(self, request, old, new)?;
+        certificates::set(self, request, old, new)?;
+        replaced::admit(self, request, old, new)
+    }
+
+    /// Webhooks see a new object without its identity: some detect a creation by the missing timestamp, and
+    /// they may choose the name.
+    async fn intercept_create(&self, request: &WriteRequest, chain: &Chain, is_named: bool, mut new: Value) -> Result<Value, ApiError> {
+        let metadata = object::metadata(&mut new);
+        let identity: Vec<_> = IDENTITY.iter().filter_map(|field| metadata.remove_entry(*field)).collect();
+        let mut shown = request.clone();
+        if !is_named {
+            metadata.remove("name");
+            shown.name.clear();
+        }
+        let status = new.get("status").filter(|_| request.kind.status && !request.kind.status_on_create).cloned();
+
+        chain.mutate(self, &shown, None, Some(&mut new)).await?;
+
+        set_namespace(request, &mut new)?;
+        clear_server_fields(request, &mut new);
+        if let Some(status) = status {
+            new["status"] = status;
+        }
+        if meta_text(&new, "name").is_empty() {
+            new["metadata"]["name"] = request.name.as_str().into();
+        }
+        object::metadata(&mut new).extend(identity);
+        Ok(new)
+    }
+
+    async fn intercept_update(
+        &self,
+        request: &WriteRequest,
+        chain: &Chain,
+        custom: Option<&CustomKind>,
+        stored: &Stored,
+        mut new: Value,
+    ) -> Result<Value, ApiError> {
+        if request.subresource == "scale" {
+            let paths = custom.and_then(|custom| custom.version().scale.as_ref());
+            let (old, mut wanted) = (scale::of(&stored.object, paths), scale::of(&new, paths));
+            chain.mutate(self, request, Some(&old), Some(&mut wanted)).await?;
+            return scale::apply(&new, &wanted, paths);
+        }
+
+        let before = new.clone();
+        chain.mutate(self, request, Some(&stored.object), Some(&mut new)).await?;
+        if new == before {
+            return Ok(new);
+        }
+        // A webhook can change no more than the client.
+        prepare(request, stored, new)
+    }
+}
+
+/// Updates the managed fields. `given` is a new object as the client sent it.
+fn track_fields(request: &WriteRequest, custom: Option<&CustomKind>, old: Option<&Value>, given: &Value, new: &mut Value) -> Result<(), ApiError> {
+    let now = object::now();
+    let writer = managed::Writer {
+        kind: request.kind,
+        schema: custom.map(CustomKind::schema).transpose()?,
+        subresource: &request.subresource,
+        manager: &request.manager,
+        now: &now,
+    };
+    match old {
+        _ if request.applies => {}
+        Some(old) => managed::update(writer, old, new),
+        None => managed::create(writer, given, new),
+    }
+    Ok(())
+}

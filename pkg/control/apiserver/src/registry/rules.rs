@@ -1,0 +1,118 @@
+//! The defaults and validation of all kinds: those in `svcnet-api`, those of the kinds that need a CEL
+//! compiler, and the schemas of custom resources.
+
+use serde_json::{Value, json};
+use svcnet_api::{ApiError, FieldError, Kind, schema};
+use svcnet_crd::definition;
+use svcnet_crd::schema::Part;
+use svcnet_crd::status::CLEANUP_FINALIZER;
+
+use super::catalog::{self, CustomKind};
+use super::{Registry, WriteRequest, address_pools};
+use crate::object::decode::{self, FieldValidation};
+use crate::object::{self, meta_text, scale};
+
+/// The largest known installations, of Crossplane's providers, have about 1,000.
+const DEFINITIONS_MAX: usize = 2000;
+const GROUP_ADMISSION: &str = "admissionregistration.k8s.io";
+
+fn is_definition(kind: &Kind) -> bool {
+    (kind.group, kind.plural) == ("apiextensions.k8s.io", "customresourcedefinitions")
+}
+
+pub(super) fn default(kind: &Kind, custom: Option<&CustomKind>, new: &mut Value, old: Option<&Value>) -> Result<(), ApiError> {
+    if let Some(custom) = custom {
+        return custom.complete(new);
+    }
+    if is_definition(kind) {
+        definition::default(new, old);
+    } else if kind.group == GROUP_ADMISSION {
+        svcnet_admission::default(kind, new);
+    }
+    (kind.default)(new, old);
+    schema::complete(kind, new);
+    Ok(())
+}
+
+/// Adds the finalizer that keeps a definition until its objects are deleted.
+pub(super) fn hold_definition(kind: &Kind, object: &mut Value) {
+    if !is_definition(kind) || catalog::is_built_in(meta_text(object, "name")) {
+        return;
+    }
+    let finalizers = object::metadata(object).entry("finalizers").or_insert_with(|| json!([]));
+    if let Some(list) = finalizers.as_array_mut().filter(|list| !list.contains(&json!(CLEANUP_FINALIZER))) {
+        list.push(CLEANUP_FINALIZER.into());
+    }
+}
+
+fn validate_custom(request: &WriteRequest, custom: &CustomKind, old: Option<&Value>, new: &Value) -> Result<Vec<FieldError>, ApiError> {
+    let part = if request.subresource == "status" { Part::Status } else { Part::Object };
+    let (mut errors, warnings) = custom.schema()?.validate_with_warnings(new, old, part);
+    request.notes.set(warnings, Vec::new());
+    if let Some(paths) = &custom.version().scale {
+        errors.extend(scale::validate(new, paths, part));
+    }
+    Ok(errors)
+}
+
+impl Registry {
+    pub(super) fn validate(&self, request: &WriteRequest, custom: Option<&CustomKind>, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {
+        let kind = request.kind;
+        let mut errors = match old {
+            Some(old) if request.subresource == "resize" => kind.validate_resize(new, old),
+            _ => kind.validate(new, old),
+        };
+        if let Some(custom) = custom {
+            errors.extend(validate_custom(request, custom, old, new)?);
+        } else if is_definition(kind) {
+            errors.extend(self.validate_definition(request, old, new)?);
+        } else if kind.group == GROUP_ADMISSION {
+            errors.extend(svcnet_admission::validate(kind, new, old));
+        } else if request.served.is_view() {
+            errors.extend(request.served.validate(new, old));
+        }
+        if errors.is_empty() && kind.exclusive_addresses {
+            errors = address_pools::conflicts(self, new, old);
+        }
+
+        if errors.is_empty() {
+            return Ok(());
+        }
+        Err(ApiError::invalid(kind, &request.name, &errors))
+    }
+
+    fn validate_definition(&self, request: &WriteRequest, old: Option<&Value>, new: &Value) -> Result<Vec<FieldError>, ApiError> {
+        if old.is_none() && self.catalog.all_installed().len() >= DEFINITIONS_MAX {
+            let why = format!("the cluster has {DEFINITIONS_MAX} CustomResourceDefinitions, which is the limit; delete unused ones");
+            return Err(ApiError::forbidden(request.kind, &request.name, &why));
+        }
+
+        let errors = definition::validate(new, old);
+        if errors.is_empty() && request.subresource.is_empty() {
+            request.notes.set(definition::warnings(new, old), Vec::new());
+        }
+        Ok(errors)
+    }
+
+    /// Decodes and defaults an object that a webhook has patched.
+    pub(crate) fn normalize(&self, request: &WriteRequest, object: &mut Value) -> Result<(), ApiError> {
+        let kind = request.kind;
+        // The object of a subresource is decoded by its handler.
+        if object["kind"] != kind.kind {
+            return Ok(());
+        }
+
+        let custom = self.catalog.custom(kind)?;
+        let schema = custom.as_ref().map(CustomKind::schema).transpose()?;
+        decode::check_schema(kind, schema, object, &[], FieldValidation::Ignore).map_err(ApiError::internal)?;
+        // Defaults that depend on the stored object, or on the name and uid of a new one, follow after the
+        // last webhook.
+        let is_identified = !meta_text(object, "uid").is_empty();
+        match custom {
+            Some(custom) => custom.complete(object)?,
+            None if kind.is_pod() && !is_identified => (kind.default)(object, None),
+            None => {}
+        }
+        Ok(())
+    }
+}
