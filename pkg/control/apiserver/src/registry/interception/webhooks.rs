@@ -10,6 +10,7 @@ use svcnet_api::{ApiError, Kind};
 use super::configuration::Hook;
 use super::context::{Context, Versioned};
 use crate::object::patch::{self, PatchKind};
+use crate::registry::replaced;
 
 /// The state of a mutating webhook with `reinvocationPolicy: IfNeeded`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,6 +102,10 @@ async fn select<'a>(
     let Some(version) = context.matches(&hook.webhook.criteria, old, new)? else {
         return Ok(None);
     };
+    if replaced::skips_webhook(context.registry, &hook.webhook.source) {
+        return Ok(None);
+    }
+
     let known = earlier
         .iter()
         .find(|(_, known)| std::ptr::eq(known.version, version));
