@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use rustls_pki_types::CertificateDer;
-use serde_json::Value;
+use serde_json::{Map, Value, json};
 
 use super::revoked::{CertificateSubject, Issue};
 use crate::pki;
@@ -176,11 +176,46 @@ impl User {
         self.groups.iter().any(|own| own == group)
     }
 
+    /// The user as a `UserInfo`.
+    pub(crate) fn info(&self) -> Value {
+        let mut info = json!({"username": self.name, "groups": self.groups});
+        let mut extra = Map::new();
+        let mut add = |name: &str, value: &str| {
+            extra.insert(format!("authentication.kubernetes.io/{name}"), json!([value]));
+        };
+
+        if let Some(held) = &self.token {
+            let kind = if held.claims.is_none() { "TOKEN" } else { "JTI" };
+            add("credential-id", &format!("{kind}={}", held.id));
+        }
+        if let Some(account) = &self.account {
+            info["uid"] = account.uid.as_str().into();
+            for (kind, object) in [("node", &account.node), ("pod", &account.pod)] {
+                if let Some((name, uid)) = object {
+                    add(&format!("{kind}-name"), name);
+                    add(&format!("{kind}-uid"), uid);
+                }
+            }
+        }
+
+        if !extra.is_empty() {
+            info["extra"] = extra.into();
+        }
+        info
+    }
+
     /// The node name, if the user is a node, regardless of its other groups.
     pub(crate) fn node(&self) -> Option<&str> {
         let node = self.name.strip_prefix(NODE_PREFIX)?;
         (!node.is_empty() && self.is_in(GROUP_NODES)).then_some(node)
     }
+}
+
+/// Whether no CertificateSigningRequest may ask for a group. These have permissions that no binding can
+/// withdraw, a node could renew its certificate indefinitely, and a revocation number would defeat revocation.
+pub(crate) fn is_reserved_group(group: &str) -> bool {
+    [GROUP_ADMINS, GROUP_BOOTSTRAPPERS, GROUP_CONTROLLERS, GROUP_NODES].contains(&group)
+        || pki::issued_after([group].into_iter()).is_some()
 }
 
 /// The user name of a ServiceAccount.

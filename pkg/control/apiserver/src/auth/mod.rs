@@ -24,7 +24,9 @@ pub(crate) use attributes::{
 };
 pub(crate) use authenticate::{Caller, authenticate};
 pub(crate) use authorizer::Authorizer;
-pub(crate) use identity::{Account, NODE_PREFIX, Role, TokenHeld, User, account_user, from_certificate};
+pub(crate) use identity::{
+    Account, NODE_PREFIX, Role, TokenHeld, User, account_user, from_certificate, is_reserved_group,
+};
 pub(crate) use revoked::{CertificateSubject, Issue, Revocation};
 pub(crate) use signing_key::SigningKey;
 pub(crate) use tokens::{COLLECTION as TOKEN_COLLECTION, NewToken, TokenCheck, Tokens};

@@ -23,7 +23,7 @@ use svcnet_store::Entry;
 use super::write_options::Options;
 use super::{accounts, kubelet, list_options, proxy, read, verbs, watch};
 use crate::auth::{self, Attributes, Caller, PROXY, TOKEN, User};
-use crate::http::errors::{method_not_allowed, not_found, unsupported};
+use crate::http::errors::{method_not_allowed, not_found};
 use crate::http::request_info::VERB_OPTIONS;
 use crate::http::response::{self, notes};
 use crate::http::{
@@ -165,7 +165,7 @@ impl Call {
         let lists = matches!(verb, "list" | "watch");
         self.authorize(lists)?;
         negotiate::acceptable(&self.headers)?;
-        let allowed = verbs::verbs(info.kind, &info.subresource).ok_or_else(|| self.unsupported())?;
+        let allowed = verbs::verbs(info.kind, &info.subresource).ok_or_else(not_found)?;
         if !allowed.contains(&verb) {
             return Err(method_not_allowed());
         }
@@ -228,25 +228,6 @@ impl Call {
         };
         self.trail.set_name(wanted.name);
         self.server.registry.authorizer.authorize(&self.user, &wanted)
-    }
-
-    /// The error for a subresource that is not served.
-    fn unsupported(&self) -> ApiError {
-        let RequestInfo {
-            kind,
-            namespace,
-            name,
-            subresource,
-            ..
-        } = &self.info;
-        match unsupported(kind, subresource) {
-            // In the path of a Namespace, this may be a kind that is not served.
-            None => not_found(),
-            Some(_) if self.server.registry.get(kind, namespace, name).is_none() => {
-                ApiError::not_found(kind, name)
-            }
-            Some(why) => ApiError::new(Reason::MethodNotAllowed, why),
-        }
     }
 
     async fn write(&self, body: &[u8]) -> Result<Response, ApiError> {

@@ -44,7 +44,11 @@ pub(super) fn subresources(kind: &Kind) -> impl Iterator<Item = (&'static str, &
     let scale: (&str, &[&str]) = (SCALE, &["get", "patch", "update"]);
     let finalize: (&str, &[&str]) = ("finalize", &["update"]);
     let status: (&str, &[&str]) = ("status", &["get", "patch", "update"]);
+    let resize: (&str, &[&str]) = ("resize", &["get", "patch", "update"]);
+    let approval: (&str, &[&str]) = ("approval", &["get", "patch", "update"]);
+    let is_signing_request = (kind.group, kind.kind) == ("certificates.k8s.io", "CertificateSigningRequest");
     let has = [
+        (is_signing_request, approval),
         (kind.binds, connecting("attach")),
         (kind.binds, binding),
         (kind.binds, ephemeral),
@@ -54,6 +58,7 @@ pub(super) fn subresources(kind: &Kind) -> impl Iterator<Item = (&'static str, &
         (kind.binds, log),
         (kind.binds, connecting("portforward")),
         (kind.forwards, proxy),
+        (kind.binds, resize),
         (kind.scales, scale),
         (kind.status, status),
         (kind.issues_tokens, token),

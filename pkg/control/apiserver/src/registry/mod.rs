@@ -21,6 +21,7 @@ mod place;
 mod pod_security;
 pub(crate) mod quota;
 pub(crate) mod replaced;
+mod resize;
 mod rules;
 mod runtime_class;
 mod servers;

@@ -80,7 +80,7 @@ pub(super) fn prepare(request: &WriteRequest, stored: &Stored, mut wanted: Value
 /// The stored object with those parts of `wanted` that the subresource writes.
 fn merged(request: &WriteRequest, old: &Value, mut wanted: Value) -> Value {
     match request.subresource.as_str() {
-        "status" => {
+        "status" | "approval" => {
             let mut new = old.clone();
             if request.kind.is_custom() {
                 // A status write changes only the managed fields in a custom resource's metadata.
@@ -107,6 +107,7 @@ fn merged(request: &WriteRequest, old: &Value, mut wanted: Value) -> Value {
             take(&mut new["spec"], &mut wanted["spec"], "ephemeralContainers");
             new
         }
+        "resize" => super::resize::merged(old, &wanted),
         // The server itself has changed the object.
         "binding" => wanted,
         _ => {

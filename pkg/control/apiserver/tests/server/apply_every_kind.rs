@@ -57,39 +57,41 @@ const OBJECTS: &str = r#"
 {apiVersion: gateway.networking.k8s.io/v1, kind: UDPRoute, metadata: {name: one}, spec: {rules: [{backendRefs: [{name: web, port: 53}]}]}}
 {apiVersion: gateway.networking.k8s.io/v1, kind: BackendTLSPolicy, metadata: {name: one}, spec: {targetRefs: [{group: "", kind: Service, name: web}], validation: {hostname: a.test, wellKnownCACertificates: System}}}
 {apiVersion: gateway.networking.k8s.io/v1, kind: ReferenceGrant, metadata: {name: one}, spec: {from: [{group: "", kind: Pod, namespace: x}], to: [{group: "", kind: Secret}]}}
+{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: ones.example.com}, spec: {group: example.com, scope: Cluster, names: {kind: One, plural: ones}, versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {a: {type: array, items: {type: number, minimum: 0}}}}}}]}}
+{apiVersion: admissionregistration.k8s.io/v1, kind: MutatingWebhookConfiguration, metadata: {name: one}, webhooks: [{name: a.example.com, sideEffects: None, admissionReviewVersions: [v1], clientConfig: {service: {namespace: default, name: one}}}]}
+{apiVersion: admissionregistration.k8s.io/v1, kind: ValidatingWebhookConfiguration, metadata: {name: one}, webhooks: [{name: a.example.com, sideEffects: None, admissionReviewVersions: [v1], clientConfig: {service: {namespace: default, name: one}}}]}
+{apiVersion: admissionregistration.k8s.io/v1, kind: ValidatingAdmissionPolicy, metadata: {name: one}, spec: {matchConstraints: {resourceRules: [{apiGroups: [apps], apiVersions: [v1], operations: [CREATE], resources: [deployments]}]}, validations: [{expression: "true"}]}}
+{apiVersion: admissionregistration.k8s.io/v1, kind: ValidatingAdmissionPolicyBinding, metadata: {name: one}, spec: {policyName: one, validationActions: [Deny]}}
+{apiVersion: apiregistration.k8s.io/v1, kind: APIService, metadata: {name: v1.one.example.com}, spec: {group: one.example.com, version: v1, groupPriorityMinimum: 1, versionPriority: 1}}
+{apiVersion: certificates.k8s.io/v1, kind: CertificateSigningRequest, metadata: {name: one}, spec: {signerName: example.com/s, usages: [any], request: LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlIaU1JR0tBZ0VBTUNneERqQU1CZ05WQkFNTUJXRnNhV05sTVFvd0NBWURWUVFLREFGaE1Rb3dDQVlEVlFRSwpEQUZpTUZrd0V3WUhLb1pJemowQ0FRWUlLb1pJemowREFRY0RRZ0FFdHh2eEFFb2RuKysyMVFlS2lzcmkrZ3ArCkZsNERQd1hVR1lWVVFCM2l2K2lTVU1wR2Nxd090VjFVZ1AxUVoxT1Z3emZiWXQ4UnlBWEJYSDYwb1BTK242QUEKTUFvR0NDcUdTTTQ5QkFNQ0EwY0FNRVFDSUZ3MCtSVlZ4Q1RBeTdKMDVoVVFIQlEyaDVHUVN0SUVuRzF5MWxxQgpkamo3QWlCeFppY0lKLzVPSTlFNStpT0YvdUwreHZDWFpmMDFoQnZHSzQwcU9SUE1jUT09Ci0tLS0tRU5EIENFUlRJRklDQVRFIFJFUVVFU1QtLS0tLQo=}}
 "#;
-
-/// Kinds of which clients create no objects.
-const WITHOUT_OBJECTS: [&str; 1] = ["CustomResourceDefinition"];
 
 /// A document for each kind and version.
 fn manifest(label: &str) -> String {
     let kinds = svcnet_api::registry::kinds().iter();
-    let documents = kinds
-        .filter(|kind| !WITHOUT_OBJECTS.contains(&kind.kind))
-        .map(|kind| {
-            let (version, name) = (kind.api_version(), format!("kind: {},", kind.kind));
-            let mut objects = OBJECTS.lines().filter(|line| line.contains(&name));
-            let own = objects
-                .clone()
-                .find(|line| line.contains(&format!("apiVersion: {version},")));
-            let object = match own {
-                Some(object) => object.to_string(),
-                // An older version with the same fields.
-                None => {
-                    let newest = objects
-                        .next()
-                        .unwrap_or_else(|| panic!("no object of {version} {}", kind.kind));
-                    let (_, rest) = newest.split_once(',').unwrap();
-                    format!("{{apiVersion: {version},{rest}").replacen(
-                        "name: one",
-                        &format!("name: {}", kind.version),
-                        1,
-                    )
-                }
-            };
-            object.replacen("metadata: {", &format!("metadata: {{labels: {{v: {label}}}, "), 1)
-        });
+    let documents = kinds.map(|kind| {
+        let (version, name) = (kind.api_version(), format!("kind: {},", kind.kind));
+        let mut objects = OBJECTS.lines().filter(|line| line.contains(&name));
+        let own = objects
+            .clone()
+            .find(|line| line.contains(&format!("apiVersion: {version},")));
+        let object = match own {
+            Some(object) => object.to_string(),
+            // An older version with the same fields.
+            None => {
+                let newest = objects
+                    .next()
+                    .unwrap_or_else(|| panic!("no object of {version} {}", kind.kind));
+                let (_, rest) = newest.split_once(',').unwrap();
+                format!("{{apiVersion: {version},{rest}").replacen(
+                    "name: one",
+                    &format!("name: {}", kind.version),
+                    1,
+                )
+            }
+        };
+        object.replacen("metadata: {", &format!("metadata: {{labels: {{v: {label}}}, "), 1)
+    });
     // kubectl takes a text for JSON if it begins with a brace.
     let documents: Vec<String> = documents.collect();
     format!("---\n{}", documents.join("\n---\n"))

@@ -183,20 +183,10 @@ async fn finalizers_hold_a_pod_beyond_its_grace_period() {
 async fn unsupported_subresources_name_an_alternative() {
     let server = with_node().await;
     server.post(PODS, &pod("p", "n1", 0)).await;
-    for (method, sub, words) in [
-        (
-            Method::GET,
-            "log",
-            "node n1 has no kubelet, which this request requires: use the node's container runtime",
-        ),
-        (Method::PATCH, "resize", "delete and recreate the pod"),
-    ] {
-        let (code, refused) = server
-            .http(method, &format!("{PODS}/p/{sub}"), "application/json", "")
-            .await;
-        assert_eq!(code, 405);
-        assert!(refused["message"].as_str().unwrap().contains(words), "{refused}");
-    }
+    let (code, refused) = server.get(&format!("{PODS}/p/log")).await;
+    let words = "node n1 has no kubelet, which this request requires: use the node's container runtime";
+    assert_eq!(code, 405);
+    assert!(refused["message"].as_str().unwrap().contains(words), "{refused}");
     let (code, gone) = server.get(&format!("{PODS}/none/log")).await;
     assert_eq!(
         (code, gone["message"].as_str().unwrap()),

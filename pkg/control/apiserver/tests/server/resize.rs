@@ -1,1 +1,220 @@
-//! SKELETON
+//! `pods/resize`. The messages are those of kube-apiserver 1.34.
+
+use http::Method;
+use serde_json::{Value, json};
+
+use crate::actor::{Actor, DEFAULT, create, grant, rule};
+use crate::collect::until;
+use crate::harness::Running;
+
+const POD: &str = "/api/v1/namespaces/default/pods/p";
+const RESIZE: &str = "/api/v1/namespaces/default/pods/p/resize";
+const STRATEGIC: &str = "application/strategic-merge-patch+json";
+
+async fn with_pod() -> Running {
+    let server = Running::start().await;
+    let small = json!({"requests": {"cpu": "1"}});
+    let resources =
+        json!({"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"cpu": "4", "memory": "2Gi"}});
+    let spec = json!({
+        "nodeName": "n1", "containers": [{"name": "a", "image": "i", "resources": resources}],
+        "initContainers": [
+            {"name": "init", "image": "i", "resources": small},
+            {"name": "sidecar", "image": "i", "restartPolicy": "Always", "resources": small},
+        ],
+    });
+    create(
+        &server,
+        &format!("{DEFAULT}/pods"),
+        json!({"metadata": {"name": "p"}, "spec": spec}),
+    )
+    .await;
+    server
+}
+
+async fn patch(server: &Running, path: &str, patch: &Value) -> (u16, Value) {
+    server
+        .http(Method::PATCH, path, STRATEGIC, patch.to_string())
+        .await
+}
+
+fn resources(resources: Value) -> Value {
+    json!({"spec": {"containers": [{"name": "a", "resources": resources}]}})
+}
+
+fn cpu(amount: &str) -> Value {
+    resources(json!({"requests": {"cpu": amount}}))
+}
+
+async fn assert_refused(server: &Running, change: &Value, code: u16, end: &str) {
+    let (is, status) = patch(server, RESIZE, change).await;
+    assert!(
+        is == code && status["message"].as_str().unwrap().ends_with(end),
+        "{status}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_resources_change_and_only_through_the_subresource() {
+    let server = with_pod().await;
+    assert_eq!(patch(&server, POD, &cpu("2")).await.0, 422);
+
+    let (_, before) = server.get(RESIZE).await;
+    let mut wanted = before.clone();
+    wanted["metadata"]["labels"] = json!({"a": "b"});
+    wanted["spec"]["containers"][0]["image"] = "other".into();
+    wanted["spec"]["containers"][0]["resources"]["requests"]["cpu"] = "2".into();
+    wanted["spec"]["initContainers"][1]["resources"]["limits"] = json!({"memory": "1Gi"});
+    wanted["status"]["phase"] = "Failed".into();
+    let (code, pod) = server.put(RESIZE, &wanted).await;
+    assert_eq!(code, 200, "{pod}");
+
+    let mut expected = before["spec"].clone();
+    expected["containers"][0]["resources"]["requests"]["cpu"] = "2".into();
+    expected["initContainers"][1]["resources"] =
+        json!({"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"memory": "1Gi"}});
+    assert_eq!((&pod["spec"], &pod["status"]), (&expected, &before["status"]));
+    assert_eq!(
+        (&pod["metadata"]["generation"], &pod["metadata"]["labels"]),
+        (&json!(2), &Value::Null)
+    );
+    assert_eq!(server.put(RESIZE, &wanted).await.0, 409);
+
+    let change = cpu("3").to_string();
+    let patched = server
+        .kubectl(&["patch", "pod", "p", "--subresource=resize", "-p", &change])
+        .await;
+    assert_eq!(patched, "pod/p patched\n");
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invalid_resizes_are_refused() {
+    let server = with_pod().await;
+    let policy = json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
+    let immutable = "spec: Forbidden: only cpu and memory resources are mutable";
+    for (change, end) in [
+        (cpu("5"), "must be less than or equal to cpu limit of 4"),
+        (
+            resources(json!({"limits": null})),
+            "resources.limits: Forbidden: resource limits cannot be removed",
+        ),
+        (
+            resources(json!({"requests": {"ephemeral-storage": "3"}})),
+            immutable,
+        ),
+        (
+            json!({"spec": {"containers": [{"name": "a", "resizePolicy": policy}]}}),
+            immutable,
+        ),
+        (
+            json!({"spec": {"containers": [{"name": "b", "image": "i"}]}}),
+            "spec.containers: Forbidden: containers may not be added or removed on resize",
+        ),
+        (
+            json!({"spec": {"initContainers": [{"name": "init", "resources": {"requests": {"cpu": "3"}}}]}}),
+            "resources for non-sidecar init containers are immutable",
+        ),
+    ] {
+        assert_refused(&server, &change, 422, end).await;
+    }
+
+    let plain = json!({"metadata": {"name": "plain"}, "spec": {"containers": [{"name": "a", "image": "i"}]}});
+    create(&server, &format!("{DEFAULT}/pods"), plain).await;
+    let (_, status) = patch(&server, &format!("{DEFAULT}/pods/plain/resize"), &cpu("1")).await;
+    let end = "\"BestEffort\": Pod QOS Class may not change as a result of resizing";
+    assert!(status["message"].as_str().unwrap().ends_with(end), "{status}");
+
+    // This kubelet does not report the resources of its containers.
+    let running = json!({"status": {"containerStatuses": [{"name": "a", "state": {"running": {}}}]}});
+    assert_eq!(patch(&server, &format!("{POD}/status"), &running).await.0, 200);
+    assert_refused(
+        &server,
+        &cpu("2"),
+        422,
+        "Pod running on node without support for resize",
+    )
+    .await;
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quotas_charge_the_larger_of_desired_and_actual_resources() {
+    let server = with_pod().await;
+    let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"requests.cpu": "4"}}});
+    create(&server, &format!("{DEFAULT}/resourcequotas"), quota).await;
+    let until_used = async |amount: &str| {
+        let used =
+            async || server.get(&format!("{DEFAULT}/resourcequotas/q")).await.1["status"]["used"].take();
+        until(amount, async || used().await["requests.cpu"] == amount).await;
+    };
+    let report = async |amount: &str| {
+        let actual = json!({"name": "a", "allocatedResources": {"cpu": amount}, "resources": {"requests": {"cpu": amount}}});
+        let conditions = json!([{"type": "PodResizeInProgress", "status": "True", "observedGeneration": 2}]);
+        let status = json!({"status": {"containerStatuses": [actual], "conditions": conditions, "observedGeneration": 2}});
+        let (code, pod) = Actor::node(&server, "n1")
+            .patch(&format!("{POD}/status"), &status)
+            .await;
+        assert_eq!(code, 200, "{pod}");
+    };
+
+    let end = "requested: requests.cpu=3, used: requests.cpu=2, limited: requests.cpu=4";
+    assert_refused(&server, &cpu("4"), 403, end).await;
+    assert_eq!(patch(&server, RESIZE, &cpu("3")).await.0, 200);
+    report("3").await;
+    assert_eq!(patch(&server, RESIZE, &cpu("500m")).await.0, 200);
+    until_used("4").await;
+    report("500m").await;
+    until_used("1500m").await;
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn limit_ranges_apply_to_a_resize() {
+    let server = with_pod().await;
+    let limits = json!([{"type": "Container", "min": {"cpu": "500m"}}]);
+    create(
+        &server,
+        &format!("{DEFAULT}/limitranges"),
+        json!({"metadata": {"name": "l"}, "spec": {"limits": limits}}),
+    )
+    .await;
+    assert_refused(
+        &server,
+        &cpu("100m"),
+        403,
+        "minimum cpu usage per Container is 500m, but request is 100m",
+    )
+    .await;
+    assert_eq!(patch(&server, RESIZE, &cpu("500m")).await.0, 200);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn resizing_is_a_permission_of_its_own() {
+    let server = with_pod().await;
+    let mut change = resources(json!({"requests": {"cpu": "2"}, "limits": {"cpu": "4", "memory": "2Gi"}}));
+    change["spec"]["containers"][0]["image"] = "i".into();
+    let (alice, node) = (Actor::user(&server, "alice"), Actor::node(&server, "n1"));
+    grant(&server, "pods", "alice", json!([rule(&["patch"], "", &["pods"])])).await;
+    assert_eq!(alice.patch(RESIZE, &change).await.0, 403);
+    grant(
+        &server,
+        "resize",
+        "alice",
+        json!([rule(&["patch"], "", &["pods/resize"])]),
+    )
+    .await;
+    assert_eq!(alice.patch(RESIZE, &change).await.0, 200);
+
+    // NodeRestriction overrides a binding.
+    grant(
+        &server,
+        "node",
+        "system:node:n1",
+        json!([rule(&["patch"], "", &["pods/resize"])]),
+    )
+    .await;
+    assert_eq!(node.patch(RESIZE, &change).await.0, 403);
+    server.stop().await;
+}

@@ -1,1 +1,320 @@
-//! SKELETON
+//! CertificateSigningRequests: validation, approval, and the certificates that the server issues.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::Method;
+use rcgen::{CertificateParams, DnType, DnValue, KeyPair};
+use serde_json::{Value, json};
+use x509_parser::pem::parse_x509_pem;
+
+use crate::actor::{Actor, create, grant, rule};
+use crate::collect::until;
+use crate::harness::{Running, write_private};
+
+const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+const GROUP: &str = "certificates.k8s.io";
+const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
+
+/// A request for the user `alice` in the group `dev` and another one.
+fn request(name: &str, signer: &str, key: &KeyPair, group: impl Into<DnValue>) -> Value {
+    let mut params = CertificateParams::new(["alice.example".to_string()]).unwrap();
+    let subject = &mut params.distinguished_name;
+    subject.push(DnType::CommonName, "alice");
+    subject.push(DnType::OrganizationName, "dev");
+    subject.push(DnType::CustomDnType(vec![2, 5, 4, 10]), group);
+    let pem = params.serialize_request(key).unwrap().pem().unwrap();
+    json!({"metadata": {"name": name}, "spec": {"request": STANDARD.encode(pem), "signerName": signer, "usages": ["client auth"]}})
+}
+
+fn conditions(types: &[&str]) -> Value {
+    let conditions: Value = types
+        .iter()
+        .map(|type_| json!({"type": type_, "status": "True"}))
+        .collect();
+    json!({"status": {"conditions": conditions}})
+}
+
+fn assert_refused((code, status): (u16, Value), expected: u16, part: &str) {
+    assert!(
+        code == expected && status["message"].as_str().unwrap().contains(part),
+        "{status}"
+    );
+}
+
+/// Creates and approves a request. Returns its status once the signer has handled it.
+async fn signed(server: &Running, request: Value) -> Value {
+    let name = request["metadata"]["name"].as_str().unwrap().to_string();
+    create(server, REQUESTS, request).await;
+    server.kubectl(&["certificate", "approve", &name]).await;
+    let status = async || server.get(&format!("{REQUESTS}/{name}")).await.1["status"].take();
+    until("signed", async || {
+        let status = status().await;
+        status["certificate"].is_string() || status["conditions"][1].is_object()
+    })
+    .await;
+    status().await
+}
+
+/// Makes kubectl use the certificate. Returns its lifetime in seconds.
+fn log_in(server: &mut Running, status: &Value, key: &KeyPair) -> i64 {
+    let mut config: Value =
+        serde_saphyr::from_str(&std::fs::read_to_string(&server.kubeconfig).unwrap()).unwrap();
+    config["users"][0]["user"] = json!({"client-certificate-data": status["certificate"], "client-key-data": STANDARD.encode(key.serialize_pem())});
+    write_private(&server.path("alice"), &config.to_string());
+    server.as_whom = Some(server.path("alice"));
+
+    let (_, pem) =
+        parse_x509_pem(&STANDARD.decode(status["certificate"].as_str().unwrap()).unwrap()).unwrap();
+    let certificate = pem.parse_x509().unwrap();
+    let usage = certificate.extended_key_usage().unwrap().unwrap().value;
+    assert!(usage.client_auth && !usage.server_auth && !certificate.is_ca());
+    assert!(certificate.subject_alternative_name().unwrap().is_some());
+    certificate.validity().not_after.timestamp() - certificate.validity().not_before.timestamp()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_approved_request_creates_a_user_that_can_be_revoked() {
+    let (mut server, key) = (Running::start().await, KeyPair::generate().unwrap());
+    let whoami = [
+        "auth",
+        "whoami",
+        "-o",
+        "jsonpath={.status.userInfo.username} {.status.userInfo.groups}",
+    ];
+    let mut first = request("first", CLIENT, &key, "ops");
+    first["spec"]["expirationSeconds"] = 3600.into();
+    let status = signed(&server, first).await;
+    let selector = format!("--field-selector=spec.signerName={CLIENT}");
+    let table = server.kubectl(&["get", "csr", "--no-headers", &selector]).await;
+    assert_eq!(
+        table.split_whitespace().collect::<Vec<_>>()[4..],
+        ["60m", "Approved,Issued"]
+    );
+    assert_eq!(log_in(&mut server, &status, &key), 3900);
+    assert_eq!(
+        server.kubectl(&whoami).await,
+        r#"alice ["dev","ops","system:authenticated"]"#
+    );
+
+    assert_eq!(server.delete("/svcnet/v1/tokens/users/alice").await.0, 200);
+    server.kubectl_refused(&whoami, "").await;
+
+    server.as_whom = None;
+    let mut second = request("second", CLIENT, &key, "ops");
+    second["spec"]["expirationSeconds"] = i32::MAX.into();
+    let status = signed(&server, second).await;
+    assert_eq!(log_in(&mut server, &status, &key), 365 * 86_400 + 300);
+    assert!(
+        server
+            .kubectl(&whoami)
+            .await
+            .starts_with(r#"alice ["dev","ops","svcnet:issued-after:"#)
+    );
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn privileged_subjects_are_refused() {
+    let (server, key) = (Running::start().await, KeyPair::generate().unwrap());
+    for group in [
+        "system:masters",
+        "system:nodes",
+        "system:controller",
+        "system:bootstrappers",
+        "svcnet:issued-after:9",
+    ] {
+        let why = format!("use of {CLIENT} signer with {group} group is not allowed");
+        assert_refused(
+            server.post(REQUESTS, &request("a", CLIENT, &key, group)).await,
+            403,
+            &why,
+        );
+    }
+    let wide = DnValue::BmpString("system:masters".try_into().unwrap());
+    assert_refused(
+        server.post(REQUESTS, &request("a", CLIENT, &key, wide)).await,
+        403,
+        "printable strings",
+    );
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invalid_requests_are_not_signed() {
+    let (server, key) = (Running::start().await, KeyPair::generate().unwrap());
+    let valid = request("a", CLIENT, &key, "ops");
+    let (_, mut forged) = parse_x509_pem(
+        &STANDARD
+            .decode(valid["spec"]["request"].as_str().unwrap())
+            .unwrap(),
+    )
+    .unwrap();
+    *forged.contents.last_mut().unwrap() ^= 1;
+    let forged = format!(
+        "-----BEGIN {0}-----\n{1}\n-----END {0}-----\n",
+        forged.label,
+        STANDARD.encode(&forged.contents)
+    );
+    for (field, value, why) in [
+        (
+            "request",
+            json!("YQ=="),
+            "\"YQ==\": PEM block type must be CERTIFICATE REQUEST",
+        ),
+        (
+            "request",
+            json!(STANDARD.encode(forged)),
+            "the signature is invalid",
+        ),
+        (
+            "usages",
+            json!(["any", "any"]),
+            "spec.usages[1]: Duplicate value: \"any\"",
+        ),
+        (
+            "signerName",
+            json!("a/b"),
+            "\"a\": should be a domain with at least two segments separated by dots",
+        ),
+        (
+            "expirationSeconds",
+            json!(5),
+            "may not specify a duration less than 600 seconds",
+        ),
+    ] {
+        let mut invalid = valid.clone();
+        invalid["spec"][field] = value;
+        assert_refused(server.post(REQUESTS, &invalid).await, 422, why);
+    }
+
+    let mut serving = valid.clone();
+    serving["spec"]["usages"] = json!(["client auth", "server auth"]);
+    let status = signed(&server, serving).await;
+    assert_eq!(
+        status["conditions"][1]["message"],
+        "invalid usage for client certificate: server auth"
+    );
+    assert!(status["certificate"].is_null());
+
+    let kubelet = request("b", "kubernetes.io/kubelet-serving", &key, "system:nodes").to_string();
+    let (code, headers, _) = server
+        .http_full(
+            Method::POST,
+            REQUESTS,
+            &[("content-type", "application/json")],
+            kubelet,
+        )
+        .await;
+    assert!(code == 201 && headers["warning"].to_str().unwrap().contains("svcnet signs only"));
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_subresource_writes_its_own_part() {
+    let (server, key) = (Running::start().await, KeyPair::generate().unwrap());
+    let resources = ["", "/approval", "/status"].map(|part| format!("certificatesigningrequests{part}"));
+    grant(
+        &server,
+        "write",
+        "bob",
+        json!([rule(
+            &["create", "patch"],
+            GROUP,
+            &resources.each_ref().map(String::as_str)
+        )]),
+    )
+    .await;
+    let (bob, own) = (Actor::user(&server, "bob"), format!("{REQUESTS}/a"));
+    let (approval, status) = (format!("{own}/approval"), format!("{own}/status"));
+
+    let mut given = request("a", "example.com/signer", &key, "ops");
+    given["spec"]["username"] = "alice".into();
+    given["spec"]["extra"] = json!({"a": ["b"]});
+    given["status"] = conditions(&["Approved"])["status"].take();
+    let (_, created) = bob.post(REQUESTS, &given).await;
+    let spec = &created["spec"];
+    assert_eq!(
+        json!([spec["username"], spec["groups"], spec["extra"]]),
+        json!(["bob", ["system:authenticated"], null])
+    );
+    given["spec"]["signerName"] = CLIENT.into();
+    let (_, patched) = bob.patch(&own, &given).await;
+    assert_eq!((&patched["spec"], &patched["status"]), (spec, &json!({})));
+
+    let pem = CertificateParams::default().self_signed(&key).unwrap().pem();
+    let issue = |pem: &str| json!({"status": {"certificate": STANDARD.encode(pem)}});
+    let approve = conditions(&["Approved"]);
+    assert_refused(
+        bob.patch(&approval, &approve).await,
+        403,
+        "user not permitted to approve requests with signerName",
+    );
+    assert_refused(
+        bob.patch(&status, &issue(&pem)).await,
+        403,
+        "user not permitted to sign requests with signerName",
+    );
+    let mut signers = rule(&["approve", "sign"], GROUP, &["signers"]);
+    signers["resourceNames"] = json!(["example.com/*"]);
+    grant(&server, "signers", "bob", json!([signers])).await;
+
+    assert_refused(
+        bob.patch(&status, &approve).await,
+        422,
+        "updates may not add a condition of type \"Approved\"",
+    );
+    assert_refused(
+        bob.patch(&approval, &conditions(&["Approved", "Denied"])).await,
+        422,
+        "mutually exclusive",
+    );
+    assert!(bob.patch(&approval, &approve).await.1["status"]["conditions"][0]["lastUpdateTime"].is_string());
+    assert_refused(
+        bob.patch(&approval, &conditions(&["Denied"])).await,
+        422,
+        "updates may not remove a condition",
+    );
+
+    assert!(bob.patch(&approval, &issue(&pem)).await.1["status"]["certificate"].is_null());
+    assert_refused(
+        bob.patch(&status, &issue("text")).await,
+        422,
+        "must contain at least one CERTIFICATE PEM block",
+    );
+    assert_eq!(bob.patch(&status, &issue(&pem)).await.0, 200);
+    assert_refused(
+        bob.patch(&status, &issue(&pem.repeat(2))).await,
+        422,
+        "may not modify existing certificate content",
+    );
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_requests_are_deleted() {
+    let (server, key) = (Running::start().await, KeyPair::generate().unwrap());
+    for name in ["old", "new"] {
+        create(&server, REQUESTS, request(name, CLIENT, &key, "ops")).await;
+    }
+    server.kubectl(&["certificate", "deny", "new"]).await;
+    let mut denied = conditions(&["Denied"]);
+    denied["status"]["conditions"][0]["lastUpdateTime"] = "2020-01-01T00:00:00Z".into();
+    let path = format!("{REQUESTS}/old/approval");
+    assert_eq!(
+        server
+            .http(
+                Method::PATCH,
+                &path,
+                "application/merge-patch+json",
+                denied.to_string()
+            )
+            .await
+            .0,
+        200
+    );
+
+    until("deleted", async || server.get(&path).await.0 == 404).await;
+    let (code, new) = server.get(&format!("{REQUESTS}/new")).await;
+    assert!(code == 200 && new["status"]["certificate"].is_null(), "{new}");
+    server.stop().await;
+}

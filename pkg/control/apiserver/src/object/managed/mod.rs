@@ -278,7 +278,7 @@ fn reset_fields(kind: &Kind, subresource: &str) -> Set {
         "" if kind.status => &["status"],
         "" => &[],
         "status" if kind.is_custom() => &["metadata", "spec"],
-        "status" => &["spec"],
+        "status" | "approval" => &["spec"],
         _ => &["status"],
     };
     let kept = kind.status_keeps.iter().filter(|_| subresource == "status");
