@@ -82,7 +82,7 @@ impl<'a> Desired<'a> {
 /// Creates missing objects and repairs changed ones. `port` is the API server's port.
 pub(crate) async fn repair(server: &Server, port: u16) {
     let registry = &server.registry;
-    for desired in desired(registry, port) {
+    for desired in desired(registry, port).into_iter().chain([extension_authentication(server)]) {
         let Err(error) = ensure(registry, &desired).await else {
             continue;
         };
@@ -197,6 +197,22 @@ fn proxy_config() -> Desired<'static> {
         user_owned: true,
         ..Desired::new(("", "configmaps"), NAMESPACE_SYSTEM, "kube-proxy", object)
     }
+}
+
+/// The ConfigMap from which extension API servers learn how to authenticate their clients.
+fn extension_authentication(server: &Server) -> Desired<'static> {
+    let list = |item: &str| json!([item]).to_string();
+    let object = json!({"data": {
+        "client-ca-file": server.authority.pem(),
+        "requestheader-allowed-names": list(pki::FrontProxy::CLIENT_NAME),
+        "requestheader-client-ca-file": server.aggregator.front_proxy.pem,
+        "requestheader-extra-headers-prefix": list("X-Remote-Extra-"),
+        "requestheader-group-headers": list("X-Remote-Group"),
+        "requestheader-uid-headers": list("X-Remote-Uid"),
+        "requestheader-username-headers": list("X-Remote-User"),
+    }});
+    let name = "extension-apiserver-authentication";
+    Desired::new(("", "configmaps"), NAMESPACE_SYSTEM, name, object)
 }
 
 fn service(

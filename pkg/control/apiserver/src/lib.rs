@@ -224,7 +224,11 @@ impl ApiServer {
             spawn(default_roles::run(registry.clone(), stopping.clone())),
             spawn(definitions::run(registry.clone(), stopping.clone())),
             spawn(interception::run(registry.clone(), stopping.clone())),
-            spawn(aggregation::run(server.clone())),
+            spawn(aggregation::run(
+                registry.clone(),
+                server.aggregator.clone(),
+                stopping.clone(),
+            )),
             spawn(signing_requests::run(server.clone())),
             spawn(stopping.clone().run_until_cancelled_owned(indexer).map(drop)),
             spawn(stopper),
@@ -287,6 +291,7 @@ impl ApiServer {
 async fn publish_built_in_objects(server: &Arc<Server>, port: u16) {
     bootstrap::repair(server, port).await;
     _ = default_roles::reconcile(&server.registry).await;
+    server.aggregator.start(&server.registry).await;
     built_in_definitions::publish(server).await;
     namespace_objects::Publisher::default().publish(server).await;
 }

@@ -6,6 +6,7 @@ use svcnet_api::Kind;
 use svcnet_store::Store;
 use tokio_util::sync::CancellationToken;
 
+use crate::aggregation::Aggregator;
 use crate::auth::{SigningKey, Tokens};
 use crate::config::{Config, Page};
 use crate::http::{Audit, InFlight};
@@ -17,6 +18,7 @@ use crate::standby::Standbys;
 pub(crate) struct Server {
     pub(crate) config: Arc<Config>,
     pub(crate) registry: Arc<Registry>,
+    pub(crate) aggregator: Arc<Aggregator>,
     pub(crate) authority: Arc<Authority>,
     pub(crate) serving: Arc<Serving>,
     pub(crate) tokens: Arc<Tokens>,
@@ -48,6 +50,7 @@ impl Server {
             in_flight: InFlight::new(config.limits),
             standbys: Standbys::default(),
             registry: Arc::new(Registry::new(config.clone(), store)),
+            aggregator: Arc::new(Aggregator::new(&authority)?),
             config,
             authority,
             serving: Arc::new(serving),

@@ -1,7 +1,156 @@
-//! SKELETON
+//! API aggregation, as in kube-aggregator: APIServices delegate group versions to extension API servers.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`local`] | the APIServices of the group versions that this server provides itself |
+//! | [`remote`] | an extension API server, and how requests are sent to it |
+//! | [`availability`] | one task per remote APIService: probes it and maintains the condition `Available` |
+//! | [`priority`] | the order of groups and versions |
+//! | [`resource`] | the entries of discovery documents |
+//!
+//! Discovery reads only what the probes have left in memory, so it never waits for a backend. Requests are
+//! forwarded by `handlers::proxy::aggregated`.
 
-use std::sync::Arc;
+mod availability;
+mod changes;
+mod condition;
+mod local;
+mod priority;
+mod remote;
+mod resource;
 
-use crate::server::Server;
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::time::Duration;
 
-pub(crate) async fn run(_server: Arc<Server>) {}
+use svcnet_api::Kind;
+use svcnet_api::registry::by_resource;
+use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::task::spawn;
+use tokio_util::sync::CancellationToken;
+
+use self::changes::next_change;
+pub(crate) use self::priority::{Api, METRICS};
+pub(crate) use self::remote::{Remote, set_identity};
+pub(crate) use self::resource::Resource;
+use crate::object::meta_text;
+use crate::pki::{Authority, FrontProxy};
+use crate::registry::Registry;
+
+/// Bounds of the delay after a failed write.
+const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// Minimum interval between passes, each of which reads all APIServices: a chart creates many CRDs at once.
+const PASS_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+pub(crate) struct Aggregator {
+    pub(crate) front_proxy: FrontProxy,
+    /// The APIServices that have a Service, by name.
+    remotes: RwLock<BTreeMap<String, Arc<Remote>>>,
+}
+
+impl Aggregator {
+    pub(crate) fn new(authority: &Authority) -> anyhow::Result<Self> {
+        Ok(Self {
+            front_proxy: FrontProxy::derive(authority)?,
+            remotes: RwLock::default(),
+        })
+    }
+
+    /// Prepares for the first request. Failed writes are repeated and logged by [`run`].
+    pub(crate) async fn start(&self, registry: &Registry) {
+        self.load(registry);
+        _ = local::reconcile(registry, local::Pass::First).await;
+    }
+
+    /// The extension API server of a group version. Built-in groups never have one.
+    pub(crate) fn remote(&self, group: &str, version: &str) -> Option<Arc<Remote>> {
+        let remotes = self.table();
+        let mut all = remotes.values();
+        let found = all.find(|remote| remote.api.group == group && remote.api.version == version);
+        found.filter(|remote| !remote.is_ignored).cloned()
+    }
+
+    pub(crate) fn remotes(&self) -> Vec<Arc<Remote>> {
+        let remotes = self.table();
+        let served = remotes.values().filter(|remote| !remote.is_ignored);
+        served.cloned().collect()
+    }
+
+    /// All group versions in the order of discovery. `custom` are the catalog's custom kinds.
+    pub(crate) fn apis(&self, custom: &[&Kind]) -> Vec<Api> {
+        // A remote API takes precedence over custom kinds, and over the built-in resource metrics.
+        let mut apis: Vec<Api> = self.remotes().iter().map(|remote| remote.api.clone()).collect();
+        for api in [Api::metrics()].into_iter().chain(Api::local(custom)) {
+            if !apis.iter().any(|other| other.is(&api.group, &api.version)) {
+                apis.push(api);
+            }
+        }
+        priority::sort(&mut apis);
+        apis
+    }
+
+    fn table(&self) -> RwLockReadGuard<'_, BTreeMap<String, Arc<Remote>>> {
+        self.remotes.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Updates the table from the store. A `Remote` is replaced only if its spec has changed.
+    fn load(&self, registry: &Registry) {
+        let mut before = self.table().clone();
+        let mut after = BTreeMap::new();
+        for object in registry.objects(local::api_services(), None) {
+            if object["spec"]["service"].is_null() {
+                continue;
+            }
+            let name = meta_text(&object, "name");
+            let remote = match before.get(name).is_some_and(|remote| remote.is_of(&object)) {
+                true => before.remove(name),
+                false => Some(Arc::new(Remote::new(&object, self.front_proxy.client.clone()))),
+            };
+            after.extend(remote.map(|remote| (name.to_string(), remote)));
+        }
+
+        *self.remotes.write().unwrap_or_else(PoisonError::into_inner) = after;
+        for replaced in before.values() {
+            replaced.retired.cancel();
+        }
+    }
+
+    /// Starts a probing task for each remote APIService that has none.
+    fn start_probes(&self, registry: &Arc<Registry>, shutdown: &CancellationToken) {
+        for remote in self.table().values().filter(|remote| remote.claim_probing()) {
+            let probing = availability::run(registry.clone(), remote.clone());
+            let probing = remote.retired.clone().run_until_cancelled_owned(probing);
+            spawn(shutdown.clone().run_until_cancelled_owned(probing));
+        }
+    }
+}
+
+/// Follows APIServices and CustomResourceDefinitions until shutdown.
+pub(crate) async fn run(registry: Arc<Registry>, aggregator: Arc<Aggregator>, shutdown: CancellationToken) {
+    let definitions = by_resource("apiextensions.k8s.io", "v1", "customresourcedefinitions");
+    let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+    let following = async {
+        loop {
+            let changed = next_change(&registry, &[local::api_services(), definitions]);
+            let revision = registry.catalog.revision();
+            aggregator.load(&registry);
+            aggregator.start_probes(&registry, &shutdown);
+
+            if let Err(error) = local::reconcile(&registry, local::Pass::Later).await {
+                let delay = backoff.failed("cannot update the local APIServices, retrying", &error.message);
+                _ = tokio::time::timeout(delay, changed).await;
+                tokio::time::sleep(PASS_INTERVAL).await;
+                continue;
+            }
+            backoff.reset();
+
+            // The catalog may follow the store with a delay.
+            tokio::time::sleep(PASS_INTERVAL).await;
+            if registry.catalog.revision() == revision {
+                changed.await;
+            }
+        }
+    };
+    shutdown.run_until_cancelled(following).await;
+}

@@ -1,30 +1,32 @@
-//! Discovery: which groups, versions and kinds the server has, and their schemas.
+//! Discovery: which groups, versions and kinds the server has.
+//!
+//! The documents are built for each request from the table of kinds, the catalog, and the last probes of
+//! extension API servers.
 
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::Response;
 use axum::routing::get;
-use http::header::{CONTENT_ENCODING, ETAG, IF_NONE_MATCH};
-use http::{HeaderMap, HeaderValue};
+use http::HeaderMap;
 use serde_json::{Value, json};
-use svcnet_api::Kind;
-use svcnet_api::registry::{self, GroupVersion};
-use svcnet_api::schema::{self, Document};
+use sha2::{Digest as _, Sha256};
 use svcnet_api::wellknown::API_PORT;
+use svcnet_api::{Kind, registry};
 
 use super::reviews::Review;
-use super::verbs;
+use super::{openapi, resource_metrics, verbs};
+use crate::aggregation::{Api, METRICS, Resource};
 use crate::http::errors::not_found;
 use crate::http::{ErrorResponse, negotiate, response};
+use crate::pki::hex;
 use crate::server::Server;
 
 /// The Kubernetes version of the API, by which kubectl's dispatchers choose a client.
 pub const VERSION: &str = concat!("v", svcnet_api::kubernetes_version!(), ".0+svcnet");
 
-const REVIEW_VERBS: [&str; 1] = ["create"];
+const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 pub(super) fn routes() -> Router<Arc<Server>> {
     Router::new()
@@ -35,14 +37,20 @@ pub(super) fn routes() -> Router<Arc<Server>> {
         .route("/apis", get(groups))
         .route("/apis/{group}", get(group))
         .route("/apis/{group}/{version}", get(group_resources))
-        .route("/openapi/v2", get(openapi_v2))
-        .route("/openapi/v3", get(openapi_index))
-        .route("/openapi/v3/{*path}", get(openapi_v3))
 }
 
-async fn paths() -> Response {
+fn apis(server: &Server) -> Vec<Api> {
+    server.aggregator.apis(&server.registry.catalog.custom_kinds())
+}
+
+fn by_group(apis: &[Api]) -> impl Iterator<Item = (&str, &[Api])> {
+    let groups = apis.chunk_by(|a, b| a.group == b.group);
+    groups.filter_map(|versions| Some((versions.first()?.group.as_str(), versions)))
+}
+
+async fn paths(State(server): State<Arc<Server>>) -> Response {
     let mut paths = vec!["/api".to_string(), "/apis".to_string()];
-    paths.extend(group_versions().iter().map(|gv| format!("/{}", gv.path())));
+    paths.extend(apis(&server).iter().map(|api| format!("/{}", api.path())));
     let others = [
         "/healthz",
         "/livez",
@@ -67,7 +75,7 @@ async fn version() -> Response {
 
 async fn core(State(server): State<Arc<Server>>, headers: HeaderMap) -> Response {
     if negotiate::aggregated_discovery(&headers) {
-        return aggregated(&[""]);
+        return aggregated(&server, &headers, str::is_empty);
     }
     let address = server.registry.servers.address().to_string();
     let port = server
@@ -81,199 +89,187 @@ async fn core(State(server): State<Arc<Server>>, headers: HeaderMap) -> Response
 }
 
 async fn core_resources(Path(version): Path<String>) -> Result<Response, ErrorResponse> {
-    resources("", &version)
+    resource_list(&version, &local_resources("", &version, &[]))
 }
 
-async fn groups(headers: HeaderMap) -> Response {
+async fn groups(State(server): State<Arc<Server>>, headers: HeaderMap) -> Response {
     if negotiate::aggregated_discovery(&headers) {
-        return aggregated(&group_names());
+        return aggregated(&server, &headers, |group| !group.is_empty());
     }
-    let groups: Vec<Value> = group_names().into_iter().map(described).collect();
+
+    let apis = apis(&server);
+    let groups = by_group(&apis).filter(|(name, _)| !name.is_empty());
+    let groups: Vec<Value> = groups.map(described).collect();
     response::json(
         200,
         &json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups}),
     )
 }
 
-async fn group(Path(name): Path<String>) -> Result<Response, ErrorResponse> {
-    if !group_names().contains(&name.as_str()) {
-        return Err(not_found().into());
-    }
-    let mut group = described(&name);
+async fn group(State(server): State<Arc<Server>>, Path(name): Path<String>) -> Result<Response, ErrorResponse> {
+    let apis = apis(&server);
+    let found = by_group(&apis).find(|(group, _)| *group == name);
+    let mut group = described(found.ok_or_else(not_found)?);
     group["kind"] = "APIGroup".into();
     group["apiVersion"] = "v1".into();
     Ok(response::json(200, &group))
 }
 
-async fn group_resources(Path((group, version)): Path<(String, String)>) -> Result<Response, ErrorResponse> {
-    resources(&group, &version)
+/// Requests for a remote group version are forwarded before they reach this handler.
+async fn group_resources(
+    State(server): State<Arc<Server>>,
+    Path((group, version)): Path<(String, String)>,
+) -> Result<Response, ErrorResponse> {
+    let resources = local_resources(&group, &version, &server.registry.catalog.custom_kinds());
+    resource_list(&format!("{group}/{version}"), &resources)
 }
 
-async fn openapi_v2(headers: HeaderMap) -> Response {
-    if negotiate::openapi_protobuf(&headers) {
-        return response::new(200, schema::V2_PROTOBUF, schema::v2_protobuf());
-    }
-    openapi(schema::v2_document(), &headers)
-}
-
-async fn openapi_index() -> Response {
-    response::new(200, response::JSON, schema::index())
-}
-
-async fn openapi_v3(Path(path): Path<String>, headers: HeaderMap) -> Result<Response, ErrorResponse> {
-    let document = schema::document(&path).ok_or_else(not_found)?;
-    Ok(openapi(document, &headers))
-}
-
-fn openapi(document: &Document, headers: &HeaderMap) -> Response {
-    let tag = format!("\"{}\"", document.hash());
-    let known = headers.get(IF_NONE_MATCH).and_then(|h| h.to_str().ok());
-    let mut response = if known == Some(&tag) {
-        response::new(304, response::JSON, Body::empty())
-    } else if negotiate::gzip(headers) {
-        let mut response = response::new(200, response::JSON, document.gzip().to_vec());
-        let gzip = HeaderValue::from_static("gzip");
-        response.headers_mut().insert(CONTENT_ENCODING, gzip);
-        response
-    } else {
-        response::new(200, response::JSON, document.json())
-    };
-    let tag = HeaderValue::from_str(&tag).ok().map(|tag| (ETAG, tag));
-    response.headers_mut().extend(tag);
-    response
-}
-
-/// The group versions of objects and reviews.
-fn group_versions() -> Vec<GroupVersion> {
-    let mut all = registry::group_versions();
-    for Review { group, version, .. } in Review::all() {
-        let one = GroupVersion { group, version };
-        if !all.contains(&one) {
-            all.push(one);
-        }
-    }
-    all
-}
-
-fn group_names() -> Vec<&'static str> {
-    let mut names: Vec<&str> = group_versions().iter().map(|gv| gv.group).collect();
-    names.retain(|g| !g.is_empty());
-    names.dedup();
-    names
-}
-
-fn described(group: &str) -> Value {
-    let versions: Vec<Value> = group_versions()
+fn described((group, versions): (&str, &[Api])) -> Value {
+    let versions: Vec<Value> = versions
         .iter()
-        .filter(|gv| gv.group == group)
-        .map(|gv| json!({"groupVersion": format!("{group}/{}", gv.version), "version": gv.version}))
+        .map(|api| json!({"groupVersion": format!("{group}/{}", api.version), "version": api.version}))
         .collect();
     json!({"name": group, "versions": versions, "preferredVersion": versions.first()})
 }
 
-fn resources(group: &str, version: &str) -> Result<Response, ErrorResponse> {
-    let mut all = group_versions().into_iter();
-    let gv = all.find(|gv| (gv.group, gv.version) == (group, version));
-    let gv = gv.ok_or_else(not_found)?;
-    let mut resources = Vec::new();
-    for kind in gv.kinds() {
-        let mut resource = json!({
-            "name": kind.plural, "singularName": kind.singular, "namespaced": kind.namespaced, "kind": kind.kind,
-            "verbs": verbs::discovered(kind), "shortNames": kind.short_names, "categories": kind.categories,
-            "storageVersionHash": "",
-        });
-        // kube-apiserver omits empty lists too.
-        if let Some(fields) = resource.as_object_mut() {
-            fields.retain(|_, v| !v.as_array().is_some_and(Vec::is_empty) && v != "" || v == kind.singular);
-        }
-        resources.push(resource);
-        for (subresource, verbs) in verbs::subresources(kind) {
-            let mut resource = json!({
-                "name": format!("{}/{subresource}", kind.plural), "singularName": "", "namespaced": kind.namespaced,
-                "kind": verbs::kind_of(kind, subresource), "verbs": verbs,
-            });
-            if let Some(other) = verbs::foreign_kind(subresource) {
-                resource["group"] = other.group.into();
-                resource["version"] = other.version.into();
-            }
-            resources.push(resource);
-        }
+fn resource_list(group_version: &str, resources: &[Resource]) -> Result<Response, ErrorResponse> {
+    if resources.is_empty() {
+        return Err(not_found().into());
     }
-    for review in Review::of(&gv) {
-        resources.push(json!({
-            "name": review.plural(), "singularName": review.singular(), "namespaced": review.is_namespaced(),
-            "kind": review.kind, "verbs": REVIEW_VERBS,
-        }));
-    }
-    let path = gv.path();
-    let group_version = path.trim_start_matches("apis/").trim_start_matches("api/");
     Ok(response::json(
         200,
         &json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": group_version, "resources": resources}),
     ))
 }
 
-/// All resources of these groups in one document (`apidiscovery.k8s.io/v2`).
-fn aggregated(groups: &[&str]) -> Response {
-    let items: Vec<Value> = groups
-        .iter()
-        .map(|group| {
-            let versions = group_versions().into_iter().filter(|gv| gv.group == *group);
-            let versions: Vec<Value> = versions
-                .map(|gv| {
-                    let kinds = gv.kinds().map(aggregated_kind);
-                    let reviews = Review::of(&gv).map(aggregated_review);
-                    let resources: Vec<Value> = kinds.chain(reviews).collect();
-                    json!({"version": gv.version, "resources": resources, "freshness": "Current"})
-                })
-                .collect();
-            json!({"metadata": {"name": group, "creationTimestamp": null}, "versions": versions})
-        })
-        .collect();
-    let list = json!({
-        "kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {}, "items": items,
-    });
-    let content_type = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
-    response::new(200, content_type, list.to_string())
-}
-
-fn aggregated_review(review: &Review) -> Value {
-    let response = json!({"group": review.group, "version": review.version, "kind": review.kind});
-    json!({
-        "resource": review.plural(), "responseKind": response, "scope": scope(review.is_namespaced()),
-        "singularResource": review.singular(), "verbs": REVIEW_VERBS,
-    })
-}
-
-fn scope(is_namespaced: bool) -> &'static str {
-    if is_namespaced { "Namespaced" } else { "Cluster" }
-}
-
-fn aggregated_kind(kind: &'static Kind) -> Value {
-    let response = json!({"group": kind.group, "version": kind.version, "kind": kind.kind});
-    let mut resource = json!({
-        "resource": kind.plural, "responseKind": response, "scope": scope(kind.namespaced), "singularResource": kind.singular,
-        "verbs": verbs::discovered(kind),
-    });
-    if !kind.short_names.is_empty() {
-        resource["shortNames"] = json!(kind.short_names);
+/// The resources of a group version that this server provides itself.
+fn local_resources(group: &str, version: &str, custom: &[&Kind]) -> Vec<Resource> {
+    if (group, version) == METRICS {
+        return resource_metrics::resources();
     }
-    if !kind.categories.is_empty() {
-        resource["categories"] = json!(kind.categories);
+
+    let mut resources = Vec::new();
+    let kinds = registry::kinds().iter().chain(custom.iter().copied());
+    for kind in kinds.filter(|kind| kind.group == group && kind.version == version) {
+        resources.push(Resource {
+            name: kind.plural.to_string(),
+            singular_name: kind.singular.to_string(),
+            namespaced: kind.namespaced,
+            kind: kind.kind.to_string(),
+            verbs: owned(verbs::discovered(kind)),
+            short_names: owned(kind.short_names),
+            categories: owned(kind.categories),
+            ..Resource::default()
+        });
+        for (subresource, verbs) in verbs::subresources(kind) {
+            let foreign = verbs::foreign_kind(subresource);
+            resources.push(Resource {
+                name: format!("{}/{subresource}", kind.plural),
+                namespaced: kind.namespaced,
+                group: foreign.map_or("", |kind| kind.group).to_string(),
+                version: foreign.map_or("", |kind| kind.version).to_string(),
+                kind: verbs::kind_of(kind, subresource).to_string(),
+                verbs: owned(verbs),
+                ..Resource::default()
+            });
+        }
     }
-    let subresources: Vec<Value> = verbs::subresources(kind)
-        .map(|(name, verbs)| {
-            let mut response = response.clone();
-            response["kind"] = verbs::kind_of(kind, name).into();
-            if let Some(other) = verbs::foreign_kind(name) {
-                response["group"] = other.group.into();
-                response["version"] = other.version.into();
+
+    for review in Review::all() {
+        if review.group == group && review.version == version {
+            resources.push(Resource {
+                name: review.plural(),
+                singular_name: review.singular(),
+                namespaced: review.is_namespaced(),
+                kind: review.kind.to_string(),
+                verbs: owned(&["create"]),
+                ..Resource::default()
+            });
+        }
+    }
+    resources
+}
+
+fn owned(texts: &[&str]) -> Vec<String> {
+    texts.iter().map(ToString::to_string).collect()
+}
+
+/// All resources of the selected groups in one document (`apidiscovery.k8s.io/v2`).
+fn aggregated(server: &Server, headers: &HeaderMap, is_selected: fn(&str) -> bool) -> Response {
+    let custom = server.registry.catalog.custom_kinds();
+    let version = |api: &Api| {
+        let (resources, is_current) = match server.aggregator.remote(&api.group, &api.version) {
+            Some(remote) => {
+                let observed = remote.observed();
+                (observed.resources, observed.is_current)
             }
-            json!({"subresource": name, "responseKind": response, "verbs": verbs})
+            None => (local_resources(&api.group, &api.version, &custom).into(), true),
+        };
+        let freshness = if is_current { "Current" } else { "Stale" };
+        json!({"version": api.version, "resources": nested(api, &resources), "freshness": freshness})
+    };
+
+    // Each group is serialized at once, because its parsed form is ten times as large.
+    let apis = server.aggregator.apis(&custom);
+    let items: Vec<String> = by_group(&apis)
+        .filter(|(group, _)| is_selected(group))
+        .map(|(group, versions)| {
+            let versions: Vec<Value> = versions.iter().map(version).collect();
+            json!({"metadata": {"name": group, "creationTimestamp": null}, "versions": versions}).to_string()
         })
         .collect();
-    if !subresources.is_empty() {
-        resource["subresources"] = json!(subresources);
+    let list = format!(
+        r#"{{"kind":"APIGroupDiscoveryList","apiVersion":"apidiscovery.k8s.io/v2","metadata":{{}},"items":[{}]}}"#,
+        items.join(",")
+    );
+    let hash = hex(&Sha256::digest(&list));
+    openapi::tagged(&hash, headers, || response::new(200, AGGREGATED, list))
+}
+
+/// Converts resources to the form of aggregated discovery, where each contains its subresources.
+fn nested(api: &Api, resources: &[Resource]) -> Vec<Value> {
+    let response_kind = |resource: &Resource| match resource.version.as_str() {
+        "" => json!({"group": api.group, "version": api.version, "kind": resource.kind}),
+        version => json!({"group": resource.group, "version": version, "kind": resource.kind}),
+    };
+
+    let mut nested: Vec<Value> = Vec::new();
+    for resource in resources.iter().filter(|resource| !resource.name.contains('/')) {
+        let mut entry = json!({
+            "resource": resource.name, "responseKind": response_kind(resource), "scope": scope(resource),
+            "singularResource": resource.singular_name, "verbs": resource.verbs,
+        });
+        for (name, list) in [("shortNames", &resource.short_names), ("categories", &resource.categories)] {
+            if !list.is_empty() {
+                entry[name] = json!(list);
+            }
+        }
+        nested.push(entry);
     }
-    resource
+
+    for resource in resources {
+        let Some((parent, name)) = resource.name.split_once('/') else {
+            continue;
+        };
+        // Adapters for custom metrics list only subresources, such as `pods/requests_per_second`. Clients do not
+        // list a parent whose kind is empty.
+        let at = nested.iter().position(|entry| entry["resource"] == parent);
+        let at = at.unwrap_or_else(|| {
+            nested.push(json!({
+                "resource": parent, "responseKind": {"group": "", "version": "", "kind": ""},
+                "scope": scope(resource), "singularResource": "", "verbs": [],
+            }));
+            nested.len() - 1
+        });
+        let entry = json!({"subresource": name, "responseKind": response_kind(resource), "verbs": resource.verbs});
+        match &mut nested[at]["subresources"] {
+            Value::Array(subresources) => subresources.push(entry),
+            missing => *missing = json!([entry]),
+        }
+    }
+    nested
+}
+
+fn scope(resource: &Resource) -> &'static str {
+    if resource.namespaced { "Namespaced" } else { "Cluster" }
 }

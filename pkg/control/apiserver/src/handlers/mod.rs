@@ -3,13 +3,16 @@
 pub(crate) mod accounts;
 mod cluster_api;
 mod discovery;
+mod extensions;
 mod health;
 mod kubelet;
 mod list_options;
 mod objects;
+mod openapi;
 mod page;
 mod proxy;
 mod read;
+mod resource_metrics;
 mod reviews;
 pub(crate) mod table;
 mod verbs;
@@ -26,6 +29,7 @@ use axum::{Extension, Router};
 use svcnet_api::{ApiError, Reason};
 
 pub use self::discovery::VERSION;
+use self::proxy::aggregated::Delegated;
 use self::reviews::Review;
 use crate::auth::{self, Caller};
 use crate::http::connections::Frontend;
@@ -47,13 +51,16 @@ pub(crate) fn frontend(server: &Arc<Server>) -> Frontend {
 }
 
 /// The routes of the API server. From the outside in, a request passes `pipeline` (audit and encoding),
-/// `authenticate`, and either `limit` or `authorize_path`.
+/// `authenticate`, and either `limit` or `authorize_path`. Requests for extension API servers have no route:
+/// `authenticate` passes them on.
 pub(crate) fn router(server: &Arc<Server>) -> Router {
     let limited = Router::new()
         .route("/api/{version}/{*path}", any(objects::handle))
         .route("/apis/{group}/{version}/{*path}", any(objects::handle))
         .merge(reviews::routes())
         .merge(cluster_api::routes(server))
+        .merge(extensions::routes())
+        .merge(resource_metrics::routes())
         .merge(page::routes())
         .route_layer(from_fn_with_state(server.clone(), limit));
     let readable = Router::new()
@@ -65,6 +72,7 @@ pub(crate) fn router(server: &Arc<Server>) -> Router {
         .route("/readyz/{check}", get(health::health))
         .route("/metrics", get(health::metrics))
         .merge(discovery::routes())
+        .merge(openapi::routes())
         .merge(accounts::routes())
         .method_not_allowed_fallback(method_not_allowed)
         .route_layer(from_fn_with_state(server.clone(), authorize_path));
@@ -112,6 +120,16 @@ async fn authenticate(
 ) -> Result<Response, ErrorResponse> {
     let path = request.uri().path();
     let mut query = Query::parse(request.uri().query());
+    if let Some(delegated) = Delegated::parse(&server, request.method(), path, &query)? {
+        delegated.audit(&trail);
+        let store = &server.registry.store;
+        if store.is_shared() {
+            store.sync().await.map_err(unavailable)?;
+        }
+        let caller = caller(&server, &connection, &trail, &request)?;
+        return Ok(Box::pin(delegated.serve(&server, connection, caller, request)).await);
+    }
+
     let lookup = |group: &str, version: &str, plural: &str| server.registry.catalog.by_resource(group, version, plural);
     let mut info = request_info::parse_with(&lookup, request.method(), path, &mut query)?;
     if let Some(info) = &mut info {

@@ -11,7 +11,7 @@ use axum::routing::post;
 use axum::{Extension, Router};
 use http::{HeaderMap, Uri};
 use serde_json::{Map, Value, json};
-use svcnet_api::registry::{self, GroupVersion};
+use svcnet_api::registry;
 use svcnet_api::{ApiError, Fields as _, Reason};
 
 use super::{accounts, method_not_allowed};
@@ -109,13 +109,6 @@ impl Review {
         &REVIEWS
     }
 
-    pub(super) fn of(gv: &GroupVersion) -> impl Iterator<Item = &'static Self> + use<> {
-        let GroupVersion { group, version } = *gv;
-        REVIEWS
-            .iter()
-            .filter(move |r| (r.group, r.version) == (group, version))
-    }
-
     /// The review at a path, and its namespace.
     pub(super) fn at(path: &str) -> Option<(&'static Self, &str)> {
         let words: Vec<&str> = path.trim_matches('/').split('/').collect();
@@ -201,7 +194,7 @@ impl Review {
     }
 }
 
-fn user_info(user: &User) -> Value {
+pub(super) fn user_info(user: &User) -> Value {
     let mut info = json!({"username": user.name, "groups": user.groups});
     let mut extra = Map::new();
     let mut add = |name: &str, value: &str| {

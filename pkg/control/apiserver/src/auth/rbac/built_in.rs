@@ -69,8 +69,14 @@ fn authenticated() -> Vec<PolicyRule> {
 pub(super) fn viewer() -> Vec<PolicyRule> {
     let mut rules = for_kinds(READ, |kind| (kind.group, kind.plural) != ("", "secrets"));
     rules.push(PolicyRule::new(READ, "", "pods/log"));
+    rules.push(metrics_reader());
     rules.push(PolicyRule::for_paths("get", "/ /metrics"));
     rules
+}
+
+/// The rule of metrics-server's ClusterRole `system:aggregated-metrics-reader`, whose name is left to its chart.
+pub(super) fn metrics_reader() -> PolicyRule {
+    PolicyRule::new(READ, "metrics.k8s.io", "nodes pods")
 }
 
 /// Reads and writes all objects, but does not act inside pods, request tokens, impersonate, or escalate.

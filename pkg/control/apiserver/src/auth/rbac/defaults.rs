@@ -203,7 +203,8 @@ fn user_facing_roles() -> Vec<Value> {
     }
 
     // In Kubernetes these kinds are custom resources, whose charts add them to the roles in the same way.
-    let add_on_reads = built_in::for_kinds(READ, |kind| kind.is_custom() && kind.namespaced);
+    let mut add_on_reads = built_in::for_kinds(READ, |kind| kind.is_custom() && kind.namespaced);
+    add_on_reads.push(built_in::metrics_reader());
     let routes = registry::kinds()
         .iter()
         .filter(|kind| kind.group == GROUP_GATEWAY && kind.namespaced && kind.stored_version.is_none());

@@ -7,6 +7,7 @@
 
 mod agent_logs;
 pub(super) mod agents;
+pub(super) mod aggregated;
 mod containers;
 mod html;
 mod kubelet;
@@ -14,6 +15,7 @@ mod links;
 mod target;
 mod tunnel;
 mod upstream;
+pub(super) mod usage;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -72,7 +72,7 @@ impl Upstream {
         Ok(Box::new(TokioIo::new(upgraded)))
     }
 
-    async fn request(
+    pub(super) async fn request(
         &self,
         request: impl FnOnce(SocketAddr) -> Result<Request<Body>, ApiError>,
     ) -> Result<(SocketAddr, Response<Incoming>), ApiError> {

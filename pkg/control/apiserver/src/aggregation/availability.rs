@@ -1,0 +1,244 @@
+//! Probes a remote APIService, and maintains its condition `Available` with the reasons of kube-aggregator
+//! (pkg/controllers/status/remote).
+//!
+//! Each server routes by its own probes. It writes the condition only after a probe, so servers that disagree do
+//! not overwrite each other in a loop.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::select_ok;
+use http::Request;
+use http::header::ACCEPT;
+use serde_json::{Value, json};
+use svcnet_api::registry::by_resource;
+use svcnet_api::wellknown::LABEL_SERVICE_NAME;
+use svcnet_api::{ApiError, Fields as _, Kind};
+use svcnet_runtime::backoff::Backoff;
+use tokio::time::{sleep, timeout};
+
+use super::changes::next_change;
+use super::condition::{available, with_condition};
+use super::local::{api_services, is_race};
+use super::remote::{Remote, set_identity};
+use super::resource::Resource;
+use crate::object;
+use crate::registry::{Registry, WriteRequest};
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+/// The first delay after a failed probe. It grows to [`PROBE_INTERVAL`].
+const RETRY_MIN: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Requests per probe, of which one must succeed: a single dead endpoint does not make the API unavailable.
+const ATTEMPTS: u32 = 3;
+/// The delay between the starts of the attempts.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+/// Minimum interval between looks at the Service, because any Service's change wakes the task.
+const PASS_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum size of a discovery document or OpenAPI index, in bytes.
+const DOCUMENT_MAX: usize = 1 << 20;
+/// Maximum number of resources of one group version.
+const RESOURCES_MAX: usize = 1000;
+
+#[derive(Debug, PartialEq, Eq)]
+struct Unavailable {
+    reason: &'static str,
+    message: String,
+}
+
+/// Runs until it is dropped.
+pub(super) async fn run(registry: Arc<Registry>, remote: Arc<Remote>) {
+    let name = remote.api.name();
+    let mut backoff = Backoff::new(RETRY_MIN, PROBE_INTERVAL);
+    let mut logged = None;
+    loop {
+        let checked = check_objects(&registry, &remote);
+        let probed = match &checked {
+            Ok(()) => Some(probe(&registry, &remote).await),
+            Err(_) => None,
+        };
+        if !matches!(probed, Some(Ok(()))) {
+            let mut observed = remote.lock();
+            (observed.is_available, observed.is_current) = (false, false);
+        }
+
+        let failure = probed.as_ref().unwrap_or(&checked).as_ref().err();
+        let reason = failure.map(|failure| failure.reason);
+        if std::mem::replace(&mut logged, reason) != reason {
+            match failure {
+                Some(why) => tracing::warn!(object.name = name, reason = why.message, "an APIService is unavailable"),
+                None => tracing::info!(object.name = name, "an APIService is available"),
+            }
+        }
+
+        let written = write_condition(&registry, &remote, failure).await;
+        if let Err(error) = &written
+            && !is_race(error)
+            && backoff.should_log(&error.message)
+        {
+            tracing::warn!(object.name = name, reason = %error, "cannot update the status of an APIService");
+        }
+
+        let delay = if written.is_err() || matches!(probed, Some(Err(_))) {
+            backoff.next_delay()
+        } else {
+            backoff.reset();
+            PROBE_INTERVAL
+        };
+        let outdated = outdated(&registry, &remote, &checked, written.is_ok());
+        _ = timeout(delay, outdated).await;
+    }
+}
+
+fn services() -> Option<&'static Kind> {
+    by_resource("", "v1", "services")
+}
+
+fn slices() -> Option<&'static Kind> {
+    by_resource("discovery.k8s.io", "v1", "endpointslices")
+}
+
+/// Waits until [`check_objects`] has another result, or a user has removed the condition that was written.
+async fn outdated(registry: &Registry, remote: &Remote, checked: &Result<(), Unavailable>, is_written: bool) {
+    loop {
+        sleep(PASS_INTERVAL).await;
+        let changed = next_change(registry, &[services(), slices(), api_services()]);
+        let stored = get(registry, api_services(), "", &remote.api.name());
+        let is_removed = is_written && stored.is_some_and(|stored| available(&stored).is_none());
+        if is_removed || check_objects(registry, remote) != *checked {
+            return;
+        }
+        changed.await;
+    }
+}
+
+fn get(registry: &Registry, kind: Option<&Kind>, namespace: &str, name: &str) -> Option<Value> {
+    object::parse(&registry.get(kind?, namespace, name)?).ok()
+}
+
+/// The checks that need no request.
+fn check_objects(registry: &Registry, remote: &Remote) -> Result<(), Unavailable> {
+    let fail = |reason, message| Err(Unavailable { reason, message });
+    if remote.is_ignored {
+        let message = format!("the API group {:?} is built in and cannot be delegated", remote.api.group);
+        return fail("BuiltInGroup", message);
+    }
+
+    let what = format!("service/{} in {:?}", remote.service, remote.namespace);
+    let Some(service) = get(registry, services(), &remote.namespace, &remote.service) else {
+        return fail("ServiceNotFound", format!("{what} is not present"));
+    };
+    if service["spec"]["type"] != "ClusterIP" {
+        return Ok(());
+    }
+    let mut ports = service["spec"].list("ports").iter();
+    let Some(port) = ports.find(|port| port["port"] == remote.port) else {
+        let message = format!("{what} is not listening on port {}", remote.port);
+        return fail("ServicePortError", message);
+    };
+
+    let slices = registry.objects(slices(), Some(&remote.namespace));
+    let mut slices = slices
+        .filter(|slice| slice["metadata"]["labels"][LABEL_SERVICE_NAME] == remote.service)
+        .peekable();
+    if slices.peek().is_none() {
+        return fail("EndpointsNotFound", format!("cannot find endpointslices for {what}"));
+    }
+    let name = port.text("name");
+    if !slices.any(|slice| serves(&slice, name)) {
+        let message = format!("endpointslices for {what} have no addresses with port name {name:?}");
+        return fail("MissingEndpoints", message);
+    }
+    Ok(())
+}
+
+fn serves(slice: &Value, port_name: &str) -> bool {
+    let (mut endpoints, mut ports) = (slice.list("endpoints").iter(), slice.list("ports").iter());
+    endpoints.any(|endpoint| endpoint["conditions"]["ready"] != false)
+        && ports.any(|port| port.text("name") == port_name && port.has("port"))
+}
+
+/// Requests the backend's discovery document and OpenAPI index, and records them.
+async fn probe(registry: &Registry, remote: &Remote) -> Result<(), Unavailable> {
+    let path = format!("/{}", remote.api.path());
+    let attempt = |number| {
+        let path = &path;
+        async move {
+            sleep(ATTEMPT_DELAY * number).await;
+            fetch(registry, remote, path).await
+        }
+        .boxed()
+    };
+    let (body, _) = select_ok((0..ATTEMPTS).map(attempt)).await.map_err(|why| Unavailable {
+        reason: "FailedDiscoveryCheck",
+        message: format!("failing or missing response from https://{}{path}: {why}", remote.host()),
+    })?;
+
+    let resources = Resource::parse_list(&body).filter(|resources| resources.len() <= RESOURCES_MAX);
+    {
+        let mut observed = remote.lock();
+        (observed.is_available, observed.is_current) = (true, resources.is_some());
+        if let Some(resources) = resources {
+            observed.resources = resources.into();
+        }
+    }
+
+    if let Ok(index) = fetch(registry, remote, "/openapi/v3").await {
+        remote.lock().openapi_hash = openapi_hash(&index, &remote.api.path());
+    }
+    Ok(())
+}
+
+fn openapi_hash(index: &[u8], path: &str) -> Option<String> {
+    let index: Value = serde_json::from_slice(index).ok()?;
+    let url = index["paths"][path]["serverRelativeURL"].as_str()?;
+    let hash = url.split_once("hash=").map_or("", |(_, hash)| hash).chars();
+    Some(hash.take_while(char::is_ascii_alphanumeric).take(128).collect())
+}
+
+async fn fetch(registry: &Registry, remote: &Remote, path: &str) -> Result<Bytes, String> {
+    let request = Request::get(path).header(ACCEPT, "application/json");
+    let mut request = request.body(Body::empty()).map_err(|error| error.to_string())?;
+    let user = json!({"username": "system:kube-aggregator", "groups": ["system:masters"]});
+    set_identity(request.headers_mut(), &user).map_err(|error| error.message)?;
+
+    let exchange = async {
+        let response = remote.send(registry, request).await?;
+        if !response.status().is_success() {
+            let code = response.status().as_u16();
+            return Err(format!("bad status from https://{}{path}: {code}", remote.host()));
+        }
+        let body = to_bytes(Body::new(response.into_body()), DOCUMENT_MAX).await;
+        body.map_err(|error| error.to_string())
+    };
+    let late = |_| Err(format!("no response within {} s", PROBE_TIMEOUT.as_secs()));
+    timeout(PROBE_TIMEOUT, exchange).await.unwrap_or_else(late)
+}
+
+async fn write_condition(
+    registry: &Registry,
+    remote: &Remote,
+    failure: Option<&Unavailable>,
+) -> Result<(), ApiError> {
+    let Some(kind) = api_services() else {
+        return Ok(());
+    };
+    let (status, reason, message) = match failure {
+        Some(failure) => ("False", failure.reason, failure.message.as_str()),
+        None => ("True", "Passed", "all checks passed"),
+    };
+
+    let request = WriteRequest {
+        subresource: "status".to_string(),
+        ..WriteRequest::internal("update", kind, "", &remote.api.name())
+    };
+    // The result says nothing about an APIService whose spec has changed since.
+    let update = |old: &Value| match remote.is_of(old) {
+        true => Ok(with_condition(old, status, reason, message)),
+        false => Ok(old.clone()),
+    };
+    registry.modify(request, update).await.map(drop)
+}

@@ -1,0 +1,31 @@
+//! The condition `Available` of an APIService.
+
+use serde_json::{Value, json};
+use svcnet_api::Fields as _;
+
+use crate::object;
+
+pub(super) fn available(api: &Value) -> Option<&Value> {
+    let mut conditions = api["status"].list("conditions").iter();
+    conditions.find(|condition| condition["type"] == "Available")
+}
+
+/// The APIService with this condition. Conditions of other types are kept.
+pub(super) fn with_condition(api: &Value, status: &str, reason: &str, message: &str) -> Value {
+    let since = match available(api) {
+        Some(old) if old["status"] == status => old["lastTransitionTime"].clone(),
+        _ => object::now().into(),
+    };
+    let condition = json!({
+        "type": "Available", "status": status, "lastTransitionTime": since, "reason": reason, "message": message,
+    });
+
+    let mut conditions = api["status"].list("conditions").to_vec();
+    match conditions.iter_mut().find(|old| old["type"] == "Available") {
+        Some(old) => *old = condition,
+        None => conditions.push(condition),
+    }
+    let mut new = api.clone();
+    new["status"] = json!({"conditions": conditions});
+    new
+}

@@ -1,0 +1,156 @@
+//! The APIServices of the group versions that this server provides itself. They are informational: routing does
+//! not depend on them.
+//!
+//! The built-in resource metrics have none, because Helm would refuse to install metrics-server's over it.
+
+use futures::future::join_all;
+use serde_json::{Value, json};
+use svcnet_api::registry::by_resource;
+use svcnet_api::{ApiError, Fields as _, Kind, Reason};
+
+use super::condition::{available, with_condition};
+use super::priority::Api;
+use crate::object::meta_text;
+use crate::registry::{DeleteOptions, Registry, WriteRequest};
+
+/// Marks the APIServices that the server maintains: `onstart` for built-in ones, `true` for those of custom kinds.
+const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pass {
+    /// Also removes the built-in APIServices of another release. Later passes leave them alone, because that
+    /// release may still run on another server.
+    First,
+    Later,
+}
+
+enum Operation {
+    Create(Value),
+    Restore { spec: Value },
+    Delete { revision: String },
+    /// For an APIService that has lost its Service.
+    MarkAvailable,
+}
+
+pub(super) fn api_services() -> Option<&'static Kind> {
+    by_resource("apiregistration.k8s.io", "v1", "apiservices")
+}
+
+/// Attempts every write, and returns the first error. The writes are concurrent, so that they share one sync of
+/// the disk.
+pub(super) async fn reconcile(registry: &Registry, pass: Pass) -> Result<(), ApiError> {
+    let Some(kind) = api_services() else {
+        return Ok(());
+    };
+    let observed: Vec<Value> = registry.objects(Some(kind), None).collect();
+    let plan = plan(&Api::local(&registry.catalog.custom_kinds()), &observed, pass);
+
+    let writes = plan.into_iter();
+    let results = join_all(writes.map(|(name, operation)| apply(registry, kind, name, operation))).await;
+    let mut errors = results.into_iter().filter_map(Result::err);
+    errors.find(|error| !is_race(error)).map_or(Ok(()), Err)
+}
+
+/// Whether another server or a user has written the object meanwhile, which starts the next pass.
+pub(super) fn is_race(error: &ApiError) -> bool {
+    matches!(
+        error.reason,
+        Reason::AlreadyExists | Reason::Conflict | Reason::NotFound
+    )
+}
+
+fn plan(desired: &[Api], observed: &[Value], pass: Pass) -> Vec<(String, Operation)> {
+    let names: Vec<String> = desired.iter().map(Api::name).collect();
+    let mut plan = Vec::new();
+    for (api, name) in desired.iter().zip(&names) {
+        let operation = match observed.iter().find(|object| meta_text(object, "name") == name) {
+            None => Operation::Create(object(api)),
+            Some(stored) if !managed(stored).is_empty() && !has_spec_of(stored, api) => {
+                Operation::Restore { spec: spec(api) }
+            }
+            Some(_) => continue,
+        };
+        plan.push((name.clone(), operation));
+    }
+
+    for stored in observed {
+        let name = meta_text(stored, "name");
+        let is_ours = managed(stored) == "true" || managed(stored) == "onstart" && pass == Pass::First;
+        if is_ours && !names.iter().any(|desired| desired == name) {
+            let revision = meta_text(stored, "resourceVersion").to_string();
+            plan.push((name.to_string(), Operation::Delete { revision }));
+        } else if !stored["spec"].has("service") && available(stored).is_none_or(|old| old["reason"] != "Local") {
+            plan.push((name.to_string(), Operation::MarkAvailable));
+        }
+    }
+    plan
+}
+
+fn managed(object: &Value) -> &str {
+    object["metadata"]["labels"].text(MANAGED)
+}
+
+fn has_spec_of(stored: &Value, api: &Api) -> bool {
+    let spec = &stored["spec"];
+    !spec.has("service")
+        && spec.number("groupPriorityMinimum") == api.group_priority
+        && spec.number("versionPriority") == api.version_priority
+}
+
+fn object(api: &Api) -> Value {
+    let managed = if api.is_built_in() { "onstart" } else { "true" };
+    json!({
+        "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
+        "metadata": {"name": api.name(), "labels": {MANAGED: managed}},
+        "spec": spec(api),
+    })
+}
+
+fn spec(api: &Api) -> Value {
+    let mut spec = json!({
+        "version": api.version, "groupPriorityMinimum": api.group_priority, "versionPriority": api.version_priority,
+    });
+    if !api.group.is_empty() {
+        spec["group"] = api.group.as_str().into();
+    }
+    spec
+}
+
+async fn apply(
+    registry: &Registry,
+    kind: &'static Kind,
+    name: String,
+    operation: Operation,
+) -> Result<(), ApiError> {
+    let request = |verb| WriteRequest::internal(verb, kind, "", &name);
+    let written = match operation {
+        Operation::Create(object) => registry.create(request("create"), object).await,
+        Operation::Restore { spec } => {
+            let restore = |old: &Value| {
+                let mut new = old.clone();
+                new["spec"] = spec.clone();
+                Ok(new)
+            };
+            registry.modify(request("update"), restore).await
+        }
+        Operation::MarkAvailable => {
+            let request = WriteRequest {
+                subresource: "status".to_string(),
+                ..request("update")
+            };
+            let mark = |old: &Value| match old["spec"].has("service") {
+                true => Ok(old.clone()),
+                false => Ok(with_condition(old, "True", "Local", "Local APIServices are always available")),
+            };
+            registry.modify(request, mark).await
+        }
+        Operation::Delete { revision } => {
+            let options = DeleteOptions {
+                revision,
+                ..DeleteOptions::default()
+            };
+            registry.delete(request("delete"), &options).await
+        }
+    };
+    written.map(drop)
+}

@@ -1,0 +1,172 @@
+//! The order of groups and versions in discovery. Clients resolve an ambiguous resource name to the first group
+//! that has it, and prefer a group's first version.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use svcnet_api::{Kind, registry};
+use svcnet_sort::CompactSort as _;
+
+/// The group version of `kubectl top`.
+pub(crate) const METRICS: (&str, &str) = ("metrics.k8s.io", "v1beta1");
+
+/// The group versions that have only reviews, which are not in the table of kinds.
+const REVIEWS: [(&str, &str); 3] = [
+    ("authentication.k8s.io", "v1"),
+    ("authentication.k8s.io", "v1beta1"),
+    ("authorization.k8s.io", "v1"),
+];
+
+/// kube-apiserver's priorities. Other local groups have those of custom resources.
+const GROUPS: [(&str, i64); 19] = [
+    ("", 18_000),
+    ("apiregistration.k8s.io", 18_000),
+    ("apps", 17_800),
+    ("events.k8s.io", 17_750),
+    ("authentication.k8s.io", 17_700),
+    ("authorization.k8s.io", 17_600),
+    ("autoscaling", 17_500),
+    ("batch", 17_400),
+    ("certificates.k8s.io", 17_300),
+    ("networking.k8s.io", 17_200),
+    ("policy", 17_100),
+    ("rbac.authorization.k8s.io", 17_000),
+    ("storage.k8s.io", 16_800),
+    ("admissionregistration.k8s.io", 16_700),
+    ("apiextensions.k8s.io", 16_700),
+    ("scheduling.k8s.io", 16_600),
+    ("coordination.k8s.io", 16_500),
+    ("node.k8s.io", 16_300),
+    ("discovery.k8s.io", 16_200),
+];
+
+/// A group version, with the priorities of its APIService.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Api {
+    pub(crate) group: String,
+    pub(crate) version: String,
+    pub(super) group_priority: i64,
+    pub(super) version_priority: i64,
+}
+
+impl Api {
+    /// The group versions of the built-in kinds, of reviews, and of these custom kinds.
+    pub(super) fn local(custom: &[&Kind]) -> Vec<Self> {
+        let mut all: Vec<(&str, &str)> = built_in().collect();
+        all.extend(custom.iter().map(|kind| (kind.group, kind.version)));
+        all.compact_sort();
+        all.dedup();
+
+        let prioritize = |(group, version): (&str, &str)| {
+            let known = GROUPS.iter().find(|(name, _)| *name == group);
+            let version_priority = match (known, version) {
+                (None, _) => 100,
+                _ if group.is_empty() => 1,
+                (_, "v1") => 15,
+                (_, "v2") => 30,
+                _ => 9,
+            };
+            Self::new(group, version, known.map_or(1000, |known| known.1), version_priority)
+        };
+        all.into_iter().map(prioritize).collect()
+    }
+
+    /// The priorities are those of metrics-server.
+    pub(super) fn metrics() -> Self {
+        Self::new(METRICS.0, METRICS.1, 100, 100)
+    }
+
+    pub(super) fn new(group: &str, version: &str, group_priority: i64, version_priority: i64) -> Self {
+        Self {
+            group: group.to_string(),
+            version: version.to_string(),
+            group_priority,
+            version_priority,
+        }
+    }
+
+    pub(crate) fn is(&self, group: &str, version: &str) -> bool {
+        self.group == group && self.version == version
+    }
+
+    /// The name of its APIService.
+    pub(crate) fn name(&self) -> String {
+        format!("{}.{}", self.version, self.group)
+    }
+
+    /// `api/v1` or `apis/apps/v1`.
+    pub(crate) fn path(&self) -> String {
+        match self.group.as_str() {
+            "" => format!("api/{}", self.version),
+            group => format!("apis/{group}/{}", self.version),
+        }
+    }
+
+    pub(super) fn is_built_in(&self) -> bool {
+        built_in().any(|(group, version)| self.is(group, version))
+    }
+}
+
+fn built_in() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let kinds = registry::kinds().iter();
+    kinds.map(|kind| (kind.group, kind.version)).chain(REVIEWS)
+}
+
+pub(super) fn is_built_in_group(group: &str) -> bool {
+    built_in().any(|(own, _)| own == group)
+}
+
+/// Sorts groups by their highest priority, and the versions of each group by theirs.
+pub(super) fn sort(apis: &mut [Api]) {
+    let mut groups: BTreeMap<String, i64> = BTreeMap::new();
+    for api in apis.iter() {
+        let highest = groups.entry(api.group.clone()).or_default();
+        *highest = api.group_priority.max(*highest);
+    }
+
+    apis.compact_sort_by(|a, b| {
+        let by_group = groups.get(&b.group).cmp(&groups.get(&a.group));
+        let rank = |api: &Api| Reverse((api.version_priority, maturity(&api.version)));
+        by_group
+            .then_with(|| a.group.cmp(&b.group))
+            .then_with(|| rank(a).cmp(&rank(b)))
+            .then_with(|| a.version.cmp(&b.version))
+    });
+}
+
+/// Stability, major and minor number of a version like `v2beta1`. `None` for any other form.
+fn maturity(version: &str) -> Option<(u8, u64, u64)> {
+    let numbers = version.strip_prefix('v')?;
+    for (stability, word) in [(0, "alpha"), (1, "beta")] {
+        if let Some((major, minor)) = numbers.split_once(word) {
+            return Some((stability, major.parse().ok()?, minor.parse().ok()?));
+        }
+    }
+    Some((2, numbers.parse().ok()?, 0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_ordered_as_in_kubernetes() {
+        let expected = "v10 v2 v1 v11beta2 v10beta3 v3beta1 v12alpha1 v11alpha2 foo1 foo10";
+        let versions = expected.split(' ').rev();
+        let mut apis: Vec<Api> = versions.map(|version| Api::new("a", version, 1, 1)).collect();
+        sort(&mut apis);
+        let versions: Vec<&str> = apis.iter().map(|api| api.version.as_str()).collect();
+        assert_eq!(versions.join(" "), expected);
+    }
+
+    #[test]
+    fn a_group_has_the_highest_priority_of_its_versions() {
+        let mut apis = [
+            Api::new("a", "v1", 5, 1),
+            Api::new("b", "v1", 9, 1),
+            Api::new("b", "v1alpha1", 1, 2),
+        ];
+        sort(&mut apis);
+        assert_eq!(apis.map(|api| api.name()), ["v1alpha1.b", "v1.b", "v1.a"]);
+    }
+}

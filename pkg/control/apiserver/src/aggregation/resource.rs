@@ -1,0 +1,45 @@
+//! The entries of discovery documents.
+
+use serde::{Deserialize, Deserializer, Serialize};
+
+/// A resource or subresource (metav1.APIResource).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Resource {
+    /// `pods` or `pods/status`.
+    pub(crate) name: String,
+    pub(crate) singular_name: String,
+    pub(crate) namespaced: bool,
+    /// The group and version of `kind`, if they are not those of the resource.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) group: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) version: String,
+    pub(crate) kind: String,
+    #[serde(deserialize_with = "nullable")]
+    pub(crate) verbs: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "nullable")]
+    pub(crate) short_names: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "nullable")]
+    pub(crate) categories: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct List {
+    resources: Option<Vec<Resource>>,
+}
+
+impl Resource {
+    /// Parses an APIResourceList.
+    pub(super) fn parse_list(body: &[u8]) -> Option<Vec<Self>> {
+        let list: List = serde_json::from_slice(body).ok()?;
+        let mut resources = list.resources.unwrap_or_default();
+        resources.retain(|resource| !resource.name.is_empty());
+        Some(resources)
+    }
+}
+
+/// Go encodes an empty list as null.
+fn nullable<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    Ok(Option::deserialize(from)?.unwrap_or_default())
+}

@@ -1,0 +1,45 @@
+//! The webhooks whose last call from this server failed, for `svcnet status`.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use axum::routing::get;
+use axum::{Extension, Router};
+use serde_json::{Value, json};
+
+use super::method_not_allowed;
+use crate::auth::{Attributes, Caller};
+use crate::http::{ErrorResponse, response};
+use crate::server::Server;
+
+pub(super) fn routes() -> Router<Arc<Server>> {
+    let router = Router::new().route("/svcnet/v1/extensions", get(failures));
+    router.method_not_allowed_fallback(method_not_allowed)
+}
+
+async fn failures(
+    State(server): State<Arc<Server>>,
+    Extension(caller): Extension<Caller>,
+) -> Result<Response, ErrorResponse> {
+    // The messages contain the names and URLs of webhooks.
+    for (group, resource) in [
+        ("admissionregistration.k8s.io", "mutatingwebhookconfigurations"),
+        ("admissionregistration.k8s.io", "validatingwebhookconfigurations"),
+        ("apiextensions.k8s.io", "customresourcedefinitions"),
+    ] {
+        let wanted = Attributes {
+            verb: "list",
+            group,
+            resource,
+            ..Attributes::default()
+        };
+        server.registry.authorizer.authorize(&caller.user, &wanted)?;
+    }
+
+    let failures = server.registry.outbound.failures().into_iter();
+    let failures: Vec<Value> = failures
+        .map(|it| json!({"caller": it.caller, "message": it.message, "since": it.since.to_string()}))
+        .collect();
+    Ok(response::json(200, &json!({"failures": failures})))
+}

@@ -1,0 +1,311 @@
+//! Forwards requests to extension API servers (kube-aggregator, pkg/apiserver/handler_proxy.go).
+//!
+//! This server authenticates and authorizes the caller. The backend receives the caller's identity in the
+//! front-proxy headers instead of its credentials.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::{IntoResponse as _, Response};
+use futures::StreamExt as _;
+use http::header::{LOCATION, RETRY_AFTER};
+use http::{HeaderValue, Method, StatusCode};
+use percent_encoding::percent_decode_str;
+use svcnet_api::registry::by_resource;
+use svcnet_api::{ApiError, Reason};
+
+use super::{CORS, Client, outgoing, remove_hop_by_hop, tunnel};
+use crate::aggregation::{Remote, set_identity};
+use crate::auth::{self, Attributes, Caller, User};
+use crate::handlers::{read, reviews, watch};
+use crate::http::errors::not_found;
+use crate::http::response::{self, notes};
+use crate::http::{AuditTrail, Connection, Deadline, ErrorResponse, ObjectRef, Query, RequestKind};
+use crate::server::Server;
+
+const TEXT: &str = "text/plain; charset=utf-8";
+
+/// A request for a group version that a remote APIService provides.
+pub(in crate::handlers) struct Delegated {
+    remote: Arc<Remote>,
+    /// `None` for the discovery and OpenAPI documents.
+    resource: Option<(&'static str, ObjectRef)>,
+    /// The timeout of the response's head.
+    deadline: Deadline,
+    is_openapi: bool,
+}
+
+impl Delegated {
+    /// Returns `None` for a request that this server answers itself.
+    pub(in crate::handlers) fn parse(
+        server: &Server,
+        method: &Method,
+        path: &str,
+        query: &Query,
+    ) -> Result<Option<Self>, ApiError> {
+        let openapi = path.strip_prefix("/openapi/v3");
+        let Some(below) = openapi.unwrap_or(path).strip_prefix("/apis/") else {
+            return Ok(None);
+        };
+        let mut parts = below.splitn(3, '/');
+        let mut next = || parts.next().unwrap_or_default();
+        let (group, version, rest) = (next(), next(), next());
+        let Some(remote) = server.aggregator.remote(group, version) else {
+            return Ok(None);
+        };
+        if openapi.is_some() && !rest.is_empty() {
+            return Ok(None);
+        }
+
+        let mut resource = resource(method, rest, query)?;
+        if let Some((_, object)) = &mut resource {
+            (object.group, object.version) = (group.to_string(), version.to_string());
+        }
+        let mut delegated = Self {
+            remote,
+            resource,
+            deadline: Deadline::Never,
+            is_openapi: openapi.is_some(),
+        };
+        // A watch has no deadline once it has begun, and the parameters of `proxy` belong to the backend.
+        let limit = server.config.limits.request_max;
+        let none = Query::default();
+        let query = if delegated.is_unbounded() { &none } else { query };
+        delegated.deadline = Deadline::of(&Method::GET, None, query, limit)?;
+        Ok(Some(delegated))
+    }
+
+    pub(in crate::handlers) fn audit(&self, trail: &AuditTrail) {
+        if let Some((verb, object)) = &self.resource {
+            trail.set_object(verb, object.clone(), false);
+            if auth::is_pod_or_node_access(&object.subresource) {
+                trail.set_side_effects();
+            }
+        }
+    }
+
+    fn is_unbounded(&self) -> bool {
+        let resource = self.resource.as_ref();
+        resource.is_some_and(|(verb, object)| *verb == "watch" || auth::is_long_running(&object.subresource))
+    }
+
+    pub(in crate::handlers) async fn serve(
+        self,
+        server: &Arc<Server>,
+        connection: Arc<Connection>,
+        caller: Caller,
+        request: Request,
+    ) -> Response {
+        let forwarded = self.forward(server, connection, caller, request).await;
+        forwarded.unwrap_or_else(|error| {
+            let is_throttled = error.reason == Reason::TooManyRequests;
+            let mut response = ErrorResponse(error).into_response();
+            // Otherwise clients retry ten times before they report the backend's failure.
+            if !is_throttled {
+                response.headers_mut().remove(RETRY_AFTER);
+            }
+            response
+        })
+    }
+
+    async fn forward(
+        &self,
+        server: &Arc<Server>,
+        connection: Arc<Connection>,
+        caller: Caller,
+        mut request: Request,
+    ) -> Result<Response, ApiError> {
+        let kind = match self.is_unbounded() {
+            true => RequestKind::Watch,
+            false => RequestKind::Request,
+        };
+        let counted = caller.impersonator.as_ref().unwrap_or(&caller.user);
+        let from = connection.from.map(|from| from.ip());
+        let permit = Arc::new(server.in_flight.enter(counted, from, kind)?);
+        self.authorize(server, &caller.user, &request)?;
+        if !self.remote.observed().is_available {
+            return Ok(response::new(503, TEXT, "service unavailable\n"));
+        }
+
+        let upgrade = request.extensions_mut().remove();
+        let request = self.outgoing(request, &caller.user, &connection)?;
+        let sent = self.deadline.within(self.remote.send(&server.registry, request));
+        let sent = server.shutdown.run_until_cancelled(sent).await.transpose()?;
+        let sent = sent.unwrap_or_else(|| Err("the server is shutting down".to_string()));
+        let mut answer = sent.map_err(|why| {
+            let message = format!("error trying to reach service: {why}");
+            ApiError::new(Reason::ServiceUnavailable, message)
+        })?;
+
+        // A client would follow the redirect with its credentials.
+        if answer.status().is_redirection() && answer.headers().contains_key(LOCATION) {
+            let refusal = "the backend attempted to redirect this request, which is not permitted";
+            return Ok(response::new(502, TEXT, refusal));
+        }
+        let mut response = if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
+            let client = Client {
+                user: caller.user,
+                connection,
+                upgrade,
+                permit: Some(permit),
+            };
+            tunnel::open(server, client, hyper::upgrade::on(&mut answer))?;
+            answer.map(|_| Body::empty())
+        } else {
+            remove_hop_by_hop(answer.headers_mut());
+            for name in CORS {
+                answer.headers_mut().remove(name);
+            }
+            let timeout = (!self.is_unbounded()).then_some(server.config.limits.request_max);
+            permit.hold(answer.map(|body| bounded(Body::new(body), server.clone(), caller.user, timeout)))
+        };
+        notes(&mut response).is_forwarded = true;
+        Ok(response)
+    }
+
+    fn authorize(&self, server: &Server, user: &User, request: &Request) -> Result<(), ApiError> {
+        let authorizer = &server.registry.authorizer;
+        let Some((verb, object)) = &self.resource else {
+            let verb = request.method().as_str().to_lowercase();
+            return authorizer.authorize_path(user, request.uri().path(), &verb);
+        };
+
+        let wanted = Attributes {
+            verb,
+            group: &object.group,
+            resource: &object.resource,
+            subresource: &object.subresource,
+            namespace: &object.namespace,
+            name: &object.name,
+        };
+        authorizer.authorize(user, &wanted)
+    }
+
+    fn outgoing(&self, request: Request, user: &User, connection: &Connection) -> Result<Request, ApiError> {
+        let uri = request.uri().clone();
+        // A backend redirects a request for an OpenAPI document whose hash is outdated.
+        let target = uri.path_and_query().filter(|_| !self.is_openapi);
+        let target = target.map_or(uri.path(), |target| target.as_str());
+        // `Remote::send` sets the host.
+        let unknown = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+        let mut request = outgoing(request, unknown, target, &uri)?;
+
+        let headers = request.headers_mut();
+        set_identity(headers, &reviews::user_info(user))?;
+        let from = connection.from.map(|from| from.ip().to_canonical().to_string());
+        if let Some(from) = from.and_then(|from| HeaderValue::from_str(&from).ok()) {
+            headers.insert("x-forwarded-for", from);
+        }
+        Ok(request)
+    }
+}
+
+/// The verb and object of the path below a group version, as the backend will parse it (k8s.io/apiserver,
+/// pkg/endpoints/request). `None` for an empty path.
+fn resource(method: &Method, path: &str, query: &Query) -> Result<Option<(&'static str, ObjectRef)>, ApiError> {
+    if path.is_empty() {
+        return Ok(None);
+    }
+    let path = percent_decode_str(path).decode_utf8().map_err(|_| not_found())?;
+    let parts: Vec<&str> = path.strip_suffix('/').unwrap_or(&path).split('/').collect();
+    // A backend that normalizes the path would serve another object than the one that was authorized.
+    if parts.iter().any(|part| matches!(*part, "" | "." | "..")) {
+        return Err(not_found());
+    }
+
+    let (in_path, parts) = match parts[..] {
+        ["watch", _, ..] => (Some("watch"), &parts[1..]),
+        ["proxy", _, ..] => (Some("proxy"), &parts[1..]),
+        _ => (None, &parts[..]),
+    };
+    let (namespace, parts) = match *parts {
+        ["namespaces", namespace] | ["namespaces", namespace, "status" | "finalize", ..] => (namespace, parts),
+        ["namespaces", namespace, ref rest @ ..] => (namespace, rest),
+        _ => ("", parts),
+    };
+    let part = |index: usize| parts.get(index).copied().unwrap_or_default().to_string();
+    let mut object = ObjectRef {
+        namespace: namespace.to_string(),
+        resource: part(0),
+        name: part(1),
+        subresource: part(2),
+        ..ObjectRef::default()
+    };
+
+    let is_named = !object.name.is_empty();
+    let verb = in_path.unwrap_or(match *method {
+        Method::GET | Method::HEAD if is_named => "get",
+        Method::GET | Method::HEAD if query.flag("watch") => "watch",
+        Method::GET | Method::HEAD => "list",
+        Method::POST => "create",
+        Method::PUT => "update",
+        Method::PATCH => "patch",
+        Method::DELETE if is_named => "delete",
+        Method::DELETE => "deletecollection",
+        _ => "",
+    });
+    if in_path.is_none() && matches!(verb, "list" | "watch") {
+        // Any kind serves to parse the field that all kinds have.
+        let selected = |kind| read::selected(kind, query, "metadata.name");
+        object.name = by_resource("", "v1", "configmaps").and_then(selected).unwrap_or_default();
+    }
+    Ok(Some((verb, object)))
+}
+
+/// Ends a body when the user's credential becomes invalid or the server shuts down. With a timeout, the body
+/// is a single document, so its truncation is an error.
+fn bounded(body: Body, server: Arc<Server>, user: User, timeout: Option<Duration>) -> Body {
+    let ended = Box::pin(async move {
+        tokio::select! {
+            () = watch::invalidated(&server, &user) => {}
+            () = server.shutdown.cancelled(), if timeout.is_none() => {}
+            () = svcnet_runtime::if_any(timeout.map(tokio::time::sleep)) => {}
+        }
+    });
+
+    let state = Some((body.into_data_stream(), ended));
+    Body::from_stream(futures::stream::unfold(state, move |state| async move {
+        let (mut chunks, mut ended) = state?;
+        tokio::select! {
+            biased;
+            () = &mut ended => timeout.map(|_| (Err(io::ErrorKind::TimedOut.into()), None)),
+            chunk = chunks.next() => Some((chunk?.map_err(io::Error::other), Some((chunks, ended)))),
+        }
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_have_the_attributes_of_kubernetes() {
+        for (request, expected) in [
+            ("GET things", "list things///"),
+            ("GET things/?watch=1", "watch things///"),
+            ("GET things?fieldSelector=metadata.name%3Da", "list things//a/"),
+            ("GET watch/namespaces/n/things/a", "watch things/n/a/"),
+            ("GET namespaces/n/things/a/proxy/x/y", "get things/n/a/proxy"),
+            ("GET namespaces/n/things%2Fa%2Flog", "get things/n/a/log"),
+            ("PUT namespaces/n/status", "update namespaces/n/n/status"),
+            ("DELETE namespaces/n/things", "deletecollection things/n//"),
+            ("GET namespaces/n/things/../../m/things", "refused"),
+            ("GET namespaces/n/things/%2e%2e", "refused"),
+            ("GET namespaces//things", "refused"),
+        ] {
+            let (method, target) = request.split_once(' ').unwrap();
+            let (path, query) = target.split_once('?').unwrap_or((target, ""));
+            let found = match resource(&method.parse().unwrap(), path, &Query::parse(Some(query))) {
+                Ok(Some((verb, it))) => {
+                    format!("{verb} {}/{}/{}/{}", it.resource, it.namespace, it.name, it.subresource)
+                }
+                _ => "refused".to_string(),
+            };
+            assert_eq!(found, expected, "{request}");
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Reads CPU and memory usage from the kubelets' Summary API. Unlike `/metrics/resource`, it has CPU usage as a
+//! rate, so one request suffices and nothing is polled.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use http::Request;
+use http::header::HOST;
+use jiff::Timestamp;
+use serde::Deserialize;
+use svcnet_api::{ApiError, Reason};
+use svcnet_runtime::task::spawn;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+
+use super::kubelet::{self, TlsVerification};
+use crate::server::Server;
+
+const PATH: &str = "/stats/summary?only_cpu_and_memory=true";
+/// Concurrent requests to kubelets, over all clients.
+const REQUESTS_MAX: usize = 32;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a request may wait for its turn.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long a result is reused, which bounds the load that clients can put on a kubelet.
+const RESULT_TTL: Duration = Duration::from_secs(5);
+/// Maximum size of a summary, in bytes. A pod takes about 2 kB.
+const SUMMARY_MAX: usize = 4 << 20;
+
+/// A node's summary, `None` if it has no kubelet, or the reason for the failure.
+pub(in crate::handlers) type Outcome = Result<Option<Arc<Summary>>, String>;
+type Pending = Shared<BoxFuture<'static, Outcome>>;
+
+#[derive(Debug, Deserialize)]
+pub(in crate::handlers) struct Summary {
+    pub(in crate::handlers) node: Stats,
+    pub(in crate::handlers) pods: Option<Vec<PodStats>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(in crate::handlers) struct PodStats {
+    pub(in crate::handlers) pod_ref: PodReference,
+    pub(in crate::handlers) containers: Option<Vec<Stats>>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(in crate::handlers) struct PodReference {
+    pub(in crate::handlers) namespace: String,
+    pub(in crate::handlers) name: String,
+}
+
+/// The statistics of a node or container.
+#[derive(Debug, Deserialize)]
+pub(in crate::handlers) struct Stats {
+    #[serde(default)]
+    pub(in crate::handlers) name: String,
+    cpu: Option<Sample>,
+    memory: Option<Sample>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Sample {
+    time: Option<String>,
+    usage_nano_cores: Option<u64>,
+    working_set_bytes: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(in crate::handlers) struct Usage {
+    pub(in crate::handlers) time: Timestamp,
+    pub(in crate::handlers) nanocores: u64,
+    pub(in crate::handlers) bytes: u64,
+}
+
+impl Stats {
+    /// `None` until the kubelet has two samples of a new container.
+    pub(in crate::handlers) fn usage(&self) -> Option<Usage> {
+        let cpu = self.cpu.as_ref()?;
+        Some(Usage {
+            time: cpu.time.as_ref()?.parse().ok()?,
+            nanocores: cpu.usage_nano_cores?,
+            bytes: self.memory.as_ref()?.working_set_bytes?,
+        })
+    }
+}
+
+/// Shares requests to kubelets and their recent results among clients.
+pub(in crate::handlers) struct Kubelets {
+    recent: Mutex<HashMap<String, Pending>>,
+    turns: Semaphore,
+}
+
+impl Kubelets {
+    pub(in crate::handlers) fn new() -> Self {
+        Self {
+            recent: Mutex::default(),
+            turns: Semaphore::new(REQUESTS_MAX),
+        }
+    }
+
+    /// Starts a request to the node's kubelet, unless there is a recent one.
+    pub(in crate::handlers) fn summary(self: &Arc<Self>, server: &Arc<Server>, node: &str) -> Pending {
+        let mut recent = self.recent();
+        if let Some(pending) = recent.get(node) {
+            return pending.clone();
+        }
+
+        let request = self.clone().request(server.clone(), node.to_string());
+        let pending = request.boxed().shared();
+        recent.insert(node.to_string(), pending.clone());
+        let (kubelets, node, request) = (self.clone(), node.to_string(), pending.clone());
+        spawn(async move {
+            _ = request.await;
+            sleep(RESULT_TTL).await;
+            kubelets.recent().remove(&node);
+        });
+        pending
+    }
+
+    fn recent(&self) -> MutexGuard<'_, HashMap<String, Pending>> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn request(self: Arc<Self>, server: Arc<Server>, node: String) -> Outcome {
+        let turn = timeout(QUEUE_TIMEOUT, self.turns.acquire()).await;
+        let _turn = turn.map_err(|_| "too many other kubelets are slow to respond".to_string())?;
+
+        match timeout(REQUEST_TIMEOUT, fetch(&server, &node)).await {
+            Ok(Err(error)) if error.reason == Reason::MethodNotAllowed => Ok(None),
+            Ok(fetched) => fetched.map(|it| Some(Arc::new(it))).map_err(|error| error.message),
+            Err(_) => Err(format!("no response within {} s", REQUEST_TIMEOUT.as_secs())),
+        }
+    }
+}
+
+async fn fetch(server: &Server, node: &str) -> Result<Summary, ApiError> {
+    let failed = |why: String| ApiError::new(Reason::ServiceUnavailable, why);
+    let upstream = kubelet::of_name(server, node, TlsVerification::Verified, "")?;
+    let request = |address: std::net::SocketAddr| {
+        let request = Request::get(PATH).header(HOST, address.to_string());
+        request.body(Body::empty()).map_err(ApiError::internal)
+    };
+
+    let (_, response) = upstream.request(request).await?;
+    if !response.status().is_success() {
+        return Err(failed(format!("the kubelet responded with {}", response.status())));
+    }
+    let body = to_bytes(Body::new(response.into_body()), SUMMARY_MAX).await;
+    let body = body.map_err(|error| failed(format!("cannot read the summary: {error}")))?;
+    serde_json::from_slice(&body).map_err(|error| failed(format!("invalid summary: {error}")))
+}

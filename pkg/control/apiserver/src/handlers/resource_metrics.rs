@@ -1,0 +1,303 @@
+//! `metrics.k8s.io/v1beta1`, for `kubectl top`. It is answered on demand from the kubelets, in the form of
+//! metrics-server. If a remote APIService has this group version, its requests do not reach these routes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
+use axum::{Extension, Router};
+use futures::future::join_all;
+use http::{HeaderMap, Uri};
+use percent_encoding::percent_decode_str;
+use serde_json::{Value, json};
+use svcnet_api::columns::IncludeObject;
+use svcnet_api::registry::by_resource;
+use svcnet_api::selector::{FieldSelector, LabelSelector};
+use svcnet_api::{ApiError, Fields as _, Kind, Reason};
+use svcnet_sort::CompactSort as _;
+
+use super::proxy::usage::{Kubelets, Outcome, Summary, Usage};
+use super::{method_not_allowed, read, table};
+use crate::aggregation::{METRICS, Resource};
+use crate::auth::{Attributes, Caller};
+use crate::http::errors::{self, not_found};
+use crate::http::response::{self, notes};
+use crate::http::{AuditTrail, ErrorResponse, Form, ObjectRef, Query, negotiate};
+use crate::object::{self, meta_text};
+use crate::server::Server;
+
+const API_VERSION: &str = "metrics.k8s.io/v1beta1";
+const ROOT: &str = "/apis/metrics.k8s.io/v1beta1/";
+/// Kubelets do not report the interval over which they measure CPU usage. This is their default.
+const WINDOW: &str = "10s";
+/// Failed kubelets that are named in warnings.
+const WARNINGS_MAX: usize = 5;
+
+/// The nodes or pods of a request.
+struct Subject {
+    kind: &'static Kind,
+    namespace: String,
+    /// Empty for a list.
+    name: String,
+}
+
+pub(super) fn routes() -> Router<Arc<Server>> {
+    Router::new()
+        .route(&format!("{ROOT}{{*path}}"), get(handle))
+        .method_not_allowed_fallback(method_not_allowed)
+        .layer(Extension(Arc::new(Kubelets::new())))
+}
+
+/// The entries in discovery.
+pub(super) fn resources() -> Vec<Resource> {
+    let resource = |name: &str, kind: &str, namespaced| Resource {
+        name: name.to_string(),
+        kind: kind.to_string(),
+        namespaced,
+        verbs: vec!["get".to_string(), "list".to_string()],
+        ..Resource::default()
+    };
+    vec![resource("nodes", "NodeMetrics", false), resource("pods", "PodMetrics", true)]
+}
+
+async fn handle(
+    State(server): State<Arc<Server>>,
+    Extension(kubelets): Extension<Arc<Kubelets>>,
+    Extension(caller): Extension<Caller>,
+    Extension(trail): Extension<AuditTrail>,
+    Extension(query): Extension<Query>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, ErrorResponse> {
+    let subject = Subject::parse(uri.path()).ok_or_else(not_found)?;
+    subject.authorize(&server, &caller, &trail, &query)?;
+    negotiate::acceptable(&headers)?;
+
+    // Only what is needed is kept of each object while the kubelets respond.
+    let selected = subject.select(&server, &query)?;
+    let mut pending = BTreeMap::new();
+    for (node, _) in &selected {
+        pending.entry(node.as_str()).or_insert_with(|| kubelets.summary(&server, node));
+    }
+    let outcomes = join_all(pending.values().cloned()).await;
+    let outcomes: BTreeMap<&str, Outcome> = pending.into_keys().zip(outcomes).collect();
+
+    let mut items = Vec::new();
+    for (node, metadata) in &selected {
+        if let Some(Ok(Some(summary))) = outcomes.get(node.as_str()) {
+            items.extend(subject.metrics(summary, metadata));
+        }
+    }
+
+    let form = negotiate::form(&headers);
+    let mut response = match subject.encode(items, form, table::include(&query)?) {
+        Some(body) => response::json(200, &body),
+        None => ErrorResponse(subject.missing()).into_response(),
+    };
+    let failures = outcomes.iter().filter_map(|(node, it)| Some((node, it.as_ref().err()?)));
+    for (node, why) in failures.take(WARNINGS_MAX) {
+        // The reason contains the node's address, which a reader of one namespace need not know.
+        notes(&mut response).warnings.push(match subject.kind.namespaced {
+            true => format!("cannot get the metrics of node {node}"),
+            false => format!("cannot get the metrics of node {node}: {why}"),
+        });
+    }
+    Ok(response)
+}
+
+impl Subject {
+    fn parse(path: &str) -> Option<Self> {
+        let path = percent_decode_str(path.strip_prefix(ROOT)?).decode_utf8().ok()?;
+        let parts: Vec<&str> = path.trim_end_matches('/').split('/').collect();
+        if parts.iter().any(|part| part.is_empty() || part.contains('\0')) {
+            return None;
+        }
+
+        let (plural, namespace, name) = match parts[..] {
+            [plural @ ("nodes" | "pods")] => (plural, "", ""),
+            ["nodes", name] => ("nodes", "", name),
+            ["namespaces", namespace, "pods"] => ("pods", namespace, ""),
+            ["namespaces", namespace, "pods", name] => ("pods", namespace, name),
+            _ => return None,
+        };
+        Some(Self {
+            kind: by_resource("", "v1", plural)?,
+            namespace: namespace.to_string(),
+            name: name.to_string(),
+        })
+    }
+
+    fn authorize(&self, server: &Server, caller: &Caller, trail: &AuditTrail, query: &Query) -> Result<(), ApiError> {
+        let selected = read::selected(self.kind, query, "metadata.name").unwrap_or_default();
+        let (verb, name) = match self.name.as_str() {
+            "" if query.flag("watch") => ("watch", selected.as_str()),
+            "" => ("list", selected.as_str()),
+            name => ("get", name),
+        };
+        let object = ObjectRef {
+            namespace: self.namespace.clone(),
+            ..ObjectRef::new((METRICS.0, METRICS.1, self.kind.plural), name)
+        };
+        trail.set_object(verb, object, false);
+
+        let wanted = Attributes {
+            group: METRICS.0,
+            ..Attributes::of(verb, self.kind, &self.namespace, name)
+        };
+        server.registry.authorizer.authorize(&caller.user, &wanted)?;
+        if verb == "watch" {
+            return Err(errors::method_not_allowed());
+        }
+        Ok(())
+    }
+
+    /// The node and the metrics' metadata of each selected node or running pod.
+    fn select(&self, server: &Server, query: &Query) -> Result<Vec<(String, Value)>, ApiError> {
+        let (kind, registry) = (self.kind, &server.registry);
+        if !self.name.is_empty() {
+            let entry = registry.get(kind, &self.namespace, &self.name);
+            let object = object::parse(&entry.ok_or_else(|| ApiError::not_found(kind, &self.name))?)?;
+            return Ok(self.place(&object).into_iter().collect());
+        }
+
+        let labels = match query.get("labelSelector").map(str::parse::<LabelSelector>) {
+            Some(parsed) => parsed.map_err(|error| ApiError::bad_request(error.to_string()))?,
+            None => LabelSelector::everything(),
+        };
+        let fields = match query.get("fieldSelector").map(|text| FieldSelector::parse(text, kind)) {
+            Some(parsed) => parsed.map_err(|error| ApiError::bad_request(error.to_string()))?,
+            None => FieldSelector::everything(),
+        };
+        let namespace = Some(self.namespace.as_str()).filter(|namespace| !namespace.is_empty());
+        let objects = registry.objects(Some(kind), namespace);
+        let selected = objects.filter(|object| labels.matches_object(object) && fields.matches(object));
+        Ok(selected.filter_map(|object| self.place(&object)).collect())
+    }
+
+    fn place(&self, object: &Value) -> Option<(String, Value)> {
+        let name = meta_text(object, "name");
+        let mut metadata = json!({"name": name, "creationTimestamp": object::now()});
+        for field in ["namespace", "labels"] {
+            if object["metadata"].has(field) {
+                metadata[field] = object["metadata"][field].clone();
+            }
+        }
+        if !self.kind.namespaced {
+            return Some((name.to_string(), metadata));
+        }
+
+        let node = object["spec"].text("nodeName");
+        let runs = !node.is_empty() && object["status"]["phase"] == "Running";
+        runs.then(|| (node.to_string(), metadata))
+    }
+
+    /// The NodeMetrics or PodMetrics. A pod has none while any of its containers has none.
+    fn metrics(&self, summary: &Summary, metadata: &Value) -> Option<(Value, Usage)> {
+        let (field, content, total) = if self.kind.namespaced {
+            let mut pods = summary.pods.iter().flatten();
+            let pod = pods.find(|pod| {
+                pod.pod_ref.name == metadata.text("name") && pod.pod_ref.namespace == metadata.text("namespace")
+            })?;
+            let containers = pod.containers.iter().flatten();
+            let containers = containers.map(|stats| Some((&stats.name, stats.usage()?)));
+            let mut containers: Vec<_> = containers.collect::<Option<_>>()?;
+            containers.compact_sort_by_key(|(name, _)| *name);
+
+            let total = containers.iter().map(|(_, usage)| *usage).reduce(|a, b| Usage {
+                time: a.time.min(b.time),
+                nanocores: a.nanocores.saturating_add(b.nanocores),
+                bytes: a.bytes.saturating_add(b.bytes),
+            })?;
+            let each = containers.iter().map(|(name, it)| json!({"name": name, "usage": quantities(it)}));
+            ("containers", each.collect(), total)
+        } else {
+            let usage = summary.node.usage()?;
+            ("usage", quantities(&usage), usage)
+        };
+
+        let mut item = json!({
+            "kind": format!("{}Metrics", self.kind.kind), "apiVersion": API_VERSION, "metadata": metadata,
+            "timestamp": format!("{:.0}", total.time), "window": WINDOW,
+        });
+        item[field] = content;
+        Some((item, total))
+    }
+
+    /// The response's body. `None` if a single object has no metrics.
+    fn encode(&self, mut items: Vec<(Value, Usage)>, form: Form, include: IncludeObject) -> Option<Value> {
+        let is_list = self.name.is_empty();
+        match form {
+            Form::Table => return (is_list || !items.is_empty()).then(|| as_table(items, include)),
+            Form::Metadata => items.iter_mut().for_each(|(item, _)| *item = table::metadata_only(item)),
+            Form::Plain => {}
+        }
+        let mut items = items.into_iter().map(|(item, _)| item);
+        if !is_list {
+            return items.next();
+        }
+
+        let (kind, api_version) = match form {
+            Form::Metadata => ("PartialObjectMetadataList".to_string(), "meta.k8s.io/v1"),
+            _ => (format!("{}MetricsList", self.kind.kind), API_VERSION),
+        };
+        let mut list = json!({"kind": kind, "apiVersion": api_version, "metadata": {}});
+        list["items"] = items.collect();
+        Some(list)
+    }
+
+    /// metrics-server's error for an object that exists but has no metrics.
+    fn missing(&self) -> ApiError {
+        let resource = format!("{}metrics", self.kind.singular);
+        let name = match self.namespace.as_str() {
+            "" => self.name.clone(),
+            namespace => format!("{namespace}/{}", self.name),
+        };
+        let message = format!("{resource}.{} \"{name}\" not found", METRICS.0);
+        let mut error = ApiError::new(Reason::NotFound, message);
+        error.details = Some(json!({"name": name, "group": METRICS.0, "kind": resource}));
+        error
+    }
+}
+
+fn as_table(items: Vec<(Value, Usage)>, include: IncludeObject) -> Value {
+    let columns = [("Name", "name"), ("cpu", "quantity"), ("memory", "quantity"), ("Window", "duration")];
+    let columns = columns
+        .map(|(name, format)| json!({"name": name, "type": "string", "format": format, "description": "", "priority": 0}));
+
+    let mut rows = Vec::new();
+    for (item, total) in items {
+        let total = quantities(&total);
+        let mut row = json!({"cells": [item["metadata"]["name"], total["cpu"], total["memory"], WINDOW]});
+        match include {
+            IncludeObject::None => {}
+            IncludeObject::Metadata => row["object"] = table::metadata_only(&item),
+            IncludeObject::Object => row["object"] = item,
+        }
+        rows.push(row);
+    }
+    json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {}, "columnDefinitions": columns, "rows": rows})
+}
+
+fn quantities(usage: &Usage) -> Value {
+    json!({
+        "cpu": quantity(usage.nanocores, 1000, ["n", "u", "m", ""]),
+        "memory": quantity(usage.bytes, 1024, ["", "Ki", "Mi", "Gi"]),
+    })
+}
+
+/// The canonical form of a quantity: with the largest suffix that loses no precision.
+fn quantity(mut number: u64, base: u64, suffixes: [&str; 4]) -> String {
+    if number == 0 {
+        return "0".to_string();
+    }
+    let [mut suffix, larger @ ..] = suffixes;
+    for next in larger {
+        if !number.is_multiple_of(base) {
+            break;
+        }
+        (number, suffix) = (number / base, next);
+    }
+    format!("{number}{suffix}")
+}
