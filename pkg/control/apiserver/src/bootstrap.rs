@@ -82,7 +82,10 @@ impl<'a> Desired<'a> {
 /// Creates missing objects and repairs changed ones. `port` is the API server's port.
 pub(crate) async fn repair(server: &Server, port: u16) {
     let registry = &server.registry;
-    for desired in desired(registry, port).into_iter().chain([extension_authentication(server)]) {
+    for desired in desired(registry, port)
+        .into_iter()
+        .chain([extension_authentication(server)])
+    {
         let Err(error) = ensure(registry, &desired).await else {
             continue;
         };

@@ -88,7 +88,11 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
         let priority = spec.get(name);
         if !(1..=max).contains(&priority.number()) {
             let detail = format!("must be positive and less than {max}");
-            errors.push(FieldError::invalid(priority.path.clone(), priority.number(), detail));
+            errors.push(FieldError::invalid(
+                priority.path.clone(),
+                priority.number(),
+                detail,
+            ));
         }
     }
     errors.extend(validate_backend(&spec));
@@ -96,14 +100,19 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     for condition in Field::of(new, "status").get("conditions").items() {
         let (status, known) = (condition.get("status"), ["True", "False", "Unknown"]);
         if !known.contains(&status.text()) {
-            errors.push(FieldError::not_supported(status.path.clone(), status.text(), &known));
+            errors.push(FieldError::not_supported(
+                status.path.clone(),
+                status.text(),
+                &known,
+            ));
         }
     }
     errors
 }
 
 fn validate_backend(spec: &Field<'_>) -> Vec<FieldError> {
-    let [service, bundle, insecure] = ["service", "caBundle", "insecureSkipTLSVerify"].map(|name| spec.get(name));
+    let [service, bundle, insecure] =
+        ["service", "caBundle", "insecureSkipTLSVerify"].map(|name| spec.get(name));
     let is_insecure = *insecure.value == true;
     let mut errors = Vec::new();
 

@@ -69,7 +69,11 @@ pub(super) async fn run(registry: Arc<Registry>, remote: Arc<Remote>) {
         let reason = failure.map(|failure| failure.reason);
         if std::mem::replace(&mut logged, reason) != reason {
             match failure {
-                Some(why) => tracing::warn!(object.name = name, reason = why.message, "an APIService is unavailable"),
+                Some(why) => tracing::warn!(
+                    object.name = name,
+                    reason = why.message,
+                    "an APIService is unavailable"
+                ),
                 None => tracing::info!(object.name = name, "an APIService is available"),
             }
         }
@@ -123,7 +127,10 @@ fn get(registry: &Registry, kind: Option<&Kind>, namespace: &str, name: &str) ->
 fn check_objects(registry: &Registry, remote: &Remote) -> Result<(), Unavailable> {
     let fail = |reason, message| Err(Unavailable { reason, message });
     if remote.is_ignored {
-        let message = format!("the API group {:?} is built in and cannot be delegated", remote.api.group);
+        let message = format!(
+            "the API group {:?} is built in and cannot be delegated",
+            remote.api.group
+        );
         return fail("BuiltInGroup", message);
     }
 
@@ -145,7 +152,10 @@ fn check_objects(registry: &Registry, remote: &Remote) -> Result<(), Unavailable
         .filter(|slice| slice["metadata"]["labels"][LABEL_SERVICE_NAME] == remote.service)
         .peekable();
     if slices.peek().is_none() {
-        return fail("EndpointsNotFound", format!("cannot find endpointslices for {what}"));
+        return fail(
+            "EndpointsNotFound",
+            format!("cannot find endpointslices for {what}"),
+        );
     }
     let name = port.text("name");
     if !slices.any(|slice| serves(&slice, name)) {
@@ -172,10 +182,15 @@ async fn probe(registry: &Registry, remote: &Remote) -> Result<(), Unavailable> 
         }
         .boxed()
     };
-    let (body, _) = select_ok((0..ATTEMPTS).map(attempt)).await.map_err(|why| Unavailable {
-        reason: "FailedDiscoveryCheck",
-        message: format!("failing or missing response from https://{}{path}: {why}", remote.host()),
-    })?;
+    let (body, _) = select_ok((0..ATTEMPTS).map(attempt))
+        .await
+        .map_err(|why| Unavailable {
+            reason: "FailedDiscoveryCheck",
+            message: format!(
+                "failing or missing response from https://{}{path}: {why}",
+                remote.host()
+            ),
+        })?;
 
     let resources = Resource::parse_list(&body).filter(|resources| resources.len() <= RESOURCES_MAX);
     {

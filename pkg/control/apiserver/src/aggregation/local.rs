@@ -26,8 +26,12 @@ pub(super) enum Pass {
 
 enum Operation {
     Create(Value),
-    Restore { spec: Value },
-    Delete { revision: String },
+    Restore {
+        spec: Value,
+    },
+    Delete {
+        revision: String,
+    },
     /// For an APIService that has lost its Service.
     MarkAvailable,
 }
@@ -79,7 +83,9 @@ fn plan(desired: &[Api], observed: &[Value], pass: Pass) -> Vec<(String, Operati
         if is_ours && !names.iter().any(|desired| desired == name) {
             let revision = meta_text(stored, "resourceVersion").to_string();
             plan.push((name.to_string(), Operation::Delete { revision }));
-        } else if !stored["spec"].has("service") && available(stored).is_none_or(|old| old["reason"] != "Local") {
+        } else if !stored["spec"].has("service")
+            && available(stored).is_none_or(|old| old["reason"] != "Local")
+        {
             plan.push((name.to_string(), Operation::MarkAvailable));
         }
     }
@@ -140,7 +146,12 @@ async fn apply(
             };
             let mark = |old: &Value| match old["spec"].has("service") {
                 true => Ok(old.clone()),
-                false => Ok(with_condition(old, "True", "Local", "Local APIServices are always available")),
+                false => Ok(with_condition(
+                    old,
+                    "True",
+                    "Local",
+                    "Local APIServices are always available",
+                )),
             };
             registry.modify(request, mark).await
         }

@@ -66,7 +66,12 @@ impl Api {
                 (_, "v2") => 30,
                 _ => 9,
             };
-            Self::new(group, version, known.map_or(1000, |known| known.1), version_priority)
+            Self::new(
+                group,
+                version,
+                known.map_or(1000, |known| known.1),
+                version_priority,
+            )
         };
         all.into_iter().map(prioritize).collect()
     }

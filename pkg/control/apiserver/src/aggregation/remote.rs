@@ -123,7 +123,9 @@ impl Remote {
         let host = HeaderValue::from_str(&self.host()).map_err(|error| reason(&error))?;
         request.headers_mut().insert(HOST, host);
 
-        let stream = registry.outbound.connect(&self.target, Some(self.identity.clone()));
+        let stream = registry
+            .outbound
+            .connect(&self.target, Some(self.identity.clone()));
         let stream = stream.await.map_err(|error| error.to_string())?;
         let handshake = http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(|error| reason(&error))?;

@@ -106,7 +106,10 @@ async fn groups(State(server): State<Arc<Server>>, headers: HeaderMap) -> Respon
     )
 }
 
-async fn group(State(server): State<Arc<Server>>, Path(name): Path<String>) -> Result<Response, ErrorResponse> {
+async fn group(
+    State(server): State<Arc<Server>>,
+    Path(name): Path<String>,
+) -> Result<Response, ErrorResponse> {
     let apis = apis(&server);
     let found = by_group(&apis).find(|(group, _)| *group == name);
     let mut group = described(found.ok_or_else(not_found)?);
@@ -239,7 +242,10 @@ fn nested(api: &Api, resources: &[Resource]) -> Vec<Value> {
             "resource": resource.name, "responseKind": response_kind(resource), "scope": scope(resource),
             "singularResource": resource.singular_name, "verbs": resource.verbs,
         });
-        for (name, list) in [("shortNames", &resource.short_names), ("categories", &resource.categories)] {
+        for (name, list) in [
+            ("shortNames", &resource.short_names),
+            ("categories", &resource.categories),
+        ] {
             if !list.is_empty() {
                 entry[name] = json!(list);
             }
@@ -261,7 +267,8 @@ fn nested(api: &Api, resources: &[Resource]) -> Vec<Value> {
             }));
             nested.len() - 1
         });
-        let entry = json!({"subresource": name, "responseKind": response_kind(resource), "verbs": resource.verbs});
+        let entry =
+            json!({"subresource": name, "responseKind": response_kind(resource), "verbs": resource.verbs});
         match &mut nested[at]["subresources"] {
             Value::Array(subresources) => subresources.push(entry),
             missing => *missing = json!([entry]),
@@ -271,5 +278,9 @@ fn nested(api: &Api, resources: &[Resource]) -> Vec<Value> {
 }
 
 fn scope(resource: &Resource) -> &'static str {
-    if resource.namespaced { "Namespaced" } else { "Cluster" }
+    if resource.namespaced {
+        "Namespaced"
+    } else {
+        "Cluster"
+    }
 }

@@ -85,7 +85,12 @@ async fn index(State(server): State<Arc<Server>>) -> Result<Response, ErrorRespo
         hashes.push((path, hex(&digest.finalize())));
     }
     for remote in server.aggregator.remotes() {
-        hashes.extend(remote.observed().openapi_hash.map(|hash| (remote.api.path(), hash)));
+        hashes.extend(
+            remote
+                .observed()
+                .openapi_hash
+                .map(|hash| (remote.api.path(), hash)),
+        );
     }
     if hashes.is_empty() {
         return Ok(response::new(200, response::JSON, schema::index()));
@@ -106,7 +111,9 @@ async fn v3(
     headers: HeaderMap,
 ) -> Result<Response, ErrorResponse> {
     let is_selected = |kind: &Kind| path_of(kind) == path;
-    let custom = cache.get(server, &path, is_selected, schema::custom_document).await?;
+    let custom = cache
+        .get(server, &path, is_selected, schema::custom_document)
+        .await?;
     let document = custom.as_deref().or_else(|| schema::document(&path));
     Ok(serve(document.ok_or_else(not_found)?, response::JSON, &headers))
 }

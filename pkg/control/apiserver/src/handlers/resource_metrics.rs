@@ -59,7 +59,10 @@ pub(super) fn resources() -> Vec<Resource> {
         verbs: vec!["get".to_string(), "list".to_string()],
         ..Resource::default()
     };
-    vec![resource("nodes", "NodeMetrics", false), resource("pods", "PodMetrics", true)]
+    vec![
+        resource("nodes", "NodeMetrics", false),
+        resource("pods", "PodMetrics", true),
+    ]
 }
 
 async fn handle(
@@ -79,7 +82,9 @@ async fn handle(
     let selected = subject.select(&server, &query)?;
     let mut pending = BTreeMap::new();
     for (node, _) in &selected {
-        pending.entry(node.as_str()).or_insert_with(|| kubelets.summary(&server, node));
+        pending
+            .entry(node.as_str())
+            .or_insert_with(|| kubelets.summary(&server, node));
     }
     let outcomes = join_all(pending.values().cloned()).await;
     let outcomes: BTreeMap<&str, Outcome> = pending.into_keys().zip(outcomes).collect();
@@ -96,7 +101,9 @@ async fn handle(
         Some(body) => response::json(200, &body),
         None => ErrorResponse(subject.missing()).into_response(),
     };
-    let failures = outcomes.iter().filter_map(|(node, it)| Some((node, it.as_ref().err()?)));
+    let failures = outcomes
+        .iter()
+        .filter_map(|(node, it)| Some((node, it.as_ref().err()?)));
     for (node, why) in failures.take(WARNINGS_MAX) {
         // The reason contains the node's address, which a reader of one namespace need not know.
         notes(&mut response).warnings.push(match subject.kind.namespaced {
@@ -129,7 +136,13 @@ impl Subject {
         })
     }
 
-    fn authorize(&self, server: &Server, caller: &Caller, trail: &AuditTrail, query: &Query) -> Result<(), ApiError> {
+    fn authorize(
+        &self,
+        server: &Server,
+        caller: &Caller,
+        trail: &AuditTrail,
+        query: &Query,
+    ) -> Result<(), ApiError> {
         let selected = read::selected(self.kind, query, "metadata.name").unwrap_or_default();
         let (verb, name) = match self.name.as_str() {
             "" if query.flag("watch") => ("watch", selected.as_str()),
@@ -166,7 +179,10 @@ impl Subject {
             Some(parsed) => parsed.map_err(|error| ApiError::bad_request(error.to_string()))?,
             None => LabelSelector::everything(),
         };
-        let fields = match query.get("fieldSelector").map(|text| FieldSelector::parse(text, kind)) {
+        let fields = match query
+            .get("fieldSelector")
+            .map(|text| FieldSelector::parse(text, kind))
+        {
             Some(parsed) => parsed.map_err(|error| ApiError::bad_request(error.to_string()))?,
             None => FieldSelector::everything(),
         };
@@ -198,7 +214,8 @@ impl Subject {
         let (field, content, total) = if self.kind.namespaced {
             let mut pods = summary.pods.iter().flatten();
             let pod = pods.find(|pod| {
-                pod.pod_ref.name == metadata.text("name") && pod.pod_ref.namespace == metadata.text("namespace")
+                pod.pod_ref.name == metadata.text("name")
+                    && pod.pod_ref.namespace == metadata.text("namespace")
             })?;
             let containers = pod.containers.iter().flatten();
             let containers = containers.map(|stats| Some((&stats.name, stats.usage()?)));
@@ -210,7 +227,9 @@ impl Subject {
                 nanocores: a.nanocores.saturating_add(b.nanocores),
                 bytes: a.bytes.saturating_add(b.bytes),
             })?;
-            let each = containers.iter().map(|(name, it)| json!({"name": name, "usage": quantities(it)}));
+            let each = containers
+                .iter()
+                .map(|(name, it)| json!({"name": name, "usage": quantities(it)}));
             ("containers", each.collect(), total)
         } else {
             let usage = summary.node.usage()?;
@@ -230,7 +249,9 @@ impl Subject {
         let is_list = self.name.is_empty();
         match form {
             Form::Table => return (is_list || !items.is_empty()).then(|| as_table(items, include)),
-            Form::Metadata => items.iter_mut().for_each(|(item, _)| *item = table::metadata_only(item)),
+            Form::Metadata => items
+                .iter_mut()
+                .for_each(|(item, _)| *item = table::metadata_only(item)),
             Form::Plain => {}
         }
         let mut items = items.into_iter().map(|(item, _)| item);
@@ -262,7 +283,12 @@ impl Subject {
 }
 
 fn as_table(items: Vec<(Value, Usage)>, include: IncludeObject) -> Value {
-    let columns = [("Name", "name"), ("cpu", "quantity"), ("memory", "quantity"), ("Window", "duration")];
+    let columns = [
+        ("Name", "name"),
+        ("cpu", "quantity"),
+        ("memory", "quantity"),
+        ("Window", "duration"),
+    ];
     let columns = columns
         .map(|(name, format)| json!({"name": name, "type": "string", "format": format, "description": "", "priority": 0}));
 

@@ -151,6 +151,9 @@ fn answer(
             text(400, "container \"waiting\" is waiting to start")
         }
         ("containerLogs", _) => text(200, "first\nsecond\n"),
+        ("stats", _) if request.uri().query() == Some("only_cpu_and_memory=true") => {
+            text(200, crate::resource_metrics::SUMMARY)
+        }
         ("stats", _) => text(200, "{}"),
         _ => text(404, "404 page not found\n"),
     }

@@ -1,1 +1,181 @@
-//! SKELETON
+//! `metrics.k8s.io`, with a mock of a kubelet.
+
+use http::Method;
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+
+use crate::actor::{Actor, binding, create};
+use crate::aggregation::{API_SERVICES, Backend};
+use crate::collect::until;
+use crate::fake_kubelet::FakeKubelet;
+use crate::harness::Running;
+
+const METRICS: &str = "/apis/metrics.k8s.io/v1beta1";
+const PODS: &str = "/api/v1/namespaces/default/pods";
+
+/// The kubelet's response. The container of the pod `new` has no CPU rate yet.
+pub const SUMMARY: &str = r#"{
+    "node": {"nodeName": "n1", "cpu": {"time": "2026-01-01T10:00:00Z", "usageNanoCores": 500000000}, "memory": {"workingSetBytes": 1073741824}},
+    "pods": [
+        {"podRef": {"namespace": "default", "name": "web"}, "containers": [
+            {"name": "b", "cpu": {"time": "2026-01-01T10:00:02Z", "usageNanoCores": 2000000}, "memory": {"workingSetBytes": 2097152}},
+            {"name": "a", "cpu": {"time": "2026-01-01T10:00:01Z", "usageNanoCores": 1000000}, "memory": {"workingSetBytes": 1048576}}
+        ]},
+        {"podRef": {"namespace": "default", "name": "new"}, "containers": [{"name": "a", "cpu": {}, "memory": {"workingSetBytes": 1}}]},
+        {"podRef": {"namespace": "default", "name": "elsewhere"}, "containers": [
+            {"name": "a", "cpu": {"time": "2026-01-01T10:00:01Z", "usageNanoCores": 1}, "memory": {"workingSetBytes": 1}}
+        ]}
+    ]
+}"#;
+
+async fn cluster() -> (Running, FakeKubelet) {
+    let server = Running::start().await;
+    let kubelet = FakeKubelet::start(&server).await;
+    let mut node = kubelet.node("n1");
+    node["status"]["allocatable"] = json!({"cpu": "2", "memory": "2Gi"});
+    create(&server, "/api/v1/nodes", node).await;
+    create(&server, "/api/v1/nodes", json!({"metadata": {"name": "router"}})).await;
+
+    for (name, node) in [("web", "n1"), ("new", "n1"), ("elsewhere", "router")] {
+        let spec = json!({"nodeName": node, "containers": [{"name": "a", "image": "i"}]});
+        create(
+            &server,
+            PODS,
+            json!({"metadata": {"name": name, "labels": {"app": name}}, "spec": spec}),
+        )
+        .await;
+        let (path, running) = (
+            format!("{PODS}/{name}/status"),
+            r#"{"status": {"phase": "Running"}}"#,
+        );
+        assert_eq!(
+            server
+                .http(Method::PATCH, &path, "application/merge-patch+json", running)
+                .await
+                .0,
+            200
+        );
+    }
+    (server, kubelet)
+}
+
+fn names(list: &Value) -> Vec<&str> {
+    let items = list["items"].as_array().unwrap().iter();
+    items
+        .map(|item| item["metadata"]["name"].as_str().unwrap())
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kubectl_top_shows_what_the_kubelets_report() {
+    let (server, kubelet) = cluster().await;
+    assert_eq!(kubelet.last(), "");
+    for (command, row) in [
+        ("top node n1", "n1 500m 25% 1024Mi 50%"),
+        ("top pods", "web 3m 3Mi"),
+        ("top pod web --containers", "web a 1m 1Mi web b 2m 2Mi"),
+        ("get pods.metrics.k8s.io", "web 3m 3Mi 10s"),
+    ] {
+        let args: Vec<&str> = command.split(' ').chain(["--no-headers"]).collect();
+        let output = server.kubectl(&args).await;
+        assert_eq!(output.split_whitespace().collect::<Vec<_>>().join(" "), row);
+    }
+    assert_eq!(kubelet.last(), "GET /stats/summary?only_cpu_and_memory=true");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_selected_objects_with_complete_metrics_are_returned() {
+    let (server, _kubelet) = cluster().await;
+    for (path, expected) in [
+        ("nodes", &["n1"][..]),
+        ("pods", &["web"]),
+        ("pods?labelSelector=app%3Dweb", &["web"]),
+        ("pods?labelSelector=app%3Dnew", &[]),
+        ("pods?fieldSelector=metadata.name%21%3Dweb", &[]),
+        ("namespaces/kube-system/pods", &[]),
+    ] {
+        assert_eq!(
+            names(&server.get(&format!("{METRICS}/{path}")).await.1),
+            expected,
+            "{path}"
+        );
+    }
+
+    let (code, status) = server
+        .get(&format!("{METRICS}/namespaces/default/pods/new"))
+        .await;
+    assert_eq!(
+        (code, &status["message"]),
+        (404, &json!("podmetrics.metrics.k8s.io \"default/new\" not found"))
+    );
+    for (path, code) in [
+        ("nodes/router", 404),
+        ("nodes/n2", 404),
+        ("nodes?watch=1", 405),
+        ("pods?labelSelector=%3D", 400),
+    ] {
+        assert_eq!(server.get(&format!("{METRICS}/{path}")).await.0, code, "{path}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hanging_kubelet_causes_a_warning() {
+    let (server, kubelet) = cluster().await;
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut node = kubelet.node("n2");
+    node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"] = silent.local_addr().unwrap().port().into();
+    create(&server, "/api/v1/nodes", node).await;
+
+    let (code, headers, body) = server
+        .http_full(Method::GET, &format!("{METRICS}/nodes"), &[], "")
+        .await;
+    assert_eq!(
+        (code, names(&serde_json::from_slice(&body).unwrap())),
+        (200, vec!["n1"])
+    );
+    assert!(
+        headers["warning"]
+            .to_str()
+            .unwrap()
+            .contains("cannot get the metrics of node n2")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_role_view_grants_the_metrics_of_its_namespace() {
+    let (server, _kubelet) = cluster().await;
+    let (alice, pods) = (
+        Actor::user(&server, "alice"),
+        format!("{METRICS}/namespaces/default/pods"),
+    );
+    assert_eq!(alice.get(&pods).await, 403);
+
+    let bindings = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings";
+    create(&server, bindings, binding("view", "alice", "ClusterRole", "view")).await;
+    assert_eq!(alice.get(&pods).await, 200);
+    assert_eq!(alice.get(&format!("{METRICS}/pods")).await, 403);
+    assert_eq!(alice.get(&format!("{METRICS}/nodes/n1")).await, 403);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_api_service_takes_over_while_it_exists() {
+    let server = Running::start().await;
+    let nodes = format!("{METRICS}/nodes");
+    Backend::start(&server)
+        .await
+        .register(&server, "metrics.k8s.io")
+        .await;
+    assert_eq!(server.get(&nodes).await.1["uri"], nodes);
+
+    assert_eq!(
+        server
+            .delete(&format!("{API_SERVICES}/v1beta1.metrics.k8s.io"))
+            .await
+            .0,
+        200
+    );
+    until("the server answers", async || {
+        server.get(&nodes).await.1["kind"] == "NodeMetricsList"
+    })
+    .await;
+}

@@ -206,7 +206,11 @@ impl Delegated {
 
 /// The verb and object of the path below a group version, as the backend will parse it (k8s.io/apiserver,
 /// pkg/endpoints/request). `None` for an empty path.
-fn resource(method: &Method, path: &str, query: &Query) -> Result<Option<(&'static str, ObjectRef)>, ApiError> {
+fn resource(
+    method: &Method,
+    path: &str,
+    query: &Query,
+) -> Result<Option<(&'static str, ObjectRef)>, ApiError> {
     if path.is_empty() {
         return Ok(None);
     }
@@ -223,7 +227,9 @@ fn resource(method: &Method, path: &str, query: &Query) -> Result<Option<(&'stat
         _ => (None, &parts[..]),
     };
     let (namespace, parts) = match *parts {
-        ["namespaces", namespace] | ["namespaces", namespace, "status" | "finalize", ..] => (namespace, parts),
+        ["namespaces", namespace] | ["namespaces", namespace, "status" | "finalize", ..] => {
+            (namespace, parts)
+        }
         ["namespaces", namespace, ref rest @ ..] => (namespace, rest),
         _ => ("", parts),
     };
@@ -251,7 +257,9 @@ fn resource(method: &Method, path: &str, query: &Query) -> Result<Option<(&'stat
     if in_path.is_none() && matches!(verb, "list" | "watch") {
         // Any kind serves to parse the field that all kinds have.
         let selected = |kind| read::selected(kind, query, "metadata.name");
-        object.name = by_resource("", "v1", "configmaps").and_then(selected).unwrap_or_default();
+        object.name = by_resource("", "v1", "configmaps")
+            .and_then(selected)
+            .unwrap_or_default();
     }
     Ok(Some((verb, object)))
 }
@@ -301,7 +309,10 @@ mod tests {
             let (path, query) = target.split_once('?').unwrap_or((target, ""));
             let found = match resource(&method.parse().unwrap(), path, &Query::parse(Some(query))) {
                 Ok(Some((verb, it))) => {
-                    format!("{verb} {}/{}/{}/{}", it.resource, it.namespace, it.name, it.subresource)
+                    format!(
+                        "{verb} {}/{}/{}/{}",
+                        it.resource, it.namespace, it.name, it.subresource
+                    )
                 }
                 _ => "refused".to_string(),
             };

@@ -133,7 +133,9 @@ impl Kubelets {
 
         match timeout(REQUEST_TIMEOUT, fetch(&server, &node)).await {
             Ok(Err(error)) if error.reason == Reason::MethodNotAllowed => Ok(None),
-            Ok(fetched) => fetched.map(|it| Some(Arc::new(it))).map_err(|error| error.message),
+            Ok(fetched) => fetched
+                .map(|it| Some(Arc::new(it)))
+                .map_err(|error| error.message),
             Err(_) => Err(format!("no response within {} s", REQUEST_TIMEOUT.as_secs())),
         }
     }
@@ -149,7 +151,10 @@ async fn fetch(server: &Server, node: &str) -> Result<Summary, ApiError> {
 
     let (_, response) = upstream.request(request).await?;
     if !response.status().is_success() {
-        return Err(failed(format!("the kubelet responded with {}", response.status())));
+        return Err(failed(format!(
+            "the kubelet responded with {}",
+            response.status()
+        )));
     }
     let body = to_bytes(Body::new(response.into_body()), SUMMARY_MAX).await;
     let body = body.map_err(|error| failed(format!("cannot read the summary: {error}")))?;
