@@ -8,7 +8,7 @@
 pub(super) mod signing_request;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -55,6 +55,8 @@ pub(crate) struct Authority {
     /// Lifetime of the certificates that it signs, in seconds.
     lifetime: i64,
     pub(crate) clock: Clock,
+    /// Held while a client certificate and its key are read or replaced.
+    client_files: Mutex<()>,
 }
 
 /// Whose clock a certificate is verified by.
@@ -109,6 +111,7 @@ impl Authority {
             dir: dir.to_path_buf(),
             lifetime: i64::try_from(lifetime.as_secs()).unwrap_or(CA_LIFETIME),
             clock: Clock::open(dir, lifetime, last_issued(dir).unwrap_or(0), time),
+            client_files: Mutex::default(),
         })
     }
 
@@ -254,6 +257,7 @@ impl Authority {
             VerifiedBy::Server
         };
         let period = self.period(verified_by, after);
+        let _lock = self.client_files.lock().unwrap_or_else(PoisonError::into_inner);
         let kept = files::read(&cert_path)?.zip(files::read(&key_path)?);
         if let Some((cert, key)) = kept
             && self.is_reusable(&cert, period, |c| {
