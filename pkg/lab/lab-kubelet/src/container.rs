@@ -130,6 +130,11 @@ pub trait Container: Send + Sync {
 
     /// Attaches to the streams of the container's main process.
     async fn attach(&self, io: Io) -> anyhow::Result<Session>;
+
+    /// The IDs of the container's processes. Empty if it has exited, or if the runtime does not track them.
+    fn processes(&self) -> Vec<u32> {
+        Vec::new()
+    }
 }
 
 /// The streams that a client requests.
@@ -205,4 +210,8 @@ pub trait PodAccess: Send + Sync + 'static {
     async fn connect(&self, namespace: &str, pod: &str, port: u16) -> Result<TcpStream, AccessError>;
     /// The pods on this node, as `GET /pods` lists them.
     fn pods(&self) -> Vec<serde_json::Value>;
+    /// The last run of each container on this node, which may have exited.
+    fn containers(&self) -> Vec<(ContainerRef, Arc<dyn Container>)> {
+        Vec::new()
+    }
 }

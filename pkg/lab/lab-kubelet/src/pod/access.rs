@@ -134,6 +134,23 @@ impl PodAccess for Pods {
         let objects = self.all().into_iter().map(|entry| entry.latest().object);
         objects.map(|object| json!(*object)).collect()
     }
+
+    fn containers(&self) -> Vec<(ContainerRef, Arc<dyn Container>)> {
+        let mut all = Vec::new();
+        for entry in self.all() {
+            let view = entry.latest().view;
+            for (name, container) in entry.containers() {
+                let of = ContainerRef {
+                    namespace: view.key.namespace.clone(),
+                    pod: view.key.name.clone(),
+                    uid: Some(view.uid.clone()),
+                    container: name,
+                };
+                all.push((of, container));
+            }
+        }
+        all
+    }
 }
 
 /// Connects in the pod's network namespace, or on the host's network if it has none.

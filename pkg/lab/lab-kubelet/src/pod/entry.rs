@@ -51,6 +51,10 @@ impl PodEntry {
         lock(&self.containers).get(name).cloned()
     }
 
+    pub(crate) fn containers(&self) -> BTreeMap<String, Arc<dyn Container>> {
+        lock(&self.containers).clone()
+    }
+
     pub(crate) fn set_container(&self, name: &str, container: Arc<dyn Container>) {
         lock(&self.containers).insert(name.to_string(), container);
     }

@@ -124,6 +124,14 @@ impl Cgroup {
             })
     }
 
+    /// The processes in the group. All controllers have the same ones.
+    pub(super) fn processes(&self) -> Vec<u32> {
+        let file = self.groups.first().map(|group| group.path.join("cgroup.procs"));
+        let listed = file.and_then(|file| fs::read_to_string(file).ok());
+        let listed = listed.unwrap_or_default();
+        listed.lines().filter_map(|line| line.parse().ok()).collect()
+    }
+
     /// Kills the processes that a killed supervisor has left in the group.
     pub(super) fn kill(&self) {
         for Group { path: directory, .. } in &self.groups {

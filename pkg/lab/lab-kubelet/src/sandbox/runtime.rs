@@ -201,6 +201,11 @@ impl Container for Sandbox {
         format!("svcnet://{}", self.id)
     }
 
+    fn processes(&self) -> Vec<u32> {
+        let record = self.directory.record().ok().filter(|record| record.id == self.id);
+        record.map_or_else(Vec::new, |record| record.cgroup.processes())
+    }
+
     async fn wait(&self) -> Exit {
         if let Ok(connection) = Request::Wait.send(&self.directory, &[])
             && let Ok(mut connection) = asynchronous(connection)

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::authorization::{Authorizer, User};
 use super::command::{self, ClientStreams, Version};
 use super::request::{ErrorResponse, Request, Session};
-use super::{port_forward, spdy, websocket};
+use super::{port_forward, spdy, summary, websocket};
 use crate::container::{AccessError, PodAccess};
 
 type Body = UnsyncBoxBody<Bytes, io::Error>;
@@ -90,10 +90,13 @@ impl Handler {
             Request::Pods => {
                 let list =
                     json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": self.pods.pods()});
-                let mut response = text(list.to_string());
-                let json = HeaderValue::from_static("application/json");
-                response.headers_mut().insert(CONTENT_TYPE, json);
-                Ok(response)
+                Ok(document(&list))
+            }
+            Request::Summary => {
+                let (node, pods) = (self.authorizer.node.clone(), self.pods.clone());
+                let measured = svcnet_runtime::task::spawn_blocking(move || summary::measure(&node, &*pods));
+                let measured = measured.await.map_err(anyhow::Error::from);
+                Ok(document(&measured.map_err(|error| refusal(error.into()))?))
             }
             Request::Logs(of, options) => {
                 let lines = self.pods.logs(&of, &options).await.map_err(refusal)?;
@@ -240,6 +243,13 @@ fn refusal(error: AccessError) -> ErrorResponse {
         AccessError::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
     };
     ErrorResponse::new(status, format!("{error:#}"))
+}
+
+fn document(value: &serde_json::Value) -> Response<Body> {
+    let mut response = text(value.to_string());
+    let json = HeaderValue::from_static("application/json");
+    response.headers_mut().insert(CONTENT_TYPE, json);
+    response
 }
 
 fn text(text: impl Into<Bytes>) -> Response<Body> {

@@ -9,6 +9,7 @@
 //! | [`websocket`], [`spdy`] | the protocols in which kubectl sends several streams over one connection |
 //! | [`streams`] | code that both protocols share |
 //! | [`logs`] | the output in log files |
+//! | [`summary`] | CPU and memory usage |
 
 mod authorization;
 mod command;
@@ -19,6 +20,7 @@ mod port_forward;
 mod request;
 mod spdy;
 mod streams;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod websocket;

@@ -10,6 +10,7 @@ use crate::container::{ContainerRef, Io, LogOptions};
 pub(super) enum Request {
     Health,
     Pods,
+    Summary,
     Logs(ContainerRef, LogOptions),
     Session(Session),
 }
@@ -61,6 +62,7 @@ impl Request {
         match parts[..] {
             ["healthz"] => Ok(Self::Health),
             ["pods"] => Ok(Self::Pods),
+            ["stats", "summary"] => Ok(Self::Summary),
             ["containerLogs", namespace, pod, name] => {
                 let options = query.log_options(now)?;
                 Ok(Self::Logs(container(namespace, pod, None, name), options))
@@ -84,7 +86,7 @@ impl Request {
     /// The verb to authorize. A WebSocket upgrade is a GET request, but the session is not read-only.
     pub(super) fn verb(&self) -> &'static str {
         match self {
-            Self::Health | Self::Pods | Self::Logs(..) => "get",
+            Self::Health | Self::Pods | Self::Summary | Self::Logs(..) => "get",
             Self::Session(_) => "create",
         }
     }

@@ -1,0 +1,126 @@
+//! `/stats/summary`: the CPU and memory usage of this node and its containers, for `kubectl top`.
+//!
+//! The figures come from `/proc`, because a container has memory and CPU cgroups only if it has limits. The
+//! nodes of a lab share one host, so a node's usage is that of its agent and its containers.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use crate::container::PodAccess;
+
+/// The interval over which CPU usage is measured. With ticks of 10 ms, the resolution is 10 millicores.
+const WINDOW: Duration = Duration::from_secs(1);
+/// The unit of CPU times in `/proc` (`USER_HZ`), in nanoseconds.
+const TICK_NS: u128 = 10_000_000;
+
+#[derive(Debug, Clone, Copy)]
+struct Usage {
+    nanocores: u64,
+    bytes: u64,
+}
+
+/// Measures for [`WINDOW`], during which it blocks.
+pub(super) fn measure(node: &str, pods: &dyn PodAccess) -> Value {
+    let (containers, agent) = (pods.containers(), [std::process::id()]);
+    let started = Instant::now();
+    let agent_before = ticks(&agent);
+    let before = containers.iter().map(|(_, it)| ticks(&it.processes()));
+    let before: Vec<u64> = before.collect();
+    std::thread::sleep(WINDOW);
+
+    let since = |before: u64, processes: &[u32]| {
+        let used_ns = u128::from(ticks(processes).saturating_sub(before)) * TICK_NS;
+        let nanocores = used_ns * 1_000_000_000 / started.elapsed().as_nanos().max(1);
+        Usage {
+            nanocores: u64::try_from(nanocores).unwrap_or(u64::MAX),
+            bytes: processes.iter().filter_map(|pid| memory(*pid)).sum(),
+        }
+    };
+
+    let mut total = since(agent_before, &agent);
+    let mut by_pod: BTreeMap<_, Vec<Value>> = BTreeMap::new();
+    for ((of, container), before) in containers.iter().zip(before) {
+        let processes = container.processes();
+        if processes.is_empty() {
+            continue;
+        }
+        let usage = since(before, &processes);
+        total.nanocores = total.nanocores.saturating_add(usage.nanocores);
+        total.bytes = total.bytes.saturating_add(usage.bytes);
+        let stats = usage.stats("name", &of.container);
+        by_pod
+            .entry((&of.namespace, &of.pod, &of.uid))
+            .or_default()
+            .push(stats);
+    }
+
+    let pods = by_pod.into_iter().map(|((namespace, name, uid), containers)| {
+        json!({"podRef": {"name": name, "namespace": namespace, "uid": uid}, "containers": containers})
+    });
+    json!({"node": total.stats("nodeName", node), "pods": pods.collect::<Value>()})
+}
+
+impl Usage {
+    fn stats(self, name_field: &str, name: &str) -> Value {
+        let time = format!("{:.0}", Timestamp::now());
+        json!({
+            name_field: name,
+            "cpu": {"time": time, "usageNanoCores": self.nanocores},
+            "memory": {"time": time, "workingSetBytes": self.bytes},
+        })
+    }
+}
+
+/// The CPU time of processes and of the children that they have waited for.
+fn ticks(processes: &[u32]) -> u64 {
+    let of = |pid: &u32| parse_ticks(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?);
+    processes.iter().filter_map(of).sum()
+}
+
+/// Adds fields 14 to 17 of proc_pid_stat(5). Field 2 is the program's name, which may contain anything.
+fn parse_ticks(stat: &str) -> Option<u64> {
+    let fields = stat.rsplit_once(')')?.1.split_whitespace();
+    fields
+        .skip(11)
+        .take(4)
+        .map(|field| field.parse::<u64>().ok())
+        .sum()
+}
+
+/// A process's memory in bytes. Shared pages count proportionally where the kernel permits it: all stand-ins
+/// run the same binary.
+fn memory(pid: u32) -> Option<u64> {
+    let read = |file: &str, name: &str| {
+        let text = fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
+        let value = text.lines().find_map(|line| line.strip_prefix(name))?;
+        value.split_whitespace().next()?.parse::<u64>().ok()
+    };
+    let kibibytes = read("smaps_rollup", "Pss:").or_else(|| read("status", "VmRSS:"))?;
+    Some(kibibytes * 1024)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_name_of_a_program_does_not_shift_the_fields() {
+        let stat = "7 (a) R (b) S 1 7 7 0 -1 4194560 100 200 0 0 1 20 300 4000 20 0 1 0 5";
+        assert_eq!(parse_ticks(stat), Some(4321));
+    }
+
+    #[test]
+    fn a_node_without_pods_has_the_usage_of_its_agent() {
+        let summary = measure("n1", &crate::pod::Pods::default());
+        assert_eq!(
+            (&summary["node"]["nodeName"], &summary["pods"]),
+            (&json!("n1"), &json!([]))
+        );
+        assert!(summary["node"]["memory"]["workingSetBytes"].as_u64().unwrap() > 1 << 20);
+        assert!(summary["node"]["cpu"]["usageNanoCores"].is_u64());
+    }
+}
