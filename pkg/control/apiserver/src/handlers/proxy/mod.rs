@@ -26,7 +26,6 @@ use http::header::{self, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, Request, StatusCode, Uri};
 use rustls::ClientConfig;
 use svcnet_api::registry::by_resource;
-use svcnet_api::wellknown::LABEL_SERVICE_NAME;
 use svcnet_api::{ApiError, Reason};
 use svcnet_runtime::any_certificate;
 
@@ -39,6 +38,7 @@ use crate::http::RequestInfo;
 use crate::http::request_info::proxied;
 use crate::http::response::notes;
 use crate::object;
+use crate::outbound::endpoints;
 use crate::server::Server;
 
 /// Hop-by-hop headers (RFC 9110, section 7.6.1).
@@ -137,25 +137,15 @@ fn targets(
     if info.kind.is_pod() {
         return target::of_pod(reference, &object);
     }
-    let slices = registry.objects(
-        by_resource("discovery.k8s.io", "v1", "endpointslices"),
-        Some(namespace),
-    );
-    let slices = slices.filter(|slice| slice["metadata"]["labels"][LABEL_SERVICE_NAME] == reference.name);
+    let slices = endpoints::slices(&registry.store, namespace, reference.name);
     let pods = by_resource("", "v1", "pods");
-    let mut targets = target::of_service(reference, &object, slices, |name| get(pods?, name))?;
-    let first = rand::random_range(0..targets.len());
-    targets.rotate_left(first);
-    Ok(targets)
+    target::of_service(reference, &object, slices, |name| get(pods?, name))
 }
 
 /// Adds a hint on why this host may be unable to reach pods.
 fn with_hint(server: &Server, mut error: ApiError) -> ApiError {
-    let nodes = by_resource("", "v1", "nodes");
-    let has_agent =
-        nodes.is_some_and(|nodes| server.registry.get(nodes, "", &server.config.node_name).is_some());
-    if error.reason == Reason::ServiceUnavailable && !has_agent {
-        error.message += "; no agent runs on this API server's host, so pods may be unreachable from it";
+    if error.reason == Reason::ServiceUnavailable {
+        error.message += endpoints::hint(&server.registry.store, &server.config.node_name);
     }
     error
 }

@@ -8,6 +8,8 @@ use serde_json::Value;
 use svcnet_api::types::is_remote_unicast;
 use svcnet_api::{ApiError, Fields as _, Reason};
 
+use crate::outbound::endpoints;
+
 /// `web`, `web:80`, `web:http` or `https:web:443`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Reference<'a> {
@@ -76,47 +78,21 @@ pub(super) fn of_service(
     slices: impl Iterator<Item = Value>,
     pod: impl Fn(&str) -> Option<Value>,
 ) -> Result<Vec<SocketAddr>, ApiError> {
-    let (name, ports) = (reference.name, service["spec"].list("ports"));
-    let port_name = match (reference.number(), ports) {
-        (Some(number), _) => {
-            let port = ports.iter().find(|port| port.number("port") == i64::from(number));
-            let why = || unavailable(format!("no service port {number} found for service {name:?}"));
-            port.ok_or_else(why)?.text("name")
-        }
+    let port_name = match (reference.number(), service["spec"].list("ports")) {
+        (Some(number), _) => endpoints::port_name(service, number).map_err(unavailable)?,
         (None, [only]) if reference.port.is_empty() => only.text("name"),
         (None, _) => reference.port,
     };
-    let mut found = Vec::new();
-    for slice in slices {
-        let port = slice
-            .list("ports")
-            .iter()
-            .find(|port| port.text("name") == port_name);
-        let Some(port) = port.and_then(|port| u16::try_from(port.number("port")).ok()) else {
-            continue;
+    let of_own_pod = |endpoint: &Value| {
+        let target = &endpoint["targetRef"];
+        let Some(pod) = pod(target.text("name")).filter(|_| target.text("kind") == "Pod") else {
+            return Vec::new();
         };
-        let ready = slice.list("endpoints").iter();
-        for endpoint in ready.filter(|endpoint| endpoint["conditions"]["ready"] != false) {
-            let target = &endpoint["targetRef"];
-            let Some(pod) = pod(target.text("name")).filter(|_| target.text("kind") == "Pod") else {
-                continue;
-            };
-            let is_own = |ip: &IpAddr| {
-                endpoint
-                    .list("addresses")
-                    .iter()
-                    .any(|own| *own == ip.to_string())
-            };
-            let own = addresses(&pod).filter(|ip| is_own(ip) && is_remote_unicast(*ip));
-            found.extend(own.map(|ip| SocketAddr::new(ip, port)));
-        }
-    }
-    if found.is_empty() {
-        return Err(unavailable(format!(
-            "no endpoints available for service {name:?}"
-        )));
-    }
-    Ok(found)
+        let listed = endpoint.list("addresses");
+        let is_listed = |ip: &IpAddr| listed.iter().any(|own| *own == ip.to_string());
+        addresses(&pod).filter(is_listed).collect()
+    };
+    endpoints::ready(service, port_name, slices, &of_own_pod).map_err(unavailable)
 }
 
 fn addresses(pod: &Value) -> impl Iterator<Item = IpAddr> {
@@ -186,8 +162,7 @@ mod tests {
 
     #[test]
     fn services_are_reached_at_addresses_of_their_pods() {
-        let service =
-            json!({"spec": {"ports": [{"name": "http", "port": 80}, {"name": "admin", "port": 81}]}});
+        let service = json!({"metadata": {"name": "web"}, "spec": {"ports": [{"name": "http", "port": 80}, {"name": "admin", "port": 81}]}});
         let endpoint = |ip: &str, pod: &str, ready: bool| json!({"addresses": [ip], "conditions": {"ready": ready}, "targetRef": {"kind": "Pod", "name": pod}});
         let slice = json!({
             "ports": [{"name": "http", "port": 8080}, {"name": "admin", "port": 8081}],

@@ -12,7 +12,6 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
-use socket2::{SockRef, TcpKeepalive};
 use svcnet_api::{ApiError, Reason};
 use svcnet_runtime::reason;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -21,18 +20,10 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use super::tunnel::{self, Client};
+use crate::outbound::dial;
 use crate::server::Server;
 
-/// Connect timeout for each address.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Addresses that are tried before the request fails.
-const TRIES: usize = 3;
-/// Detects a dead host after a minute: followed logs and shells may be idle for days.
-const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
-    .with_time(Duration::from_secs(30))
-    .with_interval(Duration::from_secs(10))
-    .with_retries(3);
 
 pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
@@ -89,20 +80,12 @@ impl Upstream {
     }
 
     async fn connect(&self) -> Result<(SocketAddr, TcpStream), ApiError> {
-        let mut last = None;
-        for address in self.addresses.iter().take(TRIES) {
-            let why = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
-                Ok(Ok(stream)) => {
-                    _ = stream.set_nodelay(true);
-                    _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
-                    return Ok((*address, stream));
-                }
-                Ok(Err(error)) => error.to_string(),
-                Err(_) => "no answer".to_string(),
-            };
-            last = Some(self.unreachable(*address, &why));
-        }
-        Err(last.unwrap_or_else(|| ApiError::internal("no address to forward to")))
+        dial::first(&self.addresses)
+            .await
+            .map_err(|failure| match failure {
+                Some((address, why)) => self.unreachable(address, &why),
+                None => ApiError::internal("no address to forward to"),
+            })
     }
 
     async fn secure(&self, address: SocketAddr, stream: TcpStream) -> Result<Box<dyn Stream>, ApiError> {
