@@ -148,9 +148,15 @@ fn bound(bound: &Bound<String>) -> Bound<&str> {
 /// another namespace) is empty, since `BTreeMap` panics on those.
 fn bounds(prefix: &str, range: &Range) -> (Bound<String>, Bound<String>) {
     let (first, end) = match &range.namespace {
-        Some(ns) => (Bound::Included(format!("{prefix}{ns}/")), Bound::Excluded(format!("{prefix}{ns}0"))),
+        Some(ns) => (
+            Bound::Included(format!("{prefix}{ns}/")),
+            Bound::Excluded(format!("{prefix}{ns}0")),
+        ),
         None if prefix.is_empty() => (Bound::Unbounded, Bound::Unbounded),
-        None => (Bound::Included(prefix.to_string()), Bound::Excluded(format!("{prefix}{}", char::MAX))),
+        None => (
+            Bound::Included(prefix.to_string()),
+            Bound::Excluded(format!("{prefix}{}", char::MAX)),
+        ),
     };
     let start = match (&first, &range.after) {
         (Bound::Included(first), Some(after)) if after < first => Bound::Included(first.clone()),
@@ -192,9 +198,16 @@ mod tests {
             change(&mut state, path, false);
         }
         let list = |namespace: Option<&str>, after: Option<&str>| {
-            let range = Range { namespace: namespace.map(str::to_string), after: after.map(str::to_string), limit: None };
+            let range = Range {
+                namespace: namespace.map(str::to_string),
+                after: after.map(str::to_string),
+                limit: None,
+            };
             let entries = state.list(COLLECTION, "a:", &range, None).unwrap().entries;
-            entries.iter().map(|(path, _)| path.to_string()).collect::<Vec<_>>()
+            entries
+                .iter()
+                .map(|(path, _)| path.to_string())
+                .collect::<Vec<_>>()
         };
 
         assert_eq!(list(None, None), ["a:/x", "a:n/x", "a:o/x"]);

@@ -15,8 +15,6 @@
 //! come from the store's memory; writes go through `registry`. Kinds and their special cases are entries of
 //! `svcnet_api::registry`: no code here knows a kind by name.
 
-#![allow(dead_code, clippy::unused_async, reason = "SKELETON")]
-
 mod account_secrets;
 mod aggregation;
 mod auth;

@@ -130,7 +130,9 @@ async fn authenticate(
         return Ok(Box::pin(delegated.serve(&server, connection, caller, request)).await);
     }
 
-    let lookup = |group: &str, version: &str, plural: &str| server.registry.catalog.by_resource(group, version, plural);
+    let lookup = |group: &str, version: &str, plural: &str| {
+        server.registry.catalog.by_resource(group, version, plural)
+    };
     let mut info = request_info::parse_with(&lookup, request.method(), path, &mut query)?;
     if let Some(info) = &mut info {
         info.is_by_kubelet = kubelet::is_client(request.headers());

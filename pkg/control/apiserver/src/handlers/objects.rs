@@ -33,11 +33,9 @@ use crate::object::binding::Binding;
 use crate::object::decode::{self, FieldValidation};
 use crate::object::owner_references::{self, DuplicateSource};
 use crate::object::{self, managed, patch, warnings};
-use crate::registry::{
-    AdmissionNotes, Outcome, WriteRequest, WriteResult, no_revision, no_uid,
-};
 use crate::registry::catalog::CustomKind;
 use crate::registry::interception::Operation;
+use crate::registry::{AdmissionNotes, Outcome, WriteRequest, WriteResult, no_revision, no_uid};
 use crate::server::Server;
 
 /// Maximum attempts of an apply whose object is concurrently created or deleted.
@@ -122,7 +120,9 @@ pub(super) async fn handle(method: Method, uri: Uri, call: Call, body: Body) -> 
 
 impl Call {
     async fn forward(self, method: Method, uri: Uri, body: Body) -> Result<Response, ApiError> {
-        let Self { server, info, query, .. } = &self;
+        let Self {
+            server, info, query, ..
+        } = &self;
         let served = verbs::verbs(info.kind, &info.subresource).unwrap_or_default();
         if !served.contains(&info.verb) && info.verb != VERB_OPTIONS {
             return Err(method_not_allowed());
@@ -270,9 +270,19 @@ impl Call {
     /// The result of a write. A custom resource is in the requested version.
     async fn served(&self, done: &WriteResult) -> Result<Bytes, ApiError> {
         // What was just written has the current defaults.
-        let revision = if done.outcome == Outcome::Deleted { 0 } else { u64::MAX };
-        let mut entry = Entry { revision, value: done.object.clone() };
-        self.server.registry.serve(self.custom.as_ref(), std::slice::from_mut(&mut entry)).await?;
+        let revision = if done.outcome == Outcome::Deleted {
+            0
+        } else {
+            u64::MAX
+        };
+        let mut entry = Entry {
+            revision,
+            value: done.object.clone(),
+        };
+        self.server
+            .registry
+            .serve(self.custom.as_ref(), std::slice::from_mut(&mut entry))
+            .await?;
         Ok(entry.value)
     }
 
@@ -286,7 +296,8 @@ impl Call {
     /// The object in the body, with warnings.
     fn object(&self, body: &[u8], options: &Options) -> Result<(Value, Vec<String>), ApiError> {
         let media = request_body::media_type(&self.headers);
-        let (mut object, mut warnings) = decode::object(self.info.kind, self.schema()?, media, body, options.validation)?;
+        let (mut object, mut warnings) =
+            decode::object(self.info.kind, self.schema()?, media, body, options.validation)?;
         warnings.extend(owner_references::dedup(&mut object, DuplicateSource::InRequest));
         Ok((object, warnings))
     }
@@ -312,7 +323,14 @@ impl Call {
         }
         let code = if creates { 201 } else { 200 };
         let object = self.served(done).await?;
-        let response = read::render(info.kind, self.custom.as_ref(), code, &object, &self.query, self.form)?;
+        let response = read::render(
+            info.kind,
+            self.custom.as_ref(),
+            code,
+            &object,
+            &self.query,
+            self.form,
+        )?;
         Ok(self.with_warnings(response, warnings))
     }
 
@@ -336,7 +354,10 @@ impl Call {
         let request = self.request(&self.options(false)?);
         let (mut given, _) = decode::value(request_body::media_type(&self.headers), body)?;
         self.intercept(&request, Operation::Create, &mut given).await?;
-        let request = WriteRequest { is_admitted: true, ..request };
+        let request = WriteRequest {
+            is_admitted: true,
+            ..request
+        };
         let binding = Binding::parse(&given, &request.name)?;
         let bind = |object: &Value| binding.apply(request.kind, object);
         self.server.registry.modify(request.clone(), bind).await?;
@@ -347,7 +368,12 @@ impl Call {
 
     async fn issue_token(&self, body: &[u8]) -> Result<Response, ApiError> {
         let (mut request, _) = decode::value(request_body::media_type(&self.headers), body)?;
-        self.intercept(&self.request(&self.options(false)?), Operation::Create, &mut request).await?;
+        self.intercept(
+            &self.request(&self.options(false)?),
+            Operation::Create,
+            &mut request,
+        )
+        .await?;
         let issued = accounts::issue(&self.server, &self.user, &self.info, request)?;
         Ok(response::json(201, &issued))
     }
@@ -443,7 +469,7 @@ impl Call {
             let now = object::now();
             let writer = managed::Writer {
                 kind,
- schema,
+                schema,
                 subresource: &self.info.subresource,
                 manager: &options.manager,
                 now: &now,

@@ -132,14 +132,24 @@ pub(crate) fn selected(kind: &Kind, query: &Query, field: &str) -> Option<String
 }
 
 /// Gets one object. The store must have reached the revision that the client specifies, if any.
-pub(crate) async fn get(registry: &Registry, info: &RequestInfo, custom: Option<&CustomKind>, query: &Query, form: Form) -> Result<Response, ApiError> {
+pub(crate) async fn get(
+    registry: &Registry,
+    info: &RequestInfo,
+    custom: Option<&CustomKind>,
+    query: &Query,
+    form: Form,
+) -> Result<Response, ApiError> {
     reached_revision(registry, query)?;
     let entry = one(registry, info, custom).await?;
     render(info.kind, custom, 200, &entry.value, query, form)
 }
 
 /// The object that a request names. A custom resource is in the requested version.
-pub(crate) async fn one(registry: &Registry, info: &RequestInfo, custom: Option<&CustomKind>) -> Result<Entry, ApiError> {
+pub(crate) async fn one(
+    registry: &Registry,
+    info: &RequestInfo,
+    custom: Option<&CustomKind>,
+) -> Result<Entry, ApiError> {
     let entry = registry.get(info.kind, &info.namespace, &info.name);
     let mut entry = entry.ok_or_else(|| ApiError::not_found(info.kind, &info.name))?;
     registry.serve(custom, std::slice::from_mut(&mut entry)).await?;
@@ -176,7 +186,7 @@ pub(crate) fn render(
             let revision = object::meta_text(&object, "resourceVersion").to_string();
             table::table(
                 kind,
- custom,
+                custom,
                 &[object],
                 table::include(query)?,
                 &json!({"resourceVersion": revision}),
@@ -257,7 +267,12 @@ pub(crate) fn deleted_list(kind: &Kind, values: Vec<Bytes>, revision: u64) -> Re
 }
 
 /// The names of the selected objects.
-pub(crate) async fn names(registry: &Registry, info: &RequestInfo, custom: Option<&CustomKind>, query: &Query) -> Result<Vec<String>, ApiError> {
+pub(crate) async fn names(
+    registry: &Registry,
+    info: &RequestInfo,
+    custom: Option<&CustomKind>,
+    query: &Query,
+) -> Result<Vec<String>, ApiError> {
     let selection = Selection::of(info, query)?;
     let (entries, _) = page(registry, info, custom, query, &selection).await?;
     let name = |entry: &Entry| Ok(object::meta_text(&object::parse(entry)?, "name").to_string());

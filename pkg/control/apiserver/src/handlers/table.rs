@@ -19,7 +19,13 @@ pub(crate) fn include(query: &Query) -> Result<IncludeObject, ApiError> {
 }
 
 /// A `meta.k8s.io/v1` Table.
-pub(crate) fn table(kind: &Kind, custom: Option<&CustomKind>, objects: &[Value], include: IncludeObject, meta: &Value) -> Value {
+pub(crate) fn table(
+    kind: &Kind,
+    custom: Option<&CustomKind>,
+    objects: &[Value],
+    include: IncludeObject,
+    meta: &Value,
+) -> Value {
     let now = Timestamp::now().as_second();
     let mut table = columns::table(kind, objects, meta, include, now);
     let Some(columns) = custom.map(|custom| &custom.version().columns) else {

@@ -79,9 +79,7 @@ pub(crate) fn watch(
         namespace: Some(info.namespace.clone()).filter(|n| !n.is_empty()),
         ..Range::default()
     };
-    let snapshot = send_initial
-        .then(|| place.list(store, &range, None))
-        .transpose();
+    let snapshot = send_initial.then(|| place.list(store, &range, None)).transpose();
     let snapshot = snapshot.map_err(|e| read::list_error(e, None))?;
     let from = match &snapshot {
         Some(snapshot) => snapshot.revision,
@@ -98,7 +96,8 @@ pub(crate) fn watch(
     let watch = Watch {
         watcher,
         kind: info.kind,
- custom, place,
+        custom,
+        place,
         namespace: info.namespace.clone(),
         selection,
         form: client.form,
@@ -154,9 +153,21 @@ async fn redefined(registry: &Registry, custom: Option<CustomKind>) {
 }
 
 impl Watch {
-    async fn run(mut self, server: Arc<Server>, user: User, initial: Vec<Entry>, marks_end: bool, deadline: Instant, sender: Sender) {
+    async fn run(
+        mut self,
+        server: Arc<Server>,
+        user: User,
+        initial: Vec<Entry>,
+        marks_end: bool,
+        deadline: Instant,
+        sender: Sender,
+    ) {
         metrics::gauge!("svcnet_apiserver_watches", "resource" => self.kind.plural).increment(1);
-        if self.initial(&server.registry, initial, marks_end, &sender).await.is_some() {
+        if self
+            .initial(&server.registry, initial, marks_end, &sender)
+            .await
+            .is_some()
+        {
             tokio::select! {
                 // A change that follows a revocation must not be delivered.
                 biased;
@@ -168,7 +179,13 @@ impl Watch {
     }
 
     /// Sends the existing objects. Returns `None` if the watch has ended.
-    async fn initial(&mut self, registry: &Registry, mut entries: Vec<Entry>, marks_end: bool, sender: &Sender) -> Option<()> {
+    async fn initial(
+        &mut self,
+        registry: &Registry,
+        mut entries: Vec<Entry>,
+        marks_end: bool,
+        sender: &Sender,
+    ) -> Option<()> {
         if let Err(error) = registry.serve(self.custom.as_ref(), &mut entries).await {
             self.fail(&error, sender).await;
             return None;
@@ -193,7 +210,11 @@ impl Watch {
     }
 
     /// The changes of the watched objects, in the requested version.
-    async fn own(&self, registry: &Registry, mut events: Vec<Arc<Event>>) -> Result<Vec<Arc<Event>>, ApiError> {
+    async fn own(
+        &self,
+        registry: &Registry,
+        mut events: Vec<Arc<Event>>,
+    ) -> Result<Vec<Arc<Event>>, ApiError> {
         events.retain(|event| self.place.concerns(event, &self.namespace));
         if self.custom.is_none() {
             return Ok(events);
@@ -204,7 +225,10 @@ impl Watch {
         let mut states = Vec::new();
         for event in &events {
             let revision = if event.deleted { 0 } else { event.revision };
-            states.push(Entry { revision, value: event.value.clone() });
+            states.push(Entry {
+                revision,
+                value: event.value.clone(),
+            });
             states.extend(event.previous.clone().filter(|_| selects));
         }
         registry.serve(self.custom.as_ref(), &mut states).await?;
@@ -337,7 +361,13 @@ impl Watch {
 
     /// A Table of one row. Only the first one defines the columns.
     fn table(&mut self, object: &Value, include: IncludeObject, meta: &Value) -> Value {
-        let mut table = table::table(self.kind, self.custom.as_ref(), std::slice::from_ref(object), include, meta);
+        let mut table = table::table(
+            self.kind,
+            self.custom.as_ref(),
+            std::slice::from_ref(object),
+            include,
+            meta,
+        );
         if std::mem::replace(&mut self.columns_sent, true) {
             table["columnDefinitions"] = Value::Null;
         }

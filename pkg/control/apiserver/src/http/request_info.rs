@@ -94,7 +94,12 @@ pub(crate) fn parse(method: &Method, path: &str, query: &mut Query) -> Result<Op
 ///
 /// Deprecated watches (`/api/v1/watch/services`) become lists with the parameter `watch`, and a field
 /// selector if they specify an object (apiserver, pkg/endpoints/handlers/get.go, ListResource).
-pub(crate) fn parse_with(by_resource: Lookup<'_>, method: &Method, path: &str, query: &mut Query) -> Result<Option<RequestInfo>, ApiError> {
+pub(crate) fn parse_with(
+    by_resource: Lookup<'_>,
+    method: &Method,
+    path: &str,
+    query: &mut Query,
+) -> Result<Option<RequestInfo>, ApiError> {
     let path = proxied(path).map_or(path, |(path, _)| path);
     let segments = segments(path).unwrap_or_default();
     let words: Vec<&str> = segments.iter().map(String::as_str).collect();

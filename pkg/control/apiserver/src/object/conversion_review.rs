@@ -19,26 +19,38 @@ pub(crate) struct Review<'a> {
 impl<'a> Review<'a> {
     /// `webhook` is `spec.conversion.webhook` of the definition.
     pub(crate) fn new(webhook: &'a Value, uid: &'a str, to: &'a Kind) -> Result<Self, String> {
-        let mut versions = webhook.list("conversionReviewVersions").iter().filter_map(Value::as_str);
+        let mut versions = webhook
+            .list("conversionReviewVersions")
+            .iter()
+            .filter_map(Value::as_str);
         let version = versions.find(|version| matches!(*version, "v1" | "v1beta1"));
         let version = version.ok_or("no supported conversion review versions")?;
         Ok(Self { version, uid, to })
     }
 
     pub(crate) fn request(&self, objects: &[&Value]) -> Vec<u8> {
-        let request = json!({"uid": self.uid, "desiredAPIVersion": self.to.api_version(), "objects": objects});
-        let review = json!({"apiVersion": format!("{GROUP}/{}", self.version), "kind": KIND, "request": request});
+        let request =
+            json!({"uid": self.uid, "desiredAPIVersion": self.to.api_version(), "objects": objects});
+        let review =
+            json!({"apiVersion": format!("{GROUP}/{}", self.version), "kind": KIND, "request": request});
         review.to_string().into_bytes()
     }
 
     /// The converted objects. Of the metadata, a webhook may change only labels and annotations.
     pub(crate) fn converted(&self, originals: &[&Value], body: &[u8]) -> Result<Vec<Value>, String> {
         let mut review: Value = serde_json::from_slice(body).map_err(|error| format!("failed: {error}"))?;
-        self.check_response(&review).map_err(|why| format!("failed: {why}"))?;
-        let objects = review.pointer_mut("/response/convertedObjects").and_then(Value::as_array_mut);
+        self.check_response(&review)
+            .map_err(|why| format!("failed: {why}"))?;
+        let objects = review
+            .pointer_mut("/response/convertedObjects")
+            .and_then(Value::as_array_mut);
         let mut objects = objects.map(std::mem::take).unwrap_or_default();
         if objects.len() != originals.len() {
-            return Err(format!("returned {} objects, expected {}", objects.len(), originals.len()));
+            return Err(format!(
+                "returned {} objects, expected {}",
+                objects.len(),
+                originals.len()
+            ));
         }
 
         for (index, (object, original)) in objects.iter_mut().zip(originals).enumerate() {
@@ -53,16 +65,25 @@ impl<'a> Review<'a> {
         let (response, is_strict) = (&review["response"], self.version == "v1");
         let (version, kind) = (review.text("apiVersion"), review.text("kind"));
         if is_strict && (version.strip_prefix(GROUP), kind) != (Some("/v1"), KIND) {
-            return Err(format!("expected webhook response of {GROUP}/v1, Kind={KIND}, got {version}, Kind={kind}"));
+            return Err(format!(
+                "expected webhook response of {GROUP}/v1, Kind={KIND}, got {version}, Kind={kind}"
+            ));
         }
         if !response.is_object() {
             return Err("no response provided".to_string());
         }
         if is_strict && response.text("uid") != self.uid {
-            return Err(format!("expected response.uid={:?}, got {:?}", self.uid, response.text("uid")));
+            return Err(format!(
+                "expected response.uid={:?}, got {:?}",
+                self.uid,
+                response.text("uid")
+            ));
         }
 
-        match (response["result"].text("status"), response["result"].text("message")) {
+        match (
+            response["result"].text("status"),
+            response["result"].text("message"),
+        ) {
             ("Success", _) => Ok(()),
             (status, "") => Err(format!("response.result.status was '{status}', not 'Success'")),
             (_, message) => Err(message.to_string()),
@@ -72,7 +93,9 @@ impl<'a> Review<'a> {
     fn check_identity(&self, original: &Value, object: &Value) -> Result<(), String> {
         let (expected, received) = (self.to.api_version(), object.text("apiVersion"));
         if expected != received {
-            return Err(format!("invalid groupVersion (expected {expected}, received {received})"));
+            return Err(format!(
+                "invalid groupVersion (expected {expected}, received {received})"
+            ));
         }
         let (expected, received) = (original.text("kind"), object.text("kind"));
         if expected != received {
@@ -96,7 +119,9 @@ impl<'a> Review<'a> {
         for field in ["labels", "annotations"] {
             match returned.get_mut(field).map(Value::take).unwrap_or_default() {
                 Value::Null => metadata.remove(field),
-                Value::Object(map) if map.values().all(Value::is_string) => metadata.insert(field.to_string(), map.into()),
+                Value::Object(map) if map.values().all(Value::is_string) => {
+                    metadata.insert(field.to_string(), map.into())
+                }
                 _ => return Err(format!("metadata.{field} must be a map of strings")),
             };
         }
@@ -108,6 +133,10 @@ impl<'a> Review<'a> {
         let mut errors = self.to.validate(object, None);
         let known = self.to.validate(original, None);
         errors.retain(|error| !known.contains(error));
-        if errors.is_empty() { Ok(()) } else { Err(FieldError::list(&errors)) }
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(FieldError::list(&errors))
+        }
     }
 }

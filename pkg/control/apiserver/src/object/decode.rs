@@ -122,11 +122,18 @@ pub(crate) fn object(
         )));
     }
     if custom.is_some() && name.is_empty() {
-        return Err(unrecognized(&format!("Object 'Kind' is missing in '{}'", summary(body))));
+        return Err(unrecognized(&format!(
+            "Object 'Kind' is missing in '{}'",
+            summary(body)
+        )));
     }
     if custom.is_some() && name != kind.kind {
         let error = FieldError::invalid(FieldPath::new("kind"), name, format!("must be {}", kind.kind));
-        return Err(ApiError::invalid(kind, super::meta_text(&value, "name"), &[error]));
+        return Err(ApiError::invalid(
+            kind,
+            super::meta_text(&value, "name"),
+            &[error],
+        ));
     }
     if !name.is_empty() && name != kind.kind {
         return Err(ApiError::bad_request(other_kind(kind, &version, &name)));
@@ -188,7 +195,8 @@ pub(crate) fn checked(
     strict_errors: &[String],
     validation: FieldValidation,
 ) -> Result<Vec<String>, ApiError> {
-    check_schema(kind, custom, value, strict_errors, validation).map_err(|why| schema::encode_error(kind, &why))
+    check_schema(kind, custom, value, strict_errors, validation)
+        .map_err(|why| schema::encode_error(kind, &why))
 }
 
 /// Like [`checked`], but fails with the bare reason.
@@ -229,7 +237,8 @@ pub(crate) fn check_schema(
 fn prune_custom(custom: &Schema, value: &mut Value) -> Check {
     let mut check = Check::default();
     // Any built-in kind provides the schema of the metadata.
-    if let (Some(carrier), Some(metadata)) = (registry::by_kind("v1", "ConfigMap"), value.get_mut("metadata")) {
+    if let (Some(carrier), Some(metadata)) = (registry::by_kind("v1", "ConfigMap"), value.get_mut("metadata"))
+    {
         let mut carried = Value::Object(Map::from_iter([("metadata".to_string(), metadata.take())]));
         check = schema::check(carrier, &carried);
         schema::prune(carrier, &mut carried);

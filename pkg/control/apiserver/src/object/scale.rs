@@ -17,10 +17,14 @@ pub(crate) fn of(workload: &Value, paths: Option<&Paths>) -> Value {
         .filter_map(|name| Some((name.to_string(), workload["metadata"].get(name)?.clone())));
     let metadata: Value = kept.collect();
     let number = |path: &str| field(workload, path).as_i64().unwrap_or_default();
-    let mut status = json!({"replicas": number(paths.map_or(".status.replicas", |paths| &paths.status_replicas_path))});
+    let mut status =
+        json!({"replicas": number(paths.map_or(".status.replicas", |paths| &paths.status_replicas_path))});
     let selector = match paths.map(|paths| paths.label_selector_path.as_ref()) {
         None => selector(&workload["spec"]["selector"]),
-        Some(path) => path.and_then(|path| field(workload, path).as_str()).unwrap_or_default().to_string(),
+        Some(path) => path
+            .and_then(|path| field(workload, path).as_str())
+            .unwrap_or_default()
+            .to_string(),
     };
     if !selector.is_empty() {
         status["selector"] = selector.into();
@@ -34,7 +38,9 @@ pub(crate) fn of(workload: &Value, paths: Option<&Paths>) -> Value {
 /// Fails if a custom resource has no replica count.
 pub(crate) fn check_present(workload: &Value, paths: Option<&Paths>) -> Result<(), ApiError> {
     match paths.map(|paths| &paths.spec_replicas_path) {
-        Some(path) if field(workload, path).is_null() => Err(ApiError::internal(format!("the spec replicas field {path:?} does not exist"))),
+        Some(path) if field(workload, path).is_null() => Err(ApiError::internal(format!(
+            "the spec replicas field {path:?} does not exist"
+        ))),
         _ => Ok(()),
     }
 }
@@ -47,7 +53,9 @@ pub(crate) fn validate(object: &Value, paths: &Paths, part: Part) -> Vec<FieldEr
         let value = field(object, path);
         let (shown, detail) = match value.as_i64() {
             Some(count) if count < 0 => (count, "should be a non-negative integer".to_string()),
-            Some(count) if count > i32::MAX.into() => (count, format!("should be less than or equal to {}", i32::MAX)),
+            Some(count) if count > i32::MAX.into() => {
+                (count, format!("should be less than or equal to {}", i32::MAX))
+            }
             None if !value.is_null() => (0, format!("{path} accessor error: {value} is not an int64")),
             _ => continue,
         };
@@ -58,7 +66,11 @@ pub(crate) fn validate(object: &Value, paths: &Paths, part: Part) -> Vec<FieldEr
         && let value = field(object, path)
         && !(value.is_null() || value.is_string())
     {
-        errors.push(FieldError::invalid(FieldPath::new(path), "", format!("{path} accessor error: {value} is not a string")));
+        errors.push(FieldError::invalid(
+            FieldPath::new(path),
+            "",
+            format!("{path} accessor error: {value} is not a string"),
+        ));
     }
     errors
 }
@@ -77,7 +89,9 @@ fn set_field(object: &mut Value, path: &str, new: Value) -> Result<(), ApiError>
     let mut value = object;
     for name in path.split('.').skip(1) {
         if !(value.is_object() || value.is_null()) {
-            return Err(ApiError::bad_request(format!("{path} cannot be set: the parent of {name} is not an object")));
+            return Err(ApiError::bad_request(format!(
+                "{path} cannot be set: the parent of {name} is not an object"
+            )));
         }
         value = &mut value[name];
     }
@@ -143,7 +157,10 @@ mod tests {
                 "spec": {"replicas": 3, "selector": selector}, "status": {"replicas": 2},
             })
         };
-        let scale = of(&workload(json!({"matchLabels": {"app": "web", "tier": "a"}})), None);
+        let scale = of(
+            &workload(json!({"matchLabels": {"app": "web", "tier": "a"}})),
+            None,
+        );
         assert_eq!(
             scale,
             json!({

@@ -38,14 +38,22 @@ pub(super) enum Stop {
 }
 
 impl<'a> Attempt<'a> {
-    pub(super) async fn begin(registry: &'a Registry, request: &WriteRequest, operation: Operation) -> Result<Self, ApiError> {
+    pub(super) async fn begin(
+        registry: &'a Registry,
+        request: &WriteRequest,
+        operation: Operation,
+    ) -> Result<Self, ApiError> {
         let custom = registry.catalog.custom(request.kind)?;
-        let guard = custom.as_ref().and_then(|custom| registry.catalog.guard(&custom.installed));
+        let guard = custom
+            .as_ref()
+            .and_then(|custom| registry.catalog.guard(&custom.installed));
         let mut attempt = Self {
             registry,
             lock: None,
             key: registry.key(request.kind, &request.namespace, &request.name),
-            chain: (!request.is_admitted).then(|| Chain::of(registry, request, operation)).flatten(),
+            chain: (!request.is_admitted)
+                .then(|| Chain::of(registry, request, operation))
+                .flatten(),
             custom,
             guards: guard.into_iter().collect(),
         };
@@ -68,7 +76,11 @@ impl<'a> Attempt<'a> {
         }
         self.lock = Some(self.registry.lock(&self.key).await);
         let current = self.registry.store.get(&self.key).map(|entry| entry.revision);
-        if current == read.map(|stored| stored.entry.revision) { Ok(()) } else { Err(Stop::Conflict) }
+        if current == read.map(|stored| stored.entry.revision) {
+            Ok(())
+        } else {
+            Err(Stop::Conflict)
+        }
     }
 
     pub(super) fn unlock(&mut self) {
@@ -102,7 +114,10 @@ impl Stop {
     pub(super) fn into_error(self) -> ApiError {
         match self {
             Self::Refused(error) => error,
-            Self::Conflict => ApiError::new(svcnet_api::Reason::ServiceUnavailable, "the object was changed by another write; try again"),
+            Self::Conflict => ApiError::new(
+                svcnet_api::Reason::ServiceUnavailable,
+                "the object was changed by another write; try again",
+            ),
         }
     }
 }

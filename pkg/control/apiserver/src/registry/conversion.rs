@@ -53,7 +53,8 @@ impl Registry {
         let Some(to) = to else {
             return Ok(());
         };
-        let mut outdated: Vec<&mut Entry> = entries.iter_mut().filter(|entry| !to.is_current(entry)).collect();
+        let mut outdated: Vec<&mut Entry> =
+            entries.iter_mut().filter(|entry| !to.is_current(entry)).collect();
         let mut rest = outdated.as_mut_slice();
         while !rest.is_empty() {
             let mut bytes = 0;
@@ -82,11 +83,17 @@ impl Registry {
 
     async fn convert_all(&self, objects: &mut [Value], to: &CustomKind) -> Result<(), ApiError> {
         let wanted = to.kind().api_version();
-        let mut others: Vec<&mut Value> = objects.iter_mut().filter(|o| o.text("apiVersion") != wanted).collect();
+        let mut others: Vec<&mut Value> = objects
+            .iter_mut()
+            .filter(|o| o.text("apiVersion") != wanted)
+            .collect();
         if others.is_empty() {
             return Ok(());
         }
-        if let Some(unknown) = others.iter().find(|object| to.installed.version_of(object).is_none()) {
+        if let Some(unknown) = others
+            .iter()
+            .find(|object| to.installed.version_of(object).is_none())
+        {
             let version = unknown.text("apiVersion");
             let why = format!("request to convert CR from an invalid group/version: {version}");
             return Err(ApiError::new(Reason::Unknown, why));
@@ -109,19 +116,28 @@ impl Registry {
         Ok(())
     }
 
-    async fn call_converter(&self, webhook: &Value, originals: &[&Value], to: &CustomKind) -> Result<Vec<Value>, ApiError> {
+    async fn call_converter(
+        &self,
+        webhook: &Value,
+        originals: &[&Value],
+        to: &CustomKind,
+    ) -> Result<Vec<Value>, ApiError> {
         let uid = uuid::Uuid::new_v4().to_string();
         let call = async {
             let failed = |why: String| format!("failed: {why}");
             let review = Review::new(webhook, &uid, to.kind()).map_err(failed)?;
             let target = Target::parse(&webhook["clientConfig"]).map_err(failed)?;
-            let body = self.outbound.exchange(&target, review.request(originals), WEBHOOK_TIMEOUT).await;
+            let body = self
+                .outbound
+                .exchange(&target, review.request(originals), WEBHOOK_TIMEOUT)
+                .await;
             review.converted(originals, &body.map_err(|error| failed(error.to_string()))?)
         };
         let converted = call.await;
 
         let caller = format!("{CALLER}{}", to.installed.definition.name);
-        self.outbound.record(&caller, converted.as_ref().err().map(String::as_str));
+        self.outbound
+            .record(&caller, converted.as_ref().err().map(String::as_str));
         converted.map_err(|why| {
             let from = originals.first().map_or("", |object| object.text("apiVersion"));
             let why = format!("conversion webhook for {from}, Kind={} {why}", to.kind().kind);

@@ -57,21 +57,36 @@ async fn keep_status(registry: &Registry, kind: &'static Kind) {
         }
 
         registry.outbound.forget(&|caller| {
-            let calls = |name| all.iter().any(|i| i.definition.name == name && i.definition.conversion.is_some());
-            caller.strip_prefix(conversion::CALLER).is_some_and(|name| !calls(name))
+            let calls = |name| {
+                all.iter()
+                    .any(|i| i.definition.name == name && i.definition.conversion.is_some())
+            };
+            caller
+                .strip_prefix(conversion::CALLER)
+                .is_some_and(|name| !calls(name))
         });
         drop(all);
-        is_failing = report(failure, is_failing, "cannot write the status of a CustomResourceDefinition");
+        is_failing = report(
+            failure,
+            is_failing,
+            "cannot write the status of a CustomResourceDefinition",
+        );
         wait(changes, is_failing).await;
     }
 }
 
-async fn update_status(registry: &Registry, kind: &'static Kind, installed: &Installed) -> Result<(), ApiError> {
+async fn update_status(
+    registry: &Registry,
+    kind: &'static Kind,
+    installed: &Installed,
+) -> Result<(), ApiError> {
     let own = &installed.definition;
     let desired = |current: &Value| {
         let all = registry.catalog.all_installed();
         let others = all.iter().map(|other| &other.definition);
-        let others: Vec<&Definition> = others.filter(|o| o.group == own.group && o.name != own.name).collect();
+        let others: Vec<&Definition> = others
+            .filter(|o| o.group == own.group && o.name != own.name)
+            .collect();
         status::desired(current, &others, &object::now())
     };
     let current = object::parse(&installed.entry)?;
@@ -80,7 +95,10 @@ async fn update_status(registry: &Registry, kind: &'static Kind, installed: &Ins
     }
     drop(current);
 
-    let request = WriteRequest { subresource: "status".to_string(), ..WriteRequest::internal("update", kind, "", &own.name) };
+    let request = WriteRequest {
+        subresource: "status".to_string(),
+        ..WriteRequest::internal("update", kind, "", &own.name)
+    };
     let change = |current: &Value| {
         let mut new = current.clone();
         new["status"] = desired(current);
@@ -102,14 +120,22 @@ async fn keep_deleting(registry: &Registry, kind: &'static Kind) {
                 failure = Some((installed.definition.name.clone(), error));
             }
         }
-        is_failing = report(failure, is_failing, "cannot delete the objects of a CustomResourceDefinition");
+        is_failing = report(
+            failure,
+            is_failing,
+            "cannot delete the objects of a CustomResourceDefinition",
+        );
         wait(changes, !terminating.is_empty()).await;
     }
 }
 
 /// Deletes the objects of a terminating definition, and releases it once they are gone. No object can be
 /// created meanwhile: each write is guarded by the revision of its definition.
-async fn clean_up(registry: &Registry, kind: &'static Kind, installed: &Arc<Installed>) -> Result<(), ApiError> {
+async fn clean_up(
+    registry: &Registry,
+    kind: &'static Kind,
+    installed: &Arc<Installed>,
+) -> Result<(), ApiError> {
     if let Some(stored) = installed.storage().map(|storage| storage.kind()) {
         let deletions = futures::stream::iter(registry.objects(Some(stored), None));
         let deletions = deletions.map(|object| delete(registry, stored, object));
@@ -123,7 +149,10 @@ async fn clean_up(registry: &Registry, kind: &'static Kind, installed: &Arc<Inst
     let release = |current: &Value| {
         let mut new = current.clone();
         let is_same = meta_text(current, "uid") == installed.definition.uid;
-        if let Some(finalizers) = new.pointer_mut("/metadata/finalizers").and_then(Value::as_array_mut) {
+        if let Some(finalizers) = new
+            .pointer_mut("/metadata/finalizers")
+            .and_then(Value::as_array_mut)
+        {
             finalizers.retain(|finalizer| finalizer != CLEANUP_FINALIZER || !is_same);
         }
         Ok(new)
@@ -138,8 +167,14 @@ async fn delete(registry: &Registry, kind: &'static Kind, object: Value) -> Resu
     }
     let (namespace, name) = (meta_text(&object, "namespace"), meta_text(&object, "name"));
     // As in Kubernetes. An operator's webhook is usually gone by the time its definitions are deleted.
-    let request = WriteRequest { is_admitted: true, ..WriteRequest::internal("delete", kind, namespace, name) };
-    let options = DeleteOptions { uid: meta_text(&object, "uid").to_string(), ..DeleteOptions::default() };
+    let request = WriteRequest {
+        is_admitted: true,
+        ..WriteRequest::internal("delete", kind, namespace, name)
+    };
+    let options = DeleteOptions {
+        uid: meta_text(&object, "uid").to_string(),
+        ..DeleteOptions::default()
+    };
     registry.delete(request, &options).await.map(drop)
 }
 

@@ -18,10 +18,10 @@ use svcnet_api::{ApiError, Fields as _, Kind, Operation, Reason};
 use svcnet_store::{Change, Write};
 
 use super::attempt::{Attempt, Stop};
-use super::{Registry, interception, rules};
 use super::garbage_collector::Propagation;
 use super::update::{bump_generation, metadata_generation, preconditions};
 use super::write::{GUARD_TRIES, Outcome, WriteRequest, WriteResult};
+use super::{Registry, interception, rules};
 use crate::object::{self, text};
 
 /// How long after the grace period the server waits for confirmation of the deletion of a pod without a

@@ -97,7 +97,10 @@ pub(crate) fn collection_specs() -> Vec<CollectionSpec> {
         volatile,
         encrypted: false,
     });
-    let custom = place::shared_names().map(|name| CollectionSpec { name, ..CollectionSpec::default() });
+    let custom = place::shared_names().map(|name| CollectionSpec {
+        name,
+        ..CollectionSpec::default()
+    });
     stored_kinds().map(spec).chain(own).chain(custom).collect()
 }
 
@@ -112,7 +115,9 @@ impl Registry {
             disabled: replaced::Disabled::new(),
             allocations: SharedAllocations::new(&store, config.clone()),
             catalog: catalog::Catalog::new(&store),
-            shared_collections: place::shared_names().filter_map(|name| store.collection(&name)).collect(),
+            shared_collections: place::shared_names()
+                .filter_map(|name| store.collection(&name))
+                .collect(),
             interceptors: interception::Interceptors::new(&store),
             outbound: Outbound::new(&store, config.clone()),
             config,

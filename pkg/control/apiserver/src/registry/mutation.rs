@@ -8,7 +8,10 @@ use super::attempt::{Attempt, Stored};
 use super::catalog::CustomKind;
 use super::interception::Chain;
 use super::update::{bump_generation, counts, prepare, set_namespace};
-use super::{Registry, WriteRequest, certificates, default_class, limit_range, replaced, rules, runtime_class, service_account};
+use super::{
+    Registry, WriteRequest, certificates, default_class, limit_range, replaced, rules, runtime_class,
+    service_account,
+};
 use crate::object::{self, managed, meta_text, scale};
 
 /// The metadata that the server sets on a new object.
@@ -17,7 +20,15 @@ const IDENTITY: [&str; 3] = ["uid", "creationTimestamp", "generation"];
 /// Removes what a client cannot set on a new object.
 pub(super) fn clear_server_fields(request: &WriteRequest, new: &mut Value) {
     let metadata = object::metadata(new);
-    for field in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink", "resourceVersion"].iter().chain(&IDENTITY) {
+    for field in [
+        "deletionTimestamp",
+        "deletionGracePeriodSeconds",
+        "selfLink",
+        "resourceVersion",
+    ]
+    .iter()
+    .chain(&IDENTITY)
+    {
         metadata.remove(*field);
     }
     if request.kind.status && !request.kind.status_on_create {
@@ -36,7 +47,8 @@ impl Registry {
         mut new: Value,
     ) -> Result<Value, ApiError> {
         let (old, custom) = (stored.map(|stored| &stored.object), attempt.custom.as_ref());
-        self.authorizer.admit(&request.user, &request.attributes(), old, Some(&new))?;
+        self.authorizer
+            .admit(&request.user, &request.attributes(), old, Some(&new))?;
         let given = if old.is_none() { new.clone() } else { Value::Null };
 
         // Omitting a default is not a change, and neither is a default that an earlier release did not set.
@@ -48,8 +60,14 @@ impl Registry {
 
         if let Some(chain) = &attempt.chain {
             let mut patched = match stored {
-                Some(stored) => self.intercept_update(request, chain, custom, stored, new.clone()).await?,
-                None => self.intercept_create(request, chain, is_named, new.clone()).await?,
+                Some(stored) => {
+                    self.intercept_update(request, chain, custom, stored, new.clone())
+                        .await?
+                }
+                None => {
+                    self.intercept_create(request, chain, is_named, new.clone())
+                        .await?
+                }
             };
             if patched != new {
                 is_edited |= counts(request, &new, &patched);
@@ -67,7 +85,12 @@ impl Registry {
         Ok(new)
     }
 
-    fn set_built_in(&self, request: &WriteRequest, old: Option<&Value>, new: &mut Value) -> Result<(), ApiError> {
+    fn set_built_in(
+        &self,
+        request: &WriteRequest,
+        old: Option<&Value>,
+        new: &mut Value,
+    ) -> Result<(), ApiError> {
         if request.kind.defined.is_some() {
             return Ok(());
         }
@@ -83,15 +106,27 @@ impl Registry {
 
     /// Webhooks see a new object without its identity: some detect a creation by the missing timestamp, and
     /// they may choose the name.
-    async fn intercept_create(&self, request: &WriteRequest, chain: &Chain, is_named: bool, mut new: Value) -> Result<Value, ApiError> {
+    async fn intercept_create(
+        &self,
+        request: &WriteRequest,
+        chain: &Chain,
+        is_named: bool,
+        mut new: Value,
+    ) -> Result<Value, ApiError> {
         let metadata = object::metadata(&mut new);
-        let identity: Vec<_> = IDENTITY.iter().filter_map(|field| metadata.remove_entry(*field)).collect();
+        let identity: Vec<_> = IDENTITY
+            .iter()
+            .filter_map(|field| metadata.remove_entry(*field))
+            .collect();
         let mut shown = request.clone();
         if !is_named {
             metadata.remove("name");
             shown.name.clear();
         }
-        let status = new.get("status").filter(|_| request.kind.status && !request.kind.status_on_create).cloned();
+        let status = new
+            .get("status")
+            .filter(|_| request.kind.status && !request.kind.status_on_create)
+            .cloned();
 
         chain.mutate(self, &shown, None, Some(&mut new)).await?;
 
@@ -123,7 +158,9 @@ impl Registry {
         }
 
         let before = new.clone();
-        chain.mutate(self, request, Some(&stored.object), Some(&mut new)).await?;
+        chain
+            .mutate(self, request, Some(&stored.object), Some(&mut new))
+            .await?;
         if new == before {
             return Ok(new);
         }
@@ -133,7 +170,13 @@ impl Registry {
 }
 
 /// Updates the managed fields. `given` is a new object as the client sent it.
-fn track_fields(request: &WriteRequest, custom: Option<&CustomKind>, old: Option<&Value>, given: &Value, new: &mut Value) -> Result<(), ApiError> {
+fn track_fields(
+    request: &WriteRequest,
+    custom: Option<&CustomKind>,
+    old: Option<&Value>,
+    given: &Value,
+    new: &mut Value,
+) -> Result<(), ApiError> {
     let now = object::now();
     let writer = managed::Writer {
         kind: request.kind,

@@ -19,13 +19,19 @@ pub(crate) struct Place {
 
 impl Place {
     pub(super) fn built_in(collection: Collection) -> Self {
-        Self { collection, prefix: String::new() }
+        Self {
+            collection,
+            prefix: String::new(),
+        }
     }
 
     /// `shared` are the collections of [`shared_names`].
     pub(super) fn custom(shared: &[Collection], kind: &Kind) -> Self {
         let resource = kind.resource();
-        Self { collection: shared[shard(&resource)], prefix: resource + ":" }
+        Self {
+            collection: shared[shard(&resource)],
+            prefix: resource + ":",
+        }
     }
 
     pub(super) fn key(&self, namespace: &str, name: &str) -> Key {
@@ -58,9 +64,9 @@ pub(super) fn resource_of(path: &str) -> &str {
 
 /// 32-bit FNV-1a, folded. Part of the store's format.
 fn shard(resource: &str) -> usize {
-    let hash = resource
-        .bytes()
-        .fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    let hash = resource.bytes().fold(0x811c_9dc5_u32, |hash, byte| {
+        (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
+    });
     usize::try_from((hash ^ (hash >> 16)) % SHARED_COLLECTIONS).unwrap_or_default()
 }
 

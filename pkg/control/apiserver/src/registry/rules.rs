@@ -20,7 +20,12 @@ fn is_definition(kind: &Kind) -> bool {
     (kind.group, kind.plural) == ("apiextensions.k8s.io", "customresourcedefinitions")
 }
 
-pub(super) fn default(kind: &Kind, custom: Option<&CustomKind>, new: &mut Value, old: Option<&Value>) -> Result<(), ApiError> {
+pub(super) fn default(
+    kind: &Kind,
+    custom: Option<&CustomKind>,
+    new: &mut Value,
+    old: Option<&Value>,
+) -> Result<(), ApiError> {
     if let Some(custom) = custom {
         return custom.complete(new);
     }
@@ -39,14 +44,28 @@ pub(super) fn hold_definition(kind: &Kind, object: &mut Value) {
     if !is_definition(kind) || catalog::is_built_in(meta_text(object, "name")) {
         return;
     }
-    let finalizers = object::metadata(object).entry("finalizers").or_insert_with(|| json!([]));
-    if let Some(list) = finalizers.as_array_mut().filter(|list| !list.contains(&json!(CLEANUP_FINALIZER))) {
+    let finalizers = object::metadata(object)
+        .entry("finalizers")
+        .or_insert_with(|| json!([]));
+    if let Some(list) = finalizers
+        .as_array_mut()
+        .filter(|list| !list.contains(&json!(CLEANUP_FINALIZER)))
+    {
         list.push(CLEANUP_FINALIZER.into());
     }
 }
 
-fn validate_custom(request: &WriteRequest, custom: &CustomKind, old: Option<&Value>, new: &Value) -> Result<Vec<FieldError>, ApiError> {
-    let part = if request.subresource == "status" { Part::Status } else { Part::Object };
+fn validate_custom(
+    request: &WriteRequest,
+    custom: &CustomKind,
+    old: Option<&Value>,
+    new: &Value,
+) -> Result<Vec<FieldError>, ApiError> {
+    let part = if request.subresource == "status" {
+        Part::Status
+    } else {
+        Part::Object
+    };
     let (mut errors, warnings) = custom.schema()?.validate_with_warnings(new, old, part);
     request.notes.set(warnings, Vec::new());
     if let Some(paths) = &custom.version().scale {
@@ -56,7 +75,13 @@ fn validate_custom(request: &WriteRequest, custom: &CustomKind, old: Option<&Val
 }
 
 impl Registry {
-    pub(super) fn validate(&self, request: &WriteRequest, custom: Option<&CustomKind>, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {
+    pub(super) fn validate(
+        &self,
+        request: &WriteRequest,
+        custom: Option<&CustomKind>,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), ApiError> {
         let kind = request.kind;
         let mut errors = match old {
             Some(old) if request.subresource == "resize" => kind.validate_resize(new, old),
@@ -81,9 +106,16 @@ impl Registry {
         Err(ApiError::invalid(kind, &request.name, &errors))
     }
 
-    fn validate_definition(&self, request: &WriteRequest, old: Option<&Value>, new: &Value) -> Result<Vec<FieldError>, ApiError> {
+    fn validate_definition(
+        &self,
+        request: &WriteRequest,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<Vec<FieldError>, ApiError> {
         if old.is_none() && self.catalog.all_installed().len() >= DEFINITIONS_MAX {
-            let why = format!("the cluster has {DEFINITIONS_MAX} CustomResourceDefinitions, which is the limit; delete unused ones");
+            let why = format!(
+                "the cluster has {DEFINITIONS_MAX} CustomResourceDefinitions, which is the limit; delete unused ones"
+            );
             return Err(ApiError::forbidden(request.kind, &request.name, &why));
         }
 
@@ -104,7 +136,8 @@ impl Registry {
 
         let custom = self.catalog.custom(kind)?;
         let schema = custom.as_ref().map(CustomKind::schema).transpose()?;
-        decode::check_schema(kind, schema, object, &[], FieldValidation::Ignore).map_err(ApiError::internal)?;
+        decode::check_schema(kind, schema, object, &[], FieldValidation::Ignore)
+            .map_err(ApiError::internal)?;
         // Defaults that depend on the stored object, or on the name and uid of a new one, follow after the
         // last webhook.
         let is_identified = !meta_text(object, "uid").is_empty();

@@ -3,8 +3,8 @@
 use serde_json::Value;
 use svcnet_api::{ApiError, FieldError, FieldPath};
 
-use super::delete::DeleteOptions;
 use super::attempt::Stored;
+use super::delete::DeleteOptions;
 use super::write::{MODIFIED, WriteRequest};
 use crate::object;
 
@@ -140,8 +140,10 @@ pub(super) fn counts(request: &WriteRequest, old: &Value, new: &Value) -> bool {
     let relabelled = request.kind.labels_count && old["metadata"]["labels"] != new["metadata"]["labels"];
     // Binding by a scheduler does not count as a change of the spec. A custom resource's status does, unless it
     // has a subresource.
-    let is_restated = request.kind.defined.is_some() && !request.kind.status && old["status"] != new["status"];
-    let is_changed = relabelled || is_restated || request.subresource != "binding" && object::spec_differs(old, new);
+    let is_restated =
+        request.kind.defined.is_some() && !request.kind.status && old["status"] != new["status"];
+    let is_changed =
+        relabelled || is_restated || request.subresource != "binding" && object::spec_differs(old, new);
     is_changed && metadata_generation(old).is_some()
 }
 

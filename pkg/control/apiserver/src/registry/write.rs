@@ -10,7 +10,10 @@ use svcnet_store::{Change, CommitError, SyncError, Write};
 use super::attempt::{Attempt, Stop, Stored};
 use super::mutation::clear_server_fields;
 use super::update::{name_mismatch, prepare, set_namespace};
-use super::{AdmissionNotes, Registry, certificates, delete, interception, limit_range, namespace, pod_security, runtime_class};
+use super::{
+    AdmissionNotes, Registry, certificates, delete, interception, limit_range, namespace, pod_security,
+    runtime_class,
+};
 use crate::auth::{Attributes, User};
 use crate::object::{self, managed, scale};
 
@@ -158,7 +161,12 @@ impl Registry {
         Err(ApiError::already_exists(request.kind, &request.name))
     }
 
-    async fn create_named(&self, request: &WriteRequest, is_named: bool, mut new: Value) -> Result<WriteResult, ApiError> {
+    async fn create_named(
+        &self,
+        request: &WriteRequest,
+        is_named: bool,
+        mut new: Value,
+    ) -> Result<WriteResult, ApiError> {
         clear_server_fields(request, &mut new);
         let metadata = object::metadata(&mut new);
         metadata.insert("name".to_string(), request.name.as_str().into());
@@ -180,11 +188,20 @@ impl Registry {
         ))
     }
 
-    async fn create_once(&self, request: &WriteRequest, is_named: bool, new: Value) -> Result<WriteResult, Stop> {
+    async fn create_once(
+        &self,
+        request: &WriteRequest,
+        is_named: bool,
+        new: Value,
+    ) -> Result<WriteResult, Stop> {
         let guards = namespace::guard(self, request)?;
         let mut attempt = Attempt::begin(self, request, interception::Operation::Create).await?;
         attempt.guards.extend(guards);
-        if attempt.custom.as_ref().is_some_and(|custom| custom.installed.definition.is_terminating) {
+        if attempt
+            .custom
+            .as_ref()
+            .is_some_and(|custom| custom.installed.definition.is_terminating)
+        {
             let why = "create not allowed while custom resource definition is terminating";
             return Err(ApiError::forbidden(request.kind, &request.name, why).into());
         }
@@ -196,13 +213,17 @@ impl Registry {
 
         let new = self.mutate(request, &attempt, None, is_named, new).await?;
         let name = object::meta_text(&new, "name");
-        let renamed = (name != request.name).then(|| WriteRequest { name: name.to_string(), ..request.clone() });
+        let renamed = (name != request.name).then(|| WriteRequest {
+            name: name.to_string(),
+            ..request.clone()
+        });
         if let Some(renamed) = &renamed {
             // Only a webhook changes the name, so no lock is held.
             attempt.key = self.key(request.kind, &request.namespace, &renamed.name);
             vacant(&attempt, &renamed.name)?;
         }
-        self.finish(renamed.as_ref().unwrap_or(request), attempt, None, new).await
+        self.finish(renamed.as_ref().unwrap_or(request), attempt, None, new)
+            .await
     }
 
     /// Updates an object. `change` derives the new object from the stored one, and may be called again.
@@ -278,7 +299,9 @@ impl Registry {
             attempt.lock(stored.as_ref()).await?;
             // The object now names what was allocated. Another write may have taken that meanwhile.
             self.allocations.follow();
-            reservations = self.admit(&admission, Some(&mut new)).map_err(|_| Stop::Conflict)?;
+            reservations = self
+                .admit(&admission, Some(&mut new))
+                .map_err(|_| Stop::Conflict)?;
         }
 
         let charge = self.within_quota(request, old, &new).await?;
@@ -298,13 +321,24 @@ impl Registry {
                 expect: stored.as_ref().map(|stored| stored.entry.revision),
                 guards: std::mem::take(&mut attempt.guards),
             };
-            self.commit(request, operation, write, reservations, &charge.writes).await?
+            self.commit(request, operation, write, reservations, &charge.writes)
+                .await?
         };
-        Ok(WriteResult { outcome, object, before })
+        Ok(WriteResult {
+            outcome,
+            object,
+            before,
+        })
     }
 
     /// Validation, and the built-in validating admission.
-    async fn check(&self, request: &WriteRequest, attempt: &Attempt<'_>, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {
+    async fn check(
+        &self,
+        request: &WriteRequest,
+        attempt: &Attempt<'_>,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), ApiError> {
         self.validate(request, attempt.custom.as_ref(), old, new)?;
         if attempt.custom.is_some() {
             return Ok(());
@@ -316,7 +350,13 @@ impl Registry {
     }
 
     /// Policies and validating webhooks.
-    async fn review(&self, request: &WriteRequest, attempt: &Attempt<'_>, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {
+    async fn review(
+        &self,
+        request: &WriteRequest,
+        attempt: &Attempt<'_>,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), ApiError> {
         let Some(chain) = &attempt.chain else {
             return Ok(());
         };
@@ -324,7 +364,10 @@ impl Registry {
             return chain.validate(self, request, old, Some(new)).await;
         }
 
-        let paths = attempt.custom.as_ref().and_then(|custom| custom.version().scale.as_ref());
+        let paths = attempt
+            .custom
+            .as_ref()
+            .and_then(|custom| custom.version().scale.as_ref());
         let (old, new) = (old.map(|old| scale::of(old, paths)), scale::of(new, paths));
         chain.validate(self, request, old.as_ref(), Some(&new)).await
     }
@@ -338,7 +381,12 @@ impl Registry {
     ) -> Result<Vec<Box<dyn Reservation>>, ApiError> {
         let mut reservations = Vec::new();
         // Hooks recognize kinds by name, which a custom kind may share.
-        for admission in self.config.admissions.iter().filter(|_| request.kind.defined.is_none()) {
+        for admission in self
+            .config
+            .admissions
+            .iter()
+            .filter(|_| request.kind.defined.is_none())
+        {
             reservations.extend(admission.admit(request, new.as_deref_mut())?);
         }
         Ok(reservations)
@@ -380,7 +428,12 @@ impl Registry {
     }
 
     /// Deletes an object from the store.
-    pub(super) async fn remove(&self, request: &WriteRequest, mut attempt: Attempt<'_>, stored: Stored) -> Result<WriteResult, Stop> {
+    pub(super) async fn remove(
+        &self,
+        request: &WriteRequest,
+        mut attempt: Attempt<'_>,
+        stored: Stored,
+    ) -> Result<WriteResult, Stop> {
         attempt.lock(Some(&stored)).await?;
         let admission = request.admission(Operation::Delete, Some(&stored.object));
         let reservations = self.admit(&admission, None)?;

@@ -116,9 +116,9 @@ async fn with_disabled(server: Running, components: &[&str], check: impl AsyncFn
 
 #[tokio::test]
 async fn workloads_run_no_pods_however_often_they_are_applied() {
-    for command in APPLY {
+    for [first, second] in [APPLY, [APPLY[1], APPLY[0]]] {
         let server = Running::start().await;
-        for _ in 0..2 {
+        for command in [first, first, second, first] {
             let warnings = run(&server, command, METALLB).await;
             assert!(
                 warnings.contains("MetalLB runs no pods") && warnings.contains("--disable loadbalancer"),

@@ -18,7 +18,8 @@ impl Call {
         let options = self.options(false)?;
         let media = request_body::media_type(&self.headers);
         let (mut eviction, _) = decode::object(&EVICTION, None, media, body, options.validation)?;
-        self.intercept(&self.request(&options), Operation::Create, &mut eviction).await?;
+        self.intercept(&self.request(&options), Operation::Create, &mut eviction)
+            .await?;
         let (info, registry) = (&self.info, &self.server.registry);
         let given = meta_text(&eviction, "name");
         if !given.is_empty() && given != info.name {
@@ -46,7 +47,7 @@ impl Call {
         self.mark(&mut deletion, is_dry_run).await?;
         let request = WriteRequest {
             verb: "delete",
- is_admitted: true,
+            is_admitted: true,
             subresource: String::new(),
             dry_run: is_dry_run,
             ..self.request(&options)
@@ -62,7 +63,7 @@ impl Call {
         let info = &self.info;
         let request = WriteRequest {
             subresource: "status".to_string(),
- is_admitted: true,
+            is_admitted: true,
             dry_run: is_dry_run,
             ..WriteRequest::internal("update", info.kind, &info.namespace, &info.name)
         };
@@ -95,7 +96,7 @@ impl Call {
     ) -> Result<(), ApiError> {
         let request = WriteRequest {
             subresource: "status".to_string(),
- is_admitted: true,
+            is_admitted: true,
             dry_run: is_dry_run,
             ..WriteRequest::internal("update", kind, &self.info.namespace, name)
         };

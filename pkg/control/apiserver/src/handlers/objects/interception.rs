@@ -11,13 +11,19 @@ use crate::registry::WriteRequest;
 use crate::registry::interception::{Chain, Operation};
 
 impl Call {
-    pub(super) async fn intercept(&self, request: &WriteRequest, operation: Operation, object: &mut Value) -> Result<(), ApiError> {
+    pub(super) async fn intercept(
+        &self,
+        request: &WriteRequest,
+        operation: Operation,
+        object: &mut Value,
+    ) -> Result<(), ApiError> {
         let registry = &self.server.registry;
         let Some(chain) = Chain::of(registry, request, operation).filter(|_| object.is_object()) else {
             return Ok(());
         };
 
-        let version = verbs::foreign_kind(&request.subresource).map_or_else(|| "v1".to_string(), |kind| kind.api_version());
+        let version = verbs::foreign_kind(&request.subresource)
+            .map_or_else(|| "v1".to_string(), |kind| kind.api_version());
         object["apiVersion"] = version.into();
         object["kind"] = verbs::kind_of(request.kind, &request.subresource).into();
         chain.mutate(registry, request, None, Some(object)).await?;
@@ -39,14 +45,20 @@ impl Call {
         };
         let options = self.connect_options(path);
         let mut admitted = options.clone();
-        self.intercept(&request, Operation::Connect, &mut admitted).await?;
+        self.intercept(&request, Operation::Connect, &mut admitted)
+            .await?;
 
         // The request is forwarded with its own query, so a patch must not be ignored silently.
-        admitted.as_object_mut().map(|fields| (fields.remove("apiVersion"), fields.remove("kind")));
+        admitted
+            .as_object_mut()
+            .map(|fields| (fields.remove("apiVersion"), fields.remove("kind")));
         if admitted == options {
             return Ok(());
         }
-        let why = format!("a mutating webhook changed the options of {}, which svcnet does not support", info.subresource);
+        let why = format!(
+            "a mutating webhook changed the options of {}, which svcnet does not support",
+            info.subresource
+        );
         Err(ApiError::forbidden(info.kind, &info.name, &why))
     }
 
@@ -59,7 +71,10 @@ impl Call {
             return options;
         }
 
-        for name in ["stdin", "stdout", "stderr", "tty"].into_iter().filter(|name| query.flag(name)) {
+        for name in ["stdin", "stdout", "stderr", "tty"]
+            .into_iter()
+            .filter(|name| query.flag(name))
+        {
             options[name] = true.into();
         }
         if let Some(container) = query.get("container") {

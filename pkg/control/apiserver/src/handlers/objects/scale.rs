@@ -18,7 +18,8 @@ type Change = Box<dyn Fn(&Value) -> Result<Value, ApiError> + Send + Sync>;
 
 impl Call {
     pub(super) async fn scale(&self) -> Result<Response, ApiError> {
-        let workload = object::parse(&read::one(&self.server.registry, &self.info, self.custom.as_ref()).await?)?;
+        let workload =
+            object::parse(&read::one(&self.server.registry, &self.info, self.custom.as_ref()).await?)?;
         scale::check_present(&workload, self.scale_paths())?;
         self.scale_of(&workload)
     }

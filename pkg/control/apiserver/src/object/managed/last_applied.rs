@@ -4,9 +4,9 @@
 use serde_json::Value;
 use svcnet_api::meta;
 
-use super::shape::Shape;
 use super::merge::compare;
 use super::set::Set;
+use super::shape::Shape;
 use super::walk::fields_of;
 
 const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";

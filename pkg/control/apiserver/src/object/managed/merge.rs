@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde_json::{Map, Value};
 
-use super::shape::Shape;
 use super::path::{Path, PathElement};
 use super::set::Set;
+use super::shape::Shape;
 use super::walk::{MergeType, entries, indexed, items, shape, step_to};
 
 /// The difference between two objects. Each field is in at most one set.

@@ -31,8 +31,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use svcnet_api::schema::{self, SchemaNode};
-use svcnet_crd::schema::Schema;
 use svcnet_api::{ApiError, Kind, Reason};
+use svcnet_crd::schema::Schema;
 
 use self::owners::{Conflict, ManagedFieldsEntry, Manager, Operation, Owners};
 use self::path::Path;

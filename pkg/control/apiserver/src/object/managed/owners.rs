@@ -7,9 +7,9 @@ use std::fmt;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-use super::shape::Shape;
 use super::path::Path;
 use super::set::{Set, SetError};
+use super::shape::Shape;
 
 /// How a manager came to own its fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

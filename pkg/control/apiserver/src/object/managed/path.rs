@@ -51,7 +51,9 @@ impl PathElement {
         for name in list.list_map_keys() {
             let value = match fields.get(name) {
                 Some(value) => value.clone(),
-                None => list.key_default(name).ok_or_else(|| StepError::KeyMissing(name.clone()))?,
+                None => list
+                    .key_default(name)
+                    .ok_or_else(|| StepError::KeyMissing(name.clone()))?,
             };
             keys.insert(name.as_str(), value);
         }

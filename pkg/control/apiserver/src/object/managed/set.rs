@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use super::shape::Shape;
 use super::path::{Path, PathElement};
+use super::shape::Shape;
 
 /// A set of paths, as a tree. A path does not include the paths below it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

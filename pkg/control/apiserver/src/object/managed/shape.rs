@@ -25,19 +25,29 @@ impl<'a> Shape<'a> {
         let Some(node) = custom.map(Schema::root) else {
             return SchemaNode::root(kind).map(Self::BuiltIn);
         };
-        Some(Self::Custom { node, is_resource: true, is_open: node.preserves_unknown_fields() })
+        Some(Self::Custom {
+            node,
+            is_resource: true,
+            is_open: node.preserves_unknown_fields(),
+        })
     }
 
     fn below(self, node: Node<'a>) -> Self {
         let is_inherited = matches!(self, Self::Custom { is_open: true, .. });
-        Self::Custom { node, is_resource: node.is_embedded_resource(), is_open: is_inherited || node.preserves_unknown_fields() }
+        Self::Custom {
+            node,
+            is_resource: node.is_embedded_resource(),
+            is_open: is_inherited || node.preserves_unknown_fields(),
+        }
     }
 
     pub(crate) fn property(self, name: &str) -> Option<Self> {
         match self {
             Self::BuiltIn(node) => node.property(name).map(Self::BuiltIn),
             // All kinds have the same schema for these.
-            Self::Custom { is_resource: true, .. } if matches!(name, "apiVersion" | "kind" | "metadata") => {
+            Self::Custom {
+                is_resource: true, ..
+            } if matches!(name, "apiVersion" | "kind" | "metadata") => {
                 Self::root(by_kind("v1", "ConfigMap")?, None)?.property(name)
             }
             Self::Custom { node, .. } => node.property(name).map(|node| self.below(node)),
@@ -49,10 +59,16 @@ impl<'a> Shape<'a> {
     pub(crate) fn child(self, name: &str) -> Option<Self> {
         match self {
             Self::BuiltIn(node) => node.child(name).map(Self::BuiltIn),
-            Self::Custom { node, is_open, is_resource } => {
+            Self::Custom {
+                node,
+                is_open,
+                is_resource,
+            } => {
                 let value = || node.additional_properties().map(|node| self.below(node));
                 let is_open = is_open || !is_resource && !node.has_properties();
-                self.property(name).or_else(value).or(is_open.then_some(Self::Unknown))
+                self.property(name)
+                    .or_else(value)
+                    .or(is_open.then_some(Self::Unknown))
             }
             Self::Unknown => Some(self),
         }

@@ -2,10 +2,10 @@
 
 use serde_json::Value;
 
-use super::shape::Shape;
 use super::merge::{Comparison, compare, merge, remove};
 use super::owners::{Conflict, ManagedFieldsEntry, Manager, Owners};
 use super::set::Set;
+use super::shape::Shape;
 use super::walk::fields_of;
 
 pub(crate) struct Updater<'a> {

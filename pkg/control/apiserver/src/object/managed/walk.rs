@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value};
 use svcnet_api::schema::Type;
 
-use super::shape::Shape;
 use super::path::{Path, PathElement, StepError};
 use super::set::Set;
+use super::shape::Shape;
 
 /// How a value is owned and merged.
 #[derive(Clone, Copy, PartialEq, Eq)]

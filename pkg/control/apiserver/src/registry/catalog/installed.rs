@@ -36,25 +36,38 @@ pub(crate) struct CustomKind {
 }
 
 impl Installed {
-    pub(super) fn new(definition: Definition, entry: Entry, before: Option<&Self>, interner: &mut Interner) -> Self {
+    pub(super) fn new(
+        definition: Definition,
+        entry: Entry,
+        before: Option<&Self>,
+        interner: &mut Interner,
+    ) -> Self {
         let serving = match before.filter(|before| serves_alike(&before.definition, &definition)) {
             Some(before) => before.serving.clone(),
             None => {
                 let versions = definition.versions.iter().filter(|_| definition.is_established);
                 Arc::new(Serving {
                     since: entry.revision,
-                    kinds: versions.map(|version| interner.kind(&definition, version)).collect(),
+                    kinds: versions
+                        .map(|version| interner.kind(&definition, version))
+                        .collect(),
                     schemas: definition.versions.iter().map(|_| OnceLock::new()).collect(),
                 })
             }
         };
-        Self { definition, entry, serving }
+        Self {
+            definition,
+            entry,
+            serving,
+        }
     }
 
     /// The kinds of the versions that are served.
     pub(super) fn served(&self) -> impl Iterator<Item = &'static Kind> {
         let versions = self.definition.versions.iter().zip(&self.serving.kinds);
-        versions.filter(|(version, _)| version.served).map(|(_, kind)| *kind)
+        versions
+            .filter(|(version, _)| version.served)
+            .map(|(_, kind)| *kind)
     }
 
     /// A version, whether it is served or not.
@@ -75,7 +88,10 @@ impl Installed {
 
     fn find(self: &Arc<Self>, matches: impl Fn(&Version) -> bool) -> Option<CustomKind> {
         let index = self.definition.versions.iter().position(matches)?;
-        (index < self.serving.kinds.len()).then(|| CustomKind { installed: self.clone(), index })
+        (index < self.serving.kinds.len()).then(|| CustomKind {
+            installed: self.clone(),
+            index,
+        })
     }
 
     /// Whether both revisions serve objects in the same way.
@@ -85,7 +101,8 @@ impl Installed {
 
     /// Applies the current schema of its own version to a stored object.
     pub(crate) fn refresh(self: &Arc<Self>, object: &mut Value) -> Result<(), ApiError> {
-        self.version_of(object).map_or(Ok(()), |version| version.complete(object))
+        self.version_of(object)
+            .map_or(Ok(()), |version| version.complete(object))
     }
 }
 
@@ -113,7 +130,9 @@ impl CustomKind {
         let compiled = self.installed.serving.schemas[self.index].get_or_init(compile);
         compiled.as_ref().map_err(|why| {
             let name = &self.installed.definition.name;
-            ApiError::internal(format!("the schema of the CustomResourceDefinition {name} is unusable: {why}"))
+            ApiError::internal(format!(
+                "the schema of the CustomResourceDefinition {name} is unusable: {why}"
+            ))
         })
     }
 
@@ -137,7 +156,9 @@ impl CustomKind {
         let kind = self.kind();
         // Stored objects start with their `apiVersion`.
         let parts = ["{\"apiVersion\":\"", kind.group, "/", kind.version, "\""];
-        let rest = parts.iter().try_fold(&entry.value[..], |rest, part| rest.strip_prefix(part.as_bytes()));
+        let rest = parts
+            .iter()
+            .try_fold(&entry.value[..], |rest, part| rest.strip_prefix(part.as_bytes()));
         rest.is_some() && entry.revision > self.installed.serving.since
     }
 }

@@ -19,13 +19,24 @@ pub(super) struct Interner {
 impl Interner {
     pub(super) fn kind(&mut self, definition: &Definition, version: &Version) -> &'static Kind {
         let (names, scales) = (&definition.accepted, version.scale.is_some());
-        let of_version = (&version.name, version.status, scales, &version.deprecation, &version.selectable_fields);
-        let description = format!("{} {} {names:?} {of_version:?}", definition.name, definition.namespaced);
+        let of_version = (
+            &version.name,
+            version.status,
+            scales,
+            &version.deprecation,
+            &version.selectable_fields,
+        );
+        let description = format!(
+            "{} {} {names:?} {of_version:?}",
+            definition.name, definition.namespaced
+        );
         if let Some(kind) = self.kinds.get(&description) {
             return kind;
         }
 
-        let mut kind = Kind::custom(Defined { list_kind: self.text(&names.list_kind) });
+        let mut kind = Kind::custom(Defined {
+            list_kind: self.text(&names.list_kind),
+        });
         kind.group = self.text(&definition.group);
         kind.version = self.text(&version.name);
         kind.kind = self.text(&names.kind);

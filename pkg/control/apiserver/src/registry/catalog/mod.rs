@@ -42,19 +42,27 @@ struct State {
 /// Whether `PLURAL.GROUP` names a built-in kind.
 pub(crate) fn is_built_in(resource: &str) -> bool {
     let parts = resource.split_once('.');
-    registry::kinds().iter().any(|kind| parts == Some((kind.plural, kind.group)))
+    registry::kinds()
+        .iter()
+        .any(|kind| parts == Some((kind.plural, kind.group)))
 }
 
 impl Catalog {
     pub(super) fn new(store: &Store) -> Self {
-        Self { store: store.clone(), collection: store.collection(DEFINITIONS), state: Mutex::default() }
+        Self {
+            store: store.clone(),
+            collection: store.collection(DEFINITIONS),
+            state: Mutex::default(),
+        }
     }
 
     /// Finds a served kind by the parts of a URL.
     pub(crate) fn by_resource(&self, group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
         registry::by_resource(group, version, plural).or_else(|| {
             // The groups of definitions contain a dot.
-            let installed = group.contains('.').then(|| self.installed(&format!("{plural}.{group}")))??;
+            let installed = group
+                .contains('.')
+                .then(|| self.installed(&format!("{plural}.{group}")))??;
             let mut served = installed.served();
             served.find(|kind| (kind.group, kind.version) == (group, version))
         })
@@ -74,16 +82,25 @@ impl Catalog {
     pub(crate) fn versions(&self, kind: &Kind) -> Vec<&'static Kind> {
         if kind.defined.is_some() {
             let installed = self.installed(&kind.resource());
-            return installed.iter().flat_map(|installed| installed.served()).collect();
+            return installed
+                .iter()
+                .flat_map(|installed| installed.served())
+                .collect();
         }
         let kinds = registry::kinds().iter();
-        kinds.filter(|other| std::ptr::eq(other.stored(), kind.stored())).collect()
+        kinds
+            .filter(|other| std::ptr::eq(other.stored(), kind.stored()))
+            .collect()
     }
 
     /// All served versions of all definitions.
     pub(crate) fn custom_kinds(&self) -> Vec<&'static Kind> {
         let state = self.current();
-        state.installed.values().flat_map(|installed| installed.served()).collect()
+        state
+            .installed
+            .values()
+            .flat_map(|installed| installed.served())
+            .collect()
     }
 
     /// A number that changes when the custom kinds or their schemas do.
@@ -111,7 +128,10 @@ impl Catalog {
         let found = installed.and_then(|installed| installed.version(kind.version));
         match found.filter(|custom| custom.kind().namespaced == kind.namespaced) {
             Some(custom) => Ok(Some(custom)),
-            None => Err(ApiError::new(Reason::NotFound, "the server could not find the requested resource")),
+            None => Err(ApiError::new(
+                Reason::NotFound,
+                "the server could not find the requested resource",
+            )),
         }
     }
 
@@ -131,13 +151,18 @@ impl Catalog {
     /// The stored kind that an owner reference names. The dependents of custom resources are collected even
     /// after the definition, or the version in the reference, has been removed.
     pub(super) fn owner_kind(&self, api_version: &str, name: &str) -> Option<&'static Kind> {
-        registry::by_kind(api_version, name).map(Kind::stored).or_else(|| {
-            let (group, _) = api_version.split_once('/')?;
-            let state = self.current();
-            let named = state.last_stored.iter().filter(|(_, kind)| (kind.group, kind.kind) == (group, name));
-            let (_, kind) = named.max_by_key(|(resource, _)| state.installed.contains_key(*resource))?;
-            Some(*kind)
-        })
+        registry::by_kind(api_version, name)
+            .map(Kind::stored)
+            .or_else(|| {
+                let (group, _) = api_version.split_once('/')?;
+                let state = self.current();
+                let named = state
+                    .last_stored
+                    .iter()
+                    .filter(|(_, kind)| (kind.group, kind.kind) == (group, name));
+                let (_, kind) = named.max_by_key(|(resource, _)| state.installed.contains_key(*resource))?;
+                Some(*kind)
+            })
     }
 
     /// The guard of a write that is valid only while a definition is unchanged.
@@ -171,7 +196,13 @@ impl State {
                 if event.deleted {
                     self.revision += u64::from(self.installed.remove(event.name()).is_some());
                 } else {
-                    self.put(event.name(), Entry { revision: event.revision, value: event.value.clone() });
+                    self.put(
+                        event.name(),
+                        Entry {
+                            revision: event.revision,
+                            value: event.value.clone(),
+                        },
+                    );
                 }
             }
             if !pending.more {
@@ -186,11 +217,18 @@ impl State {
             return;
         };
         let entries = snapshot.entries.iter();
-        let listed: BTreeMap<&str, &Entry> = entries.map(|(path, entry)| (path.trim_start_matches('/'), entry)).collect();
+        let listed: BTreeMap<&str, &Entry> = entries
+            .map(|(path, entry)| (path.trim_start_matches('/'), entry))
+            .collect();
 
-        self.installed.retain(|name, _| listed.contains_key(name.as_str()));
+        self.installed
+            .retain(|name, _| listed.contains_key(name.as_str()));
         for (name, entry) in listed {
-            if self.installed.get(name).is_none_or(|known| known.entry.revision != entry.revision) {
+            if self
+                .installed
+                .get(name)
+                .is_none_or(|known| known.entry.revision != entry.revision)
+            {
                 self.put(name, entry.clone());
             }
         }
@@ -206,13 +244,22 @@ impl State {
         let definition = match Definition::parse(&entry.value) {
             Ok(definition) => definition,
             Err(reason) => {
-                tracing::warn!(object.name = name, reason, "cannot serve a CustomResourceDefinition");
+                tracing::warn!(
+                    object.name = name,
+                    reason,
+                    "cannot serve a CustomResourceDefinition"
+                );
                 self.revision += 1;
                 return;
             }
         };
 
-        let installed = Arc::new(Installed::new(definition, entry, before.as_deref(), &mut self.interner));
+        let installed = Arc::new(Installed::new(
+            definition,
+            entry,
+            before.as_deref(),
+            &mut self.interner,
+        ));
         if before.is_none_or(|before| !before.is_like(&installed)) {
             self.revision += 1;
         }

@@ -150,7 +150,11 @@ struct Held {
 
 impl Index {
     /// Replaces all objects of the kinds that `is_replaced` selects.
-    pub(super) fn replace(&mut self, is_replaced: impl Fn(&Kind) -> bool, all: impl Iterator<Item = (&'static Kind, Meta)>) {
+    pub(super) fn replace(
+        &mut self,
+        is_replaced: impl Fn(&Kind) -> bool,
+        all: impl Iterator<Item = (&'static Kind, Meta)>,
+    ) {
         let is_of = |id: &Id| is_replaced(id.kind);
         let before: Vec<Id> = self.named.keys().filter(|id| is_of(id)).cloned().collect();
         for id in before {
@@ -339,7 +343,7 @@ mod tests {
         let mut index = Index::default();
         index.change(maps(), &event(&map("b", &["a"]), false));
         let meta = Meta::parse(map("c", &["a"]).to_string().as_bytes()).unwrap();
-        index.replace(maps(), [meta].into_iter());
+        index.replace(|_| true, [(maps(), meta)].into_iter());
         assert_eq!(names(&index.dependents("a").cloned().collect::<Vec<_>>()), ["c"]);
     }
 }

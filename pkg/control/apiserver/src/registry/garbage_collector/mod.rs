@@ -195,8 +195,11 @@ impl Collector {
         let touched = match update {
             Update::All(source, entries) => {
                 let (registry, collection) = (&self.registry, source.collection(&self.registry));
-                let objects = entries.iter().filter_map(|(path, entry)| Some((source.kind(registry, path)?, Meta::parse(&entry.value)?)));
-                self.index.replace(|kind| registry.collection(kind) == collection, objects);
+                let objects = entries.iter().filter_map(|(path, entry)| {
+                    Some((source.kind(registry, path)?, Meta::parse(&entry.value)?))
+                });
+                self.index
+                    .replace(|kind| registry.collection(kind) == collection, objects);
                 self.unlisted = self.unlisted.saturating_sub(1);
                 if self.unlisted > 0 {
                     return;
@@ -362,7 +365,10 @@ impl Collector {
 
     fn request(&self, id: &Id, verb: &'static str) -> WriteRequest {
         // The storage version of a custom kind may have changed since the object was indexed.
-        let custom = id.kind.defined.and_then(|_| self.registry.catalog.last_stored(&id.kind.resource()));
+        let custom = id
+            .kind
+            .defined
+            .and_then(|_| self.registry.catalog.last_stored(&id.kind.resource()));
         WriteRequest::internal(verb, custom.unwrap_or(id.kind), &id.key.namespace, &id.key.name)
     }
 }

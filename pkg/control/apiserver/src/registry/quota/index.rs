@@ -15,8 +15,8 @@ use svcnet_api::types::{Total, Usage};
 use svcnet_store::{Range, Watcher};
 
 use crate::object::meta_text;
-use crate::registry::{Place, Registry};
 use crate::registry::delete::{deletion_time, grace_period, later};
+use crate::registry::{Place, Registry};
 
 /// The uid of a quota, and the resource that is counted.
 type TallyKey = (String, String);

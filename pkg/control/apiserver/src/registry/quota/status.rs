@@ -89,7 +89,9 @@ async fn update_status(registry: &Registry, kind: &'static Kind, quota: &Value) 
 fn corrected_status(registry: &Registry, quota: &Value) -> Option<Value> {
     let now = Timestamp::now();
     let mut used = Usage::new();
-    let counted = quota["spec"].entries("hard").filter_map(|(name, _)| name.strip_prefix("count/"));
+    let counted = quota["spec"]
+        .entries("hard")
+        .filter_map(|(name, _)| name.strip_prefix("count/"));
     let custom = counted.filter_map(|resource| registry.catalog.last_stored(resource));
     for kind in stored_kinds().chain(custom).filter(|kind| concerns(quota, kind)) {
         used.extend(registry.quotas.index.used(registry, quota, kind, now));

@@ -217,6 +217,34 @@ fn disown(object: &mut Value) {
     object::metadata(object).insert("managedFields".to_string(), json!([entry]));
 }
 
+/// Removes a field that svcnet overrides from all managers. Otherwise a server-side apply of the same manifest
+/// by another manager would conflict, because its value differs from the stored one.
+fn release_field(object: &mut Value, path: &[&str]) {
+    let entries = object.pointer_mut("/metadata/managedFields");
+    if let Some(entries) = entries.and_then(Value::as_array_mut) {
+        entries.retain_mut(|entry| {
+            !entry
+                .get_mut("fieldsV1")
+                .is_some_and(|set| remove_from_set(set, path))
+        });
+    }
+}
+
+/// Returns whether the removal has emptied the set.
+fn remove_from_set(set: &mut Value, path: &[&str]) -> bool {
+    let (Some(members), Some((field, rest))) = (set.as_object_mut(), path.split_first()) else {
+        return path.is_empty();
+    };
+    let key = format!("f:{field}");
+    let is_removed = members
+        .get_mut(&key)
+        .is_some_and(|child| remove_from_set(child, rest));
+    if is_removed {
+        members.remove(&key);
+    }
+    is_removed && members.is_empty()
+}
+
 fn mark(object: &mut Value, component: Component) {
     annotate(object, ANNOTATION_REPLACED, component.name());
 }

@@ -8,8 +8,8 @@ use svcnet_api::{ApiError, Fields as _, Kind};
 
 use super::component::Component;
 use super::{
-    ANNOTATION_ORIGINAL, annotate, annotation, disown, mark, marked, offer_to_helm, offer_to_kubectl, unmark,
-    workloads,
+    ANNOTATION_ORIGINAL, annotate, annotation, disown, mark, marked, offer_to_helm, offer_to_kubectl,
+    release_field, unmark, workloads,
 };
 use crate::object::{self, meta_text};
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
@@ -58,6 +58,7 @@ pub(super) fn admit(
     }
 
     new["provisioner"] = BUILT_IN_PROVISIONER.into();
+    release_field(new, &["provisioner"]);
     annotate(new, ANNOTATION_ORIGINAL, &provisioner);
     mark(new, COMPONENT);
     Ok(Some(format!(

@@ -7,7 +7,8 @@ use svcnet_api::{ApiError, Fields as _, Kind};
 
 use super::component::{Component, is_default_ingress};
 use super::{
-    ANNOTATION_ORIGINAL, ANNOTATION_REPLACED, annotate, annotation, mark, marked, set_entry, unmark,
+    ANNOTATION_ORIGINAL, ANNOTATION_REPLACED, annotate, annotation, mark, marked, release_field, set_entry,
+    unmark,
 };
 use crate::object::meta_text;
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
@@ -97,15 +98,18 @@ fn suspend(kind: &Kind, old: Option<&Value>, new: &mut Value) {
             };
             annotate(new, ANNOTATION_ORIGINAL, &replicas);
             new["spec"]["replicas"] = 0.into();
+            release_field(new, &["spec", "replicas"]);
         }
-        // No node has this label.
-        "daemonsets" => set_entry(
-            &mut new["spec"]["template"]["spec"],
-            "nodeSelector",
-            ANNOTATION_REPLACED,
-            "svcnet",
-        ),
-        _ => new["spec"]["completions"] = 0.into(),
+        "daemonsets" => {
+            // No node has this label.
+            let pod = &mut new["spec"]["template"]["spec"];
+            set_entry(pod, "nodeSelector", ANNOTATION_REPLACED, "svcnet");
+            release_field(new, &["spec", "template", "spec", "nodeSelector"]);
+        }
+        _ => {
+            new["spec"]["completions"] = 0.into();
+            release_field(new, &["spec", "completions"]);
+        }
     }
 }
 
