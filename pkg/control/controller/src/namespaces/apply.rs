@@ -6,13 +6,12 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{DeleteParams, DynamicObject, ListParams, PostParams, Preconditions};
-use kube::core::{ApiResource, Status, discovery::verbs};
-use kube::discovery::{Discovery, Scope};
+use kube::core::{ApiResource, Status};
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
-use svcnet_sort::CompactSort as _;
 
 use super::conditions::RemainingContent;
+use super::discovery::{Discovered, is_pod};
 use super::{FINALIZER, Plan};
 use crate::requests::{ignore_not_found, merge_status};
 
@@ -20,13 +19,17 @@ use crate::requests::{ignore_not_found, merge_status};
 const PAGE: u32 = 500;
 
 pub(super) async fn apply(client: &Client, plan: &Plan) -> Result<(), kube::Error> {
-    let mut remaining = RemainingContent::default();
-    for kind in deletable(client).await? {
+    let discovered = discover(client).await?;
+    let mut remaining = RemainingContent {
+        undiscovered: discovered.stale,
+        ..RemainingContent::default()
+    };
+    for kind in discovered.kinds {
         if let Err(error) = empty(client, &plan.namespace, &kind, &mut remaining).await {
             // Continue with the other kinds.
             remaining.failures.push(format!("{}: {error}", resource(&kind)));
         }
-        if is_pod(&kind) && !remaining.is_empty() {
+        if is_pod(&kind) && remaining.has_content() {
             break;
         }
     }
@@ -62,23 +65,18 @@ fn resource(kind: &ApiResource) -> String {
     format!("{}.{}", kind.plural, kind.group)
 }
 
-async fn deletable(client: &Client) -> Result<Vec<ApiResource>, kube::Error> {
-    let discovery = Discovery::new(client.clone()).run().await?;
-    // Each kind once, in the version that the server prefers.
-    let resources = discovery.groups().flat_map(|group| group.recommended_resources());
-    let deletable = resources.filter(|(_, capabilities)| {
-        capabilities.scope == Scope::Namespaced
-            && capabilities.supports_operation(verbs::LIST)
-            && capabilities.supports_operation(verbs::DELETE)
-    });
-    let mut kinds: Vec<ApiResource> = deletable.map(|(resource, _)| resource).collect();
-    // Pods first. Events last, because deleting other objects may create some.
-    kinds.compact_sort_by_key(|kind| (!is_pod(kind), kind.kind == "Event"));
-    Ok(kinds)
-}
-
-fn is_pod(kind: &ApiResource) -> bool {
-    kind.group.is_empty() && kind.plural == "pods"
+async fn discover(client: &Client) -> Result<Discovered, kube::Error> {
+    let core = client.list_core_api_versions_aggregated().await?;
+    let others = client.list_api_groups_aggregated().await?;
+    // A server without aggregated discovery returns a document without items. The namespace is not empty then.
+    if core.items.is_empty() {
+        let status = Status::failure(
+            "the API server does not serve aggregated discovery",
+            "NotAcceptable",
+        );
+        return Err(kube::Error::Api(status.with_code(406).boxed()));
+    }
+    Ok(Discovered::new(core.items.into_iter().chain(others.items)))
 }
 
 /// Deletes all objects of a kind, and counts those that finalizers block.

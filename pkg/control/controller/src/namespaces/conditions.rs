@@ -16,11 +16,35 @@ pub(super) struct RemainingContent {
     pub(super) finalizers: BTreeMap<String, usize>,
     /// Errors of kinds that could not be deleted.
     pub(super) failures: Vec<String>,
+    /// Group versions whose kinds are unknown, and which may have objects.
+    pub(super) undiscovered: Vec<String>,
 }
 
 impl RemainingContent {
     pub(super) fn is_empty(&self) -> bool {
-        self.objects.is_empty() && self.failures.is_empty()
+        !self.has_content() && self.undiscovered.is_empty()
+    }
+
+    pub(super) fn has_content(&self) -> bool {
+        !self.objects.is_empty() || !self.failures.is_empty()
+    }
+
+    /// Reason and message.
+    fn discovery(&self) -> (&'static str, String) {
+        if self.undiscovered.is_empty() {
+            return (
+                "ResourcesDiscovered",
+                "All resources successfully discovered".to_string(),
+            );
+        }
+        let describe = |version| format!("{version}: stale GroupVersion discovery: {version}");
+        let failures: Vec<String> = self.undiscovered.iter().map(describe).collect();
+        let message = format!(
+            "Discovery failed for some groups, {} failing: unable to retrieve the complete list of server APIs: {}",
+            failures.len(),
+            failures.join(", ")
+        );
+        ("DiscoveryFailed", message)
     }
 
     /// The conditions of the namespace, if they differ from the current ones.
@@ -49,7 +73,6 @@ impl RemainingContent {
         let has_objects = !self.objects.is_empty();
         let has_finalizers = !self.finalizers.is_empty();
         let removed = || ("ContentRemoved", "All content successfully removed".to_string());
-        let discovered = "All resources successfully discovered".to_string();
         let parsed = "All legacy kube types successfully parsed".to_string();
         let content = match self.failures.len() {
             0 => {
@@ -74,8 +97,8 @@ impl RemainingContent {
         [
             (
                 "NamespaceDeletionDiscoveryFailure",
-                false,
-                ("ResourcesDiscovered", discovered),
+                !self.undiscovered.is_empty(),
+                self.discovery(),
             ),
             (
                 "NamespaceDeletionGroupVersionParsingFailure",
@@ -113,11 +136,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_unavailable_api_blocks_the_deletion() {
+        let remaining = RemainingContent {
+            undiscovered: vec!["fish.example.com/v1".to_string()],
+            ..RemainingContent::default()
+        };
+
+        let condition = &remaining.conditions(&[], Timestamp::UNIX_EPOCH).unwrap()[0];
+
+        assert!(!remaining.is_empty() && !remaining.has_content());
+        assert_eq!(condition.status, "True");
+        assert!(condition.message.as_ref().unwrap().contains("1 failing"));
+    }
+
+    #[test]
     fn conditions_keep_their_time_until_they_change() {
         let mut remaining = RemainingContent {
             objects: [("configmaps.".to_string(), 2)].into(),
             finalizers: [("example.com/hold".to_string(), 2)].into(),
-            failures: Vec::new(),
+            ..RemainingContent::default()
         };
         let at = |second| Timestamp::from_second(second).unwrap();
         let first = remaining.conditions(&[], at(1)).unwrap();

@@ -3,6 +3,7 @@
 
 mod apply;
 mod conditions;
+mod discovery;
 
 use std::fmt;
 use std::time::Duration;

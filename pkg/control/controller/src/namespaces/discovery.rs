@@ -1,0 +1,106 @@
+//! The kinds that a namespace can contain, from aggregated discovery.
+
+use std::collections::BTreeSet;
+
+use kube::core::ApiResource;
+use kube::core::discovery::v2::{APIGroupDiscovery, APIResourceDiscovery};
+use kube::core::discovery::verbs;
+use svcnet_sort::CompactSort as _;
+
+#[derive(Debug, Default)]
+pub(super) struct Discovered {
+    /// In the order of deletion.
+    pub(super) kinds: Vec<ApiResource>,
+    /// The group versions of unavailable extension API servers. Their objects cannot be listed.
+    pub(super) stale: Vec<String>,
+}
+
+impl Discovered {
+    pub(super) fn new(groups: impl IntoIterator<Item = APIGroupDiscovery>) -> Self {
+        let mut discovered = Self::default();
+        groups.into_iter().for_each(|group| discovered.add(group));
+
+        // Pods first. Events last, because deleting other objects may create some.
+        let order = |kind: &ApiResource| (!is_pod(kind), kind.kind == "Event");
+        discovered.kinds.compact_sort_by_key(order);
+        discovered
+    }
+
+    /// Adds each resource once, in the most preferred version that has it. Versions are listed by preference.
+    fn add(&mut self, group: APIGroupDiscovery) {
+        let name = group
+            .metadata
+            .and_then(|metadata| metadata.name)
+            .unwrap_or_default();
+        let mut seen = BTreeSet::new();
+        for served in group.versions {
+            let version = served.version.unwrap_or_default();
+            let api_version = match name.as_str() {
+                "" => version.clone(),
+                name => format!("{name}/{version}"),
+            };
+            if served.freshness.as_deref() == Some("Stale") {
+                self.stale.push(api_version);
+                continue;
+            }
+
+            for resource in served.resources.into_iter().filter(is_deletable) {
+                let plural = resource.resource.unwrap_or_default();
+                if seen.insert(plural.clone()) {
+                    self.kinds.push(ApiResource {
+                        group: name.clone(),
+                        version: version.clone(),
+                        api_version: api_version.clone(),
+                        kind: resource
+                            .response_kind
+                            .and_then(|kind| kind.kind)
+                            .unwrap_or_default(),
+                        plural,
+                    });
+                }
+            }
+        }
+    }
+}
+
+fn is_deletable(resource: &APIResourceDiscovery) -> bool {
+    let has = |verb| resource.verbs.iter().any(|own| own == verb);
+    resource.scope.as_deref() == Some("Namespaced") && has(verbs::LIST) && has(verbs::DELETE)
+}
+
+pub(super) fn is_pod(kind: &ApiResource) -> bool {
+    kind.group.is_empty() && kind.plural == "pods"
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn version(name: &str, freshness: &str, plurals: &[&str]) -> Value {
+        let resource =
+            |plural| json!({"resource": plural, "scope": "Namespaced", "verbs": ["list", "delete"]});
+        let resources: Vec<Value> = plurals.iter().map(resource).collect();
+        json!({"version": name, "freshness": freshness, "resources": resources})
+    }
+
+    #[test]
+    fn each_kind_is_found_once_and_unavailable_versions_are_reported() {
+        let groups = json!([
+            {"metadata": {"name": "a.test"}, "versions": [
+                version("v1", "Current", &["widgets"]),
+                version("v1alpha1", "Current", &["widgets", "gadgets"]),
+            ]},
+            {"metadata": {"name": "b.test"}, "versions": [version("v1", "Stale", &["fish"])]},
+            {"metadata": {}, "versions": [version("v1", "Current", &["pods"])]},
+        ]);
+
+        let discovered = Discovered::new(serde_json::from_value::<Vec<_>>(groups).unwrap());
+
+        let path = |kind: &ApiResource| format!("{}/{}", kind.api_version, kind.plural);
+        let paths: Vec<String> = discovered.kinds.iter().map(path).collect();
+        assert_eq!(paths, ["v1/pods", "a.test/v1/widgets", "a.test/v1alpha1/gadgets"]);
+        assert_eq!(discovered.stale, ["b.test/v1"]);
+    }
+}
