@@ -22,6 +22,8 @@ const REQUIRED: [(&str, &str, &str); 6] = [
 pub fn usage(kind: &Kind, object: &Value) -> Usage {
     let mut usage = match kind.usage {
         Some(usage) => usage(object),
+        // A custom kind whose plural is `pods` or `cpu` must not be charged to that resource.
+        None if kind.defined.is_some() => BTreeMap::new(),
         None => BTreeMap::from([(kind.plural.to_string(), Total::count(1))]),
     };
     usage.insert(format!("count/{}", kind.resource()), Total::count(1));

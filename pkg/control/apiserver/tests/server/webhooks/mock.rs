@@ -153,6 +153,7 @@ async fn respond(request: Request<Incoming>, state: Arc<State>) -> Result<Respon
             state.pair.wait().await;
             json!({"allowed": true})
         }
+        ("convert", _) => converted(&review["request"]),
         ("hang", _) => std::future::pending().await,
         ("huge", _) => return raw(200, " ".repeat(9 << 20)),
         ("garbage", _) => return raw(200, "<html>".to_string()),
@@ -161,8 +162,24 @@ async fn respond(request: Request<Incoming>, state: Arc<State>) -> Result<Respon
     if response.get("uid").is_none() {
         response["uid"] = review["request"]["uid"].clone();
     }
-    let review = json!({"apiVersion": review["apiVersion"], "kind": "AdmissionReview", "response": response});
+    let review = json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response});
     raw(200, review.to_string())
+}
+
+/// `spec.host` of v1 is `spec.hostname` in v2.
+fn converted(request: &Value) -> Value {
+    let wanted = request["desiredAPIVersion"].as_str().unwrap();
+    let (from, to) = if wanted.ends_with("/v2") {
+        ("host", "hostname")
+    } else {
+        ("hostname", "host")
+    };
+    let mut objects = request["objects"].clone();
+    for object in objects.as_array_mut().unwrap() {
+        object["apiVersion"] = wanted.into();
+        object["spec"][to] = object["spec"].as_object_mut().unwrap().remove(from).unwrap();
+    }
+    json!({"convertedObjects": objects, "result": {"status": "Success"}})
 }
 
 fn patched(operations: &Value) -> Value {

@@ -2,7 +2,7 @@
 
 mod failures;
 mod matching;
-mod mock;
+pub mod mock;
 
 use std::sync::Arc;
 

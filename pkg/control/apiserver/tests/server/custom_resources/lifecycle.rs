@@ -1,0 +1,142 @@
+//! Custom resources as ordinary data: restarts, garbage collection, quotas, and the deletion of definitions.
+
+use serde_json::{Value, json};
+
+use super::{
+    DEFINITION, DEFINITIONS, WIDGETS, define, definition, merge, names, server_with_widgets, widget,
+};
+use crate::actor::create;
+use crate::collect::until;
+use crate::harness::Running;
+use crate::webhooks::{CONFIG_MAPS, config_map, message, with};
+
+fn owned_by(owner: &Value) -> Value {
+    let (name, uid) = (&owner["metadata"]["name"], &owner["metadata"]["uid"]);
+    let reference =
+        json!({"apiVersion": owner["apiVersion"], "kind": owner["kind"], "name": name, "uid": uid});
+    json!({"metadata": {"ownerReferences": [reference]}})
+}
+
+async fn until_gone(server: &Running, path: &str) {
+    until(path, async || server.get(path).await.0 == 404).await;
+}
+
+#[tokio::test]
+async fn objects_and_their_owners_survive_a_restart() {
+    let server = server_with_widgets().await;
+    let top = create(&server, CONFIG_MAPS, config_map("top")).await;
+    let middle = create(
+        &server,
+        WIDGETS,
+        with(widget("middle", &json!({})), &owned_by(&top)),
+    )
+    .await;
+    create(
+        &server,
+        CONFIG_MAPS,
+        with(config_map("bottom"), &owned_by(&middle)),
+    )
+    .await;
+
+    let server = Running::start_with(server.stop().await, Vec::new()).await;
+    assert_eq!(server.get(&format!("{WIDGETS}/middle")).await.1, middle);
+    assert_eq!(server.get(&format!("{CONFIG_MAPS}/bottom")).await.0, 200);
+
+    server.delete(&format!("{CONFIG_MAPS}/top")).await;
+    until_gone(&server, &format!("{WIDGETS}/middle")).await;
+    until_gone(&server, &format!("{CONFIG_MAPS}/bottom")).await;
+}
+
+#[tokio::test]
+async fn a_definition_is_removed_after_its_objects() {
+    let server = server_with_widgets().await;
+    let free = create(&server, WIDGETS, widget("free", &json!({}))).await;
+    create(
+        &server,
+        CONFIG_MAPS,
+        with(config_map("dependent"), &owned_by(&free)),
+    )
+    .await;
+    let hold = json!({"metadata": {"finalizers": ["example.com/hold"]}});
+    create(&server, WIDGETS, with(widget("held", &json!({})), &hold)).await;
+    let mut watch = server.watch(&format!("{WIDGETS}?watch=true")).await;
+
+    assert_eq!(server.delete(DEFINITION).await.0, 200);
+    until_gone(&server, &format!("{CONFIG_MAPS}/dependent")).await;
+    let (code, status) = server.post(WIDGETS, &widget("late", &json!({}))).await;
+    assert!(
+        code >= 400 && message(&status).contains("terminating"),
+        "{status}"
+    );
+    assert_eq!(names(&server, WIDGETS).await, ["held"]);
+
+    merge(
+        &server,
+        &format!("{WIDGETS}/held"),
+        &json!({"metadata": {"finalizers": null}}),
+    )
+    .await;
+    until_gone(&server, DEFINITION).await;
+    let mut deleted = Vec::new();
+    while let Some(event) = watch.next().await {
+        if event["type"] == "DELETED" {
+            deleted.push(event["object"]["metadata"]["name"].clone());
+        }
+    }
+    assert_eq!(deleted, ["free", "held"]);
+    assert_eq!(server.get(WIDGETS).await.0, 404);
+
+    define(&server, definition("Widget")).await;
+    assert_eq!(names(&server, WIDGETS).await, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_definition_waits_for_a_name_that_is_in_use() {
+    let server = server_with_widgets().await;
+    let rival = with(
+        definition("Gadget"),
+        &json!({"spec": {"names": {"shortNames": ["widget"]}}}),
+    );
+    let gadgets = WIDGETS.replace("widgets", "gadgets");
+
+    create(&server, DEFINITIONS, rival).await;
+    until("the conflict is reported", async || {
+        let (_, rival) = server.get(&format!("{DEFINITIONS}/gadgets.example.com")).await;
+        rival["status"]["conditions"]
+            .to_string()
+            .contains("ShortNamesConflict")
+    })
+    .await;
+    assert_eq!(server.get(&gadgets).await.0, 404);
+
+    server.delete(DEFINITION).await;
+    until("gadgets are served", async || server.get(&gadgets).await.0 == 200).await;
+}
+
+#[tokio::test]
+async fn a_quota_counts_custom_resources_under_their_group_only() {
+    let server = Running::start().await;
+    define(&server, definition("Secret")).await;
+    let secrets = WIDGETS.replace("widgets", "secrets");
+    let secret = |name| with(widget(name, &json!({})), &json!({"kind": "Secret"}));
+    let hard = json!({"count/secrets.example.com": "1", "secrets": "0"});
+    let quotas = "/api/v1/namespaces/default/resourcequotas";
+    create(
+        &server,
+        quotas,
+        json!({"metadata": {"name": "q"}, "spec": {"hard": hard}}),
+    )
+    .await;
+
+    create(&server, &secrets, secret("a")).await;
+    let (code, status) = server.post(&secrets, &secret("b")).await;
+
+    assert!(
+        code == 403 && message(&status).contains("exceeded quota"),
+        "{status}"
+    );
+    until("the usage is reported", async || {
+        server.get(&format!("{quotas}/q")).await.1["status"]["used"] == hard
+    })
+    .await;
+}

@@ -1,0 +1,223 @@
+//! Custom resources: the verbs, subresources and schemas. Submodules cover versions and the lifecycle.
+
+mod lifecycle;
+mod versions;
+
+use http::Method;
+use serde_json::{Value, json};
+
+use crate::actor::{Actor, create, grant, rule};
+use crate::collect::until;
+use crate::harness::Running;
+use crate::webhooks::{message, with};
+
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const DEFINITION: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/widgets.example.com";
+const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
+
+fn version(name: &str, storage: bool) -> Value {
+    let port = json!({"type": "object", "required": ["name"], "properties": {"name": {"type": "string"}}});
+    let spec = json!({
+        "type": "object",
+        "properties": {
+            "replicas": {"type": "integer", "minimum": 0},
+            "color": {"type": "string", "default": "red"},
+            "host": {"type": "string"},
+            "hostname": {"type": "string"},
+            "ports": {"type": "array", "items": port, "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"]},
+        },
+        "x-kubernetes-validations": [{"rule": "self.color == oldSelf.color", "message": "color is immutable"}],
+    });
+    let status = json!({"type": "object", "properties": {"replicas": {"type": "integer"}}});
+    json!({
+        "name": name, "served": true, "storage": storage,
+        "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec, "status": status}}},
+        "subresources": {"status": {}, "scale": {"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas"}},
+        "additionalPrinterColumns": [{"name": "Color", "type": "string", "jsonPath": ".spec.color"}],
+        "selectableFields": [{"jsonPath": ".spec.color"}],
+    })
+}
+
+fn definition(kind: &str) -> Value {
+    let plural = format!("{}s", kind.to_lowercase());
+    json!({
+        "metadata": {"name": format!("{plural}.example.com")},
+        "spec": {"group": "example.com", "scope": "Namespaced", "names": {"plural": plural, "kind": kind}, "versions": [version("v1", true)]},
+    })
+}
+
+async fn define(server: &Running, definition: Value) {
+    let plural = definition["spec"]["names"]["plural"].as_str().unwrap();
+    let path = format!("/apis/example.com/v1/{plural}");
+    create(server, DEFINITIONS, definition).await;
+    until("the kind is served", async || server.get(&path).await.0 == 200).await;
+}
+
+async fn server_with_widgets() -> Running {
+    let server = Running::start().await;
+    define(&server, definition("Widget")).await;
+    server
+}
+
+fn widget(name: &str, spec: &Value) -> Value {
+    json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": name}, "spec": spec})
+}
+
+async fn merge(server: &Running, path: &str, patch: &Value) -> (u16, Value) {
+    let media = "application/merge-patch+json";
+    server.http(Method::PATCH, path, media, patch.to_string()).await
+}
+
+async fn names(server: &Running, path: &str) -> Vec<String> {
+    let (code, list) = server.get(path).await;
+    assert_eq!(code, 200, "{list}");
+    let items = list["items"].as_array().unwrap().iter();
+    items
+        .map(|item| item["metadata"]["name"].as_str().unwrap().to_string())
+        .collect()
+}
+
+#[tokio::test]
+async fn objects_are_pruned_defaulted_and_validated() {
+    let server = server_with_widgets().await;
+    let path = format!("{WIDGETS}/a");
+
+    let created = create(&server, WIDGETS, widget("a", &json!({"unknown": 1}))).await;
+    assert_eq!(created["spec"], json!({"color": "red"}));
+    assert_eq!(server.get(&path).await.1, created);
+
+    for (patch, expected) in [
+        (
+            json!({"replicas": -1}),
+            "spec.replicas in body should be greater than or equal to 0",
+        ),
+        (json!({"color": "blue"}), "color is immutable"),
+    ] {
+        let (code, status) = merge(&server, &path, &json!({"spec": patch})).await;
+        assert!(code == 422 && message(&status).contains(expected), "{status}");
+    }
+
+    let strict = format!("{WIDGETS}?fieldValidation=Strict");
+    let (code, status) = server.post(&strict, &widget("b", &json!({"unknown": 1}))).await;
+    assert!(
+        code == 400 && message(&status).contains("unknown field \"spec.unknown\""),
+        "{status}"
+    );
+    let strategic = "application/strategic-merge-patch+json";
+    assert_eq!(server.http(Method::PATCH, &path, strategic, "{}").await.0, 415);
+}
+
+#[tokio::test]
+async fn status_and_scale_change_only_their_own_fields() {
+    let server = server_with_widgets().await;
+    let path = format!("{WIDGETS}/a");
+    let both = |replicas| json!({"spec": {"replicas": replicas}, "status": {"replicas": replicas}});
+    let state = |object: Value| {
+        ["/spec/replicas", "/status/replicas", "/metadata/generation"]
+            .map(|field| object.pointer(field).and_then(Value::as_i64))
+    };
+
+    let created = create(&server, WIDGETS, with(widget("a", &json!({})), &both(1))).await;
+    assert_eq!(state(created), [Some(1), None, Some(1)]);
+    let (_, object) = merge(&server, &format!("{path}/status"), &both(2)).await;
+    assert_eq!(state(object), [Some(1), Some(2), Some(1)]);
+    let (_, object) = merge(&server, &path, &both(3)).await;
+    assert_eq!(state(object), [Some(3), Some(2), Some(2)]);
+
+    server.kubectl(&["scale", "widget/a", "--replicas=5"]).await;
+    assert_eq!(state(server.get(&path).await.1), [Some(5), Some(2), Some(3)]);
+}
+
+/// With more kinds than shared collections, some kinds share one.
+#[tokio::test]
+async fn lists_and_watches_see_only_their_own_kind() {
+    let server = server_with_widgets().await;
+    let kinds: Vec<String> = (0..20).map(|index| format!("Widget{index}")).collect();
+    let path = |kind: &str| WIDGETS.replace("widgets", &format!("{}s", kind.to_lowercase()));
+    let mut watches = Vec::new();
+    for kind in &kinds {
+        define(&server, definition(kind)).await;
+        watches.push(server.watch(&format!("{}?watch=true", path(kind))).await);
+    }
+
+    for kind in &kinds {
+        let object = with(widget(&kind.to_lowercase(), &json!({})), &json!({"kind": kind}));
+        create(&server, &path(kind), object).await;
+    }
+
+    for (kind, watch) in kinds.iter().zip(&mut watches) {
+        assert_eq!(watch.next_named().await.1, kind.to_lowercase());
+        assert_eq!(names(&server, &path(kind)).await, [kind.to_lowercase()]);
+    }
+    assert_eq!(names(&server, WIDGETS).await, [""; 0]);
+}
+
+#[tokio::test]
+async fn lists_are_selected_paged_and_printed() {
+    let server = server_with_widgets().await;
+    for (name, color) in [("a", "red"), ("b", "blue"), ("c", "red")] {
+        create(&server, WIDGETS, widget(name, &json!({"color": color}))).await;
+    }
+
+    let red = format!("{WIDGETS}?fieldSelector=spec.color%3Dred");
+    assert_eq!(names(&server, &red).await, ["a", "c"]);
+    let table = server.kubectl(&["get", "widgets", "--chunk-size=2"]).await;
+    let cells: Vec<&str> = table.split_whitespace().collect();
+    assert_eq!(cells, ["NAME", "COLOR", "a", "red", "b", "blue", "c", "red"]);
+    assert!(
+        server
+            .kubectl(&["explain", "widgets.spec"])
+            .await
+            .contains("hostname")
+    );
+}
+
+#[tokio::test]
+async fn server_side_apply_merges_lists_by_their_keys() {
+    let server = server_with_widgets().await;
+    let apply = async |manager: &str, spec: Value| {
+        let path = format!("{WIDGETS}/a?fieldManager={manager}");
+        let body = widget("a", &spec).to_string();
+        server
+            .http(Method::PATCH, &path, "application/apply-patch+yaml", body)
+            .await
+    };
+
+    assert_eq!(
+        apply("one", json!({"replicas": 1, "ports": [{"name": "a"}]}))
+            .await
+            .0,
+        201
+    );
+    let (_, merged) = apply("two", json!({"ports": [{"name": "b"}]})).await;
+    assert_eq!(merged["spec"]["ports"], json!([{"name": "a"}, {"name": "b"}]));
+    assert_eq!(apply("two", json!({"replicas": 2})).await.0, 409);
+    let (_, released) = apply("one", json!({})).await;
+    assert_eq!(
+        released["spec"],
+        json!({"color": "red", "ports": [{"name": "b"}]})
+    );
+}
+
+#[tokio::test]
+async fn a_kind_named_like_a_built_in_one_shares_neither_rules_nor_permissions() {
+    let server = Running::start().await;
+    grant(&server, "core", "alice", json!([rule(&["*"], "", &["*"])])).await;
+
+    for kind in ["Pod", "Service", "Secret", "ConfigMap", "Deployment"] {
+        define(&server, definition(kind)).await;
+        let path = WIDGETS.replace("widgets", &format!("{}s", kind.to_lowercase()));
+        let created = create(
+            &server,
+            &path,
+            with(widget("a", &json!({})), &json!({"kind": kind})),
+        )
+        .await;
+
+        assert_eq!(created["spec"], json!({"color": "red"}));
+        assert_eq!(Actor::user(&server, "alice").get(&path).await, 403, "{kind}");
+        assert_eq!(Actor::node(&server, "n1").get(&path).await, 403, "{kind}");
+        assert_eq!(server.delete(&format!("{path}/a")).await.0, 200);
+        assert_eq!(names(&server, &path).await, [""; 0]);
+    }
+}

@@ -1,0 +1,88 @@
+//! Several versions of a custom kind, with and without a conversion webhook.
+
+use serde_json::{Value, json};
+
+use super::{DEFINITION, WIDGETS, define, definition, merge, server_with_widgets, version, widget};
+use crate::actor::create;
+use crate::harness::Running;
+use crate::webhooks::mock::Mock;
+use crate::webhooks::{message, with};
+
+const WIDGETS_V2: &str = "/apis/example.com/v2/namespaces/default/widgets";
+
+fn conversion(mock: &Mock, path: &str) -> Value {
+    let client = &mock.webhook("converter", path)["clientConfig"];
+    let webhook = json!({"clientConfig": client, "conversionReviewVersions": ["v1"]});
+    json!({"spec": {"conversion": {"strategy": "Webhook", "webhook": webhook}}})
+}
+
+async fn server_with_converter(mock: &Mock) -> Running {
+    let server = Running::start().await;
+    let mut widgets = with(definition("Widget"), &conversion(mock, "/convert"));
+    widgets["spec"]["versions"] = json!([version("v1", true), version("v2", false)]);
+    define(&server, widgets).await;
+    server
+}
+
+#[tokio::test]
+async fn a_webhook_converts_reads_writes_and_watches() {
+    let mock = Mock::start().await;
+    let server = server_with_converter(&mock).await;
+    let mut watch = server.watch(&format!("{WIDGETS_V2}?watch=true")).await;
+
+    create(&server, WIDGETS, widget("a", &json!({"host": "one"}))).await;
+    let event = watch.next().await.unwrap();
+    assert_eq!(event["object"]["apiVersion"], "example.com/v2");
+    assert_eq!(
+        event["object"]["spec"],
+        json!({"color": "red", "hostname": "one"})
+    );
+
+    let patch = json!({"spec": {"hostname": "two"}});
+    let (_, patched) = merge(&server, &format!("{WIDGETS_V2}/a"), &patch).await;
+    assert_eq!(patched["spec"], json!({"color": "red", "hostname": "two"}));
+    assert_eq!(server.get(WIDGETS_V2).await.1["items"], json!([patched]));
+    let (_, stored) = server.get(&format!("{WIDGETS}/a")).await;
+    assert_eq!(stored["spec"], json!({"color": "red", "host": "two"}));
+}
+
+#[tokio::test]
+async fn a_broken_webhook_fails_only_the_requests_that_need_it() {
+    let mock = Mock::start().await;
+    let server = server_with_converter(&mock).await;
+    create(&server, WIDGETS, widget("a", &json!({"host": "one"}))).await;
+
+    for path in ["/broken", "/garbage", "/huge", "/allow"] {
+        assert_eq!(merge(&server, DEFINITION, &conversion(&mock, path)).await.0, 200);
+
+        let (code, status) = server.get(WIDGETS_V2).await;
+        assert!(
+            code == 500 && message(&status).contains("conversion webhook for"),
+            "{path}: {status}"
+        );
+        assert_eq!(server.get(WIDGETS).await.0, 200, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn old_objects_follow_a_new_storage_version_and_its_defaults() {
+    let server = server_with_widgets().await;
+    create(&server, WIDGETS, widget("a", &json!({}))).await;
+
+    let mut first = version("v1", false);
+    first["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["host"]["default"] = "new".into();
+    let patch = json!({"spec": {"versions": [first, version("v2", true)]}});
+    let (_, updated) = merge(&server, DEFINITION, &patch).await;
+    assert_eq!(updated["status"]["storedVersions"], json!(["v1", "v2"]));
+
+    let (_, object) = server.get(&format!("{WIDGETS_V2}/a")).await;
+    assert_eq!(object["apiVersion"], "example.com/v2");
+    assert_eq!(object["spec"], json!({"color": "red", "host": "new"}));
+
+    let patch = json!({"spec": {"versions": [version("v2", true)]}});
+    let (code, status) = merge(&server, DEFINITION, &patch).await;
+    assert!(
+        code == 422 && message(&status).contains("status.storedVersions[0]"),
+        "{status}"
+    );
+}
