@@ -1,4 +1,4 @@
-//! The webhooks whose last call from this server failed, for `svcnet status`.
+//! The webhooks whose last call from this server failed, and those that it skips, for `svcnet status`.
 
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::method_not_allowed;
 use crate::auth::{Attributes, Caller};
 use crate::http::{ErrorResponse, response};
+use crate::registry::replaced;
 use crate::server::Server;
 
 pub(super) fn routes() -> Router<Arc<Server>> {
@@ -41,5 +42,9 @@ async fn failures(
     let failures: Vec<Value> = failures
         .map(|it| json!({"caller": it.caller, "message": it.message, "since": it.since.to_string()}))
         .collect();
-    Ok(response::json(200, &json!({"failures": failures})))
+    let skipped = replaced::skipped_webhooks(&server.registry);
+    Ok(response::json(
+        200,
+        &json!({"failures": failures, "skipped": skipped}),
+    ))
 }

@@ -120,9 +120,7 @@ pub(super) async fn handle(method: Method, uri: Uri, call: Call, body: Body) -> 
 
 impl Call {
     async fn forward(self, method: Method, uri: Uri, body: Body) -> Result<Response, ApiError> {
-        let Self {
-            server, info, query, ..
-        } = &self;
+        let (server, info, query) = (&self.server, &self.info, &self.query);
         let served = verbs::verbs(info.kind, &info.subresource).unwrap_or_default();
         if !served.contains(&info.verb) && info.verb != VERB_OPTIONS {
             return Err(method_not_allowed());

@@ -68,20 +68,7 @@ impl Outbound {
         }
     }
 
-    /// Posts JSON, and records the outcome under the name `caller`. The timeout covers the whole call.
-    pub(crate) async fn post(
-        &self,
-        target: &Target,
-        caller: &str,
-        body: Vec<u8>,
-        timeout: Duration,
-    ) -> Result<Bytes, Error> {
-        let result = self.exchange(target, body, timeout).await;
-        self.record(caller, result.as_ref().err().map(|error| error.0.as_str()));
-        result
-    }
-
-    /// Like [`Self::post`], for a caller that decodes the response before it calls [`Self::record`].
+    /// Posts JSON. The limit covers the whole call. The caller decodes the response, and then calls [`Self::record`].
     pub(crate) async fn exchange(
         &self,
         target: &Target,

@@ -59,7 +59,7 @@ pub(crate) fn step_to(list: Option<Shape>, item: &Value) -> Result<PathElement, 
 }
 
 /// The items of a list by the steps to them. Items without a step are left out.
-pub(crate) fn indexed(list: Option<Shape>, items: &[Value]) -> BTreeMap<PathElement, Vec<&Value>> {
+pub(crate) fn indexed<'a>(list: Option<Shape>, items: &'a [Value]) -> BTreeMap<PathElement, Vec<&'a Value>> {
     let mut found: BTreeMap<PathElement, Vec<&Value>> = BTreeMap::new();
     for item in items {
         if let Ok(step) = step_to(list, item) {

@@ -113,12 +113,6 @@ impl Catalog {
         self.custom(kind).ok()??.schema_source().ok()
     }
 
-    /// The name of the version in which new objects are stored.
-    pub(crate) fn storage_version(&self, kind: &'static Kind) -> &'static str {
-        let custom = kind.defined.and_then(|_| self.last_stored(&kind.resource()));
-        custom.unwrap_or(kind.stored()).version
-    }
-
     /// The current definition of a kind, or `None` for a built-in one. Fails if it was deleted meanwhile.
     pub(crate) fn custom(&self, kind: &Kind) -> Result<Option<CustomKind>, ApiError> {
         if kind.defined.is_none() {
