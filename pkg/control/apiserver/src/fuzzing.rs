@@ -68,7 +68,7 @@ pub fn patch(data: &[u8]) {
     };
     // Stored objects have passed these steps.
     let mut current = current;
-    if decode::checked(kind, &mut current, &[], FieldValidation::Warn).is_err() {
+    if decode::checked(kind, None, &mut current, &[], FieldValidation::Warn).is_err() {
         return;
     }
     (kind.default)(&mut current, None);
@@ -91,7 +91,7 @@ pub fn patch(data: &[u8]) {
         assert_eq!(same, new, "an empty patch");
     }
     let mut new = new;
-    if decode::checked(kind, &mut new, &[], FieldValidation::Strict).is_ok() {
+    if decode::checked(kind, None, &mut new, &[], FieldValidation::Strict).is_ok() {
         through(kind, new, Some(&current));
     }
 }

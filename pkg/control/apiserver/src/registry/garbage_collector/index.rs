@@ -275,7 +275,6 @@ pub(super) fn owner(registry: &Registry, of: &Id, owner: &Reference) -> Owner {
 mod tests {
     use bytes::Bytes;
     use serde_json::{Value, json};
-    use svcnet_api::registry::by_kind;
 
     use super::*;
 

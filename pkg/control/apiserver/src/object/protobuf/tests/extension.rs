@@ -43,6 +43,7 @@ fn definition(schema: Writer) -> Vec<u8> {
 fn stored(media: &str, body: &[u8]) -> Result<(Value, Vec<String>), String> {
     object(
         by_kind(VERSION, KIND).unwrap(),
+        None,
         media,
         body,
         FieldValidation::Warn,
