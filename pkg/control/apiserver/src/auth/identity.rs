@@ -109,6 +109,11 @@ impl User {
         Self::new("system:apiserver", [GROUP_ADMINS.to_string()])
     }
 
+    /// The caller on the plain HTTP listener. Unlike the server itself, it is subject to webhooks.
+    pub(crate) fn unsecured() -> Self {
+        Self::new("system:unsecured", [GROUP_ADMINS.to_string()])
+    }
+
     /// A caller with a join token, which may be restricted to one node.
     pub(crate) fn bootstrapper(id: &str, node: Option<String>) -> Self {
         Self {

@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::extract::{Path, State};
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
-use http::header::{CONTENT_ENCODING, ETAG, IF_NONE_MATCH};
-use http::{HeaderMap, HeaderValue};
+use http::header::{CONTENT_ENCODING, ETAG, IF_NONE_MATCH, VARY};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use svcnet_api::registry::by_resource;
@@ -186,10 +185,15 @@ fn serve(document: &Document, media_type: &'static str, headers: &HeaderMap) -> 
 pub(super) fn tagged(hash: &str, headers: &HeaderMap, content: impl FnOnce() -> Response) -> Response {
     let tag = format!("\"{hash}\"");
     let mut response = match headers.get(IF_NONE_MATCH) {
-        Some(known) if *known == tag => response::new(304, response::JSON, Body::empty()),
+        // Without a content type: kubectl's cache would replace that of the cached document with it.
+        Some(known) if *known == tag => StatusCode::NOT_MODIFIED.into_response(),
         _ => content(),
     };
     let tag = HeaderValue::from_str(&tag).ok().map(|tag| (ETAG, tag));
     response.headers_mut().extend(tag);
+    // One path serves several formats.
+    response
+        .headers_mut()
+        .append(VARY, HeaderValue::from_static("Accept"));
     response
 }

@@ -184,7 +184,7 @@ async fn serve_connection(
     _ = stream.set_nodelay(true);
     let reached = stream.local_addr();
     _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
-    let mut connection = Connection::new(User::apiserver(), Some(from));
+    let mut connection = Connection::new(User::unsecured(), Some(from));
     let stream = WriteTimeout::new(stream, frontend.unread_max, connection.is_tunnel.clone());
     let Some(acceptor) = acceptor else {
         return serve_requests(frontend, stream, connection).await;

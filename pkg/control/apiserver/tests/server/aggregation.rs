@@ -486,7 +486,10 @@ async fn custom_kinds_are_discovered_and_published() {
 async fn failed_webhooks_are_reported_to_those_who_may_list_webhooks() {
     let server = Running::start().await;
     let path = "/svcnet/v1/extensions";
-    assert_eq!(server.get(path).await, (200, json!({"failures": []})));
+    assert_eq!(
+        server.get(path).await,
+        (200, json!({"failures": [], "skipped": []}))
+    );
     assert_eq!(Actor::user(&server, "alice").get(path).await, 403);
     assert_eq!(
         Actor::user(&server, "alice")

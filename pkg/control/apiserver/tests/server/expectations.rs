@@ -8,34 +8,17 @@ use serde_json::{Value, json};
 use crate::harness::{Running, SOON};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn there_are_no_custom_resource_definitions() {
+async fn kubectl_can_revalidate_its_cached_discovery() {
     let server = Running::start().await;
-    let crds = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    let (code, list) = server.get(crds).await;
-    assert_eq!((code, &list["items"]), (200, &json!([])));
-    let crd = json!({
-        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
-        "metadata": {"name": "gadgets.example.com"},
-        "spec": {
-            "group": "example.com", "scope": "Namespaced", "names": {"plural": "gadgets", "kind": "Gadget"},
-            "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}],
-        },
-    });
-    let (code, refused) = server.post(crds, &crd).await;
-    assert_eq!(code, 405);
-    let words = "svcnet does not accept CustomResourceDefinitions";
+
+    let fresh = server.kubectl(&["api-resources"]).await;
+    let revalidated = server.kubectl(&["api-resources"]).await;
+
     assert!(
-        refused["message"].as_str().unwrap().starts_with(words),
-        "{refused}"
+        fresh.contains("configmaps") && fresh.contains("ingresses"),
+        "{fresh}"
     );
-    let said = server
-        .kubectl_refused(&["apply", "-f", "-"], &crd.to_string())
-        .await;
-    assert!(said.contains(words), "{said}");
-    let said = server
-        .kubectl_refused(&["apply", "--server-side", "-f", "-"], &crd.to_string())
-        .await;
-    assert!(said.contains(words), "{said}");
+    assert_eq!(revalidated, fresh);
     server.stop().await;
 }
 

@@ -165,7 +165,7 @@ async fn refusals_reach_the_users_of_kubectl() {
                 vec!["exec", "p", "--", "true"],
                 "node n1 has no kubelet, which this request requires: use the node's container runtime (crictl exec)",
             ),
-            (vec!["top", "pods"], "Metrics API not available"),
+            (vec!["top", "nodes"], "metrics not available yet"),
         ] {
             let refused = server.kubectl_refused(&args, "").await;
             println!("{args:?}: {refused}");

@@ -1,6 +1,9 @@
 # Valid objects of each kind, in which the test replaces one field at a time. NAME becomes a unique name. Fields that are
 # missing here are derived from the schemas; a field only needs a value here if validation demands more than its type.
 shared:
+  - &writes [{apiGroups: [example.com], apiVersions: [v1], resources: [widgets], operations: [CREATE]}]
+  - &webhooks [{name: a.example.com, admissionReviewVersions: [v1], sideEffects: None, rules: *writes,
+      clientConfig: {service: {namespace: default, name: backend}}}]
   - &probe {httpGet: {port: 80}}
   - &pod
     containers:
@@ -33,6 +36,7 @@ shared:
 
 # They exist throughout the test.
 fixtures:
+  - {kind: MutatingWebhookConfiguration, webhooks: *webhooks}
   - {kind: Namespace, metadata: {name: extremes}}
   - {kind: Pod, metadata: {name: backend, labels: {app: backend}}, spec: {containers: [{name: c, image: nginx}]}}
   - {kind: Service, metadata: {name: backend}, spec: {type: LoadBalancer, selector: {app: backend}, ports: *ports}}
@@ -43,15 +47,21 @@ fixtures:
       {name: tls, port: 7443, protocol: TLS, tls: {mode: Passthrough}}]}}
 
 bases:
+  - {kind: APIService, metadata: {name: v1.NAME.example.com}, spec: {group: NAME.example.com, version: v1, groupPriorityMinimum: 1,
+      versionPriority: 1, insecureSkipTLSVerify: true, service: {namespace: default, name: backend}}}
   - {kind: BackendTLSPolicy, spec: {targetRefs: [{group: "", kind: Service, name: backend}],
       validation: {hostname: backend.test, wellKnownCACertificates: System}}}
   - {kind: CSIDriver, spec: {}}
   - {kind: CSINode, spec: {drivers: [{name: example.com, nodeID: a}]}}
+  - {kind: CertificateSigningRequest, spec: {signerName: kubernetes.io/kube-apiserver-client, usages: [client auth],
+      request: LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlHTE1EOENBUUF3RERFS01BZ0dBMVVFQXd3QllUQXFNQVVHQXl0bGNBTWhBSlUzSlN5OEdVOEs0WWJ0UFdQawpzcm5jSTBMRkIzUC91bXJmWnBoNDNvSVVvQUF3QlFZREsyVndBMEVBSkduMlFETHp2RFlEMkxOOFcwZVZGNTcyCnNuejVyd2JWUGZSclRXL1h2MWtGdGV3TWR0TkdQZ09MekRLYVNrL1RBTHJyeWNzUW1kTmV4YkRFZzM1VUJnPT0KLS0tLS1FTkQgQ0VSVElGSUNBVEUgUkVRVUVTVC0tLS0tCg==}}
   - {kind: ClusterRole, rules: *rules}
   - {kind: ClusterRoleBinding, roleRef: *role, subjects: *subjects}
   - {kind: ConfigMap, data: {a: b}}
   - {kind: ControllerRevision, revision: 1, data: {spec: {template: {}}}}
   - {kind: CronJob, spec: {schedule: "@every 1s", concurrencyPolicy: Forbid, jobTemplate: {spec: {template: *batch}}}}
+  - {kind: CustomResourceDefinition, metadata: {name: NAMEs.example.com}, spec: {group: example.com, scope: Namespaced,
+      names: {plural: NAMEs, kind: KNAME}, versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]}}
   - {kind: DaemonSet, spec: {selector: *selector, template: *template}}
   - {kind: Deployment, spec: {selector: *selector, template: *template}}
   - {kind: EndpointSlice, metadata: {labels: {kubernetes.io/service-name: backend}}, addressType: IPv4, ports: *ports,
@@ -108,3 +118,6 @@ bases:
   - {kind: TCPRoute, spec: *portRoute}
   - {kind: TLSRoute, spec: *route}
   - {kind: UDPRoute, spec: *portRoute}
+  - {kind: ValidatingAdmissionPolicy, spec: {matchConstraints: {resourceRules: *writes}, validations: [{expression: "true"}]}}
+  - {kind: ValidatingAdmissionPolicyBinding, spec: {policyName: a, validationActions: [Deny]}}
+  - {kind: ValidatingWebhookConfiguration, webhooks: *webhooks}

@@ -65,7 +65,10 @@ impl Schemas {
         while let Some(path) = pending.pop() {
             let schema = path.last().map_or(root, |(_, schema)| schema);
             for child in self.children(schema) {
-                pending.push([&path[..], &[child]].concat());
+                // The schema of a CustomResourceDefinition is recursive.
+                if !path.iter().any(|(_, above)| std::ptr::eq(*above, child.1)) {
+                    pending.push([&path[..], &[child]].concat());
+                }
             }
             for change in self.changes(base, &path) {
                 let path = path.clone();

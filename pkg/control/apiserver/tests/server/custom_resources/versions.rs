@@ -69,11 +69,15 @@ async fn old_objects_follow_a_new_storage_version_and_its_defaults() {
     let server = server_with_widgets().await;
     create(&server, WIDGETS, widget("a", &json!({}))).await;
 
-    let mut first = version("v1", false);
+    let mut first = with(version("v1", false), &json!({"selectableFields": null}));
     first["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["host"]["default"] = "new".into();
     let patch = json!({"spec": {"versions": [first, version("v2", true)]}});
     let (_, updated) = merge(&server, DEFINITION, &patch).await;
-    assert_eq!(updated["status"]["storedVersions"], json!(["v1", "v2"]));
+    assert_eq!(
+        updated["status"]["storedVersions"],
+        json!(["v1", "v2"]),
+        "{updated}"
+    );
 
     let (_, object) = server.get(&format!("{WIDGETS_V2}/a")).await;
     assert_eq!(object["apiVersion"], "example.com/v2");
