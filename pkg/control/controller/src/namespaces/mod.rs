@@ -5,6 +5,7 @@ mod apply;
 mod conditions;
 mod discovery;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -16,6 +17,9 @@ use tokio::time::Instant;
 
 /// Blocks the removal of a namespace until its content is deleted.
 const FINALIZER: &str = "kubernetes";
+/// The delay before a namespace is emptied. `kubectl delete -f` deletes a manifest's namespace first, and
+/// fails for each further object that is already gone. Kubernetes waits 5 s.
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Plan {
@@ -33,6 +37,8 @@ impl fmt::Display for Plan {
 pub(crate) struct NamespaceController {
     /// The uids of namespaces that are being deleted.
     deleting: Index<String>,
+    /// The ends of their grace periods.
+    waiting: BTreeMap<ObjectKey, Instant>,
 }
 
 fn deleting(namespace: &Namespace) -> Option<String> {
@@ -56,7 +62,12 @@ impl Controller for NamespaceController {
 
     fn observe(&mut self, change: Change<Namespace>, mark: Mark<'_, ObjectKey>) {
         for update in self.deleting.take(change, deleting) {
-            mark(update.key);
+            if self.deleting.get(&update.key).is_some() {
+                self.waiting.insert(update.key, Instant::now() + GRACE_PERIOD);
+            } else {
+                // Clears the key's back-off.
+                mark(update.key);
+            }
         }
     }
 
@@ -76,7 +87,41 @@ impl Controller for NamespaceController {
     }
 
     /// Objects with finalizers may take a while.
-    fn tick(&mut self, _: Instant, mark: Mark<'_, ObjectKey>) {
-        self.deleting.iter().for_each(|(key, _)| mark(key.clone()));
+    fn tick(&mut self, now: Instant, mark: Mark<'_, ObjectKey>) {
+        self.waiting.retain(|_, end| *end > now);
+        let due = self
+            .deleting
+            .iter()
+            .filter(|(key, _)| !self.waiting.contains_key(key));
+        due.for_each(|(key, _)| mark(key.clone()));
+    }
+
+    fn next_tick(&self) -> Option<Instant> {
+        self.waiting.values().min().copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn a_namespace_is_emptied_after_the_grace_period() {
+        let namespace = serde_json::json!({
+            "metadata": {"name": "a", "uid": "u", "deletionTimestamp": "2026-01-01T00:00:00Z"},
+            "spec": {"finalizers": [FINALIZER]},
+        });
+        let change = Change::Apply(Arc::new(serde_json::from_value(namespace).unwrap()));
+        let (mut controller, mut marked) = (NamespaceController::default(), Vec::new());
+        let before = Instant::now();
+
+        controller.observe(change, &mut |key| marked.push(key.name));
+        controller.tick(before, &mut |key| marked.push(key.name));
+        assert!(marked.is_empty());
+
+        controller.tick(controller.next_tick().unwrap(), &mut |key| marked.push(key.name));
+        assert_eq!((marked, controller.next_tick()), (vec!["a".to_string()], None));
     }
 }
