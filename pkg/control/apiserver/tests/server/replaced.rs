@@ -48,6 +48,7 @@ metadata:
   namespace: ingress-nginx
   labels: {app.kubernetes.io/name: ingress-nginx, app.kubernetes.io/instance: ingress-nginx}
 spec:
+  ttlSecondsAfterFinished: 0
   template:
     spec:
       restartPolicy: OnFailure
@@ -135,6 +136,10 @@ async fn workloads_run_no_pods_however_often_they_are_applied() {
                 .get("/apis/batch/v1/namespaces/ingress-nginx/jobs/create")
                 .await;
             assert_eq!(job["spec"]["completions"], 0);
+            assert_eq!(
+                job["spec"]["ttlSecondsAfterFinished"], 60,
+                "Helm must see its hook complete"
+            );
         }
 
         run(

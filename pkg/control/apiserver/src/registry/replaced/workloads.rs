@@ -13,6 +13,10 @@ use super::{
 use crate::object::meta_text;
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
 
+const JOB_TTL: &str = "ttlSecondsAfterFinished";
+/// A suspended Job completes at once. Helm waits forever for a hook that is deleted before it has seen it.
+const JOB_TTL_SECONDS_MIN: i64 = 60;
+
 /// Returns the warning for the client.
 pub(super) fn admit(
     registry: &Registry,
@@ -109,6 +113,13 @@ fn suspend(kind: &Kind, old: Option<&Value>, new: &mut Value) {
         _ => {
             new["spec"]["completions"] = 0.into();
             release_field(new, &["spec", "completions"]);
+            if new["spec"][JOB_TTL]
+                .as_i64()
+                .is_some_and(|seconds| seconds < JOB_TTL_SECONDS_MIN)
+            {
+                new["spec"][JOB_TTL] = JOB_TTL_SECONDS_MIN.into();
+                release_field(new, &["spec", JOB_TTL]);
+            }
         }
     }
 }
