@@ -36,7 +36,6 @@ shared:
 
 # They exist throughout the test.
 fixtures:
-  - {kind: MutatingWebhookConfiguration, webhooks: *webhooks}
   - {kind: Namespace, metadata: {name: extremes}}
   - {kind: Pod, metadata: {name: backend, labels: {app: backend}}, spec: {containers: [{name: c, image: nginx}]}}
   - {kind: Service, metadata: {name: backend}, spec: {type: LoadBalancer, selector: {app: backend}, ports: *ports}}
@@ -87,6 +86,7 @@ bases:
   - {kind: Lease, metadata: {namespace: kube-node-lease}, spec: {holderIdentity: a, leaseDurationSeconds: 40}}
   - {kind: LimitRange, spec: {limits: [{type: Container, max: {memory: 2Gi}}]}}
   - {kind: ListenerSet, spec: {parentRef: {name: gateway}, listeners: [{name: http, port: 8081, protocol: HTTP}]}}
+  - {kind: MutatingWebhookConfiguration, webhooks: *webhooks}
   - {kind: Namespace}
   - {kind: NetworkPolicy, spec: {podSelector: {}, ingress: [{from: *peers, ports: [{port: 80}]}], egress: [{ ports: [{port: 80}]}]}}
   - {kind: Node, status: {addresses: [{type: InternalIP, address: 172.30.0.99}]}}
