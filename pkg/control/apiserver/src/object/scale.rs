@@ -38,9 +38,13 @@ pub(crate) fn of(workload: &Value, paths: Option<&Paths>) -> Value {
 /// Fails if a custom resource has no replica count.
 pub(crate) fn check_present(workload: &Value, paths: Option<&Paths>) -> Result<(), ApiError> {
     match paths.map(|paths| &paths.spec_replicas_path) {
-        Some(path) if field(workload, path).is_null() => Err(ApiError::internal(format!(
-            "the spec replicas field {path:?} does not exist"
-        ))),
+        Some(path) if field(workload, path).is_null() => {
+            let cause = format!("the spec replicas field {path:?} does not exist");
+            Err(ApiError {
+                details: Some(json!({"causes": [{"message": cause}]})),
+                ..ApiError::internal(&cause)
+            })
+        }
         _ => Ok(()),
     }
 }
