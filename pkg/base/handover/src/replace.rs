@@ -9,7 +9,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncReadExt as _;
 
 use crate::address::{self, Address};
 
@@ -36,9 +36,10 @@ pub async fn request(run_dir: &Path) -> io::Result<Option<Predecessor>> {
     let Some(stream) = Address::named(run_dir, NAME).connect() else {
         return Ok(None);
     };
+    // The peer blocks until this byte arrives, so it must not wait for the runtime.
+    (&stream).write_all(&[0])?;
     stream.set_nonblocking(true)?;
     let mut stream = tokio::net::UnixStream::from_std(stream)?;
-    stream.write_u8(0).await?;
     tokio::time::timeout(STOP_TIMEOUT, stream.read_u8()).await??;
     Ok(Some(Predecessor {
         _stream: stream.into_std()?,
