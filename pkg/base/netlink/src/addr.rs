@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::address::{
-    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressScope,
+    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressScope, CacheInfo,
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
@@ -94,6 +94,16 @@ impl<S: Socket> Rtnl<S> {
     /// Adds an address to a link. Succeeds if the link already has it.
     pub fn replace_address(&mut self, address: Address) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::NewAddress(address.message());
+        self.request(("set address", address), message, NLM_F_CREATE | NLM_F_REPLACE)
+    }
+
+    /// Adds an address that the kernel removes unless this is called again in time. It is deprecated from the
+    /// start, so that the kernel never chooses it as a source.
+    pub fn lease_address(&mut self, address: Address, seconds: u32) -> Answer<'_, S, ()> {
+        let (mut message, mut lifetimes) = (address.message(), CacheInfo::default());
+        lifetimes.ifa_valid = seconds;
+        message.attributes.push(AddressAttribute::CacheInfo(lifetimes));
+        let message = RouteNetlinkMessage::NewAddress(message);
         self.request(("set address", address), message, NLM_F_CREATE | NLM_F_REPLACE)
     }
 

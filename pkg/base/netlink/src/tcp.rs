@@ -1,7 +1,8 @@
-//! TCP listeners whose address families do not depend on `net.ipv6.bindv6only`.
+//! TCP listeners whose address families do not depend on `net.ipv6.bindv6only`, and MD5 signatures.
 
 use std::io;
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::os::fd::{AsFd, AsRawFd as _};
 
 use socket2::{Domain, Socket, Type};
 use tokio::net::TcpListener;
@@ -36,6 +37,49 @@ pub fn listen_dual_stack(address: SocketAddr) -> io::Result<TcpListener> {
         }
     }
     listen(address)
+}
+
+/// Signs all segments to a peer, and drops its unsigned ones (RFC 2385). The key has at most 80 bytes.
+pub fn set_md5_key(socket: &impl AsFd, peer: IpAddr, key: &[u8]) -> io::Result<()> {
+    // `struct tcp_md5sig` of include/uapi/linux/tcp.h: a `sockaddr_storage`, flags, prefix length, key length,
+    // interface, and the key.
+    const KEY_LENGTH_AT: usize = 130;
+    const KEY_AT: usize = 136;
+    let mut option = [0_u8; KEY_AT + libc::TCP_MD5SIG_MAXKEYLEN];
+    let family = match peer {
+        IpAddr::V4(address) => {
+            option[4..8].copy_from_slice(&address.octets());
+            libc::AF_INET
+        }
+        IpAddr::V6(address) => {
+            option[8..24].copy_from_slice(&address.octets());
+            libc::AF_INET6
+        }
+    };
+    option[..2].copy_from_slice(&(family as u16).to_ne_bytes());
+    let too_long = || io::Error::new(io::ErrorKind::InvalidInput, "the key is longer than 80 bytes");
+    option[KEY_AT..]
+        .get_mut(..key.len())
+        .ok_or_else(too_long)?
+        .copy_from_slice(key);
+    option[KEY_LENGTH_AT..KEY_LENGTH_AT + 2].copy_from_slice(&(key.len() as u16).to_ne_bytes());
+
+    let (fd, length) = (socket.as_fd().as_raw_fd(), option.len() as libc::socklen_t);
+    // SAFETY: the descriptor is open, and the kernel copies exactly `length` bytes from the buffer.
+    let result = unsafe {
+        libc::setsockopt(
+            fd,
+            libc::IPPROTO_TCP,
+            libc::TCP_MD5SIG,
+            option.as_ptr().cast(),
+            length,
+        )
+    };
+    if result == 0 {
+        Ok(())
+    } else {
+        Err(io::Error::last_os_error())
+    }
 }
 
 #[cfg(test)]

@@ -33,14 +33,21 @@ pub struct LinkSocket {
 impl LinkSocket {
     /// Needs CAP_NET_RAW and a tokio runtime.
     pub fn open(index: u32, protocol: Protocol) -> Result<Self, Error> {
+        Self::open_filtered(index, protocol.ethertype(), &protocol.filter())
+    }
+
+    /// Like [`open`](Self::open), for all frames of another protocol that are addressed to this host or broadcast.
+    pub fn open_ethertype(index: u32, ethertype: u16) -> Result<Self, Error> {
+        Self::open_filtered(index, ethertype, &filter(PACKET_BROADCAST, &[]))
+    }
+
+    fn open_filtered(index: u32, ethertype: u16, filter: &[SockFilter]) -> Result<Self, Error> {
         let failed = |step| move |source| Error { index, step, source };
         // With protocol 0 the socket receives nothing until it has its filter and is bound to its link.
         let socket =
             Socket::new(Domain::PACKET, Type::RAW.nonblocking().cloexec(), None).map_err(failed("create"))?;
-        socket
-            .attach_filter(&protocol.filter())
-            .map_err(failed("filter"))?;
-        let address = link_address(index, protocol).map_err(failed("address"))?;
+        socket.attach_filter(filter).map_err(failed("filter"))?;
+        let address = link_address(index, ethertype).map_err(failed("address"))?;
         socket.bind(&address).map_err(failed("bind"))?;
         // SAFETY: the socket owns its file descriptor, always returns the same one, and stays in the
         // AsyncFd until both are dropped.
@@ -140,7 +147,7 @@ fn filter(type_max: u32, fields: &[(u16, u32, &[u32])]) -> Vec<SockFilter> {
     program
 }
 
-fn link_address(index: u32, protocol: Protocol) -> io::Result<SockAddr> {
+fn link_address(index: u32, ethertype: u16) -> io::Result<SockAddr> {
     let index = i32::try_from(index).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
     // SAFETY: the storage is zeroed and, as `sockaddr_storage`, large and aligned enough for every address
     // family; the family and the length that are left in it are those of a `sockaddr_ll`.
@@ -148,7 +155,7 @@ fn link_address(index: u32, protocol: Protocol) -> io::Result<SockAddr> {
         SockAddr::try_init(|storage, length| {
             let link = &mut *storage.cast::<libc::sockaddr_ll>();
             link.sll_family = libc::AF_PACKET as u16;
-            link.sll_protocol = protocol.ethertype().to_be();
+            link.sll_protocol = ethertype.to_be();
             link.sll_ifindex = index;
             *length = mem::size_of::<libc::sockaddr_ll>() as libc::socklen_t;
             Ok(())
