@@ -48,7 +48,9 @@ GROUP_VERSIONS = {
         "NetworkPolicy", "Ingress", "IngressClass", "ServiceCIDR", "IPAddress"]),
     ("node.k8s.io", "v1"): ("io.k8s.api.node.v1.", ["RuntimeClass"]),
     ("storage.k8s.io", "v1"): ("io.k8s.api.storage.v1.", ["CSIDriver", "CSINode", "StorageClass"]),
-    ("metallb.io", "v1beta1"): ("io.metallb.v1beta1.", ["IPAddressPool", "L2Advertisement", "ServiceL2Status"]),
+    ("metallb.io", "v1beta1"): ("io.metallb.v1beta1.", [
+        "IPAddressPool", "L2Advertisement", "ServiceL2Status", "BGPAdvertisement", "Community"]),
+    ("metallb.io", "v1beta2"): ("io.metallb.v1beta2.", ["BGPPeer"]),
     # The server derives the schemas of older versions from these.
     ("gateway.networking.k8s.io", "v1"): ("io.k8s.networking.gateway.v1.", [
         "GatewayClass", "Gateway", "HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "UDPRoute", "ReferenceGrant",
@@ -63,8 +65,15 @@ METALLB_KINDS = {
     "IPAddressPool": "IPAddressPool represents a pool of IP addresses that can be allocated to LoadBalancer services.",
     "L2Advertisement": "L2Advertisement allows to advertise the LoadBalancer IPs provided by the selected pools via L2.",
     "ServiceL2Status": "ServiceL2Status reveals the actual traffic status of loadbalancer services in layer2 mode.",
+    "BGPAdvertisement": "BGPAdvertisement advertises the addresses of the selected pools with BGP.",
+    "BGPPeer": "BGPPeer is a router with which the nodes establish BGP sessions.",
+    "Community": "Community defines names for BGP communities.",
 }
-METALLB_DEFAULTS = {"IPAddressPool": {"autoAssign": True, "avoidBuggyIPs": False}}
+METALLB_DEFAULTS = {
+    "IPAddressPool": {"autoAssign": True, "avoidBuggyIPs": False},
+    "BGPAdvertisement": {"aggregationLength": 32, "aggregationLengthV6": 128},
+    "BGPPeer": {"disableMP": False, "dualStackAddressFamily": False, "peerPort": 179},
+}
 GATEWAY_KINDS = {
     "GatewayClass": "GatewayClass describes a class of Gateways available to the user for creating Gateway resources.",
     "Gateway": "Gateway represents an instance of a service-traffic handling infrastructure by binding Listeners to a set of "
@@ -98,9 +107,10 @@ QUANTITY = "io.k8s.apimachinery.pkg.api.resource.Quantity"
 def metallb(service, crate):
     found = {}
     for name, description in METALLB_KINDS.items():
-        types = structs((crate / "v1beta1" / (name.lower().replace("status", "statuse") + "s.rs")).read_text())
-        found |= custom_resource(service, types, "metallb.io", "v1beta1", name, description)
-        properties = found[f"io.metallb.v1beta1.{name}"]["properties"]
+        version = "v1beta2" if name == "BGPPeer" else "v1beta1"
+        types = structs((crate / version / (plural_of(name) + ".rs")).read_text())
+        found |= custom_resource(service, types, "metallb.io", version, name, description)
+        properties = found[f"io.metallb.{version}.{name}"]["properties"]
         for field, value in METALLB_DEFAULTS.get(name, {}).items():
             properties["spec"]["properties"][field]["default"] = value
     return found
@@ -121,7 +131,7 @@ def gateway(service, crate):
 
 def plural_of(kind):
     name = kind.lower()
-    if name.endswith("cy"):
+    if name.endswith(("cy", "ty")):
         return name[:-1] + "ies"
     return name + ("es" if name.endswith("s") else "s")
 

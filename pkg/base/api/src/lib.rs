@@ -1,6 +1,7 @@
 //! The object model: kinds, validation, selectors and columns, and the types that the other crates share. No
 //! I/O, no clock.
 
+pub mod acme;
 pub mod admission;
 pub mod columns;
 mod compat;
@@ -21,6 +22,7 @@ pub mod meta;
 mod metadata;
 pub mod metallb;
 pub mod names;
+pub mod node_addresses;
 pub mod proxy_mode;
 pub mod quota;
 pub mod read;

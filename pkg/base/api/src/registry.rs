@@ -11,7 +11,7 @@ use crate::{kinds, metadata};
 
 pub use crate::kinds::subresource::{EVICTION, SCALE, TOKEN_REQUEST};
 
-static KINDS: [Kind; 70] = [
+static KINDS: [Kind; 73] = [
     kinds::namespace::KIND,
     kinds::node::KIND,
     kinds::pod::KIND,
@@ -33,6 +33,9 @@ static KINDS: [Kind; 70] = [
     kinds::ip_address_pool::KIND,
     kinds::l2_advertisement::KIND,
     kinds::service_l2_status::KIND,
+    kinds::bgp::ADVERTISEMENT,
+    kinds::bgp::COMMUNITY,
+    kinds::bgp::PEER,
     kinds::gateway::gateway_class::KIND,
     kinds::gateway::gateways::KIND,
     kinds::gateway::listener_set::KIND,

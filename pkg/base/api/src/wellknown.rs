@@ -46,6 +46,10 @@ pub const ANNOTATION_HEARTBEATS: &str = "svcnet.io/heartbeats";
 pub const ANNOTATION_ROLES: &str = "svcnet.io/roles";
 /// In [`ANNOTATION_ROLES`]: the API server runs there too.
 pub const ROLE_SERVER: &str = "server";
+/// An entry of [`ANNOTATION_ROLES`]: the node serves the zone of `--lan-zone`.
+pub const ROLE_LAN_ZONE: &str = "lan-zone";
+/// The port on the nodes' addresses at which they serve that zone.
+pub const LAN_ZONE_PORT: u16 = 10053;
 /// Annotation of a node's Lease: the `svcnet_runtime::HostId` of the host that renews it.
 pub const ANNOTATION_HOST: &str = "svcnet.io/host";
 /// Annotation of a Node: the host ports on which it serves Ingresses, as in `80,443`, and its
@@ -60,6 +64,8 @@ pub const CONDITION_POD_NETWORK: &str = "PodNetworkReady";
 pub const CONDITION_PROXY_MODE: &str = "ProxyMode";
 /// Condition of a Node: whether it serves Ingresses. [`crate::ingress_node`] reads it.
 pub const CONDITION_INGRESS: &str = "IngressServing";
+/// The condition of a LoadBalancer Service that uses the nodes' addresses.
+pub const CONDITION_NODE_ADDRESSES: &str = "svcnet.io/NodeAddresses";
 /// Reason of [`CONDITION_POD_NETWORK`]: no other node responds, and there is no known local cause.
 pub const REASON_PEERS_SILENT: &str = "PeersSilent";
 /// Name of the ServiceCIDR for `--service-cluster-ip-range`, which every cluster has.
@@ -75,6 +81,8 @@ pub const LEASE_LOADBALANCER: &str = "svcnet-controller-loadbalancer";
 /// Lease of the agent that writes the statuses of Ingresses and Gateways in another Kubernetes cluster.
 pub const LEASE_INGRESS: &str = "svcnet-ingress";
 pub const NAMESPACE_SYSTEM: &str = "kube-system";
+/// The ConfigMap in `kube-system` with custom DNS entries, as in k3s.
+pub const CONFIG_MAP_CUSTOM_DNS: &str = "coredns-custom";
 /// Label of a ServiceL2Status: the announcing node.
 pub const LABEL_L2_STATUS_NODE: &str = "metallb.io/node";
 pub const NAMESPACE_METALLB: &str = "metallb-system";

@@ -4,6 +4,7 @@ pub(crate) mod admission_registration;
 #[cfg(test)]
 mod answers_tests;
 pub(crate) mod api_service;
+pub(crate) mod bgp;
 pub(crate) mod certificate_signing_request;
 pub(crate) mod conditions;
 pub(crate) mod config_map;

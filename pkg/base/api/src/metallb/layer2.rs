@@ -79,6 +79,20 @@ impl Pool {
         }))
     }
 
+    /// The pool that an address belongs to.
+    pub fn of<'a>(pools: impl IntoIterator<Item = &'a Self>, address: IpAddr) -> Option<&'a Self> {
+        pools
+            .into_iter()
+            .filter(|pool| pool.holds(address))
+            .min_by_key(|pool| &pool.rank)
+    }
+
+    pub(super) fn holds_all(&self, network: ipnet::IpNet) -> bool {
+        let holds =
+            |range: &AddressRange| range.contains(network.network()) && range.contains(network.broadcast());
+        self.ranges.iter().any(holds)
+    }
+
     fn holds(&self, address: IpAddr) -> bool {
         self.ranges.iter().any(|range| range.contains(address))
     }
@@ -136,8 +150,12 @@ impl Advertisement {
         matching.map(|(weight, _)| weight).sum()
     }
 
+    pub(super) fn selects_service(&self, service: &Labels) -> bool {
+        admits(&self.service_selectors, service)
+    }
+
     /// Whether it selects the pool. Without names and selectors, it selects every pool in its namespace.
-    fn covers(&self, pool: &Pool) -> bool {
+    pub(super) fn covers(&self, pool: &Pool) -> bool {
         let every = self.pools.is_empty() && self.pool_selectors.is_empty();
         let selected = || {
             let mut selectors = self.pool_selectors.iter();
@@ -178,9 +196,7 @@ impl<'a> Coverage<'a> {
             return Err(Unadvertised::NoAdvertisement);
         }
         let selecting = advertisements.iter().copied();
-        let selecting: Vec<_> = selecting
-            .filter(|a| admits(&a.service_selectors, service))
-            .collect();
+        let selecting: Vec<_> = selecting.filter(|a| a.selects_service(service)).collect();
         if selecting.is_empty() {
             return Err(Unadvertised::ServiceSelector);
         }

@@ -60,7 +60,7 @@ pub enum LegacyError {
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct File {
-    // `peers` and `bgp-communities` are ignored: svcnet has no BGP.
+    // `peers` and `bgp-communities` are ignored: BGP is configured with objects only.
     #[serde(default)]
     address_pools: Vec<Entry>,
 }

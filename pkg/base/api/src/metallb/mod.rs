@@ -1,6 +1,7 @@
 //! MetalLB's configuration of LoadBalancer addresses: `IPAddressPool` and `L2Advertisement`
-//! (metallb.io/v1beta1) as types for `kube::Api`, address ranges, and the old ConfigMap.
+//! (metallb.io/v1beta1) as types for `kube::Api`, address ranges, the old ConfigMap, and the kinds for BGP.
 
+pub mod bgp;
 mod conflict;
 pub mod layer2;
 mod legacy;

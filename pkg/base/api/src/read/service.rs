@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServiceSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use crate::types::{Family, Protocol, legacy};
+use crate::wellknown::CONDITION_NODE_ADDRESSES;
 
 /// Default timeout of ClientIP affinity (`DefaultClientIPServiceAffinitySeconds`).
 const AFFINITY_SECONDS_DEFAULT: u32 = 10_800;
@@ -96,9 +98,15 @@ pub fn load_balancer_ingress(service: &Service) -> &[LoadBalancerIngress] {
         .unwrap_or_default()
 }
 
-/// The addresses that nodes announce for a Service.
+/// The addresses that nodes announce for a Service. The nodes' own addresses are not among them.
 pub fn load_balancer_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
-    load_balancer_ips_if(service, |_| true)
+    let are_of_nodes = condition(service, CONDITION_NODE_ADDRESSES).is_some();
+    load_balancer_ips_if(service, |_| true).filter(move |_| !are_of_nodes)
+}
+
+pub fn condition<'a>(service: &'a Service, type_: &str) -> Option<&'a Condition> {
+    let conditions = service.status.as_ref()?.conditions.as_ref()?;
+    conditions.iter().find(|condition| condition.type_ == type_)
 }
 
 /// The announced addresses that proxies handle. With `ipMode: Proxy` an external load balancer terminates

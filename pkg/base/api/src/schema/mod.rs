@@ -49,7 +49,7 @@ macro_rules! source {
 
 const GATEWAY: Source = source!("gateway.networking.k8s.io", "v1", "gateway.networking.k8s.io.v1");
 
-static SOURCES: [Source; 24] = [
+static SOURCES: [Source; 25] = [
     source!("", "v1", "core.v1"),
     source!("discovery.k8s.io", "v1", "discovery.k8s.io.v1"),
     source!("coordination.k8s.io", "v1", "coordination.k8s.io.v1"),
@@ -73,6 +73,7 @@ static SOURCES: [Source; 24] = [
     source!("apiregistration.k8s.io", "v1", "apiregistration.k8s.io.v1"),
     source!("certificates.k8s.io", "v1", "certificates.k8s.io.v1"),
     source!("metallb.io", "v1beta1", "metallb.io.v1beta1"),
+    source!("metallb.io", "v1beta2", "metallb.io.v1beta2"),
     GATEWAY,
     GATEWAY.older("v1beta1"),
     GATEWAY.older("v1alpha2"),

@@ -46,6 +46,9 @@ const OBJECTS: &str = r#"
 {apiVersion: storage.k8s.io/v1, kind: CSINode, metadata: {name: one}, spec: {drivers: []}}
 {apiVersion: metallb.io/v1beta1, kind: IPAddressPool, metadata: {name: one, namespace: metallb-system}, spec: {addresses: [192.0.2.1/32]}}
 {apiVersion: metallb.io/v1beta1, kind: L2Advertisement, metadata: {name: one, namespace: metallb-system}, spec: {ipAddressPools: [one]}}
+{apiVersion: metallb.io/v1beta2, kind: BGPPeer, metadata: {name: one, namespace: metallb-system}, spec: {myASN: 1, peerASN: 2, peerAddress: 192.0.2.1}}
+{apiVersion: metallb.io/v1beta1, kind: BGPAdvertisement, metadata: {name: one, namespace: metallb-system}, spec: {peers: [one]}}
+{apiVersion: metallb.io/v1beta1, kind: Community, metadata: {name: one, namespace: metallb-system}, spec: {communities: [{name: a, value: "1:2"}]}}
 {apiVersion: metallb.io/v1beta1, kind: ServiceL2Status, metadata: {name: one, namespace: metallb-system}, spec: {}}
 {apiVersion: gateway.networking.k8s.io/v1, kind: GatewayClass, metadata: {name: one}, spec: {controllerName: example.com/c}}
 {apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: one}, spec: {gatewayClassName: one, listeners: [{name: a, port: 80, protocol: HTTP}]}}

@@ -33,6 +33,11 @@ const GONE_IN_25: &str = "deprecated in v1.22, non-functional in v1.25+";
 const GONE_IN_31: &str = "deprecated in v1.28, non-functional in v1.31+";
 
 pub(super) static ROWS: &[Row] = &[
+    (
+        "BGPPeer",
+        "spec.bfdProfile",
+        Rule::NoEffect("svcnet has no BFD: use a short holdTime to detect failures quickly"),
+    ),
     ("Service", "spec.clusterIPs[]", Rule::Address),
     ("Service", "spec.externalIPs[]", Rule::Address),
     ("Service", "spec.loadBalancerIP", Rule::Address),

@@ -49,7 +49,10 @@ fn rule(kind: &Kind) -> Option<Rule> {
         ("", "services") => of_service,
         ("discovery.k8s.io", "endpointslices") => of_endpoint_slice,
         ("networking.k8s.io", "ingresses") => of_ingress,
-        ("metallb.io", "ipaddresspools" | "l2advertisements") => of_metallb,
+        (
+            "metallb.io",
+            "ipaddresspools" | "l2advertisements" | "bgppeers" | "bgpadvertisements" | "communities",
+        ) => of_metallb,
         _ => return None,
     })
 }

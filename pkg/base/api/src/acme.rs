@@ -1,0 +1,11 @@
+//! What the ACME controller and the nodes' ingresses share.
+//!
+//! The controller publishes pending HTTP-01 challenges (RFC 8555, section 8.3) in a ConfigMap in the ingress's
+//! namespace, which every ingress watches. So any node can answer the CA.
+
+/// The name of the ConfigMap.
+pub const CONFIG_MAP: &str = "svcnet-acme";
+/// The prefix of its keys for challenges. The token follows, and the value is the response.
+pub const CHALLENGE_KEY_PREFIX: &str = "challenge.";
+/// The path that the CA requests, followed by the token.
+pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";

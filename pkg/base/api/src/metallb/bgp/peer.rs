@@ -1,0 +1,244 @@
+//! BGPPeer: a router, and the settings of the session with it.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{ANNOTATION_POD_NETWORK, number, parsed};
+use crate::field::FieldError;
+use crate::metallb::layer2::Labels;
+use crate::rules::{Field, Fields as _};
+use crate::selector::LabelSelector;
+use crate::types::GoDuration;
+use crate::wellknown::NAMESPACE_METALLB;
+
+const PORT: u16 = 179;
+/// In seconds, as RFC 4271 suggests.
+const DEFAULT_HOLD_TIME: u16 = 90;
+/// `TCP_MD5SIG_MAXKEYLEN` of Linux.
+const PASSWORD_BYTES_MAX: usize = 80;
+
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Peer {
+    pub address: SocketAddr,
+    pub source: Option<IpAddr>,
+    pub local_asn: u32,
+    pub remote_asn: RemoteAsn,
+    pub router_id: Option<Ipv4Addr>,
+    /// In seconds; 0 disables keepalives.
+    pub hold_time: u16,
+    pub keepalive_interval: Option<Duration>,
+    /// The longest delay between connection attempts.
+    pub connect_interval: Option<Duration>,
+    pub password: Option<Password>,
+    pub graceful_restart: bool,
+    /// Whether the session also carries the other address family.
+    pub is_dual_stack: bool,
+    pub advertises_pod_network: bool,
+    node_selectors: Vec<LabelSelector>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RemoteAsn {
+    Exactly(u32),
+    /// Any number except the local one.
+    External,
+}
+
+/// The key for TCP MD5 signatures (RFC 2385).
+#[derive(Clone, PartialEq, Eq)]
+pub enum Password {
+    Inline(String),
+    /// The name of a Secret in `metallb-system`, with the key `password`.
+    Secret(String),
+}
+
+impl fmt::Debug for Password {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Password(…)")
+    }
+}
+
+impl Peer {
+    pub fn read(object: &Value) -> Result<Self, Vec<FieldError>> {
+        let (spec, mut errors) = (Field::of(object, "spec"), Vec::new());
+        for unsupported in ["interface", "vrf"].map(|name| spec.get(name)) {
+            if !unsupported.text().is_empty() {
+                errors.push(
+                    unsupported.forbidden("svcnet supports only peers with a peerAddress in the default VRF"),
+                );
+            }
+        }
+
+        let (address, source) = addresses(&spec, &mut errors);
+        let port = number(&spec.get("peerPort"), 1, u16::MAX.into(), &mut errors).unwrap_or(PORT);
+        let asns = asns(&spec, &mut errors);
+        let is_valid_id = |text: &str| text.parse().ok().filter(|id: &Ipv4Addr| !id.is_unspecified());
+        let router_id = parsed(&spec.get("routerID"), is_valid_id, "an IPv4 address", &mut errors);
+
+        let mut seconds = |name, is_valid: &dyn Fn(u16) -> bool, expected| {
+            let parse = |text: &str| {
+                let duration = text.parse::<GoDuration>().ok()?.positive()?;
+                u16::try_from(duration.as_secs())
+                    .ok()
+                    .filter(|seconds| is_valid(*seconds))
+            };
+            parsed(&spec.get(name), parse, expected, &mut errors)
+        };
+        let hold_time = seconds(
+            "holdTime",
+            &|seconds| seconds == 0 || seconds >= 3,
+            "0s, or from 3s to 65535s",
+        );
+        let hold_time = hold_time.unwrap_or(DEFAULT_HOLD_TIME);
+        let keepalive = seconds(
+            "keepaliveTime",
+            &|seconds| seconds <= hold_time,
+            "a duration up to holdTime",
+        );
+        let connect = seconds("connectTime", &|seconds| seconds >= 1, "from 1s to 65535s");
+        let duration = |seconds: Option<u16>| {
+            Some(Duration::from_secs(
+                seconds.filter(|seconds| *seconds > 0)?.into(),
+            ))
+        };
+
+        let password = password(&spec, &mut errors);
+        let node_selectors = node_selectors(&spec, &mut errors);
+        let Some((address, (local_asn, remote_asn))) = address.zip(asns).filter(|_| errors.is_empty()) else {
+            return Err(errors);
+        };
+        Ok(Self {
+            address: SocketAddr::new(address, port),
+            source,
+            local_asn,
+            remote_asn,
+            router_id,
+            hold_time,
+            keepalive_interval: duration(keepalive),
+            connect_interval: duration(connect),
+            password,
+            graceful_restart: spec.value.flag("enableGracefulRestart"),
+            is_dual_stack: spec.value.flag("dualStackAddressFamily"),
+            advertises_pod_network: object["metadata"]["annotations"].text(ANNOTATION_POD_NETWORK) == "true",
+            node_selectors,
+        })
+    }
+
+    pub fn selects_node(&self, node: &Labels) -> bool {
+        let mut selectors = self.node_selectors.iter();
+        self.node_selectors.is_empty() || selectors.any(|selector| selector.matches_labels(Some(node)))
+    }
+
+    /// Whether the session carries routes for the address's family.
+    pub fn carries(&self, address: IpAddr) -> bool {
+        self.is_dual_stack || address.is_ipv4() == self.address.is_ipv4()
+    }
+
+    /// The settings without those that can change while the session stays established.
+    #[must_use]
+    pub fn session_settings(&self) -> Self {
+        Self {
+            advertises_pod_network: false,
+            node_selectors: Vec::new(),
+            ..self.clone()
+        }
+    }
+}
+
+/// The peer's address and the source address.
+fn addresses(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> (Option<IpAddr>, Option<IpAddr>) {
+    let unicast = |text: &str| {
+        let address = text.parse::<IpAddr>().ok()?.to_canonical();
+        let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
+        (!address.is_unspecified() && !address.is_multicast() && !is_link_local).then_some(address)
+    };
+    let field = spec.get("peerAddress");
+    errors.extend(
+        field
+            .text()
+            .is_empty()
+            .then(|| field.required("the router's IP address")),
+    );
+    let address = parsed(
+        &field,
+        unicast,
+        "a unicast IP address that is not link-local",
+        errors,
+    );
+
+    let of_family = |text: &str| {
+        unicast(text).filter(|source| address.is_none_or(|peer| peer.is_ipv4() == source.is_ipv4()))
+    };
+    let source = parsed(
+        &spec.get("sourceAddress"),
+        of_family,
+        "an IP address of the same family as peerAddress",
+        errors,
+    );
+    (address, source)
+}
+
+fn asns(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Option<(u32, RemoteAsn)> {
+    let max = u32::MAX.into();
+    let (own, peer, dynamic) = (spec.get("myASN"), spec.get("peerASN"), spec.get("dynamicASN"));
+    errors.extend(
+        own.value
+            .is_null()
+            .then(|| own.required("the cluster's AS number")),
+    );
+    let own: u32 = number(&own, 1, max, errors)?;
+    let local = number(&spec.get("localASN"), 1, max, errors).unwrap_or(own);
+
+    let remote = match (
+        number::<u32>(&peer, 0, max, errors).filter(|asn| *asn != 0),
+        dynamic.text(),
+    ) {
+        (Some(asn), "") => Ok(RemoteAsn::Exactly(asn)),
+        (None, "internal") => Ok(RemoteAsn::Exactly(local)),
+        (None, "external") => Ok(RemoteAsn::External),
+        (None, "") => Err(peer.required("the router's AS number, unless dynamicASN is set")),
+        (Some(_), _) => Err(dynamic.forbidden("may not be set together with peerASN")),
+        (None, _) => Err(dynamic.invalid("must be internal or external")),
+    };
+    Some((local, remote.map_err(|error| errors.push(error)).ok()?))
+}
+
+fn password(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Option<Password> {
+    let (inline, secret) = (spec.get("password"), spec.get("passwordSecret"));
+    let namespace = secret.get("namespace");
+    if !["", NAMESPACE_METALLB].contains(&namespace.text()) {
+        errors.push(namespace.invalid(format!("must be {NAMESPACE_METALLB}")));
+    }
+    // The error must not repeat the value.
+    if inline.text().len() > PASSWORD_BYTES_MAX {
+        errors.push(FieldError::too_long(inline.path.clone(), PASSWORD_BYTES_MAX));
+    }
+
+    match (inline.text(), secret.get("name").text()) {
+        ("", "") => None,
+        (password, "") => Some(Password::Inline(password.to_string())),
+        ("", name) => Some(Password::Secret(name.to_string())),
+        _ => {
+            errors.push(secret.forbidden("may not be set together with password"));
+            None
+        }
+    }
+}
+
+fn node_selectors(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Vec<LabelSelector> {
+    let mut selectors = Vec::new();
+    for item in spec.get("nodeSelectors").items() {
+        let typed = meta::LabelSelector::deserialize(item.value).map_err(|error| error.to_string());
+        match typed.and_then(|typed| LabelSelector::try_from(&typed).map_err(|error| error.to_string())) {
+            Ok(selector) => selectors.push(selector),
+            Err(error) => errors.push(item.invalid(error)),
+        }
+    }
+    selectors
+}

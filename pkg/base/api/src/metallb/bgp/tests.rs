@@ -1,0 +1,104 @@
+use serde_json::{Value, json};
+
+use super::*;
+use crate::metallb::layer2::Pool;
+
+fn peer(changes: Value) -> Result<Peer, String> {
+    let mut spec = json!({"myASN": 64500, "peerASN": 4_200_000_000_u32, "peerAddress": "10.0.0.1"});
+    spec.as_object_mut()
+        .unwrap()
+        .extend(changes.as_object().unwrap().clone());
+    Peer::read(&json!({ "spec": spec })).map_err(|errors| FieldError::list(&errors))
+}
+
+#[test]
+fn a_peer_has_metallbs_defaults() {
+    let read = peer(json!({})).unwrap();
+    assert_eq!(read.address.to_string(), "10.0.0.1:179");
+    assert_eq!(
+        (read.hold_time, read.remote_asn),
+        (90, RemoteAsn::Exactly(4_200_000_000))
+    );
+    assert!(!read.graceful_restart && !read.carries("fd00::1".parse().unwrap()));
+    let internal = peer(json!({"peerASN": null, "dynamicASN": "internal"})).unwrap();
+    assert_eq!(internal.remote_asn, RemoteAsn::Exactly(64500));
+}
+
+#[test]
+fn invalid_peers_are_refused_with_the_field() {
+    for (changes, expected) in [
+        (
+            json!({"myASN": 4_294_967_296_u64}),
+            "spec.myASN: Invalid value: 4294967296: must be from 1 to 4294967295",
+        ),
+        (json!({"myASN": null}), "spec.myASN: Required value"),
+        (json!({"peerASN": 0}), "spec.peerASN: Required value"),
+        (json!({"dynamicASN": "external"}), "spec.dynamicASN: Forbidden"),
+        (
+            json!({"peerAddress": "router.lan"}),
+            "spec.peerAddress: Invalid value",
+        ),
+        (json!({"peerAddress": "fe80::1"}), "not link-local"),
+        (json!({"sourceAddress": "fd00::1"}), "the same family"),
+        (json!({"holdTime": "2s"}), "spec.holdTime"),
+        (json!({"holdTime": "2147483648s"}), "spec.holdTime"),
+        (
+            json!({"holdTime": "9s", "keepaliveTime": "10s"}),
+            "spec.keepaliveTime",
+        ),
+        (json!({"vrf": "red"}), "spec.vrf: Forbidden"),
+        (
+            json!({"password": "a", "passwordSecret": {"name": "a"}}),
+            "spec.passwordSecret: Forbidden",
+        ),
+        (
+            json!({"passwordSecret": {"name": "a", "namespace": "kube-system"}}),
+            "must be metallb-system",
+        ),
+    ] {
+        let error = peer(changes).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+    let error = peer(json!({"password": "secret".repeat(14)})).unwrap_err();
+    assert!(
+        error.contains("spec.password: Too long") && !error.contains("secret"),
+        "{error}"
+    );
+}
+
+#[test]
+fn an_aggregate_stays_within_its_pool() {
+    let pool = json!({"metadata": {"namespace": "metallb-system"}, "spec": {"addresses": ["10.1.0.0/24"]}});
+    let pool = Pool::read(&serde_json::from_value(pool).unwrap())
+        .unwrap()
+        .unwrap();
+    let prefix = |length: u8| {
+        let advertisement = Advertisement::read(&json!({"spec": {"aggregationLength": length}})).unwrap();
+        advertisement.prefix("10.1.0.9".parse().unwrap(), &pool)
+    };
+    assert_eq!(prefix(24), Ok("10.1.0.0/24".parse().unwrap()));
+    assert_eq!(prefix(23), Err("10.1.0.0/23".parse().unwrap()));
+}
+
+#[test]
+fn communities_are_values_or_names() {
+    let read = |list: Value| Advertisement::read(&json!({"spec": {"communities": list}}));
+    assert_eq!(
+        read(json!(["65535:65282", "large:1:2:4294967295", "vpn"]))
+            .unwrap()
+            .communities,
+        [
+            CommunityRef::Value(Community::Standard([65535, 65282])),
+            CommunityRef::Value(Community::Large([1, 2, u32::MAX])),
+            CommunityRef::Alias("vpn".to_string())
+        ]
+    );
+    assert!(read(json!(["65536:1"])).is_err() && read(json!(vec!["1:1"; 64])).is_err());
+
+    let alias = json!({"name": "vpn", "value": "1:2"});
+    let errors = aliases(&json!({"spec": {"communities": [alias, alias]}})).unwrap_err();
+    assert_eq!(
+        FieldError::list(&errors),
+        "spec.communities[1].name: Duplicate value: \"vpn\""
+    );
+}

@@ -1,0 +1,168 @@
+//! LoadBalancer Services on the nodes' own addresses, without a pool.
+//!
+//! Only a node knows which of its ports are free. So its agent decides, and lists the result in the Node's
+//! annotation `svcnet.io/load-balancer-ports`. The node's proxy serves exactly those ports, and the controller
+//! publishes the node's address in the Service's status. A Service's author therefore cannot take a port from
+//! a program on the node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use k8s_openapi::api::core::v1::{Node, Service};
+use serde::{Deserialize, Serialize};
+
+use crate::ingress_names::{CONTROLLER, LABEL_GATEWAY, NAMESPACE};
+use crate::read::service;
+use crate::types::{ObjectKey, Protocol};
+
+/// The `loadBalancerClass` that requests the nodes' addresses.
+pub const CLASS: &str = "svcnet.io/node";
+/// The condition of each Service that the controller manages. Its message explains missing addresses.
+pub const CONDITION: &str = crate::wellknown::CONDITION_NODE_ADDRESSES;
+pub const ANNOTATION_PORTS: &str = "svcnet.io/load-balancer-ports";
+
+/// The annotations by which a Service requests a pool or an address from one.
+const POOL_ANNOTATIONS: [&str; 4] = [
+    "metallb.io/address-pool",
+    "metallb.io/loadBalancerIPs",
+    "metallb.universe.tf/address-pool",
+    "metallb.universe.tf/loadBalancerIPs",
+];
+
+/// A port and its protocol, formatted as `80/TCP`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct Port(pub u16, pub Protocol);
+
+/// What a node does for one Service.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Grant {
+    /// The Service's ports that the node forwards.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub ports: BTreeSet<Port>,
+    /// Why clients should not use the node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
+}
+
+/// The grants of a node, by `namespace/name` of the Service.
+pub type Grants = BTreeMap<String, Grant>;
+
+/// Reads a Node's annotation. An invalid one grants nothing.
+pub fn grants(node: &Node) -> Grants {
+    let annotations = node.metadata.annotations.as_ref();
+    let text = annotations.and_then(|all| all.get(ANNOTATION_PORTS));
+    text.and_then(|text| serde_json::from_str(text).ok())
+        .unwrap_or_default()
+}
+
+pub fn ports(service: &Service) -> BTreeSet<Port> {
+    service::ports(service)
+        .map(|port| Port(port.number, port.protocol))
+        .collect()
+}
+
+/// Whether the controller should give the Service the nodes' addresses. `by_default` is the server's flag
+/// `--node-load-balancer`. It does not apply to Services that request a pool, nor to those of the ingress,
+/// which listens on the nodes by itself.
+pub fn is_requested(service: &Service, by_default: bool) -> bool {
+    let meta = &service.metadata;
+    let has = |map: &Option<BTreeMap<String, String>>, key: &str| {
+        map.as_ref().is_some_and(|map| map.contains_key(key))
+    };
+    let is_exempt = || {
+        service::requested_load_balancer_ip(service).is_some()
+            || POOL_ANNOTATIONS.iter().any(|key| has(&meta.annotations, key))
+            || has(&meta.labels, LABEL_GATEWAY)
+            || ObjectKey::of(meta) == ObjectKey::new(NAMESPACE, CONTROLLER)
+    };
+    service::is_load_balancer(service)
+        && match service::load_balancer_class(service) {
+            Some(class) => class == CLASS,
+            None => by_default && !is_exempt(),
+        }
+}
+
+/// Whether the Service uses the nodes' addresses, for code that does not know the server's flags.
+pub fn is_in_use(service: &Service) -> bool {
+    is_requested(service, false)
+        || service::is_load_balancer(service) && service::condition(service, CONDITION).is_some()
+}
+
+/// The controller's reason why a Service has no node's address.
+pub fn refusal(service: &Service) -> Option<&str> {
+    let condition = service::condition(service, CONDITION)?;
+    (condition.status == "False").then_some(&condition.message)
+}
+
+impl Grant {
+    pub fn new(ports: BTreeSet<Port>, refusal: Option<String>) -> Self {
+        Self { ports, refusal }
+    }
+}
+
+impl fmt::Display for Port {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.0, self.1.as_str())
+    }
+}
+
+impl From<Port> for String {
+    fn from(port: Port) -> Self {
+        port.to_string()
+    }
+}
+
+impl TryFrom<String> for Port {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let parse = |(number, protocol): (&str, &str)| {
+            Some(Self(number.parse().ok()?, Protocol::parse(Some(protocol))?))
+        };
+        text.split_once('/').and_then(parse).ok_or("not PORT/PROTOCOL")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn the_flag_applies_to_services_that_request_nothing_else() {
+        let requested = |metadata: Value, class: Option<&str>| {
+            let service =
+                json!({"metadata": metadata, "spec": {"type": "LoadBalancer", "loadBalancerClass": class}});
+            let service: Service = from_value(service).unwrap();
+            [false, true].map(|flag| is_requested(&service, flag))
+        };
+        assert_eq!(requested(json!({}), Some(CLASS)), [true, true]);
+        assert_eq!(requested(json!({}), None), [false, true]);
+        assert_eq!(requested(json!({}), Some("example.com/other")), [false, false]);
+        assert_eq!(
+            requested(json!({"annotations": {"metallb.io/address-pool": "a"}}), None),
+            [false, false]
+        );
+        assert_eq!(
+            requested(json!({"namespace": NAMESPACE, "name": CONTROLLER}), None),
+            [false, false]
+        );
+    }
+
+    #[test]
+    fn an_invalid_annotation_grants_nothing() {
+        let read = |text: &str| {
+            grants(&from_value(json!({"metadata": {"annotations": {ANNOTATION_PORTS: text}}})).unwrap())
+        };
+        let valid = read(r#"{"default/web": {"ports": ["53/UDP"]}}"#);
+        assert_eq!(valid["default/web"].ports, [Port(53, Protocol::Udp)].into());
+        assert_eq!(
+            read(r#"{"default/web": {"ports": ["2147483648/TCP"]}}"#),
+            Grants::new()
+        );
+    }
+}
