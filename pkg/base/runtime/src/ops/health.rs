@@ -55,6 +55,17 @@ impl Health {
         component
     }
 
+    /// Sets the facts of a component that is always ready, or removes it.
+    pub(crate) fn set_optional(&self, name: &'static str, facts: Option<serde_json::Value>) {
+        match facts {
+            Some(facts) => {
+                let (ready, reason) = (true, None);
+                self.lock().insert(name, ComponentStatus { ready, reason, facts })
+            }
+            None => self.lock().remove(name),
+        };
+    }
+
     /// Whether all components are ready, and the text of `/readyz`: `[+]proxy ok`, `[-]dns failed: no address
     /// yet`.
     pub fn report(&self) -> (bool, String) {

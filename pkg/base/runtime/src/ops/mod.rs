@@ -2,6 +2,7 @@
 //! serves `/healthz`, `/livez`, `/readyz`, `/status` and `/metrics`.
 
 pub mod connections;
+pub mod feature;
 pub mod health;
 pub mod histogram;
 pub(crate) mod local_socket;

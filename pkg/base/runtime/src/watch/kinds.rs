@@ -82,8 +82,8 @@ impl Watched for PodWithRequests {
     }
 }
 
-/// The kinds of the Gateway API. They share one type, whose fields the ingress reads itself, to keep the
-/// binary small.
+/// The kinds of the Gateway API and of BGP. They share one type, whose fields the roles read themselves, to
+/// keep the binary small.
 impl Watched for DynamicObject {
     const ABSENCE: Option<&'static str> = Some(
         "some kinds of the Gateway API have no effect: the API does not serve them in their current versions, or this user \

@@ -9,8 +9,9 @@ use svcnet_api::types::Pod;
 use svcnet_api::types::pod::ContainerStatus;
 
 /// The domains of annotations that roles read.
-const ANNOTATION_DOMAINS: [&str; 5] = [
+const ANNOTATION_DOMAINS: [&str; 6] = [
     "svcnet.io",
+    "cert-manager.io",
     "kubernetes.io",
     "metallb.io",
     "metallb.universe.tf",

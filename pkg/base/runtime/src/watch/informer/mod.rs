@@ -31,6 +31,8 @@ use crate::{Health, if_any};
 const QUEUE_LENGTH: usize = 1024;
 /// Limits the memory for a list: the text of a page is buffered until all of it is decoded.
 const PAGE_LENGTH: u32 = 1000;
+/// The consequence if MetalLB's kinds without a Rust type are missing.
+const NO_BGP: &str = "no BGP: the API does not serve MetalLB's kinds for it, or this user may not list them";
 
 #[derive(Debug, Clone)]
 pub enum Change<K> {
@@ -213,7 +215,10 @@ impl Informers {
         config.field_selector = (!fields.is_empty()).then(|| fields.join(","));
         let subject = WatchedKind {
             plural: resource.plural.clone(),
-            absence: K::ABSENCE,
+            absence: match scope.resource {
+                Some(name) if name.group == svcnet_api::metallb::GROUP => Some(NO_BGP),
+                _ => K::ABSENCE,
+            },
         };
         let task = Task {
             plural: subject.plural.clone(),
