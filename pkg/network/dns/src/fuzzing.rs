@@ -13,8 +13,10 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::{Value, json};
 
 use crate::config::PodRecords;
+use crate::entries::{Entries, Resolution};
 use crate::forward::{External, Response, Source};
-use crate::wire::{Query, Rcode, Refusal, Reply, TCP_MAX, encode, encode_header_only};
+use crate::name::Name;
+use crate::wire::{Query, Rcode, RecordType, Refusal, Reply, TCP_MAX, encode, encode_header_only};
 use crate::zone::{Question, Settings, Verdict, View, Zone};
 
 /// A zone with Services of every kind.
@@ -135,6 +137,60 @@ pub fn upstream(data: &[u8]) {
     }
 }
 
+/// The first line is a name to query, and the rest a key of `coredns-custom`, of both kinds.
+pub fn corefile(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    let (name, text) = text.split_once('\n').unwrap_or_default();
+    let name: Name = name.parse().unwrap_or_else(|_| Name::root());
+    for key in ["a.server", "a.override"] {
+        let files = [(key.to_string(), text.to_string())].into();
+        let Ok((entries, _)) = Entries::parse(&files, zone().apex(), &[]) else {
+            continue;
+        };
+        for record_type in [RecordType::A, RecordType::PTR, RecordType::ANY] {
+            let message = [
+                b"\0\x01\0\0\0\x01\0\0\0\0\0\0",
+                name.wire(),
+                &record_type.0.to_be_bytes(),
+                &[0, 1],
+            ]
+            .concat();
+            let query = Query::parse(&message).expect("a valid query");
+            let question = Question {
+                name: name.wire(),
+                record_type,
+                rotation: 0,
+            };
+            let Resolution::Local(answer, _) = entries.resolve(zone(), question) else {
+                continue;
+            };
+            if let Verdict::Ours {
+                answer: own,
+                chase: None,
+                ..
+            } = zone().answer(question)
+            {
+                assert!(
+                    entries.may_apply(name.wire()) || own == answer,
+                    "the fast path differs"
+                );
+            }
+
+            let mut out = Vec::new();
+            encode(
+                &query,
+                Reply {
+                    answer: &answer,
+                    extended: None,
+                },
+                TCP_MAX,
+                &mut out,
+            );
+            Message::from_vec(&out).expect("a valid reply");
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -146,7 +202,11 @@ mod tests {
 
     #[test]
     fn seeds_pass() {
-        for (target, run) in [("dns", client as fn(&[u8])), ("dns_upstream", upstream)] {
+        for (target, run) in [
+            ("dns", client as fn(&[u8])),
+            ("dns_upstream", upstream),
+            ("corefile", corefile),
+        ] {
             over_seeds(target, run);
         }
     }

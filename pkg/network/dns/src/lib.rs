@@ -4,10 +4,13 @@
 //! Watch events update the [`zone::View`]; [`zone::View::plan`] computes what they change, and the resulting
 //! [`zone::Zone`] replaces the previous one. The threads of the [`server`] answer from the current zone
 //! without locks. [`wire`] parses and encodes messages, and `forward` queries the upstreams.
+//! `custom` follows the ConfigMap with custom `entries`, which take precedence over both.
 
 mod client_quota;
 mod clients;
 pub mod config;
+mod custom;
+mod entries;
 mod feed;
 mod forward;
 #[cfg(any(test, fuzzing))]
@@ -31,6 +34,7 @@ use svcnet_runtime::{Change, Context, Scope};
 use tokio::sync::mpsc::Receiver;
 use tokio_util::sync::CancellationToken;
 
+use custom::CustomEntries;
 use feed::Feed;
 use readiness::Readiness;
 
@@ -42,6 +46,7 @@ pub struct ConfigError(String);
 pub struct Dns {
     server: Server,
     feed: Feed,
+    custom: CustomEntries,
     /// Nodes may send queries even if the configuration restricts clients.
     nodes: Option<Receiver<Change<Node>>>,
     readiness: Readiness,
@@ -63,8 +68,10 @@ impl Dns {
             "addresses": config.addresses,
             "domain": config.cluster_domain.to_string().trim_end_matches('.'),
         }));
+        let server = Server::new(config.clone());
         Ok(Self {
-            server: Server::new(config),
+            custom: CustomEntries::subscribe(&config, ctx, server.publisher()),
+            server,
             feed,
             nodes,
             readiness: Readiness::new(component),
@@ -73,7 +80,8 @@ impl Dns {
     }
 
     /// Serves until shutdown. Leaves the cluster DNS addresses on the node.
-    pub async fn run(self) -> Result<(), ConfigError> {
+    pub async fn run(mut self) -> Result<(), ConfigError> {
+        self.custom.restore().await;
         let clients = self.server.clients();
         let following = async {
             if let Some(nodes) = self.nodes {
@@ -82,6 +90,7 @@ impl Dns {
         };
         tokio::join!(
             following,
+            self.shutdown.run_until_cancelled(self.custom.follow()),
             self.feed.run(
                 self.server.publisher(),
                 self.readiness.clone(),

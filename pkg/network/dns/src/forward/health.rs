@@ -51,7 +51,7 @@ impl Forwarder {
             let down = self.0.upstreams.load().iter().any(|upstream| upstream.is_down());
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                _ = reread.tick() => self.load(&mut loaded),
+                _ = reread.tick(), if self.0.id == 0 => self.load(&mut loaded),
                 _ = loops.tick() => self.probe(Upstream::is_looping, Self::probe_loop),
                 () = self.0.upstream_failed.notified() => {
                     self.probe(Upstream::is_down, Self::probe_loop);
@@ -63,8 +63,10 @@ impl Forwarder {
                     self.probe(|upstream| upstream.is_down() && !upstream.is_looping(), Self::probe_health);
                 }
             }
-            let (positive, negative) = self.0.cache.count();
-            stats::cache_entries(positive, negative);
+            if self.0.id == 0 {
+                let (positive, negative) = self.0.cache.count();
+                stats::cache_entries(positive, negative);
+            }
         }
     }
 

@@ -5,9 +5,10 @@ use crate::wire::{CLASS_IN, Query, RecordType, UDP_MAX};
 const DNSSEC_OK: u8 = 1;
 const CHECKING_DISABLED: u8 = 2;
 
-/// Name, type and class in wire format, then a byte with the two flags that change the answer.
+/// Name, type and class in wire format, then a byte with the two flags that change the answer; and
+/// the forwarder.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Lookup(Box<[u8]>);
+pub(crate) struct Lookup(Box<[u8]>, u64);
 
 impl Lookup {
     /// A client's query for `name`: the queried name, or the target of an alias.
@@ -25,7 +26,11 @@ impl Lookup {
 
     fn from_parts(name: &[u8], record_type: RecordType, class: u16, flags: u8) -> Self {
         let numbers = [record_type.0.to_be_bytes(), class.to_be_bytes()].concat();
-        Self([name, &numbers, &[flags]].concat().into())
+        Self([name, &numbers, &[flags]].concat().into(), 0)
+    }
+
+    pub(super) fn via(self, forwarder: u64) -> Self {
+        Self(self.0, forwarder)
     }
 
     /// The question section.

@@ -30,7 +30,7 @@ use crate::stats;
 use crate::wire::Query;
 use cache::Cache;
 use exchange::exchange;
-pub(crate) use lookup::Lookup;
+use lookup::Lookup;
 pub(crate) use request_handler::{External, Source};
 pub(crate) use response::Response;
 use upstream::Upstream;
@@ -78,7 +78,10 @@ pub(crate) struct Forwarder(Arc<Inner>);
 
 struct Inner {
     upstreams: ArcSwap<Vec<Arc<Upstream>>>,
-    cache: Cache,
+    /// Shared by all forwarders, so that their number does not multiply the memory.
+    cache: Arc<Cache>,
+    /// Separates this forwarder's responses in the cache. 0 for the node's resolvers.
+    id: u64,
     pending: ClientQuota,
     /// Queries that are waiting for an upstream response.
     in_flight: Mutex<HashMap<Lookup, watch::Receiver<Option<Outcome>>>>,
@@ -99,7 +102,8 @@ impl Forwarder {
     pub(crate) fn new(config: &Config) -> Self {
         Self(Arc::new(Inner {
             upstreams: ArcSwap::default(),
-            cache: Cache::default(),
+            cache: Arc::default(),
+            id: 0,
             pending: ClientQuota::new(config.concurrent_max),
             in_flight: Mutex::default(),
             upstream_failed: Notify::new(),
@@ -107,6 +111,26 @@ impl Forwarder {
             resolv_conf: config.resolv_conf.clone(),
             own_addresses: config.listen(),
         }))
+    }
+
+    /// A forwarder for the resolvers of a custom zone. It shares the cache and the limit on pending queries.
+    pub(crate) fn with_upstreams(&self, upstreams: Vec<SocketAddr>) -> Self {
+        Self(Arc::new(Inner {
+            upstreams: ArcSwap::default(),
+            cache: self.0.cache.clone(),
+            id: rand::random::<u64>().max(1),
+            pending: self.0.pending.clone(),
+            in_flight: Mutex::default(),
+            upstream_failed: Notify::new(),
+            configured: Some(upstreams),
+            resolv_conf: PathBuf::new(),
+            own_addresses: Vec::new(),
+        }))
+    }
+
+    /// A client's query for `name`: the queried name, a rewritten one, or the target of an alias.
+    pub(crate) fn lookup(&self, query: &Query<'_>, name: &[u8]) -> Lookup {
+        Lookup::new(query, name).via(self.0.id)
     }
 
     pub(crate) fn cached(&self, lookup: &Lookup) -> Option<Arc<Response>> {

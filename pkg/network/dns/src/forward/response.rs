@@ -53,18 +53,24 @@ impl Response {
     }
 
     /// Adds the upstream's records, response code, and AD and TC flags to a reply. The query may be for the
-    /// same name in any letter case, or for an alias in the cluster zone that points to it.
+    /// same name in any letter case, for an alias that points to it, or for a name that was rewritten to it.
     pub(crate) fn add_to(&self, reply: &mut Message) {
         // This cannot fail: the message was parsed before.
         let Ok(answer) = Message::from_vec(&self.bytes) else {
             return;
         };
         let age = u32::try_from(self.received.elapsed().as_secs()).unwrap_or(u32::MAX);
-        let question = reply.queries.first().map(Question::name);
+        let alias = reply.answers.last().and_then(|record| match &record.data {
+            RData::CNAME(target) => Some(&target.0),
+            _ => None,
+        });
+        let expected = alias.or(reply.queries.first().map(Question::name)).cloned();
+        let queried = answer.queries.first().map(Question::name);
+        let is_rewritten = queried != expected.as_ref();
         let for_client = |mut record: Record| {
             record.decrement_ttl(age);
-            // Preserve the client's letter case.
-            if let Some(name) = question.filter(|name| **name == record.name) {
+            // Restore the client's name, in its letter case.
+            if let Some(name) = expected.as_ref().filter(|_| queried == Some(&record.name)) {
                 record.name = name.clone();
             }
             record
@@ -76,7 +82,7 @@ impl Response {
         reply
             .additionals
             .extend(answer.additionals.into_iter().map(for_client));
-        reply.metadata.authentic_data = answer.metadata.authentic_data;
+        reply.metadata.authentic_data = answer.metadata.authentic_data && !is_rewritten;
         reply.metadata.truncation = answer.metadata.truncation;
         // Extended codes concern only the exchange with the upstream. Their low bits alone have another
         // meaning: BADVERS (16) would become NOERROR (RFC 6891, 6.1.3).

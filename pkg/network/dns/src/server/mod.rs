@@ -22,7 +22,7 @@ mod udp;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use svcnet_runtime::Health;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -30,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::clients::Clients;
 use crate::config::Config;
+use crate::entries::Entries;
 use crate::forward::Forwarder;
 use crate::handover::Inherited;
 use crate::readiness::Readiness;
@@ -39,6 +40,7 @@ use crate::zone::{Settings, Zone};
 
 use listen::Binder;
 pub use redirect::TABLE as NFT_TABLE;
+use respond::Custom;
 pub(crate) use respond::Handler;
 use stopped::ReleasedSockets;
 
@@ -65,6 +67,7 @@ impl Server {
             zone: ArcSwap::from_pointee(Zone::empty(settings)),
             synced: watch::Sender::new(false),
             forwarder: Forwarder::new(&config),
+            custom: ArcSwapOption::empty(),
             clients: Arc::new(Clients::new(&config)),
         };
         Self {
@@ -146,6 +149,15 @@ pub struct Publisher(Arc<Handler>);
 impl Publisher {
     pub fn current(&self) -> Arc<Zone> {
         self.0.zone.load_full()
+    }
+
+    /// Replaces the custom entries. The health checks of their resolvers run until `stop` is cancelled.
+    pub(crate) fn publish_entries(&self, entries: Option<Entries>, stop: &CancellationToken) {
+        let custom = entries.map(|entries| Arc::new(Custom::new(entries.into(), &self.0.forwarder)));
+        if let Some(custom) = &custom {
+            custom.start(stop);
+        }
+        self.0.custom.store(custom);
     }
 
     pub fn publish(&self, zone: Zone) {

@@ -4,13 +4,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use futures::FutureExt;
 use hickory_server::net::xfer::Protocol;
 use tokio::sync::watch;
 
 use crate::clients::Clients;
-use crate::forward::{External, Forwarder, Lookup, Source};
+use crate::entries::{Entries, Resolution, Resolvers};
+use crate::forward::{External, Forwarder, Source};
 use crate::stats::{Cached, Counters, Domain};
 use crate::wire::{
     self, Answer, CLASS_IN, Extended, Query, Rcode, RecordType, Refusal, Reply, TCP_MAX, encode,
@@ -24,7 +25,38 @@ pub(crate) struct Handler {
     /// Whether the zone is complete.
     pub(crate) synced: watch::Sender<bool>,
     pub(crate) forwarder: Forwarder,
+    pub(crate) custom: ArcSwapOption<Custom>,
     pub(crate) clients: Arc<Clients>,
+}
+
+pub(crate) struct Custom {
+    pub(crate) entries: Arc<Entries>,
+    /// One for each of the entries' lists of resolvers.
+    pub(crate) forwarders: Vec<Forwarder>,
+}
+
+impl Custom {
+    pub(crate) fn new(entries: Arc<Entries>, default: &Forwarder) -> Self {
+        let lists = entries.resolvers().iter();
+        let forwarders = lists.map(|list| default.with_upstreams(list.clone())).collect();
+        Self { entries, forwarders }
+    }
+
+    /// Starts the forwarders. Their health checks run until `stop` is cancelled.
+    pub(crate) fn start(&self, stop: &tokio_util::sync::CancellationToken) {
+        for forwarder in &self.forwarders {
+            let (upstreams, forwarder, stop) = (forwarder.start(), forwarder.clone(), stop.clone());
+            svcnet_runtime::task::spawn(async move { forwarder.monitor(upstreams, stop).await });
+        }
+    }
+}
+
+/// A name to query upstream.
+struct Upstream<'a> {
+    forwarder: &'a Forwarder,
+    /// The records that lead from the queried name to this one, unless it was rewritten.
+    aliases: Option<Answer>,
+    name: &'a [u8],
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -90,13 +122,7 @@ impl Handler {
             Ok(query) => query,
             Err(refusal) => return refuse(refusal, message, counters, out),
         };
-        let limit = limit(&query, client.protocol);
-        if let Some((rcode, extended)) = self.refusal(&query, client.address.ip()) {
-            counters.request(Domain::Rest, query.record_type);
-            counters.response(Domain::Rest, rcode);
-            let answer = &Answer::empty(rcode, false);
-            let extended = Some(&extended);
-            encode(&query, Reply { answer, extended }, limit, out);
+        if self.refuses(&query, client, counters, out) {
             return Outcome::Reply;
         }
         let question = Question {
@@ -105,32 +131,108 @@ impl Handler {
             // The ID varies between queries, and is cheaper than a random number.
             rotation: u32::from(query.id()),
         };
-        match zone.answer(question) {
-            Verdict::Elsewhere => self.forward(&query, None, query.name(), client, counters, out),
-            Verdict::Ours {
-                answer,
-                chase: Some(target),
-                ..
-            } => self.forward(&query, Some(answer), target.wire(), client, counters, out),
-            Verdict::Ours {
-                answer,
-                reason,
-                chase: None,
-            } => {
-                counters.request(Domain::Cluster, query.record_type);
-                counters.response(Domain::Cluster, answer.rcode);
-                tracing::trace!(?query, ?reason, "answered from the zone");
-                let (answer, extended) = (&answer, extended(reason));
-                let extended = extended.as_ref();
-                encode(&query, Reply { answer, extended }, limit, out);
-                Outcome::Reply
+        let custom = self.custom.load();
+        let custom = custom.as_deref();
+        let skips_entries = custom.is_none_or(|custom| !custom.entries.may_apply(question.name));
+        let verdict = skips_entries.then(|| zone.answer(question));
+        let resolution = match (verdict, custom) {
+            (
+                Some(Verdict::Ours {
+                    answer,
+                    reason,
+                    chase: None,
+                }),
+                _,
+            ) => Resolution::Local(answer, reason),
+            (_, Some(custom)) => custom.entries.resolve(zone, question),
+            (
+                Some(Verdict::Ours {
+                    answer,
+                    chase: Some(name),
+                    ..
+                }),
+                None,
+            ) => Resolution::Forward {
+                aliases: Some(answer),
+                name,
+                resolvers: Resolvers::Default,
+            },
+            (_, None) => {
+                let upstream = self.upstream(None, Resolvers::Default, None, query.name());
+                return self.forward(&query, upstream, client, counters, out);
             }
+        };
+        let (answer, reason) = match resolution {
+            Resolution::Local(answer, reason) => (answer, reason),
+            Resolution::Forward {
+                aliases,
+                name,
+                resolvers,
+            } => {
+                let upstream = self.upstream(custom, resolvers, aliases, name.wire());
+                return self.forward(&query, upstream, client, counters, out);
+            }
+        };
+
+        let is_of_cluster = skips_entries || question.name.ends_with(zone.apex().wire());
+        let domain = if is_of_cluster {
+            Domain::Cluster
+        } else {
+            Domain::Rest
+        };
+        counters.request(domain, query.record_type);
+        counters.response(domain, answer.rcode);
+        tracing::trace!(?query, ?reason, "answered from the zone");
+        let (answer, extended) = (&answer, extended(reason));
+        let (extended, limit) = (extended.as_ref(), limit(&query, client.protocol));
+        encode(&query, Reply { answer, extended }, limit, out);
+        Outcome::Reply
+    }
+
+    /// Writes the response if the client or its query is not served.
+    #[inline]
+    fn refuses(&self, query: &Query<'_>, client: Client, counters: &mut Counters, out: &mut Vec<u8>) -> bool {
+        let Some((rcode, extended)) = self.refusal(query, client.address.ip()) else {
+            return false;
+        };
+        counters.request(Domain::Rest, query.record_type);
+        counters.response(Domain::Rest, rcode);
+        let (answer, extended) = (&Answer::empty(rcode, false), Some(&extended));
+        encode(
+            query,
+            Reply { answer, extended },
+            limit(query, client.protocol),
+            out,
+        );
+        true
+    }
+
+    fn upstream<'a>(
+        &'a self,
+        custom: Option<&'a Custom>,
+        resolvers: Resolvers,
+        aliases: Option<Answer>,
+        name: &'a [u8],
+    ) -> Upstream<'a> {
+        let forwarder = match (resolvers, custom) {
+            (Resolvers::Listed(index), Some(custom)) => &custom.forwarders[index],
+            _ => &self.forwarder,
+        };
+        Upstream {
+            forwarder,
+            aliases,
+            name,
         }
     }
 
     /// Why a query is refused regardless of its name, if it is.
     fn refusal(&self, query: &Query<'_>, client: IpAddr) -> Option<(Rcode, Extended)> {
         let is_loop_probe = self.forwarder.is_loop_probe(query);
+        if is_loop_probe && let Some(custom) = &*self.custom.load() {
+            for forwarder in &custom.forwarders {
+                forwarder.is_loop_probe(query);
+            }
+        }
         let (rcode, code, text) = match query.record_type {
             _ if !self.clients.allows(client) => {
                 self.clients.refused(client);
@@ -154,19 +256,21 @@ impl Handler {
         Some((rcode, Extended { code, text }))
     }
 
-    /// Answers from the cache, or makes the query wait for an upstream. `name` is the queried name or the
-    /// target of `aliases`.
+    /// Answers from the cache, or makes the query wait for an upstream.
     fn forward(
         &self,
         query: &Query<'_>,
-        aliases: Option<Answer>,
-        name: &[u8],
+        Upstream {
+            forwarder,
+            aliases,
+            name,
+        }: Upstream<'_>,
         client: Client,
         counters: &mut Counters,
         out: &mut Vec<u8>,
     ) -> Outcome {
-        let lookup = Lookup::new(query, name);
-        let cached = self.forwarder.cached(&lookup);
+        let lookup = forwarder.lookup(query, name);
+        let cached = forwarder.cached(&lookup);
         // An ExternalName Service counts as a name of the cluster.
         let domain = aliases.as_ref().map_or(Domain::Rest, |_| Domain::Cluster);
         counters.request(domain, query.record_type);
@@ -176,8 +280,8 @@ impl Handler {
         }));
         let source = match cached {
             Some(response) => Source::Known(Ok(response)),
-            None => match self.forwarder.admit(client.address.ip()) {
-                Ok(permit) => Source::Upstreams(self.forwarder.clone(), lookup, permit),
+            None => match forwarder.admit(client.address.ip()) {
+                Ok(permit) => Source::Upstreams(forwarder.clone(), lookup, permit),
                 Err(failure) => Source::Known(Err(failure)),
             },
         };

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::{Handler, tcp, udp};
+use super::{Custom, Handler, tcp, udp};
 use crate::config::Config;
 use crate::forward::Forwarder;
 
@@ -46,11 +46,15 @@ pub(super) async fn finish(config: &Config, handler: &Handler, stopped: Vec<Rele
     }
 
     if let Some(handover) = handover {
+        // The tasks of the other forwarders stop with this runtime.
+        let forwarder = Forwarder::new(config);
+        let custom = handler.custom.load_full();
+        let custom = custom.map(|custom| Arc::new(Custom::new(custom.entries.clone(), &forwarder)));
         let handler = Handler {
             zone: ArcSwap::new(handler.zone.load_full()),
             synced: watch::Sender::new(true),
-            // The tasks of the other forwarder stop with this runtime.
-            forwarder: Forwarder::new(config),
+            forwarder,
+            custom: custom.into(),
             clients: handler.clients.clone(),
         };
         let serving = serve_until_released(handover.part.clone(), Arc::new(handler), sockets);
@@ -68,6 +72,9 @@ async fn serve_until_released(
 ) {
     let released = CancellationToken::new();
     let upstreams = handler.forwarder.start();
+    if let Some(custom) = handler.custom.load_full() {
+        custom.start(&released);
+    }
     let mut listeners = JoinSet::new();
     for (address, udp, tcp) in sockets {
         for socket in udp {

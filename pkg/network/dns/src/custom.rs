@@ -1,0 +1,213 @@
+//! Follows the ConfigMap `kube-system/coredns-custom`, and reports what is wrong with it.
+//!
+//! The last valid content is saved. It stays in effect while the ConfigMap is invalid, also across restarts,
+//! and applies before the first query after a start, so that private names never reach public resolvers.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use k8s_openapi::api::core::v1::ConfigMap;
+use svcnet_api::types::ObjectKey;
+use svcnet_api::wellknown::{CONFIG_MAP_CUSTOM_DNS, NAMESPACE_SYSTEM};
+use svcnet_runtime::events::{Recorder, reference};
+use svcnet_runtime::feature::{Feature, Problem, ProblemId};
+use svcnet_runtime::{Change, Context, Index, Scope};
+use tokio::sync::mpsc::Receiver;
+use tokio_util::sync::CancellationToken;
+
+use crate::config::Config;
+use crate::entries::Entries;
+use crate::name::Name;
+use crate::server::Publisher;
+
+/// The number of ignored lines to report. An object gets a burst of 25 Events.
+const REPORTED_MAX: usize = 20;
+const MESSAGE_CHARS_MAX: usize = 400;
+
+type Files = BTreeMap<String, String>;
+
+#[derive(Debug, Clone, PartialEq)]
+struct Source {
+    uid: String,
+    files: Result<Files, String>,
+}
+
+pub(crate) struct CustomEntries {
+    context: Context,
+    changes: Receiver<Change<ConfigMap>>,
+    apex: Name,
+    own_addresses: Vec<SocketAddr>,
+    publisher: Publisher,
+    /// Stops the health checks of the current entries' resolvers.
+    health_checks: CancellationToken,
+    in_effect: Files,
+    summary: Option<String>,
+    ignored: Vec<String>,
+}
+
+impl CustomEntries {
+    pub(crate) fn subscribe(config: &Config, context: &Context, publisher: Publisher) -> Self {
+        let scope = Scope {
+            namespace: Some(NAMESPACE_SYSTEM.to_string()),
+            fields: Some(format!("metadata.name={CONFIG_MAP_CUSTOM_DNS}")),
+            ..Scope::default()
+        };
+        Self {
+            context: context.clone(),
+            changes: context.informers.subscribe(scope),
+            apex: config.cluster_domain.clone(),
+            own_addresses: config.listen(),
+            publisher,
+            health_checks: CancellationToken::new(),
+            in_effect: Files::new(),
+            summary: None,
+            ignored: Vec::new(),
+        }
+    }
+
+    /// Applies the saved entries of the previous process.
+    pub(crate) async fn restore(&mut self) {
+        let saved = std::fs::read(self.path()).ok();
+        if let Some(files) = saved.and_then(|bytes| serde_json::from_slice(&bytes).ok())
+            && let Err(reason) = self.apply(files).await
+        {
+            tracing::warn!(reason, "cannot use the saved custom DNS entries");
+        }
+    }
+
+    /// Runs until the watch is closed.
+    pub(crate) async fn follow(mut self) {
+        let key = ObjectKey::new(NAMESPACE_SYSTEM, CONFIG_MAP_CUSTOM_DNS);
+        let (mut index, mut recorder) = (Index::default(), None);
+        while let Some(change) = self.changes.recv().await {
+            let was_synced = index.is_synced();
+            let is_changed = !index.take(change, |map| Some(Source::of(map))).is_empty();
+            if was_synced && !is_changed || index.is_unknown(&key) {
+                continue;
+            }
+
+            let (uid, files) = match index.get(&key).cloned() {
+                Some(Source { uid, files }) => (uid, files),
+                None => (String::new(), Ok(Files::new())),
+            };
+            let result = match files {
+                Ok(files) => self.apply_and_save(files).await,
+                Err(error) => Err(error),
+            };
+
+            let problems = self.problems(&key, result.err());
+            for problem in &problems {
+                tracing::warn!(reason = problem.cause, "a custom DNS entry is not in effect");
+                let reason = match problem.id {
+                    ProblemId::DnsEntriesInvalid => "InvalidEntries",
+                    _ => "EntryIgnored",
+                };
+                let recorder: &Recorder = recorder.get_or_insert_with(|| self.start_recorder());
+                recorder.warning(
+                    reference::<ConfigMap>(&key, uid.as_str()),
+                    reason,
+                    problem.cause.as_str(),
+                );
+            }
+            let state = self
+                .summary
+                .iter()
+                .map(|summary| format!("DNS entries from {key}: {summary}"));
+            Feature::new(state.collect(), problems).report(&self.context.health, "dns-entries");
+        }
+    }
+
+    fn path(&self) -> PathBuf {
+        self.context.data_dir.join("cache").join("dns-entries.json")
+    }
+
+    async fn apply(&mut self, files: Files) -> Result<(), String> {
+        let (apex, own) = (self.apex.clone(), self.own_addresses.clone());
+        // Compiling many regular expressions takes a while.
+        let parsing =
+            svcnet_runtime::task::spawn_blocking(move || (Entries::parse(&files, &apex, &own), files));
+        let (parsed, files) = parsing.await.map_err(|error| error.to_string())?;
+        let (entries, ignored) = parsed?;
+
+        let entries = (!files.is_empty()).then_some(entries);
+        self.summary = entries.as_ref().map(Entries::summary);
+        tracing::info!(entries = self.summary, "applied the custom DNS entries");
+        std::mem::replace(&mut self.health_checks, self.context.shutdown.child_token()).cancel();
+        self.publisher.publish_entries(entries, &self.health_checks);
+        (self.in_effect, self.ignored) = (files, ignored);
+        Ok(())
+    }
+
+    async fn apply_and_save(&mut self, files: Files) -> Result<(), String> {
+        if files == self.in_effect {
+            return Ok(());
+        }
+        self.apply(files).await?;
+
+        let saved = if self.in_effect.is_empty() {
+            svcnet_files::remove(&self.path())
+        } else {
+            let json = serde_json::to_vec(&self.in_effect).unwrap_or_default();
+            svcnet_files::replace(&self.path(), &json, svcnet_files::PRIVATE)
+        };
+        if let Err(error) = saved {
+            tracing::warn!(%error, "cannot save the custom DNS entries for the next start");
+        }
+        Ok(())
+    }
+
+    fn problems(&self, key: &ObjectKey, error: Option<String>) -> Vec<Problem> {
+        let problem = |id, text: &str, suffix: &str| {
+            let text: String = text.chars().take(MESSAGE_CHARS_MAX).collect();
+            let remedy = format!("kubectl -n {} edit configmap {}", key.namespace, key.name);
+            Problem::new(
+                id,
+                ("ConfigMap", &key.to_string()),
+                format!("{key}: {text}{suffix}"),
+                &remedy,
+            )
+        };
+        if let Some(error) = error {
+            return vec![problem(
+                ProblemId::DnsEntriesInvalid,
+                &error,
+                ". The last valid entries stay in effect",
+            )];
+        }
+
+        let more = self.ignored.len().saturating_sub(REPORTED_MAX);
+        let more = (more > 0).then(|| format!("{more} more lines have no effect"));
+        let listed = self.ignored.iter().take(REPORTED_MAX).chain(&more);
+        listed
+            .map(|text| problem(ProblemId::DnsEntryIgnored, text, ""))
+            .collect()
+    }
+
+    fn start_recorder(&self) -> Recorder {
+        let (recorder, notices) = Recorder::new("svcnet-dns");
+        let node = Some(self.context.node_name.clone());
+        svcnet_runtime::task::spawn(notices.write(self.context.client.clone(), node));
+        recorder
+    }
+}
+
+impl Source {
+    /// `kubectl create configmap --from-file` puts files that are not UTF-8 into `binaryData`.
+    fn of(map: &ConfigMap) -> Self {
+        let text = map
+            .data
+            .iter()
+            .flatten()
+            .map(|(key, text)| Ok((key.clone(), text.clone())));
+        let binary = map.binary_data.iter().flatten().map(|(key, bytes)| {
+            let text =
+                svcnet_text::decode(&bytes.0).map_err(|_| format!("{key} is not text: save it as UTF-8"))?;
+            Ok((key.clone(), text.to_string()))
+        });
+        Self {
+            uid: map.metadata.uid.clone().unwrap_or_default(),
+            files: text.chain(binary).collect(),
+        }
+    }
+}

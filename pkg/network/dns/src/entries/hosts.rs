@@ -1,0 +1,152 @@
+//! The `hosts` directive: static addresses and their reverse names.
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
+
+use super::syntax::{self, Directive, Remark};
+use super::zones;
+use crate::name::Name;
+use crate::wire::{Answer, Data, Owner, Rcode, Record, RecordType};
+
+/// CoreDNS's default, in seconds.
+const DEFAULT_TTL: u32 = 3600;
+/// Where k3s mounts the ConfigMap.
+const DIRECTORY: &str = "/etc/coredns/custom/";
+
+#[derive(Debug, Default)]
+pub(super) struct Hosts {
+    /// Records by name in wire format.
+    records: HashMap<Box<[u8]>, Vec<(u32, Data)>>,
+    /// Zones in which an unknown name gets SERVFAIL, except those in `fallthrough`.
+    zones: Vec<Name>,
+    fallthrough: Vec<Name>,
+}
+
+/// The key of the ConfigMap that a `hosts` directive reads.
+pub(super) fn file_key(directive: &Directive) -> Option<&str> {
+    directive.args.first()?.strip_prefix(DIRECTORY)
+}
+
+impl Hosts {
+    /// Adds the entries of a directive. `block_zones` is empty for an override, which always falls through.
+    pub(super) fn add(
+        &mut self,
+        directive: &Directive,
+        block_zones: &[Name],
+        files: &BTreeMap<String, String>,
+        ignored: &mut Vec<Remark>,
+    ) -> Result<(), Remark> {
+        let (mut ttl, mut has_reverse, mut entries) = (DEFAULT_TTL, true, Vec::new());
+        for option in &directive.block {
+            match (option.name.as_str(), &option.args[..]) {
+                ("fallthrough", _) => self.fallthrough.extend(zones::fallthrough(option)?),
+                ("no_reverse", []) => has_reverse = false,
+                ("reload", _) => {}
+                ("ttl", [seconds]) => {
+                    let valid = seconds.parse::<u16>().ok().filter(|seconds| *seconds > 0);
+                    ttl = valid
+                        .ok_or_else(|| option.remark("must be from 1 to 65535 seconds"))?
+                        .into();
+                }
+                _ => entries.push(entry(option)?),
+            }
+        }
+
+        if let Some(key) = file_key(directive) {
+            let missing = || directive.remark(format_args!("the ConfigMap has no key {key:?}: add it"));
+            let in_file = |remark| directive.remark(format_args!("{key}, {remark}"));
+            for line in syntax::parse(files.get(key).ok_or_else(missing)?).map_err(in_file)? {
+                entries.push(entry(&line).map_err(in_file)?);
+            }
+        } else if let Some(path) = directive.args.first() {
+            let text = format_args!(
+                "the file {path:?} is not read: only keys of this ConfigMap are, as {DIRECTORY}KEY"
+            );
+            ignored.push(directive.remark(text));
+        }
+
+        let own_zones = zones::parse(directive, directive.args.iter().skip(1).map(String::as_str))?;
+        for (address, name) in entries
+            .iter()
+            .flat_map(|(ip, names)| names.iter().map(move |name| (ip, name)))
+        {
+            if !own_zones.is_empty() && zones::containing(&own_zones, name.wire()).is_none() {
+                continue;
+            }
+            let data = match address {
+                IpAddr::V4(ip) => Data::A(*ip),
+                IpAddr::V6(ip) => Data::Aaaa(*ip),
+            };
+            self.insert(name, ttl, data);
+            if has_reverse {
+                self.insert(
+                    &zones::reverse(*address, usize::MAX),
+                    ttl,
+                    Data::Ptr(name.clone()),
+                );
+            }
+        }
+
+        if !block_zones.is_empty() {
+            self.zones.extend_from_slice(if own_zones.is_empty() {
+                block_zones
+            } else {
+                &own_zones
+            });
+        }
+        Ok(())
+    }
+
+    fn insert(&mut self, name: &Name, ttl: u32, data: Data) {
+        self.records
+            .entry(name.wire().into())
+            .or_default()
+            .push((ttl, data));
+    }
+
+    /// The number of names, without reverse names.
+    pub(super) fn count(&self) -> usize {
+        let names = self.records.values();
+        names
+            .filter(|records| !matches!(records.first(), Some((_, Data::Ptr(_)))))
+            .count()
+    }
+
+    pub(super) fn has_name_in(&self, zone: &Name) -> bool {
+        self.records.keys().any(|name| zones::is_within(name, zone))
+    }
+
+    /// Returns `None` to continue with the next source.
+    pub(super) fn answer(&self, name: &[u8], record_type: RecordType) -> Option<Answer> {
+        let known = self.records.get(name);
+        let matching = known.into_iter().flatten();
+        let matching = matching.filter(|(_, data)| data.record_type() == record_type);
+        let records: Vec<Record> = matching
+            .map(|(ttl, data)| Record {
+                owner: Owner::Question,
+                ttl: *ttl,
+                data: data.clone(),
+            })
+            .collect();
+        if records.is_empty() && record_type == RecordType::PTR {
+            return None;
+        }
+        if known.is_some() {
+            let answer = Answer::empty(Rcode::NoError, true);
+            return Some(Answer { records, ..answer });
+        }
+
+        // Like CoreDNS, which has no SOA record for an NXDOMAIN here.
+        let is_final = zones::containing(&self.zones, name).is_some()
+            && zones::containing(&self.fallthrough, name).is_none();
+        is_final.then(|| Answer::empty(Rcode::ServFail, false))
+    }
+}
+
+fn entry(line: &Directive) -> Result<(IpAddr, Vec<Name>), Remark> {
+    let address = line.name.parse().ok().filter(|_| !line.args.is_empty());
+    let address =
+        address.ok_or_else(|| line.remark("expected ADDRESS NAME..., as in 192.168.1.20 nas.example.com"))?;
+    let names = line.args.iter().map(|word| zones::name(line, word));
+    Ok((address, names.collect::<Result<_, _>>()?))
+}

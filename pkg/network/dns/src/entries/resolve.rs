@@ -1,0 +1,138 @@
+//! Answers a question from the entries and the cluster zone, and follows aliases between them.
+
+use super::forward::Target;
+use super::template::Outcome;
+use super::{Block, Entries, rewrite, zones};
+use crate::name::Name;
+use crate::wire::{Answer, Data, Owner, Rcode, RecordType};
+use crate::zone::{Question, Reason, Verdict, Zone};
+
+/// A longer chain of aliases counts as a loop.
+const ALIASES_MAX: usize = 8;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Resolution {
+    Local(Answer, Reason),
+    Forward {
+        /// The CNAME records that precede the upstream's.
+        aliases: Option<Answer>,
+        name: Name,
+        resolvers: Resolvers,
+    },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Resolvers {
+    Default,
+    /// An index into [`Entries::resolvers`].
+    Listed(usize),
+}
+
+enum Step {
+    /// An answer, and the target of its last alias if that remains to be resolved.
+    Answer(Answer, Reason, Option<Name>),
+    Forward(Name, Resolvers),
+}
+
+impl Step {
+    fn failure() -> Self {
+        Self::Answer(Answer::empty(Rcode::ServFail, false), Reason::Found, None)
+    }
+}
+
+impl Entries {
+    pub(crate) fn resolve(&self, zone: &Zone, question: Question<'_>) -> Resolution {
+        let mut chain: Option<(Answer, Name)> = None;
+        for _ in 0..=ALIASES_MAX {
+            let name = chain.as_ref().map_or(question.name, |(_, target)| target.wire());
+            let (mut answer, reason, next) = match self.step(zone, Question { name, ..question }) {
+                Step::Answer(answer, reason, next) => (answer, reason, next),
+                Step::Forward(name, resolvers) => {
+                    let aliases = chain.map(|(aliases, _)| aliases);
+                    return Resolution::Forward {
+                        aliases,
+                        name,
+                        resolvers,
+                    };
+                }
+            };
+
+            if let Some((aliases, target)) = chain.take() {
+                let records = answer
+                    .records
+                    .iter_mut()
+                    .chain(&mut answer.authority)
+                    .chain(&mut answer.additional);
+                for record in records.filter(|record| record.owner == Owner::Question) {
+                    record.owner = Owner::Name(target.clone());
+                }
+                answer.records.splice(0..0, aliases.records);
+            }
+            match next {
+                Some(target) => chain = Some((answer, target)),
+                None => return Resolution::Local(answer, reason),
+            }
+        }
+        Resolution::Local(Answer::empty(Rcode::ServFail, false), Reason::AliasLoop)
+    }
+
+    /// The server block of a name; `None` for the default block.
+    fn block_of(&self, name: &[u8]) -> Option<&Block> {
+        let mut own = zones::ancestors(name).take_while(|zone| *zone != self.apex.wire());
+        self.blocks.get(*own.find_map(|zone| self.by_zone.get(zone))?)
+    }
+
+    fn step(&self, zone: &Zone, question: Question<'_>) -> Step {
+        let own_block = self.block_of(question.name);
+        let block = own_block.unwrap_or(&self.default);
+        let Ok(rewritten) = rewrite::apply(&block.rewrites, question.name) else {
+            return Step::failure();
+        };
+        let name = rewritten.as_ref().map_or(question.name, Name::wire);
+        let record_type = question.record_type;
+
+        for template in &block.templates {
+            match template.answer(name, record_type) {
+                Outcome::Answer(answer) => {
+                    let alias = match answer.records.last().map(|record| &record.data) {
+                        Some(Data::Cname(target)) => Some(target.clone()),
+                        _ => None,
+                    };
+                    let wants_address = [RecordType::A, RecordType::AAAA].contains(&record_type);
+                    return Step::Answer(answer, Reason::Found, alias.filter(|_| wants_address));
+                }
+                Outcome::NoMatch if !zones::is_within(name, &self.apex) => return Step::failure(),
+                Outcome::NoMatch | Outcome::Continue => {}
+            }
+        }
+        if let Some(answer) = block.hosts.answer(name, record_type) {
+            return Step::Answer(answer, Reason::Found, None);
+        }
+
+        let forward = block.forwards.iter().find(|forward| forward.matches(name));
+        let target = forward.map(|forward| &forward.to);
+        if (block.serves_cluster || target == Some(&Target::Own))
+            && let Verdict::Ours {
+                answer,
+                reason,
+                chase,
+            } = zone.answer(Question { name, ..question })
+        {
+            return Step::Answer(answer, reason, chase);
+        }
+
+        let resolvers = match target {
+            Some(Target::Resolvers(list)) => self
+                .resolvers
+                .iter()
+                .position(|known| known == list)
+                .map(Resolvers::Listed),
+            Some(Target::Default | Target::Own) => Some(Resolvers::Default),
+            Some(Target::Unsupported) => None,
+            None => own_block.is_none().then_some(Resolvers::Default),
+        };
+        resolvers.map_or_else(Step::failure, |resolvers| {
+            Step::Forward(Name::from_lower_wire(name.to_vec()), resolvers)
+        })
+    }
+}

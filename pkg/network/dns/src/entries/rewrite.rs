@@ -1,0 +1,127 @@
+//! The directive `rewrite name`. Responses always carry the name that the client queried, as with CoreDNS's
+//! `answer auto`: resolvers discard any other.
+
+use regex::Regex;
+
+use super::syntax::{Directive, Remark};
+use super::zones::{self, Text};
+use crate::name::{Name, NameError};
+
+#[derive(Debug)]
+pub(super) struct Rewrite {
+    from: Pattern,
+    to: String,
+    /// Whether later rules apply to the result.
+    continues: bool,
+}
+
+/// Patterns match the name in lower case, with a trailing dot.
+#[derive(Debug)]
+enum Pattern {
+    Exact(String),
+    Prefix(String),
+    Suffix(String),
+    Substring(String),
+    Regex(Regex),
+}
+
+impl Rewrite {
+    /// Returns `None` for a rule that rewrites anything but the name.
+    pub(super) fn parse(directive: &Directive, ignored: &mut Vec<Remark>) -> Result<Option<Self>, Remark> {
+        // The block form spreads the same words over several lines.
+        let in_block = directive.block.iter().flat_map(Directive::words);
+        let words: Vec<&str> = directive
+            .args
+            .iter()
+            .map(String::as_str)
+            .chain(in_block)
+            .collect();
+        let (continues, words) = match &words[..] {
+            [mode @ ("continue" | "stop"), rest @ ..] => (*mode == "continue", rest),
+            all => (false, all),
+        };
+        let (kind, from, to, options) = match words {
+            [
+                "name",
+                kind @ ("exact" | "prefix" | "suffix" | "substring" | "regex"),
+                from,
+                to,
+                rest @ ..,
+            ] => (*kind, *from, *to, rest),
+            ["name", from, to] => ("exact", *from, *to, &[][..]),
+            ["name", ..] | [] => {
+                return Err(directive.remark("expected name [exact|prefix|suffix|substring|regex] FROM TO"));
+            }
+            _ => {
+                ignored.push(directive.ignored());
+                return Ok(None);
+            }
+        };
+        if !matches!(options, [] | ["answer", "auto"] | ["answer", "name", _, _]) {
+            let options = options.join(" ");
+            ignored.push(directive.remark(format_args!("{options:?} is not supported and has no effect")));
+        }
+
+        let absolute = |text: &str| format!("{}.", text.trim_end_matches('.').to_lowercase());
+        let (from, to) = match kind {
+            "exact" => (
+                Pattern::Exact(zones::name(directive, from)?.to_string()),
+                zones::name(directive, to)?.to_string(),
+            ),
+            "prefix" => (Pattern::Prefix(from.to_lowercase()), to.to_lowercase()),
+            "suffix" => (Pattern::Suffix(absolute(from)), absolute(to)),
+            "substring" => (Pattern::Substring(from.to_lowercase()), to.to_lowercase()),
+            _ => (Pattern::Regex(zones::regex(directive, from)?), absolute(to)),
+        };
+        Ok(Some(Self { from, to, continues }))
+    }
+
+    /// A regular expression for the names that the rule matches, unless none of them is in the zone.
+    pub(super) fn pattern_within(&self, zone: &str) -> Option<String> {
+        match &self.from {
+            Pattern::Exact(name) => name.ends_with(zone).then(|| format!("^{}$", regex::escape(name))),
+            Pattern::Prefix(prefix) => Some(format!("^{}", regex::escape(prefix))),
+            Pattern::Suffix(suffix) => {
+                let overlaps = suffix.ends_with(zone) || zone.ends_with(suffix);
+                overlaps.then(|| format!("{}$", regex::escape(suffix)))
+            }
+            Pattern::Substring(part) => Some(regex::escape(part)),
+            Pattern::Regex(regex) => Some(regex.as_str().to_string()),
+        }
+    }
+
+    fn apply(&self, name: &str) -> Option<String> {
+        let to = &self.to;
+        match &self.from {
+            Pattern::Exact(exact) => (name == exact).then(|| to.clone()),
+            Pattern::Prefix(prefix) => Some(format!("{to}{}", name.strip_prefix(prefix)?)),
+            Pattern::Suffix(suffix) => Some(format!("{}{to}", name.strip_suffix(suffix)?)),
+            Pattern::Substring(part) => name.contains(part).then(|| name.replace(part, to)),
+            Pattern::Regex(regex) => {
+                let captures = regex.is_match(name).then(|| regex.captures(name))??;
+                let groups = captures.iter().enumerate();
+                Some(groups.fold(to.clone(), |text, (index, group)| {
+                    let group = group.map_or("", |group| group.as_str());
+                    // A brace from the client must not become a reference to a later group.
+                    text.replace(&format!("{{{index}}}"), &group.replace('{', "?"))
+                }))
+            }
+        }
+    }
+}
+
+/// The rewritten name; `None` if no rule matches.
+pub(super) fn apply(rules: &[Rewrite], name: &[u8]) -> Result<Option<Name>, NameError> {
+    let mut rewritten: Option<Name> = None;
+    let mut text = Text::of(name);
+    for rule in rules {
+        let Some(new) = rule.apply(text.as_str()) else {
+            continue;
+        };
+        text = Text::of(rewritten.insert(new.parse()?).wire());
+        if !rule.continues {
+            break;
+        }
+    }
+    Ok(rewritten)
+}

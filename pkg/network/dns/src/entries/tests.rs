@@ -1,0 +1,304 @@
+use k8s_openapi::api::core::v1::Service;
+use serde_json::json;
+
+use super::*;
+use crate::config::{Config, PodRecords};
+use crate::wire::RecordType;
+use crate::zone::{Question, Settings, View, Zone};
+
+fn parse(files: &[(&str, &str)]) -> Result<(Entries, Vec<String>), String> {
+    let files = files
+        .iter()
+        .map(|(key, text)| (key.to_string(), text.to_string()));
+    let config = Config::default();
+    Entries::parse(&files.collect(), &config.cluster_domain, &config.listen())
+}
+
+fn valid(key: &str, text: &str) -> Entries {
+    let (entries, ignored) = parse(&[(key, text)]).unwrap();
+    assert_eq!(ignored, [""; 0]);
+    entries
+}
+
+fn zone() -> Zone {
+    let mut view = View::default();
+    for (name, spec) in [
+        ("web", json!({"clusterIP": "10.96.0.20"})),
+        (
+            "nas",
+            json!({"type": "ExternalName", "externalName": "nas.home.test"}),
+        ),
+    ] {
+        let service = json!({"metadata": {"namespace": "default", "name": name}, "spec": spec});
+        view.apply_service(&serde_json::from_value::<Service>(service).unwrap());
+    }
+    let empty = Zone::empty(Settings {
+        apex: Config::default().cluster_domain,
+        ttl: 30,
+        servers: [].into(),
+        pods: PodRecords::Insecure,
+    });
+    empty.with(view.plan(&empty), 1).into_synced()
+}
+
+/// The resolution as one line.
+fn ask(entries: &Entries, name: &str, record_type: RecordType) -> String {
+    let name: Name = name.parse().unwrap();
+    let question = Question {
+        name: name.wire(),
+        record_type,
+        rotation: 0,
+    };
+    let text = match entries.resolve(&zone(), question) {
+        Resolution::Local(answer, _) => answer.to_string(),
+        Resolution::Forward {
+            aliases,
+            name,
+            resolvers,
+        } => {
+            let aliases = aliases.map(|aliases| format!("{aliases}\n")).unwrap_or_default();
+            match resolvers {
+                Resolvers::Default => format!("{aliases}{name} to default"),
+                Resolvers::Listed(index) => format!("{aliases}{name} to {:?}", entries.resolvers()[index]),
+            }
+        }
+    };
+    text.replace('\n', "; ")
+}
+
+fn a(entries: &Entries, name: &str) -> String {
+    ask(entries, name, RecordType::A)
+}
+
+const WEB: &str = "web.default.svc.cluster.local";
+const WEB_ANSWER: &str = "NOERROR; @ 30 A 10.96.0.20";
+
+#[test]
+fn hosts_answer_names_addresses_and_external_name_targets() {
+    let entries = valid(
+        "a.override",
+        "hosts {\n192.168.1.20 NAS.home.test\nfd00::20 nas.home.test\nttl 60\n}",
+    );
+    assert_eq!(a(&entries, "nas.home.test"), "NOERROR; @ 60 A 192.168.1.20");
+    assert_eq!(
+        ask(&entries, "nas.home.test", RecordType::AAAA),
+        "NOERROR; @ 60 AAAA fd00::20"
+    );
+    assert_eq!(ask(&entries, "nas.home.test", RecordType::MX), "NOERROR");
+    assert_eq!(
+        ask(&entries, "20.1.168.192.in-addr.arpa", RecordType::PTR),
+        "NOERROR; @ 60 PTR nas.home.test."
+    );
+    assert_eq!(a(&entries, "other.home.test"), "other.home.test. to default");
+    assert_eq!(
+        a(&entries, "nas.default.svc.cluster.local"),
+        "NOERROR; @ 30 CNAME nas.home.test.; nas.home.test. 60 A 192.168.1.20"
+    );
+}
+
+#[test]
+fn the_block_with_the_longest_zone_decides() {
+    let entries = valid(
+        "a.server",
+        "corp.test:53 10.1.0.0/15 {\nerrors\ncache 30\nforward . 10.0.0.53 10.0.0.54:5353 {\nexcept old.corp.test\n}\n}
+         lab.corp.test { hosts { 10.0.1.1 a.lab.corp.test } }
+         local {\nforward . 10.0.0.55\n}",
+    );
+    assert_eq!(
+        a(&entries, "x.corp.test"),
+        "x.corp.test. to [10.0.0.53:53, 10.0.0.54:5353]"
+    );
+    assert!(ask(&entries, "4.3.0.10.in-addr.arpa", RecordType::PTR).contains("10.0.0.53"));
+    assert_eq!(a(&entries, "xcorp.test"), "xcorp.test. to default");
+    assert_eq!(a(&entries, "x.old.corp.test"), "SERVFAIL");
+    assert_eq!(a(&entries, "a.lab.corp.test"), "NOERROR; @ 3600 A 10.0.1.1");
+    assert_eq!(a(&entries, "b.lab.corp.test"), "SERVFAIL");
+    assert_eq!(a(&entries, "printer.local"), "printer.local. to [10.0.0.55:53]");
+    assert_eq!(
+        a(&entries, WEB),
+        WEB_ANSWER,
+        "a block for a parent zone does not capture the cluster"
+    );
+}
+
+#[test]
+fn rewritten_names_are_answered_under_the_queried_name() {
+    let entries = valid(
+        "a.override",
+        r"rewrite name shop.test web.default.svc.cluster.local
+          rewrite continue name prefix old- new-
+          rewrite name suffix .apps.test .default.svc.cluster.local answer auto
+          rewrite stop {
+            name regex ^(.*)\.(.*)\.k8s\.test\.$ {1}.{2}.svc.cluster.local
+            answer name (.*)\.(.*)\.svc\.cluster\.local {1}.{2}.k8s.test
+          }
+          rewrite name substring -x- -y-",
+    );
+    for name in ["shop.test", "web.apps.test", "web.default.k8s.test"] {
+        assert_eq!(a(&entries, name), WEB_ANSWER, "{name}");
+    }
+    assert_eq!(a(&entries, "old-x-a.test"), "new-y-a.test. to default");
+    assert!(a(&entries, "none.apps.test").starts_with("NXDOMAIN"));
+    let long = format!("{0}.{0}.{0}.{1}.apps.test", "a".repeat(63), "a".repeat(50));
+    assert_eq!(a(&entries, &long), "SERVFAIL", "the result is too long");
+}
+
+#[test]
+fn a_block_reaches_the_cluster_zone_only_if_it_says_so() {
+    for (last, expected) in [
+        ("kubernetes cluster.local", WEB_ANSWER),
+        ("forward . 10.96.0.10", WEB_ANSWER),
+        ("errors", "SERVFAIL"),
+    ] {
+        let entries = valid(
+            "a.server",
+            &format!("shop.test {{\nrewrite name shop.test {WEB}\n{last}\n}}"),
+        );
+        assert_eq!(a(&entries, "shop.test"), expected, "{last}");
+    }
+}
+
+#[test]
+fn templates_compute_records() {
+    let entries = valid(
+        "a.override",
+        r#"template IN A ip.test {
+             match ^ip-(?P<b>[0-9]+)-([0-9]+)[.]ip[.]test[.]$
+             answer "{{ .Name }} 60 IN A 10.0.{{ .Group.b }}.{{ index .Match 2 }}"
+           }
+           template ANY ANY apps.test {
+             answer "{{ .Name }} IN CNAME web.default.svc.cluster.local."
+           }
+           template IN ANY loop.test {
+             answer "{{ .Name }} 1 IN CNAME a.loop.test."
+           }
+           template ANY AAAA {
+             rcode NOERROR
+           }"#,
+    );
+    assert_eq!(a(&entries, "ip-1-2.ip.test"), "NOERROR; @ 60 A 10.0.1.2");
+    assert_eq!(a(&entries, "ip-1-256.ip.test"), "SERVFAIL");
+    assert_eq!(a(&entries, "other.ip.test"), "SERVFAIL", "no fallthrough");
+    assert_eq!(
+        a(&entries, "a.b.apps.test"),
+        format!("NOERROR; @ 3600 CNAME {WEB}.; {WEB}. 30 A 10.96.0.20")
+    );
+    assert_eq!(a(&entries, "a.loop.test"), "SERVFAIL");
+    assert_eq!(ask(&entries, "example.com", RecordType::AAAA), "NOERROR");
+    assert_eq!(a(&entries, "example.com"), "example.com. to default");
+}
+
+#[test]
+fn cluster_names_skip_all_entries_that_cannot_match_them() {
+    let rules = (0..250).map(|n| {
+        format!(
+            "hosts {{\n10.0.0.1 h{n}.test\n}}\nrewrite name r{n}.test {WEB}
+             rewrite name regex (?P<a>.*)\\.x{n}\\.test {{1}}.test\ntemplate IN A t{n}.test {{\nrcode NXDOMAIN\n}}\n"
+        )
+    });
+    let entries = valid("a.override", &rules.collect::<String>());
+    let applies = |name: &str| entries.may_apply(name.parse::<Name>().unwrap().wire());
+    assert!(!applies(WEB));
+    assert!(applies("h1.test") && applies("a.x7.test.default.svc.cluster.local"));
+
+    for text in [
+        format!("rewrite name {WEB} a.test"),
+        format!("hosts {{\n10.0.0.1 {WEB}\n}}"),
+    ] {
+        assert!(valid("a.override", &text).may_apply(WEB.parse::<Name>().unwrap().wire()));
+    }
+}
+
+#[test]
+fn each_line_without_effect_is_reported() {
+    let (entries, ignored) = parse(&[
+        (
+            "a.override",
+            "log\nrewrite type ANY HINFO\ntemplate IN MX {\nanswer \"{{ .Name }} MX 10 a.\"\n}",
+        ),
+        (
+            "b.server",
+            "a.test {\nforward . tls://9.9.9.9\n}\nb.test:5353 {\nerrors\n}",
+        ),
+        ("c.server", "c.test {\nhosts /etc/coredns/custom/lan\n}"),
+        ("lan", "10.0.0.1 c.test # comment"),
+        ("Corefile", ""),
+    ])
+    .unwrap();
+    let places = ignored.iter().map(|text| text.split(':').next().unwrap());
+    assert_eq!(
+        Vec::from_iter(places),
+        [
+            "a.override, line 1",
+            "a.override, line 2",
+            "a.override, line 4",
+            "b.server, line 2",
+            "b.server, line 4",
+            "Corefile has no effect"
+        ]
+    );
+    assert_eq!(
+        a(&entries, "a.test"),
+        "SERVFAIL",
+        "never in plain text, and never to other resolvers"
+    );
+    assert_eq!(a(&entries, "c.test"), "NOERROR; @ 3600 A 10.0.0.1");
+}
+
+#[test]
+fn errors_have_the_line_and_a_remedy() {
+    let too_many = "rewrite name a.test b.test\n".repeat(RULES_MAX + 1);
+    for (key, text, expected) in [
+        ("a.server", "a.test {\nerrors", "line 1: the block is not closed"),
+        ("a.server", "a.test{\nerrors\n}", "line 3: unexpected }"),
+        ("a.server", "forward . 10.0.0.1", "belong in a key *.override"),
+        (
+            "a.server",
+            ".:53 {\nerrors\n}",
+            "the root zone is the default block",
+        ),
+        (
+            "a.server",
+            "a.test {\nerrors\n}\nA.test {\nerrors\n}",
+            "line 4: A.test: the zone a.test. has two blocks",
+        ),
+        (
+            "a.override",
+            "hosts {\n10.0.0.256 a.test\n}",
+            "line 2: 10.0.0.256: expected ADDRESS NAME",
+        ),
+        ("a.override", "hosts {\n10.0.0.1 *.a.test\n}", "use `template`"),
+        ("a.override", "hosts {\nttl 2147483648\n}", "from 1 to 65535"),
+        ("a.override", "forward a.test ns.a.test", "is not an ADDRESS"),
+        ("a.override", "rewrite name regex ( a", "unclosed group"),
+        (
+            "a.override",
+            "rewrite name regex (a{1000}){1000} a",
+            "not a valid regular expression",
+        ),
+        (
+            "a.override",
+            "template IN A {\nanswer \"{{ .Name }} A 1.2.3\"\n}",
+            "not a valid record",
+        ),
+        (
+            "a.override",
+            "template IN A {\nanswer \"a\n}",
+            "a quote is not closed",
+        ),
+        ("a.override", "a { b { c { d } } }", "unexpected {"),
+        ("a.override", &too_many, "more than 2000 rules"),
+    ] {
+        let error = parse(&[(key, text)]).unwrap_err();
+        assert!(error.starts_with(key) && error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn files_from_windows_editors_are_read() {
+    let entries = valid(
+        "a.server",
+        "\u{feff}a.test:53\t{\r\n\thosts {\r\n\t\t10.0.0.1\u{a0}a.test \r\n\t}\r\n}\r\n",
+    );
+    assert_eq!(a(&entries, "a.test"), "NOERROR; @ 3600 A 10.0.0.1");
+}
