@@ -14,6 +14,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use svcnet_api::node_addresses::Port;
 use svcnet_netlink::nft::Family;
 
 use crate::model::{Action, Frontend, FrontendKey, Masquerade};
@@ -73,6 +74,7 @@ pub fn frontends(name: &str, view: &View, settings: &Settings) -> Vec<Frontend> 
                 comment: &comment,
                 pools: &pools,
                 node: view.node(),
+                is_granted: view.is_granted(name, Port(port.port, port.protocol)),
                 settings,
             };
             port.frontends(&mut frontends);
@@ -104,6 +106,8 @@ struct PortOfFamily<'a> {
     comment: &'a Arc<str>,
     pools: &'a Pools,
     node: &'a NodeFacts,
+    /// Whether the node's own addresses are LoadBalancer addresses of this port.
+    is_granted: bool,
     settings: &'a Settings,
 }
 
@@ -121,6 +125,17 @@ impl PortOfFamily<'_> {
             frontends.push(Frontend {
                 sources: self.sources(),
                 ..self.announced(self.at(*ip))
+            });
+        }
+        for ip in self
+            .node
+            .addresses
+            .iter()
+            .filter(|ip| self.is_granted && self.wants(**ip))
+        {
+            frontends.push(Frontend {
+                sources: self.sources(),
+                ..self.outside(self.at(*ip))
             });
         }
         let external = self.service.external_ips.iter();

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use svcnet_api::node_addresses::{self, Grants, Port};
 use svcnet_runtime::Change;
 
 pub use service::{Service, ServicePort, Skipped};
@@ -27,6 +28,8 @@ pub struct View {
     slice_owner: HashMap<Name, Name>,
     names: Names,
     node: NodeFacts,
+    /// The ports of this node's addresses that forward to LoadBalancer Services.
+    grants: Grants,
     services_listed: bool,
     slices_listed: bool,
     node_awaited: bool,
@@ -61,6 +64,13 @@ impl View {
 
     pub fn node(&self) -> &NodeFacts {
         &self.node
+    }
+
+    /// Whether this node's own addresses are LoadBalancer addresses of the Service's port.
+    pub(crate) fn is_granted(&self, service: &str, port: Port) -> bool {
+        self.grants
+            .get(service)
+            .is_some_and(|grant| grant.ports.contains(&port))
     }
 
     pub fn service(&self, name: &str) -> Option<&Service> {
@@ -108,6 +118,18 @@ impl View {
             Change::Delete(_) => None,
         };
         self.node_awaited &= !matches!(change, Change::Reset(_));
+        if let Some(grants) = node.map(|node| node_addresses::grants(node))
+            && grants != self.grants
+        {
+            dirty.extend(
+                grants
+                    .keys()
+                    .chain(self.grants.keys())
+                    .map(|name| name.as_str().into()),
+            );
+            self.grants = grants;
+        }
+
         let Some(facts) = node
             .map(|node| NodeFacts::new(node))
             .filter(|facts| *facts != self.node)
@@ -128,6 +150,7 @@ impl View {
                 .iter()
                 .filter(|(_, service)| service.source_ranges.is_some());
             dirty.extend(concerned.map(|(name, _)| name.clone()));
+            dirty.extend(self.grants.keys().map(|name| name.as_str().into()));
         }
         if facts.forwarded != self.node.forwarded {
             let concerned = facts.forwarded.iter().chain(&self.node.forwarded);
