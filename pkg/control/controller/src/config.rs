@@ -1,4 +1,8 @@
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
 use svcnet_api::types::CidrList;
+use svcnet_runtime::Context;
 
 use crate::alloc::ServiceAllocator;
 use crate::selection::Selection;
@@ -18,3 +22,15 @@ pub struct Config {
     /// Assign LoadBalancer addresses to Services of this class instead of those without one.
     pub load_balancer_class: Option<String>,
 }
+
+/// Optional features of the controllers.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// `--node-load-balancer`: LoadBalancer Services without a class get the nodes' addresses.
+    pub node_load_balancer: bool,
+    /// Like a [`Companion`](crate::Companion), for tasks that have settings.
+    pub tasks: Vec<Arc<TaskFactory>>,
+}
+
+type TaskFactory = dyn Fn(&Context) -> BoxFuture<'static, ()> + Send + Sync;

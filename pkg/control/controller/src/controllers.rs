@@ -15,10 +15,12 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::addresses::AddressController;
-use crate::config::Config;
+use crate::config::{Config, Options};
 use crate::endpoints::EndpointsController;
+use crate::lan_zone::LanZoneController;
 use crate::loadbalancer::{LoadBalancerController, UsageController};
 use crate::namespaces::NamespaceController;
+use crate::node_addresses::NodeAddressController;
 use crate::node_lifecycle::NodeLifecycleController;
 use crate::nodes::NodeNetworkController;
 use crate::orphans::OrphanController;
@@ -48,12 +50,13 @@ impl Controllers {
     /// Subscribes to the kinds that the controllers watch. The informers of the context must not have
     /// started, nor replay a journal.
     pub fn new(config: Config, context: &Context) -> anyhow::Result<Self> {
-        Self::with_renewals(config, context, None)
+        Self::with_renewals(config, &Options::default(), context, None)
     }
 
     /// Like [`new`](Self::new), with the renewals of the controllers' Lease.
     pub(crate) fn with_renewals(
         config: Config,
+        options: &Options,
         context: &Context,
         renewals: Option<watch::Receiver<Option<Instant>>>,
     ) -> anyhow::Result<Self> {
@@ -93,9 +96,12 @@ impl Controllers {
         all.add(SchedulerController::default());
         let (class, is_guest) = (config.load_balancer_class, config.selection.is_guest());
         if class.as_deref() != Some(crate::config::NO_LOAD_BALANCER) {
-            all.add(LoadBalancerController::new(recorder, class.clone(), is_guest));
+            let pools = LoadBalancerController::new(recorder, class.clone(), is_guest);
+            all.add(pools.with_node_load_balancer(options.node_load_balancer));
             all.add(UsageController::new(class));
         }
+        all.add(NodeAddressController::new(options.node_load_balancer));
+        all.add(LanZoneController::default());
         all.add(NamespaceController::default());
         Ok(all)
     }

@@ -10,7 +10,7 @@ use svcnet_runtime::Context;
 use svcnet_runtime::leader::{Candidate, Timing};
 use tokio_util::sync::CancellationToken;
 
-use crate::config::Config;
+use crate::config::{Config, Options};
 use crate::controllers::{COMPONENT, Controllers};
 use crate::lease_handover::LeaseHandover;
 
@@ -30,6 +30,16 @@ pub async fn lead(
     context: &Context,
     timing: Timing,
 ) -> anyhow::Result<()> {
+    lead_with((config, Options::default()), companion, context, timing).await
+}
+
+/// Like [`lead`], with optional features.
+pub async fn lead_with(
+    (config, options): (Config, Options),
+    companion: Option<Companion>,
+    context: &Context,
+    timing: Timing,
+) -> anyhow::Result<()> {
     let lease = ObjectKey::new(NAMESPACE, config.selection.lease());
     let handover = LeaseHandover::new(context, &config.selection, companion.is_some(), timing);
     let mut candidate = Candidate::new(
@@ -39,7 +49,7 @@ pub async fn lead(
         timing,
     );
     let health = context.health.component("controller");
-    let mut term = LeaderTerm::new(&config, companion, context, &candidate)?;
+    let mut term = LeaderTerm::new(&config, &options, companion, context, &candidate)?;
     loop {
         health.not_ready("waiting for the controllers' Lease");
         // A standby is ready when it can take over.
@@ -76,7 +86,7 @@ pub async fn lead(
         } else {
             tracing::warn!("lost the controllers' Lease: waiting to acquire it again");
         }
-        term = LeaderTerm::new(&config, companion, context, &candidate)?;
+        term = LeaderTerm::new(&config, &options, companion, context, &candidate)?;
     }
 }
 
@@ -91,6 +101,7 @@ impl LeaderTerm {
     /// answers. That is right for a data plane, but controllers must decide by the present state.
     fn new(
         config: &Config,
+        options: &Options,
         companion: Option<Companion>,
         context: &Context,
         candidate: &Candidate,
@@ -103,9 +114,12 @@ impl LeaderTerm {
             ..context.clone()
         };
         let mut controllers =
-            Controllers::with_renewals(config.clone(), &context, Some(candidate.renewals()))?;
+            Controllers::with_renewals(config.clone(), options, &context, Some(candidate.renewals()))?;
         if let Some(companion) = companion {
             controllers.add_task(companion(&context));
+        }
+        for task in &options.tasks {
+            controllers.add_task(task(&context));
         }
         Ok(Self { controllers, stop })
     }

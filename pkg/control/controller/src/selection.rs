@@ -52,7 +52,7 @@ impl Selection {
     }
 
     pub(crate) fn runs(&self, controller: &str) -> bool {
-        let name = if controller == POOL_USAGE {
+        let name = if [POOL_USAGE, crate::node_addresses::NAME].contains(&controller) {
             LOADBALANCER
         } else {
             controller

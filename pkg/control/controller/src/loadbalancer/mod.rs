@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
 use svcnet_api::metallb::IPAddressPool;
+use svcnet_api::node_addresses;
 use svcnet_api::types::ObjectKey;
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::events::{Recorder, reference};
@@ -34,6 +35,7 @@ pub use explain::{AddressObjects, MissingAddress, missing_addresses};
 use pool::{Pool, Requester};
 pub use pool_warnings::{Note, notes};
 use pools::{INVALID, Member, PoolSet, ReportedObject, Warning};
+pub(crate) use service::ANNOTATION_POOL;
 use service::{AddressRequest, LbService, Record, Request};
 use svcnet_sort::CompactSort as _;
 pub(crate) use usage::UsageController;
@@ -88,6 +90,8 @@ pub(crate) struct LoadBalancerController {
     class: Option<String>,
     /// Whether other controllers also write Service statuses.
     is_guest: bool,
+    /// `--node-load-balancer`.
+    node_load_balancer: bool,
     services: VersionedIndex<LbService>,
     /// The labels of each namespace.
     namespaces: Index<BTreeMap<String, String>>,
@@ -121,6 +125,7 @@ impl LoadBalancerController {
             recorder,
             class,
             is_guest,
+            node_load_balancer: false,
             services: VersionedIndex::default(),
             namespaces: Index::default(),
             configuration: Configuration::default(),
@@ -130,6 +135,13 @@ impl LoadBalancerController {
             addresses: Addresses::default(),
             waiting: HashMap::new(),
             partial: HashSet::new(),
+        }
+    }
+
+    pub(crate) fn with_node_load_balancer(self, node_load_balancer: bool) -> Self {
+        Self {
+            node_load_balancer,
+            ..self
         }
     }
 
@@ -254,10 +266,14 @@ impl LoadBalancerController {
 
     fn observe_services(&mut self, change: Change<Service>, mark: Mark<'_, ObjectKey>) {
         let class = self.class.as_deref();
-        for Update { key, old } in self
-            .services
-            .take(change, |s| Some(LbService::from_object(s, class)))
-        {
+        let read = |object: &Service| {
+            let mut service = LbService::from_object(object, class);
+            if node_addresses::is_requested(object, self.node_load_balancer) {
+                service.request = Request::OtherClass;
+            }
+            Some(service)
+        };
+        for Update { key, old } in self.services.take(change, read) {
             let new = self.services.get(&key).map(|(_, service)| service);
             if old.as_ref() == new {
                 continue;

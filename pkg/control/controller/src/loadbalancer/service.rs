@@ -11,7 +11,7 @@ use svcnet_api::types::legacy;
 use super::addresses::{SharingKey, Usage, UsedPort};
 
 /// The pool of a Service's address, as MetalLB's controller records it.
-pub(super) const ANNOTATION_POOL: &str = "metallb.io/ip-allocated-from-pool";
+pub(crate) const ANNOTATION_POOL: &str = "metallb.io/ip-allocated-from-pool";
 
 /// The prefixes of MetalLB's annotations, the current one first.
 const PREFIXES: [&str; 2] = ["metallb.io", "metallb.universe.tf"];
@@ -113,7 +113,7 @@ fn request(object: &core::Service, annotations: &BTreeMap<String, String>, class
     if !service::is_load_balancer(object) {
         return Request::Nothing;
     }
-    if service::load_balancer_class(object) != class {
+    if service::load_balancer_class(object) != class || svcnet_api::node_addresses::is_in_use(object) {
         return Request::OtherClass;
     }
     let v6: Vec<bool> = service::cluster_ips(object).map(|ip| ip.is_ipv6()).collect();

@@ -1,0 +1,289 @@
+//! Publishes the nodes' addresses in the status of LoadBalancer Services that use them. The agents decide
+//! which ports are free ([`svcnet_api::node_addresses`]).
+//!
+//! The addresses have `ipMode: Proxy`, so that no other node intercepts them: in IPVS mode, it would have to
+//! assign them to itself.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Node, Service};
+use kube::Api;
+use serde_json::{Value, json};
+use svcnet_api::metallb::CONDITION_ADDRESS;
+use svcnet_api::node_addresses::{self, CONDITION, Grants, Port};
+use svcnet_api::read::{node, service};
+use svcnet_api::types::{ObjectKey, legacy};
+use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
+use svcnet_runtime::events::reference;
+use svcnet_runtime::{Change, Index, Informers, Scope};
+
+use crate::loadbalancer::ANNOTATION_POOL;
+use crate::requests::{condition, patch_status};
+use crate::versioned_index::{Version, VersionedIndex};
+
+pub(crate) const NAME: &str = "node-addresses";
+/// The number of nodes whose refusals a message lists.
+const LISTED_MAX: usize = 3;
+/// The limit on one node's part of a message, which the node writes.
+const REFUSAL_CHARS_MAX: usize = 200;
+const WAITING: &str = "waiting for a ready node to check the ports";
+
+pub(crate) enum Event {
+    Service(Change<Service>),
+    Node(Change<Node>),
+}
+
+pub(crate) struct NodeAddressController {
+    /// `--node-load-balancer`.
+    by_default: bool,
+    services: VersionedIndex<Balanced>,
+    /// The ready nodes that have grants.
+    nodes: Index<Granting>,
+}
+
+/// A Service that requests the nodes' addresses, or still has them.
+#[derive(Debug, Clone, PartialEq)]
+struct Balanced {
+    /// `None` if it no longer requests them.
+    request: Option<Request>,
+    status: Status,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+struct Request {
+    ports: BTreeSet<Port>,
+    /// Whether each of the Service's families is IPv6.
+    families: Vec<bool>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq)]
+struct Status {
+    addresses: Vec<IpAddr>,
+    /// The message of the condition; `None` without one.
+    message: Option<String>,
+}
+
+#[derive(Debug, PartialEq)]
+struct Granting {
+    addresses: Vec<IpAddr>,
+    grants: Grants,
+}
+
+#[derive(Debug)]
+pub(crate) struct Plan {
+    service: ObjectKey,
+    version: Version,
+    status: Status,
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "publish {:?}", self.status.addresses)
+    }
+}
+
+impl NodeAddressController {
+    pub(crate) fn new(by_default: bool) -> Self {
+        Self {
+            by_default,
+            services: VersionedIndex::default(),
+            nodes: Index::default(),
+        }
+    }
+
+    fn desired(&self, service: &ObjectKey, request: &Request) -> Status {
+        let (name, mut addresses, mut refusals) = (service.to_string(), Vec::new(), Vec::new());
+        for (key, node) in self.nodes.iter() {
+            let Some(grant) = node.grants.get(&name) else {
+                continue;
+            };
+            match &grant.refusal {
+                Some(why) => {
+                    let why: String = why.chars().take(REFUSAL_CHARS_MAX).collect();
+                    refusals.push(format!("{}: {why}", key.name));
+                }
+                None if grant.ports.is_superset(&request.ports) => {
+                    addresses.extend(
+                        node.addresses
+                            .iter()
+                            .filter(|ip| request.families.contains(&ip.is_ipv6())),
+                    );
+                }
+                // The node has not seen the latest ports yet.
+                None => {}
+            }
+        }
+
+        let more = refusals.len().saturating_sub(LISTED_MAX);
+        refusals.truncate(LISTED_MAX);
+        refusals.extend((more > 0).then(|| format!("{more} more nodes")));
+        let is_waiting = addresses.is_empty() && refusals.is_empty();
+        Status {
+            addresses,
+            message: Some(if is_waiting {
+                WAITING.to_string()
+            } else {
+                refusals.join("; ")
+            }),
+        }
+    }
+}
+
+impl Balanced {
+    fn of(object: &Service, by_default: bool) -> Option<Self> {
+        let request = node_addresses::is_requested(object, by_default).then(|| Request {
+            ports: node_addresses::ports(object),
+            families: service::cluster_ips(object).map(|ip| ip.is_ipv6()).collect(),
+        });
+        let message = service::condition(object, CONDITION).map(|condition| condition.message.clone());
+        if request.is_none() && message.is_none() {
+            return None;
+        }
+
+        let ingress = service::load_balancer_ingress(object).iter();
+        let addresses = ingress
+            .filter_map(|ingress| legacy::address(ingress.ip.as_ref()?))
+            .collect();
+        let status = Status { addresses, message };
+        Some(Self { request, status })
+    }
+}
+
+impl Granting {
+    fn of(object: &Node) -> Option<Self> {
+        let grants = node_addresses::grants(object);
+        (node::is_ready(object) && !grants.is_empty()).then(|| Self {
+            addresses: node::internal_ips(object).collect(),
+            grants,
+        })
+    }
+}
+
+impl Controller for NodeAddressController {
+    type Key = ObjectKey;
+    type Event = Event;
+    type Plan = Plan;
+
+    const NAME: &'static str = NAME;
+    /// There is no periodic work.
+    const PERIOD: Duration = Duration::from_secs(24 * 3600);
+
+    fn watch(informers: &Informers) -> Events<Event> {
+        let services = changes(informers, Scope::default(), Event::Service);
+        [services, changes(informers, Scope::default(), Event::Node)]
+            .into_iter()
+            .collect()
+    }
+
+    fn observe(&mut self, event: Event, mark: Mark<'_, ObjectKey>) {
+        match event {
+            Event::Service(change) => {
+                let updates = self
+                    .services
+                    .take(change, |service| Balanced::of(service, self.by_default));
+                updates.into_iter().for_each(|update| mark(update.key));
+            }
+            Event::Node(change) => {
+                if !self.nodes.take(change, Granting::of).is_empty() {
+                    self.services.iter().for_each(|(key, _)| mark(key.clone()));
+                }
+            }
+        }
+    }
+
+    fn is_synced(&self) -> bool {
+        self.services.is_synced() && self.nodes.is_synced()
+    }
+
+    fn plan(&mut self, key: &ObjectKey) -> Option<Plan> {
+        let (version, balanced) = self.services.get(key)?;
+        let status = balanced
+            .request
+            .as_ref()
+            .map(|request| self.desired(key, request))
+            .unwrap_or_default();
+        (status != balanced.status).then(|| Plan {
+            service: key.clone(),
+            version: version.clone(),
+            status,
+        })
+    }
+
+    async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
+        let Status { addresses, message } = &plan.status;
+        let ingress = addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "Proxy"}));
+        let ingress = (!addresses.is_empty()).then(|| ingress.collect::<Value>());
+        let delete = |type_| json!({"$patch": "delete", "type": type_});
+        let own = match message {
+            Some(message) if addresses.is_empty() => {
+                condition(CONDITION, "False", Some("NoNode"), Some(message))
+            }
+            Some(message) => condition(CONDITION, "True", Some("Assigned"), Some(message)),
+            None => delete(CONDITION),
+        };
+
+        // The Service may have had an address from a pool, or have waited for one.
+        let mut patch = json!({
+            "metadata": plan.version.precondition(),
+            "status": {"loadBalancer": {"ingress": ingress}, "conditions": [own, delete(CONDITION_ADDRESS)]},
+        });
+        patch["metadata"]["annotations"] = json!({ANNOTATION_POOL: null});
+        let services: Api<Service> = Api::namespaced(writer.client.clone(), &plan.service.namespace);
+        let stored = patch_status(&services, &plan.service.name, patch).await?;
+        writer.stored(Event::Service, stored);
+
+        if let Some(message) = message
+            .as_ref()
+            .filter(|message| addresses.is_empty() && *message != WAITING)
+        {
+            let about = reference::<Service>(&plan.service, plan.version.uid.as_str());
+            writer.recorder.warning(
+                about,
+                "AllocationFailed",
+                format!("No node can serve the Service: {message}"),
+            );
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn only_ready_nodes_that_forward_all_ports_are_published() {
+        let node = |number: u8, ready: &str, grant: Value| {
+            let grants = json!({ "default/web": grant }).to_string();
+            let addresses = [format!("10.0.0.{number}"), format!("fd00::{number}")];
+            Arc::new(serde_json::from_value(json!({
+                "metadata": {"name": format!("n{number}"), "annotations": {node_addresses::ANNOTATION_PORTS: grants}},
+                "status": {
+                    "addresses": addresses.map(|address| json!({"type": "InternalIP", "address": address})),
+                    "conditions": [{"type": "Ready", "status": ready}],
+                },
+            })).unwrap())
+        };
+        let mut controller = NodeAddressController::new(false);
+        let nodes = vec![
+            node(1, "True", json!({"ports": ["80/TCP"]})),
+            node(2, "Unknown", json!({"ports": ["80/TCP"]})),
+            node(3, "True", json!({"ports": ["81/TCP"]})),
+            node(4, "True", json!({"refusal": "in use"})),
+        ];
+        controller.observe(Event::Node(Change::Reset(nodes)), &mut |_| {});
+
+        let request = Request {
+            ports: [Port(80, svcnet_api::types::Protocol::Tcp)].into(),
+            families: vec![false],
+        };
+        let status = controller.desired(&ObjectKey::new("default", "web"), &request);
+        assert_eq!(status.addresses, [IpAddr::from([10, 0, 0, 1])]);
+        assert_eq!(status.message.unwrap(), "n4: in use");
+    }
+}
