@@ -13,8 +13,9 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use svcnet_api::types::MacAddr;
 use svcnet_netlink::packet::Mac;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
+use crate::bgp::Advertised;
 use crate::core::{Core, FrameKind, ReceivedFrame};
 use crate::desired::NotAnnounced;
 use crate::plan::{Host, Operation, Slot};
@@ -22,6 +23,11 @@ use crate::plan::{Host, Operation, Slot};
 /// The path of the agent's handler, which takes a [`Question`] and returns a [`State`]. Agents without an
 /// announcer lack it.
 pub const STATE: &str = "/inspect/announcer";
+
+/// The name of a [`Cause`] whose text lists the routers to which the node advertises the address.
+pub const BGP_ADVERTISED: &str = "bgp_advertised";
+/// The name of a [`Cause`] whose text says why the node does not advertise the address.
+pub const BGP_NOT_ADVERTISED: &str = "bgp_not_advertised";
 
 /// How long replies to the probes may take.
 const REPLY_WAIT: Duration = Duration::from_millis(150);
@@ -66,7 +72,7 @@ pub struct AddressState {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cause {
-    /// One of [`NotAnnounced::NAMES`].
+    /// One of [`NotAnnounced::NAMES`], [`BGP_ADVERTISED`] or [`BGP_NOT_ADVERTISED`].
     pub name: String,
     pub text: String,
 }
@@ -85,12 +91,12 @@ pub(crate) enum Request {
 
 /// Queries a running announcer. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Inspector(mpsc::Sender<Request>);
+pub struct Inspector(mpsc::Sender<Request>, watch::Receiver<Advertised>);
 
 impl Inspector {
-    pub(crate) fn new() -> (Self, mpsc::Receiver<Request>) {
+    pub(crate) fn new(advertised: watch::Receiver<Advertised>) -> (Self, mpsc::Receiver<Request>) {
         let (sender, requests) = mpsc::channel(QUEUE_LENGTH);
-        (Self(sender), requests)
+        (Self(sender, advertised), requests)
     }
 
     /// Blocks while it waits for replies to the probes.
@@ -102,7 +108,32 @@ impl Inspector {
 
         let (reply, state) = sync_channel(1);
         send(Request::Read(question, reply))?;
-        state.recv_timeout(ENGINE_TIMEOUT).ok().context(NO_ANSWER)
+        let mut state = state.recv_timeout(ENGINE_TIMEOUT).ok().context(NO_ANSWER)?;
+        self.add_bgp(&mut state);
+        Ok(state)
+    }
+
+    /// Replaces the causes of addresses that are not meant for layer 2.
+    fn add_bgp(&self, state: &mut State) {
+        let unselected = [NotAnnounced::NoAdvertisement, NotAnnounced::ServiceSelector].map(|why| why.name());
+        for (address, routers) in self.1.borrow().iter() {
+            let Some(cause) = state
+                .addresses
+                .get_mut(address)
+                .and_then(|state| state.not_announced.as_mut())
+            else {
+                continue;
+            };
+            let (name, text) = match routers {
+                Ok(routers) => (
+                    BGP_ADVERTISED,
+                    Vec::from_iter(routers.iter().map(IpAddr::to_string)).join(", "),
+                ),
+                Err(why) if unselected.contains(&cause.name.as_str()) => (BGP_NOT_ADVERTISED, why.clone()),
+                Err(_) => continue,
+            };
+            (cause.name, cause.text) = (name.to_string(), text);
+        }
     }
 }
 

@@ -1,7 +1,8 @@
 //! Announces LoadBalancer addresses on the local network: exactly one node answers ARP and neighbour
 //! solicitations for each address, and another one takes over within a second when it dies.
 //!
-//! - `view`: the objects of the API that matter for announcements.
+//! - `view`, `follow`: the objects of the API that matter for announcements, and their watches.
+//! - `bgp`: advertises addresses to routers instead, from all nodes at once. The rest concerns layer 2.
 //! - `desired`: the addresses that this node is a candidate for, and why it is not one for others.
 //! - `standby`: leaves the addresses of a node that is not ready to others.
 //! - `roles`: keeps a node whose proxy or ingress does not work from taking addresses.
@@ -21,12 +22,14 @@
 //! Elections need only the nodes: if the API is down, an address still moves when its owner dies.
 
 mod apply;
+mod bgp;
 mod compat;
 mod config;
 mod core;
 mod desired;
 mod election;
 mod engine;
+mod follow;
 mod heartbeats;
 mod holdings;
 pub mod inspect;
@@ -48,6 +51,8 @@ mod tenure;
 mod trust;
 mod view;
 
+#[cfg(any(test, fuzzing))]
+pub use bgp::fuzzing;
 pub use compat::*;
 pub use config::{
     Config, DEFAULT_EXCLUDED, DEFAULT_HEARTBEAT_PORT, DEFAULT_INTERVAL, DEFAULT_TIMEOUT, LinkPattern,
@@ -57,15 +62,11 @@ pub use desired::NotAnnounced;
 pub use resume::holdings_file;
 pub use rules::TABLE as NFT_TABLE;
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use anyhow::{Context as _, anyhow, bail};
-use futures::FutureExt;
-use futures::stream::{BoxStream, SelectAll, StreamExt};
 use k8s_openapi::api::core::v1::Node;
-use svcnet_api::metallb::CONFIG_MAP_NAME;
-use svcnet_api::wellknown::NAMESPACE_METALLB;
 use svcnet_handover::{Handover, Part};
 use svcnet_runtime::events::Recorder;
 use svcnet_runtime::servers::MovedNodes;
@@ -73,35 +74,27 @@ use svcnet_runtime::{Change, Context, Scope};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::desired::Desired;
+use crate::bgp::{Advertised, Speaker};
 use crate::engine::Engine;
+use crate::follow::Watches;
 use crate::inspect::{Inspector, Request};
 use crate::restart::EngineThread;
 use crate::resume::HoldingsFile;
+use crate::rules::DesiredRules;
 use crate::trust::TrustedKeys;
-use crate::view::{Event, View};
-
-/// How long to wait for MetalLB's kinds, which a cluster may not have.
-const CONFIGURATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The announcer of a node.
 pub struct Announcer {
     config: Config,
     context: Context,
-    events: SelectAll<BoxStream<'static, Event>>,
+    watches: Watches,
     /// Node events for `trust`, which watches the Nodes independently.
     nodes: mpsc::Receiver<Change<Node>>,
     moved: watch::Sender<MovedNodes>,
     handover: Handover,
     inspection: (Inspector, mpsc::Receiver<Request>),
-}
-
-fn events<K: Send + Sync + 'static>(
-    mut changes: mpsc::Receiver<Change<K>>,
-    event: fn(Change<K>) -> Event,
-) -> BoxStream<'static, Event> {
-    let stream = futures::stream::poll_fn(move |context| changes.poll_recv(context));
-    stream.map(event).boxed()
+    advertised: watch::Sender<Advertised>,
+    announced: watch::Sender<BTreeSet<IpAddr>>,
 }
 
 impl Announcer {
@@ -115,27 +108,17 @@ impl Announcer {
             );
         }
         let informers = &context.informers;
-        let legacy = Scope {
-            namespace: Some(NAMESPACE_METALLB.to_string()),
-            fields: Some(format!("metadata.name={CONFIG_MAP_NAME}")),
-            ..Scope::default()
-        };
-        let events = [
-            events(informers.subscribe(Scope::default()), Event::Service),
-            events(informers.subscribe(Scope::default()), Event::Slice),
-            events(informers.subscribe(Scope::default()), Event::Node),
-            events(informers.subscribe(Scope::default()), Event::Pool),
-            events(informers.subscribe(Scope::default()), Event::Advertisement),
-            events(informers.subscribe(legacy), Event::ConfigMap),
-        ];
+        let advertised = watch::Sender::default();
         Ok(Self {
             config,
             context: context.clone(),
-            events: events.into_iter().collect(),
+            watches: Watches::subscribe(informers),
             nodes: informers.subscribe(Scope::default()),
             moved: watch::Sender::default(),
             handover: Handover::none(Part::Announcer),
-            inspection: Inspector::new(),
+            inspection: Inspector::new(advertised.subscribe()),
+            advertised,
+            announced: watch::Sender::default(),
         })
     }
 
@@ -152,6 +135,11 @@ impl Announcer {
         self.moved.subscribe()
     }
 
+    /// The addresses that this node answers for or advertises. Call it before [`run`](Self::run).
+    pub fn announced(&self) -> watch::Receiver<BTreeSet<IpAddr>> {
+        self.announced.subscribe()
+    }
+
     pub fn inspector(&self) -> Inspector {
         self.inspection.0.clone()
     }
@@ -162,11 +150,8 @@ impl Announcer {
         let Self {
             config,
             context,
-            events,
-            nodes,
-            moved,
             handover,
-            inspection: (_, requests),
+            ..
         } = self;
         let (desired, receiver) = watch::channel(None);
         let (recorder, notices) = Recorder::new("svcnet-announcer");
@@ -187,8 +172,8 @@ impl Announcer {
             roles: context.health.clone(),
             statuses,
             trust: trust.subscribe(),
-            moved,
-            requests,
+            moved: self.moved,
+            requests: self.inspection.1,
             health: context.health.component("announcer"),
             shutdown: context.shutdown.clone(),
             handover: handover.clone(),
@@ -203,19 +188,30 @@ impl Announcer {
             context.node_name.clone(),
             statuses_receiver,
         ));
+        let announced = merge(
+            rules_receiver.clone(),
+            self.advertised.subscribe(),
+            self.announced,
+        );
         let rules = svcnet_runtime::task::spawn(rules::follow(rules_receiver, observed_rules));
-        let view = View::new(&context.node_name);
+        let (routes, routes_receiver) = watch::channel(bgp::Desired::default());
+        let speaker =
+            svcnet_runtime::task::spawn(Speaker::new(&context, routes_receiver, self.advertised).run());
+        let following = self
+            .watches
+            .follow((&context.node_name, class.as_deref()), &desired, &routes);
         let stopped = || anyhow!("announcer: stopped unexpectedly");
         let result = tokio::select! {
             biased;
             () = context.shutdown.cancelled() => Ok(()),
-            () = trust::follow(&context, has_own_key, nodes, &trust) => Err(stopped()),
-            () = follow(view, class, events, &desired) => Err(stopped()),
+            () = trust::follow(&context, has_own_key, self.nodes, &trust) => Err(stopped()),
+            _ = futures::future::join(following, announced) => Err(stopped()),
             () = thread.exited() => Err(stopped()),
         };
         event_writer.abort();
         status_writer.abort();
         if result.is_ok() {
+            _ = speaker.await;
             thread.hand_over(&handover).await;
         }
         rules.abort();
@@ -223,34 +219,25 @@ impl Announcer {
     }
 }
 
-/// Keeps the desired state up to date with the API.
-async fn follow(
-    mut view: View,
-    class: Option<String>,
-    mut events: SelectAll<BoxStream<'static, Event>>,
-    desired: &watch::Sender<Option<Arc<Desired>>>,
+/// Combines the addresses of both protocols, while anything receives them.
+async fn merge(
+    mut layer2: watch::Receiver<Option<DesiredRules>>,
+    mut bgp: watch::Receiver<Advertised>,
+    announced: watch::Sender<BTreeSet<IpAddr>>,
 ) {
-    let mut is_dirty = true;
-    let timeout = tokio::time::sleep(CONFIGURATION_TIMEOUT);
-    tokio::pin!(timeout);
-    loop {
+    while !announced.is_closed() {
         tokio::select! {
-            Some(event) = events.next() => {
-                is_dirty |= view.observe(event);
-                // In a burst of events, an intermediate state would be outdated immediately.
-                while let Some(Some(event)) = events.next().now_or_never() {
-                    is_dirty |= view.observe(event);
-                }
-            }
-            () = &mut timeout, if !timeout.is_elapsed() => {}
-            else => std::future::pending().await,
+            Ok(()) = layer2.changed() => {}
+            Ok(()) = bgp.changed() => {}
+            else => return,
         }
-        // If one of the kinds were still missing, addresses would be released briefly.
-        let is_synced = view.is_synced() && (view.is_configured() || timeout.is_elapsed());
-        if is_dirty && is_synced {
-            is_dirty = false;
-            publish(desired, Some(Arc::new(Desired::new(&view, class.as_deref()))));
-        }
+        let (layer2, bgp) = (layer2.borrow(), bgp.borrow());
+        let held = layer2.iter().flat_map(|rules| rules.announced.keys());
+        let advertised = bgp
+            .iter()
+            .filter(|(_, routers)| routers.is_ok())
+            .map(|(address, _)| address);
+        publish(&announced, held.chain(advertised).copied().collect());
     }
 }
 

@@ -1,0 +1,136 @@
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use svcnet_api::metallb::bgp::Community;
+use svcnet_runtime::Change;
+
+use super::*;
+use crate::view::Event;
+
+fn list<K: DeserializeOwned>(objects: &[Value]) -> Change<K> {
+    Change::Reset(
+        objects
+            .iter()
+            .map(|object| Arc::new(serde_json::from_value(object.clone()).unwrap()))
+            .collect(),
+    )
+}
+
+fn object(name: &str, spec: Value) -> Value {
+    json!({"metadata": {"namespace": NAMESPACE_METALLB, "name": name}, "spec": spec})
+}
+
+fn peer(name: &str, address: &str) -> Value {
+    object(name, json!({"myASN": 1, "peerASN": 2, "peerAddress": address}))
+}
+
+/// Node n1, and a Service at 10.1.0.9 whose only endpoint is on n2.
+fn view(policy: &str) -> View {
+    let mut view = View::new("n1");
+    view.observe(Event::Node(list(&[json!({"metadata": {"name": "n1"}})])));
+    view.observe(Event::Pool(list(&[object(
+        "pool",
+        json!({"addresses": ["10.1.0.0/24"]}),
+    )])));
+    view.observe(Event::Service(list(&[json!({
+        "metadata": {"namespace": "default", "name": "web"},
+        "spec": {"type": "LoadBalancer", "externalTrafficPolicy": policy},
+        "status": {"loadBalancer": {"ingress": [{"ip": "10.1.0.9"}]}},
+    })])));
+    view.observe(Event::Slice(list(&[json!({
+        "metadata": {"namespace": "default", "name": "web", "labels": {"kubernetes.io/service-name": "web"}},
+        "addressType": "IPv4", "endpoints": [{"addresses": ["10.244.1.2"], "nodeName": "n2"}],
+    })])));
+    view
+}
+
+fn configuration(peers: &[Value], advertisements: &[Value]) -> Configuration {
+    let mut bgp = Configuration::default();
+    bgp.observe(Kind::Peer, list(peers));
+    bgp.observe(Kind::Advertisement, list(advertisements));
+    bgp
+}
+
+fn routes(desired: &Desired) -> Vec<String> {
+    let of_session = |(name, session): (&String, &Session)| {
+        Vec::from_iter(session.routes.keys().map(|prefix| format!("{name} {prefix}")))
+    };
+    desired.sessions.iter().flat_map(of_session).collect()
+}
+
+#[test]
+fn routes_follow_the_peers_the_family_and_the_traffic_policy() {
+    let peers = [peer("a", "10.0.0.1"), peer("b", "10.0.0.2"), peer("c", "fd00::1")];
+    let advertisements = [
+        object("all", json!({})),
+        object("wide", json!({"aggregationLength": 24, "peers": ["b"]})),
+    ];
+    let bgp = configuration(&peers, &advertisements);
+
+    let desired = Desired::new(&view("Cluster"), &bgp, None);
+    assert_eq!(
+        routes(&desired),
+        ["a 10.1.0.9/32", "b 10.1.0.0/24", "b 10.1.0.9/32"]
+    );
+    assert_eq!(desired.problems, []);
+
+    let local = Desired::new(&view("Local"), &bgp, None);
+    assert_eq!((local.sessions.len(), routes(&local).len()), (3, 0));
+    assert!(
+        local
+            .addresses
+            .values()
+            .all(|outcome| outcome.as_ref().is_err_and(|why| why.contains("Local")))
+    );
+    assert_eq!(
+        routes(&Desired::new(&view("Cluster"), &bgp, Some("other"))),
+        [""; 0]
+    );
+}
+
+#[test]
+fn invalid_changes_are_reported_and_keep_the_routes() {
+    let mut bgp = configuration(
+        &[peer("a", "10.0.0.1")],
+        &[object("all", json!({"communities": ["vpn"]}))],
+    );
+    let desired = |bgp: &Configuration| Desired::new(&view("Cluster"), bgp, None);
+    assert_eq!(
+        routes(&desired(&bgp)),
+        [""; 0],
+        "the unknown community may be no-export"
+    );
+    assert!(
+        desired(&bgp).problems[0]
+            .cause
+            .contains("no Community defines \"vpn\"")
+    );
+
+    bgp.observe(
+        Kind::Community,
+        list(&[object(
+            "c",
+            json!({"communities": [{"name": "vpn", "value": "1:2"}]}),
+        )]),
+    );
+    let valid = desired(&bgp).sessions;
+    let route = valid["a"].routes.values().next().unwrap();
+    assert_eq!(route.attributes.communities, [Community::Standard([1, 2])].into());
+
+    bgp.observe(Kind::Community, list(&[]));
+    bgp.observe(Kind::Peer, list(&[peer("a", "10.0.0.256")]));
+    assert_eq!(desired(&bgp).sessions, valid);
+    assert!(desired(&bgp).problems[0].cause.contains("spec.peerAddress"));
+}
+
+#[test]
+fn an_aggregate_never_attracts_addresses_outside_the_pool() {
+    let bgp = configuration(
+        &[peer("a", "10.0.0.1")],
+        &[object("wide", json!({"aggregationLength": 8}))],
+    );
+    let desired = Desired::new(&view("Cluster"), &bgp, None);
+    assert_eq!(routes(&desired), ["a 10.1.0.9/32"]);
+    assert!(desired.problems[0].cause.contains("10.0.0.0/8 exceeds the pool"));
+}

@@ -1,0 +1,504 @@
+//! BGP-4 messages (RFC 4271), with multiprotocol extensions (RFC 4760), 4-byte AS numbers (RFC 6793) and
+//! graceful restart (RFC 4724).
+//!
+//! svcnet only advertises, so it never parses the body of an UPDATE. That is nearly all of a BGP library, and
+//! of its attack surface.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
+
+use ipnet::IpNet;
+use svcnet_api::metallb::bgp::{Attributes, Community};
+
+const MARKER: [u8; 16] = [0xff; 16];
+const HEADER_LENGTH: usize = 19;
+pub(super) const LENGTH_MAX: usize = 4096;
+const VERSION: u8 = 4;
+/// Stands for a 4-byte AS number in a 2-byte field.
+const AS_TRANS: u16 = 23456;
+const UNICAST: u8 = 1;
+const DEFAULT_LOCAL_PREFERENCE: u32 = 100;
+/// The limit for each kind of community, so that an UPDATE fits into [`LENGTH_MAX`].
+const COMMUNITIES_MAX: usize = 200;
+
+const OPEN: u8 = 1;
+const UPDATE: u8 = 2;
+const NOTIFICATION: u8 = 3;
+const KEEPALIVE: u8 = 4;
+const ROUTE_REFRESH: u8 = 5;
+
+const PARAMETER_CAPABILITIES: u8 = 2;
+const CAPABILITY_MULTIPROTOCOL: u8 = 1;
+const CAPABILITY_ROUTE_REFRESH: u8 = 2;
+const CAPABILITY_GRACEFUL_RESTART: u8 = 64;
+const CAPABILITY_FOUR_BYTE_ASN: u8 = 65;
+
+/// Flags and type codes of path attributes.
+const ORIGIN: (u8, u8) = (0x40, 1);
+const AS_PATH: (u8, u8) = (0x40, 2);
+const NEXT_HOP: (u8, u8) = (0x40, 3);
+const LOCAL_PREF: (u8, u8) = (0x40, 5);
+const COMMUNITIES: (u8, u8) = (0xc0, 8);
+const MP_REACH_NLRI: (u8, u8) = (0x80, 14);
+const MP_UNREACH_NLRI: (u8, u8) = (0x80, 15);
+const AS4_PATH: (u8, u8) = (0xc0, 17);
+const LARGE_COMMUNITY: (u8, u8) = (0xc0, 32);
+const FLAG_EXTENDED_LENGTH: u8 = 0x10;
+
+/// An address family identifier.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Afi {
+    V4 = 1,
+    V6 = 2,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Message {
+    Open(Open),
+    Update,
+    Notification(Notification),
+    Keepalive,
+    RouteRefresh,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Open {
+    pub(super) asn: u32,
+    /// In seconds.
+    pub(super) hold_time: u16,
+    pub(super) router_id: Ipv4Addr,
+    pub(super) families: Vec<Afi>,
+    pub(super) has_four_byte_asn: bool,
+    pub(super) restart: Option<Restart>,
+}
+
+/// The graceful restart capability.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Restart {
+    /// How long the peer should keep the routes.
+    pub(super) seconds: u16,
+    /// Whether this is the sender's first session since it started.
+    pub(super) has_restarted: bool,
+}
+
+/// An error code and its subcode.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Notification(u8, u8);
+
+/// What the attributes of a route depend on, besides its configuration.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Sender {
+    pub(super) asn: u32,
+    pub(super) is_internal: bool,
+    pub(super) has_four_byte_asn: bool,
+}
+
+impl Afi {
+    pub(super) fn of(address: IpAddr) -> Self {
+        if address.is_ipv4() { Self::V4 } else { Self::V6 }
+    }
+
+    /// AFI and SAFI.
+    fn unicast(self) -> [u8; 3] {
+        [0, self as u8, UNICAST]
+    }
+}
+
+impl Notification {
+    const NOT_SYNCHRONIZED: Self = Self(1, 1);
+    const BAD_LENGTH: Self = Self(1, 2);
+    const BAD_TYPE: Self = Self(1, 3);
+    const MALFORMED_OPEN: Self = Self(2, 0);
+    const BAD_VERSION: Self = Self(2, 1);
+    pub(super) const BAD_PEER_AS: Self = Self(2, 2);
+    pub(super) const BAD_ROUTER_ID: Self = Self(2, 3);
+    const BAD_HOLD_TIME: Self = Self(2, 6);
+    pub(super) const HOLD_TIMER_EXPIRED: Self = Self(4, 0);
+    pub(super) const UNEXPECTED_MESSAGE: Self = Self(5, 0);
+    pub(super) const SHUTDOWN: Self = Self(6, 2);
+    pub(super) const DECONFIGURED: Self = Self(6, 3);
+
+    pub(super) fn encode(self) -> Vec<u8> {
+        frame(NOTIFICATION, &[self.0, self.1])
+    }
+}
+
+impl fmt::Display for Notification {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = match (self.0, self.1) {
+            (1, _) => "invalid message header",
+            (2, 1) => "unsupported version",
+            (2, 2) => "bad peer AS",
+            (2, 3) => "bad BGP identifier",
+            (2, 6) => "unacceptable hold time",
+            (2, 7) => "unsupported capability",
+            (2, _) => "invalid OPEN message",
+            (3, _) => "invalid UPDATE message",
+            (4, _) => "hold timer expired",
+            (5, _) => "unexpected message",
+            (6, 1) => "maximum number of prefixes reached",
+            (6, 2) => "administrative shutdown",
+            (6, 3) => "peer de-configured",
+            (6, 4) => "administrative reset",
+            (6, 5) => "connection rejected",
+            (6, 6) => "configuration change",
+            (6, 7) => "connection collision",
+            (6, _) => "cease",
+            _ => "unknown error",
+        };
+        write!(f, "{text} ({}/{})", self.0, self.1)
+    }
+}
+
+impl Message {
+    /// Parses the first message of a stream. Returns it with its length, or `None` if it is incomplete.
+    pub(super) fn parse(bytes: &[u8]) -> Result<Option<(Self, usize)>, Notification> {
+        let Some(header) = bytes.first_chunk::<HEADER_LENGTH>() else {
+            return Ok(None);
+        };
+        if header[..16] != MARKER {
+            return Err(Notification::NOT_SYNCHRONIZED);
+        }
+        let length = usize::from(u16::from_be_bytes([header[16], header[17]]));
+        if !(HEADER_LENGTH..=LENGTH_MAX).contains(&length) {
+            return Err(Notification::BAD_LENGTH);
+        }
+        let Some(body) = bytes.get(HEADER_LENGTH..length) else {
+            return Ok(None);
+        };
+
+        let message = match (header[18], body) {
+            (OPEN, _) => Self::Open(Open::parse(body)?),
+            (UPDATE, [_, _, _, _, ..]) => Self::Update,
+            (NOTIFICATION, [code, subcode, ..]) => Self::Notification(Notification(*code, *subcode)),
+            (KEEPALIVE, []) => Self::Keepalive,
+            (ROUTE_REFRESH, [_, _, _, _, ..]) => Self::RouteRefresh,
+            (UPDATE..=ROUTE_REFRESH, _) => return Err(Notification::BAD_LENGTH),
+            _ => return Err(Notification::BAD_TYPE),
+        };
+        Ok(Some((message, length)))
+    }
+}
+
+impl Open {
+    fn parse(body: &[u8]) -> Result<Self, Notification> {
+        let (
+            &[
+                version,
+                asn_high,
+                asn_low,
+                hold_high,
+                hold_low,
+                a,
+                b,
+                c,
+                d,
+                length,
+            ],
+            rest,
+        ) = body.split_first_chunk().ok_or(Notification::BAD_LENGTH)?;
+        let mut open = Self {
+            asn: u16::from_be_bytes([asn_high, asn_low]).into(),
+            hold_time: u16::from_be_bytes([hold_high, hold_low]),
+            router_id: Ipv4Addr::new(a, b, c, d),
+            families: Vec::new(),
+            has_four_byte_asn: false,
+            restart: None,
+        };
+        if version != VERSION {
+            return Err(Notification::BAD_VERSION);
+        }
+        if matches!(open.hold_time, 1 | 2) {
+            return Err(Notification::BAD_HOLD_TIME);
+        }
+
+        let parameters = match rest {
+            // The extended format of RFC 9072.
+            [255, _, _, parameters @ ..] => items(parameters, 2),
+            _ if rest.len() == usize::from(length) => items(rest, 1),
+            _ => None,
+        };
+        let mut is_multiprotocol = false;
+        for (kind, value) in parameters.ok_or(Notification::MALFORMED_OPEN)? {
+            let capabilities = if kind == PARAMETER_CAPABILITIES {
+                items(value, 1)
+            } else {
+                continue;
+            };
+            for (code, value) in capabilities.ok_or(Notification::MALFORMED_OPEN)? {
+                is_multiprotocol |= code == CAPABILITY_MULTIPROTOCOL;
+                open.add_capability(code, value);
+            }
+        }
+        if !is_multiprotocol {
+            open.families.push(Afi::V4);
+        }
+        Ok(open)
+    }
+
+    fn add_capability(&mut self, code: u8, value: &[u8]) {
+        match (code, value) {
+            (CAPABILITY_MULTIPROTOCOL, [0, 1, _, UNICAST]) => self.families.push(Afi::V4),
+            (CAPABILITY_MULTIPROTOCOL, [0, 2, _, UNICAST]) => self.families.push(Afi::V6),
+            (CAPABILITY_FOUR_BYTE_ASN, &[a, b, c, d]) => {
+                (self.asn, self.has_four_byte_asn) = (u32::from_be_bytes([a, b, c, d]), true);
+            }
+            (CAPABILITY_GRACEFUL_RESTART, &[high, low, ..]) => {
+                self.restart = Some(Restart {
+                    seconds: u16::from_be_bytes([high & 0x0f, low]),
+                    has_restarted: high & 0x80 != 0,
+                });
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let item = |code: u8, value: &[u8]| [&[code, value.len() as u8], value].concat();
+        let mut capabilities = item(CAPABILITY_ROUTE_REFRESH, &[]);
+        for family in &self.families {
+            capabilities.extend(item(CAPABILITY_MULTIPROTOCOL, &[0, *family as u8, 0, UNICAST]));
+        }
+        if self.has_four_byte_asn {
+            capabilities.extend(item(CAPABILITY_FOUR_BYTE_ASN, &self.asn.to_be_bytes()));
+        }
+        if let Some(Restart {
+            seconds,
+            has_restarted,
+        }) = self.restart
+        {
+            let mut value = (seconds | u16::from(has_restarted) << 15).to_be_bytes().to_vec();
+            for family in &self.families {
+                // The forwarding state is always preserved: it is in the kernel.
+                value.extend(family.unicast().into_iter().chain([0x80]));
+            }
+            capabilities.extend(item(CAPABILITY_GRACEFUL_RESTART, &value));
+        }
+
+        let parameters = item(PARAMETER_CAPABILITIES, &capabilities);
+        let asn = u16::try_from(self.asn).unwrap_or(AS_TRANS).to_be_bytes();
+        let (hold_time, length) = (self.hold_time.to_be_bytes(), [parameters.len() as u8]);
+        frame(
+            OPEN,
+            &[
+                &[VERSION][..],
+                &asn,
+                &hold_time,
+                &self.router_id.octets(),
+                &length,
+                &parameters,
+            ]
+            .concat(),
+        )
+    }
+}
+
+/// Splits items of the form type, length, value. `width` is the size of the length in bytes.
+fn items(mut bytes: &[u8], width: usize) -> Option<Vec<(u8, &[u8])>> {
+    let mut items = Vec::new();
+    while let Some((&kind, rest)) = bytes.split_first() {
+        let (length, rest) = rest.split_at_checked(width)?;
+        let length = length.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
+        let value;
+        (value, bytes) = rest.split_at_checked(length)?;
+        items.push((kind, value));
+    }
+    Some(items)
+}
+
+fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
+    let length = ((HEADER_LENGTH + body.len()) as u16).to_be_bytes();
+    [&MARKER[..], &length, &[kind], body].concat()
+}
+
+pub(super) fn keepalive() -> Vec<u8> {
+    frame(KEEPALIVE, &[])
+}
+
+fn update(withdrawn: &[u8], attributes: &[u8], reachable: &[u8]) -> Vec<u8> {
+    let length = |part: &[u8]| (part.len() as u16).to_be_bytes();
+    frame(
+        UPDATE,
+        &[
+            &length(withdrawn),
+            withdrawn,
+            &length(attributes),
+            attributes,
+            reachable,
+        ]
+        .concat(),
+    )
+}
+
+fn attribute((flags, code): (u8, u8), value: &[u8]) -> Vec<u8> {
+    match u8::try_from(value.len()) {
+        Ok(length) => [&[flags, code, length], value].concat(),
+        Err(_) => [
+            &[flags | FLAG_EXTENDED_LENGTH, code],
+            &(value.len() as u16).to_be_bytes(),
+            value,
+        ]
+        .concat(),
+    }
+}
+
+fn octets(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => address.octets().into(),
+        IpAddr::V6(address) => address.octets().into(),
+    }
+}
+
+fn nlri(prefix: IpNet) -> Vec<u8> {
+    let length = prefix.prefix_len();
+    [
+        &[length],
+        &octets(prefix.network())[..usize::from(length.div_ceil(8))],
+    ]
+    .concat()
+}
+
+/// `next_hop` must be of the prefix's family.
+pub(super) fn advertise(prefix: IpNet, next_hop: IpAddr, configured: &Attributes, sender: Sender) -> Vec<u8> {
+    const IGP: u8 = 0;
+    const SEQUENCE_OF_ONE: [u8; 2] = [2, 1];
+    let long_path = [&SEQUENCE_OF_ONE[..], &sender.asn.to_be_bytes()].concat();
+    let short_asn = u16::try_from(sender.asn);
+    let path = match (sender.is_internal, sender.has_four_byte_asn) {
+        (true, _) => Vec::new(),
+        (false, true) => long_path.clone(),
+        (false, false) => [SEQUENCE_OF_ONE, short_asn.unwrap_or(AS_TRANS).to_be_bytes()].concat(),
+    };
+
+    let (mut standard, mut large) = (Vec::new(), Vec::new());
+    for community in &configured.communities {
+        match community {
+            Community::Standard(parts) => standard.extend(parts.iter().flat_map(|part| part.to_be_bytes())),
+            Community::Large(parts) => large.extend(parts.iter().flat_map(|part| part.to_be_bytes())),
+        }
+    }
+    // The well-known communities, which restrict propagation, sort last and are kept.
+    standard.drain(..standard.len().saturating_sub(4 * COMMUNITIES_MAX));
+    large.truncate(12 * COMMUNITIES_MAX);
+
+    let (is_v4, next_hop) = (next_hop.is_ipv4(), octets(next_hop));
+    let preference = configured.local_preference.unwrap_or(DEFAULT_LOCAL_PREFERENCE);
+    let reach = [&Afi::V6.unicast()[..], &[16], &next_hop, &[0], &nlri(prefix)].concat();
+    let needs_as4_path = !sender.is_internal && !sender.has_four_byte_asn && short_asn.is_err();
+    let all: [(bool, _, &[u8]); 8] = [
+        (true, ORIGIN, &[IGP]),
+        (true, AS_PATH, &path),
+        (is_v4, NEXT_HOP, &next_hop),
+        (sender.is_internal, LOCAL_PREF, &preference.to_be_bytes()),
+        (!standard.is_empty(), COMMUNITIES, &standard),
+        (!is_v4, MP_REACH_NLRI, &reach),
+        (needs_as4_path, AS4_PATH, &long_path),
+        (!large.is_empty(), LARGE_COMMUNITY, &large),
+    ];
+    let present = all.into_iter().filter(|(is_present, ..)| *is_present);
+    let attributes: Vec<u8> = present
+        .flat_map(|(_, kind, value)| attribute(kind, value))
+        .collect();
+    update(&[], &attributes, &if is_v4 { nlri(prefix) } else { Vec::new() })
+}
+
+pub(super) fn withdraw(prefix: IpNet) -> Vec<u8> {
+    unreachable(Afi::of(prefix.addr()), &nlri(prefix))
+}
+
+/// Marks the end of the initial routes. The peer then drops the routes that it kept during a restart.
+pub(super) fn end_of_rib(family: Afi) -> Vec<u8> {
+    unreachable(family, &[])
+}
+
+fn unreachable(family: Afi, prefixes: &[u8]) -> Vec<u8> {
+    match family {
+        Afi::V4 => update(prefixes, &[], &[]),
+        Afi::V6 => update(
+            &[],
+            &attribute(MP_UNREACH_NLRI, &[&family.unicast(), prefixes].concat()),
+            &[],
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_without_four_byte_numbers_gets_as_trans_and_the_real_path() {
+        let sender = Sender {
+            asn: 4_200_000_000,
+            is_internal: false,
+            has_four_byte_asn: false,
+        };
+        let bytes = advertise(
+            "10.1.0.0/23".parse().unwrap(),
+            [10, 0, 0, 1].into(),
+            &Attributes::default(),
+            sender,
+        );
+        let expected: [&[u8]; 6] = [
+            &[0, 0, 0, 27],
+            &[0x40, 1, 1, 0],
+            &[0x40, 2, 4, 2, 1, 0x5b, 0xa0],
+            &[0x40, 3, 4, 10, 0, 0, 1],
+            &[0xc0, 17, 6, 2, 1, 0xfa, 0x56, 0xea, 0],
+            &[23, 10, 1, 0],
+        ];
+        assert_eq!(bytes[HEADER_LENGTH..], expected.concat());
+    }
+
+    #[test]
+    fn any_number_of_communities_fits_into_a_message() {
+        let mut attributes = Attributes::default();
+        let both = |n: u16| [Community::Standard([1, n]), Community::Large([1, 2, n.into()])];
+        attributes.communities.extend((0..1000).flat_map(both));
+        let sender = Sender {
+            asn: 1,
+            is_internal: true,
+            has_four_byte_asn: true,
+        };
+        let bytes = advertise(
+            "fd00::1/128".parse().unwrap(),
+            "fd00::2".parse().unwrap(),
+            &attributes,
+            sender,
+        );
+        assert_eq!(Message::parse(&bytes), Ok(Some((Message::Update, bytes.len()))));
+    }
+
+    #[test]
+    fn an_open_without_capabilities_means_ipv4_and_invalid_ones_are_refused() {
+        let parse = |body: &[u8]| Message::parse(&frame(OPEN, body)).map(|parsed| parsed.unwrap().0);
+        let Ok(Message::Open(plain)) = parse(&[4, 0xfb, 0xf5, 0, 90, 10, 0, 0, 1, 0]) else {
+            panic!()
+        };
+        assert_eq!((plain.asn, plain.families), (64501, vec![Afi::V4]));
+
+        let extended = [
+            4, 0x5b, 0xa0, 0, 90, 10, 0, 0, 1, 255, 255, 0, 9, 2, 0, 6, 65, 4, 0, 1, 0, 0,
+        ];
+        assert!(matches!(
+            parse(&extended),
+            Ok(Message::Open(Open { asn: 65536, .. }))
+        ));
+        assert_eq!(
+            parse(&[3, 0, 1, 0, 90, 10, 0, 0, 1, 0]),
+            Err(Notification::BAD_VERSION)
+        );
+        assert_eq!(
+            parse(&[4, 0, 1, 0, 2, 10, 0, 0, 1, 0]),
+            Err(Notification::BAD_HOLD_TIME)
+        );
+        assert_eq!(
+            parse(&[4, 0, 1, 0, 90, 10, 0, 0, 1, 2, 2, 9]),
+            Err(Notification::MALFORMED_OPEN)
+        );
+        assert_eq!(
+            Message::parse(b"HTTP/1.1 400 Bad Request"),
+            Err(Notification::NOT_SYNCHRONIZED)
+        );
+    }
+}

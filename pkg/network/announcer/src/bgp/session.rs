@@ -1,0 +1,340 @@
+//! The session with one router. It connects, keeps the router's routes up to date, and reconnects.
+//!
+//! Nodes never listen on port 179, so there are no connection collisions, and a BGP daemon can run beside them.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ipnet::IpNet;
+use kube::Api;
+use kube::api::{ApiResource, DynamicObject};
+use svcnet_api::metallb::bgp::{Attributes, Password, Peer, RemoteAsn};
+use svcnet_api::wellknown::NAMESPACE_METALLB;
+use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::{Context, ResourceName, if_any};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::connection::{Connection, Failure};
+use super::message::{self, Afi, Message, Notification, Open, Restart, Sender};
+
+const RETRY_MIN: Duration = Duration::from_millis(250);
+const RETRY_MAX: Duration = Duration::from_secs(10);
+/// The timeout for the router's OPEN and its first KEEPALIVE.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A session that fails sooner, such as at the router's prefix limit, does not reset the back-off.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
+/// How long the router keeps a restarting node's routes, in seconds. If the host was shut down instead, its
+/// share of the traffic is lost for that long.
+const RESTART_SECONDS: u16 = 30;
+const SECRET_TIMEOUT: Duration = Duration::from_secs(3);
+const SECRETS: ResourceName = ResourceName {
+    group: "",
+    version: "v1",
+    kind: "Secret",
+    plural: "secrets",
+};
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct Routes {
+    pub(super) prefixes: BTreeMap<IpNet, Attributes>,
+    /// This node's addresses: the next hop for the family that the session's own address lacks.
+    pub(super) own: Vec<IpAddr>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum State {
+    Connecting,
+    /// The prefixes that the router has received.
+    Established(Vec<IpNet>),
+    Down(String),
+}
+
+pub(super) struct Session {
+    pub(super) context: Context,
+    pub(super) peer: Peer,
+    pub(super) routes: watch::Receiver<Routes>,
+    pub(super) state: watch::Sender<State>,
+    /// Notified after each change of `state`.
+    pub(super) changed: Arc<tokio::sync::Notify>,
+    /// Cancelled when the peer is removed or changed, and at shutdown.
+    pub(super) stop: CancellationToken,
+}
+
+/// The result of the exchange of OPEN messages.
+struct Negotiated {
+    sender: Sender,
+    families: Vec<Afi>,
+    /// `None` if keepalives are disabled.
+    hold_time: Option<Duration>,
+}
+
+impl Session {
+    pub(super) async fn run(mut self) {
+        let retry_max = self.peer.connect_interval.unwrap_or(RETRY_MAX);
+        let mut backoff = Backoff::new(RETRY_MIN, retry_max);
+        let (stop, mut password, mut is_first) = (self.stop.clone(), None, true);
+        loop {
+            let (mut connection, mut since) = (None, None);
+            let attempt = async {
+                self.update_password(&mut password).await?;
+                let connection = connection.insert(Connection::open(&self.peer, password.as_deref()).await?);
+                let negotiating = timeout(HANDSHAKE_TIMEOUT, self.negotiate(connection, is_first));
+                let negotiated = negotiating
+                    .await
+                    .map_err(|_| expired("the router does not complete the handshake"))??;
+                (is_first, since) = (false, Some(Instant::now()));
+                self.serve(connection, &negotiated).await
+            };
+            let result: Option<Result<Infallible, Failure>> = stop.run_until_cancelled(attempt).await;
+
+            let notification = match &result {
+                Some(Err(Failure(_, notification))) => *notification,
+                Some(Ok(never)) => match *never {},
+                None if !self.context.shutdown.is_cancelled() => Some(Notification::DECONFIGURED),
+                // Without a NOTIFICATION, the router keeps the routes while this process restarts.
+                None => (!self.peer.graceful_restart).then_some(Notification::SHUTDOWN),
+            };
+            if let Some((connection, notification)) = connection.zip(notification) {
+                connection.close_with(notification).await;
+            }
+            let Some(Err(Failure(reason, _))) = result else {
+                return;
+            };
+
+            if since.is_some_and(|since| since.elapsed() >= STABLE_AFTER) {
+                backoff.reset();
+            }
+            if backoff.should_log(&reason) {
+                tracing::warn!(dst.addr = %self.peer.address, reason, "BGP session is down, retrying");
+            }
+            self.report(State::Down(reason));
+            let delay = tokio::time::sleep(backoff.next_jittered_delay());
+            if stop.run_until_cancelled(delay).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    fn report(&self, state: State) {
+        self.state.send_replace(state);
+        self.changed.notify_one();
+    }
+
+    /// Reads a Secret before each attempt. While the API server is down, the last password is used.
+    async fn update_password(&self, password: &mut Option<String>) -> Result<(), Failure> {
+        let name = match &self.peer.password {
+            None => return Ok(()),
+            Some(Password::Inline(inline)) => {
+                *password = Some(inline.clone());
+                return Ok(());
+            }
+            Some(Password::Secret(name)) => name,
+        };
+
+        let secrets = Api::<DynamicObject>::namespaced_with(
+            self.context.client.clone(),
+            NAMESPACE_METALLB,
+            &ApiResource::from(SECRETS),
+        );
+        let read = match timeout(SECRET_TIMEOUT, secrets.get(name)).await {
+            Ok(Ok(secret)) => {
+                serde_json::from_value::<k8s_openapi::ByteString>(secret.data["data"]["password"].clone())
+                    .ok()
+                    .and_then(|bytes| String::from_utf8(bytes.0).ok().filter(|text| !text.is_empty()))
+                    .ok_or_else(|| "it has no text under the key \"password\"".to_string())
+            }
+            Ok(Err(error)) => Err(svcnet_runtime::reason(&error)),
+            Err(_) => Err("the API server does not respond".to_string()),
+        };
+        match read {
+            Ok(new) => *password = Some(new),
+            Err(_) if password.is_some() => {}
+            Err(why) => {
+                return Err(Failure(
+                    format!("cannot read the Secret {NAMESPACE_METALLB}/{name}: {why}"),
+                    None,
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn router_id(&self, local: IpAddr) -> Ipv4Addr {
+        let own = self.routes.borrow().own.clone();
+        let ipv4 = std::iter::once(local)
+            .chain(own)
+            .find_map(|address| match address {
+                IpAddr::V4(address) => Some(address),
+                IpAddr::V6(_) => None,
+            });
+        // On IPv6-only nodes, any number that is unique in the AS will do (RFC 6286).
+        let hash = || {
+            self.context
+                .node_name
+                .bytes()
+                .fold(0x811c_9dc5_u32, |hash, byte| {
+                    (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
+                })
+        };
+        self.peer
+            .router_id
+            .or(ipv4)
+            .unwrap_or_else(|| hash().max(1).into())
+    }
+
+    async fn negotiate(&self, connection: &mut Connection, is_first: bool) -> Result<Negotiated, Failure> {
+        let peer = &self.peer;
+        let own = Open {
+            asn: peer.local_asn,
+            hold_time: peer.hold_time,
+            router_id: self.router_id(connection.local),
+            families: if peer.is_dual_stack {
+                vec![Afi::V4, Afi::V6]
+            } else {
+                vec![Afi::of(peer.address.ip())]
+            },
+            has_four_byte_asn: true,
+            restart: peer.graceful_restart.then_some(Restart {
+                seconds: RESTART_SECONDS,
+                has_restarted: is_first,
+            }),
+        };
+        connection.send(&own.encode()).await?;
+        let Message::Open(open) = connection.receive().await? else {
+            return Err(unexpected());
+        };
+
+        let is_internal = open.asn == own.asn;
+        let is_expected = match peer.remote_asn {
+            RemoteAsn::Exactly(asn) => open.asn == asn,
+            RemoteAsn::External => !is_internal,
+        };
+        if !is_expected {
+            let reason = format!(
+                "the router has the AS number {}, which does not match spec.peerASN or spec.dynamicASN",
+                open.asn
+            );
+            return Err(Failure(reason, Some(Notification::BAD_PEER_AS)));
+        }
+        if open.router_id.is_unspecified() || is_internal && open.router_id == own.router_id {
+            let reason = format!(
+                "the router's ID {} is invalid, or equals spec.routerID",
+                open.router_id
+            );
+            return Err(Failure(reason, Some(Notification::BAD_ROUTER_ID)));
+        }
+
+        connection.send(&message::keepalive()).await?;
+        if connection.receive().await? != Message::Keepalive {
+            return Err(unexpected());
+        }
+        let hold_seconds = own.hold_time.min(open.hold_time);
+        Ok(Negotiated {
+            sender: Sender {
+                asn: own.asn,
+                is_internal,
+                has_four_byte_asn: open.has_four_byte_asn,
+            },
+            families: own
+                .families
+                .into_iter()
+                .filter(|family| open.families.contains(family))
+                .collect(),
+            hold_time: (hold_seconds > 0).then(|| Duration::from_secs(hold_seconds.into())),
+        })
+    }
+
+    async fn serve(
+        &mut self,
+        connection: &mut Connection,
+        negotiated: &Negotiated,
+    ) -> Result<Infallible, Failure> {
+        tracing::info!(dst.addr = %self.peer.address, "BGP session established");
+        let mut sent = BTreeMap::new();
+        self.update(connection, negotiated, &mut sent).await?;
+        for family in &negotiated.families {
+            connection.send(&message::end_of_rib(*family)).await?;
+        }
+
+        let hold_time = negotiated.hold_time;
+        let interval = hold_time.map(|hold| self.peer.keepalive_interval.unwrap_or(hold).min(hold / 3));
+        let after = |duration: Option<Duration>| duration.map(|duration| Instant::now() + duration);
+        let (mut keepalive_at, mut expires_at, mut refresh_at) = (after(interval), after(hold_time), None);
+        loop {
+            tokio::select! {
+                received = connection.receive() => {
+                    match received? {
+                        // Several requests within a second get one response.
+                        Message::RouteRefresh => refresh_at = refresh_at.or(after(Some(Duration::from_secs(1)))),
+                        Message::Open(_) => return Err(unexpected()),
+                        _ => {}
+                    }
+                    expires_at = after(hold_time);
+                }
+                Ok(()) = self.routes.changed() => self.update(connection, negotiated, &mut sent).await?,
+                () = if_any(refresh_at.map(sleep_until)) => {
+                    refresh_at = None;
+                    connection.send(&sent.values().flatten().copied().collect::<Vec<u8>>()).await?;
+                }
+                () = if_any(keepalive_at.map(sleep_until)) => {
+                    keepalive_at = after(interval);
+                    connection.send(&message::keepalive()).await?;
+                }
+                () = if_any(expires_at.map(sleep_until)) => return Err(expired("the hold timer expired")),
+            }
+        }
+    }
+
+    /// Sends the difference between the desired routes and the UPDATE messages in `sent`.
+    async fn update(
+        &mut self,
+        connection: &mut Connection,
+        negotiated: &Negotiated,
+        sent: &mut BTreeMap<IpNet, Vec<u8>>,
+    ) -> Result<(), Failure> {
+        let Routes { prefixes, own } = self.routes.borrow_and_update().clone();
+        let desired = prefixes.iter().filter_map(|(prefix, attributes)| {
+            let family =
+                Some(Afi::of(prefix.addr())).filter(|family| negotiated.families.contains(family))?;
+            let mut addresses = std::iter::once(&connection.local).chain(&own);
+            let next_hop = addresses.find(|address| Afi::of(**address) == family)?;
+            Some((
+                *prefix,
+                message::advertise(*prefix, *next_hop, attributes, negotiated.sender),
+            ))
+        });
+        let desired: BTreeMap<IpNet, Vec<u8>> = desired.collect();
+
+        let changed = desired
+            .iter()
+            .filter(|(prefix, update)| sent.get(prefix) != Some(update));
+        let withdrawn = sent.keys().filter(|prefix| !desired.contains_key(prefix));
+        let updates = changed
+            .map(|(_, update)| update.clone())
+            .chain(withdrawn.map(|prefix| message::withdraw(*prefix)));
+        let updates: Vec<Vec<u8>> = updates.collect();
+        connection.send(&updates.concat()).await?;
+
+        metrics::counter!("metallb_bgp_updates_total", "peer" => self.peer.address.to_string())
+            .increment(updates.len() as u64);
+        *sent = desired;
+        self.report(State::Established(sent.keys().copied().collect()));
+        Ok(())
+    }
+}
+
+fn expired(reason: &str) -> Failure {
+    Failure(reason.to_string(), Some(Notification::HOLD_TIMER_EXPIRED))
+}
+
+fn unexpected() -> Failure {
+    Failure(
+        "the router sent an unexpected message".to_string(),
+        Some(Notification::UNEXPECTED_MESSAGE),
+    )
+}

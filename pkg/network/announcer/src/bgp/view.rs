@@ -1,0 +1,123 @@
+//! The BGP configuration: the last valid state of each object.
+
+use std::collections::BTreeMap;
+
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::Node;
+use kube::api::DynamicObject;
+use serde_json::Value;
+use svcnet_api::FieldError;
+use svcnet_api::metallb::bgp::{self, Advertisement, Community, CommunityRef, Peer};
+use svcnet_api::metallb::{GROUP, VERSION};
+use svcnet_api::read::node;
+use svcnet_api::wellknown::NAMESPACE_METALLB;
+use svcnet_runtime::{Change, Index, ResourceName, Scope, one_node};
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Kind {
+    Peer,
+    Advertisement,
+    Community,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Configuration {
+    pub(super) peers: Index<Configured<Peer>>,
+    pub(super) advertisements: Index<Configured<Advertisement>>,
+    pub(super) communities: Index<Configured<BTreeMap<String, Community>>>,
+    /// The names that are defined, and deleted ones that advertisements still use.
+    pub(super) aliases: BTreeMap<String, Community>,
+    /// This node's pod CIDRs.
+    pub(super) pod_cidrs: Vec<IpNet>,
+}
+
+/// The last valid state of an object, and the error in the current one.
+#[derive(Debug, PartialEq)]
+pub(super) struct Configured<T> {
+    pub(super) valid: Option<T>,
+    pub(super) error: Option<String>,
+}
+
+impl Kind {
+    pub(crate) const ALL: [Self; 3] = [Self::Peer, Self::Advertisement, Self::Community];
+
+    pub(super) fn resource(self) -> ResourceName {
+        let (version, kind, plural) = match self {
+            Self::Peer => (bgp::PEER_VERSION, "BGPPeer", "bgppeers"),
+            Self::Advertisement => (VERSION, "BGPAdvertisement", "bgpadvertisements"),
+            Self::Community => (VERSION, "Community", "communities"),
+        };
+        ResourceName {
+            group: GROUP,
+            version,
+            kind,
+            plural,
+        }
+    }
+
+    pub(crate) fn scope(self) -> Scope {
+        Scope {
+            namespace: Some(NAMESPACE_METALLB.to_string()),
+            resource: Some(self.resource()),
+            ..Scope::default()
+        }
+    }
+}
+
+impl Configuration {
+    pub(crate) fn is_synced(&self) -> bool {
+        self.peers.is_synced() && self.advertisements.is_synced() && self.communities.is_synced()
+    }
+
+    /// Returns whether the change may affect the sessions or their routes.
+    pub(crate) fn observe(&mut self, kind: Kind, change: Change<DynamicObject>) -> bool {
+        let was_synced = self.is_synced();
+        let is_changed = match kind {
+            Kind::Peer => take(&mut self.peers, change, Peer::read),
+            Kind::Advertisement => take(&mut self.advertisements, change, Advertisement::read),
+            Kind::Community => take(&mut self.communities, change, bgp::aliases),
+        };
+
+        let advertisements = self
+            .advertisements
+            .iter()
+            .filter_map(|(_, one)| one.valid.as_ref());
+        let used: Vec<&CommunityRef> = advertisements.flat_map(|one| &one.communities).collect();
+        self.aliases
+            .retain(|name, _| used.contains(&&CommunityRef::Alias(name.clone())));
+        self.aliases.extend(
+            self.communities
+                .iter()
+                .filter_map(|(_, one)| one.valid.clone())
+                .flatten(),
+        );
+        is_changed || was_synced != self.is_synced()
+    }
+
+    /// Returns whether this node's pod CIDRs have changed.
+    pub(crate) fn observe_node(&mut self, change: &Change<Node>, name: &str) -> bool {
+        let Some(Some(own)) = one_node(change, name) else {
+            return false;
+        };
+        let cidrs: Vec<IpNet> = node::pod_cidrs(own).iter().map(|cidr| cidr.net()).collect();
+        std::mem::replace(&mut self.pod_cidrs, cidrs) != self.pod_cidrs
+    }
+}
+
+fn take<T: Clone + PartialEq>(
+    index: &mut Index<Configured<T>>,
+    change: Change<DynamicObject>,
+    read: fn(&Value) -> Result<T, Vec<FieldError>>,
+) -> bool {
+    let updates = index.take_with(change, |object, last| {
+        let (valid, error) = match read(&serde_json::to_value(object).ok()?) {
+            Ok(valid) => (Some(valid), None),
+            Err(errors) => (
+                last.and_then(|last| last.valid.clone()),
+                Some(FieldError::list(&errors)),
+            ),
+        };
+        Some(Configured { valid, error })
+    });
+    !updates.is_empty()
+}
