@@ -1,0 +1,251 @@
+//! Answers mDNS queries for the names under `.local` of which this node has an address.
+
+pub(crate) mod responder;
+mod socket;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use svcnet_api::wellknown::OWN_LINKS;
+use svcnet_netlink::Rtnl;
+use svcnet_netlink::addr::Address;
+use svcnet_netlink::monitor::{Event, Group, Monitor};
+use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::feature::{Feature, Problem, ProblemId};
+use svcnet_runtime::{Context, if_any};
+use tokio::sync::{mpsc, watch};
+
+use self::responder::{Addresses, Responder};
+use self::socket::{Received, Sockets};
+use crate::records::{PROBLEMS_MAX, duplicates};
+use crate::view::{Entry, Names};
+
+/// Bounds the multicast traffic when a link comes up.
+const NAMES_MAX: usize = 1000;
+const QUEUE_LENGTH: usize = 64;
+/// The minimum interval between unicast replies, whose recipient a query can forge.
+const UNICAST_INTERVAL: Duration = Duration::from_millis(1);
+
+/// An index and a name.
+type LinkId = (u32, String);
+
+struct Mdns<'a> {
+    context: &'a Context,
+    names: Arc<Names>,
+    links: BTreeMap<LinkId, (Responder, Sockets)>,
+    received: mpsc::Sender<Received>,
+    error: Option<String>,
+    reported: Feature,
+}
+
+pub(crate) async fn run(
+    context: &Context,
+    mut names: watch::Receiver<Option<Arc<Names>>>,
+    announced: Option<watch::Receiver<BTreeSet<IpAddr>>>,
+) {
+    let mut announced = announced.unwrap_or_else(|| watch::channel(BTreeSet::new()).1);
+    let (sender, mut received) = mpsc::channel(QUEUE_LENGTH);
+    let mut mdns = Mdns {
+        context,
+        names: Arc::default(),
+        links: BTreeMap::new(),
+        received: sender,
+        error: None,
+        reported: Feature::default(),
+    };
+    let mut monitor = Monitor::open(&[Group::Link, Group::Address]).ok();
+    let (mut backoff, mut retry_at, mut unicast_at) = (Backoff::default(), None::<Instant>, Instant::now());
+    let until = |deadline: Option<Instant>| if_any(deadline.map(|at| tokio::time::sleep_until(at.into())));
+
+    loop {
+        let deadline = mdns
+            .links
+            .values()
+            .filter_map(|(responder, _)| responder.deadline())
+            .min();
+        tokio::select! {
+            Some((message, link, from)) = received.recv() => {
+                let now = Instant::now();
+                let Some((_, (responder, sockets))) = mdns.links.iter_mut().find(|((index, _), _)| *index == link) else {
+                    continue;
+                };
+                if let Some(reply) = responder.receive(&message, from, now).filter(|_| now >= unicast_at) {
+                    unicast_at = unicast_at.max(now - 100 * UNICAST_INTERVAL) + UNICAST_INTERVAL;
+                    sockets.send(&reply, Some(from));
+                }
+                if responder.deadline() > deadline {
+                    // A conflict has postponed a probe.
+                    mdns.report();
+                }
+                continue;
+            }
+            () = until(deadline) => {
+                mdns.send_due();
+                continue;
+            }
+            Ok(()) = names.changed() => mdns.names = names.borrow_and_update().clone().unwrap_or_default(),
+            Ok(()) = announced.changed() => {}
+            () = if_any(monitor.as_mut().map(links_changed)) => {}
+            () = until(retry_at) => {}
+        }
+
+        let held = announced.borrow_and_update().clone();
+        mdns.error = mdns.update(held).await.err().map(|error| format!("{error:#}"));
+        retry_at = mdns
+            .error
+            .as_ref()
+            .map(|error| Instant::now() + backoff.failed("cannot answer mDNS queries, retrying", error));
+        mdns.report();
+    }
+}
+
+/// Ignores the links of pods, which are ports of a bridge.
+async fn links_changed(monitor: &mut Monitor) {
+    let matters = |event: &Event| !matches!(event, Event::Link(_, link) if link.master.is_some());
+    loop {
+        match monitor.next().await {
+            Ok(events) if !events.iter().any(matters) => {}
+            Ok(_) => return,
+            Err(_) => return tokio::time::sleep(Duration::from_secs(1)).await,
+        }
+    }
+}
+
+/// mDNS has no wildcards.
+fn local_names(names: &Names) -> impl Iterator<Item = (&String, &Entry)> {
+    names
+        .entries
+        .iter()
+        .filter(|(name, _)| name.ends_with(".local") && !name.starts_with('*'))
+}
+
+/// The names for each link: those with a held address in its network. Routed addresses belong to the links
+/// with the node's own addresses.
+fn desired(
+    names: &Names,
+    held: &Addresses,
+    networks: &[(LinkId, Address)],
+) -> BTreeMap<LinkId, BTreeMap<String, Addresses>> {
+    let links_of = |addresses: &[IpAddr]| {
+        let containing = networks
+            .iter()
+            .filter(|(_, network)| addresses.iter().any(|address| network.net.contains(address)));
+        Vec::from_iter(containing.map(|(link, _)| link))
+    };
+
+    let mut desired = BTreeMap::<LinkId, BTreeMap<String, Addresses>>::new();
+    for (name, entry) in local_names(names).take(NAMES_MAX) {
+        for address in entry.addresses.intersection(held) {
+            let links = Some(links_of(&[*address])).filter(|links| !links.is_empty());
+            for link in links.unwrap_or_else(|| links_of(&names.own)) {
+                desired
+                    .entry(link.clone())
+                    .or_default()
+                    .insert(name.clone(), entry.addresses.clone());
+            }
+        }
+    }
+    desired
+}
+
+impl Mdns<'_> {
+    async fn update(&mut self, mut held: Addresses) -> anyhow::Result<()> {
+        held.extend(&self.names.own);
+        let mut rtnl = Rtnl::shared()?;
+        let mut links = rtnl.links().await?;
+        links.retain(|link| {
+            link.lower_up && !link.loopback && !link.no_arp && !OWN_LINKS.contains(&link.name.as_str())
+        });
+        let networks = rtnl.addresses(None).await?.into_iter().filter_map(|address| {
+            let link = links.iter().find(|link| link.index == address.link)?;
+            Some(((link.index, link.name.clone()), address))
+        });
+        let mut desired = desired(&self.names, &held, &networks.collect::<Vec<_>>());
+
+        let (now, exists) = (Instant::now(), |name: &str| self.names.entries.contains_key(name));
+        self.links.retain(|link, (responder, sockets)| {
+            let names = desired.remove(link);
+            let is_needed = names.is_some();
+            for goodbye in responder.set_names(names.unwrap_or_default(), exists, now) {
+                sockets.send(&goodbye, None);
+            }
+            is_needed
+        });
+        for ((index, name), names) in desired {
+            let sockets = Sockets::open((index, &name), &self.received)
+                .with_context(|| format!("UDP port 5353 on {name}"))?;
+            let mut responder = Responder::default();
+            responder.set_names(names, exists, now);
+            self.links.insert((index, name), (responder, sockets));
+        }
+        Ok(())
+    }
+
+    fn send_due(&mut self) {
+        for (responder, sockets) in self.links.values_mut() {
+            for message in responder.poll(Instant::now()) {
+                sockets.send(&message, None);
+            }
+        }
+        self.report();
+    }
+
+    fn report(&mut self) {
+        let node = &self.context.node_name;
+        let mut feature = Feature::new(Vec::new(), duplicates(local_names(&self.names)));
+        for ((_, link), (responder, _)) in &self.links {
+            feature.states.push(format!(
+                "{node}: names published by mDNS on {link}: {}",
+                responder.published().count()
+            ));
+            for (name, host) in responder.conflicts().take(PROBLEMS_MAX) {
+                let Some((kind, key)) = self.names.entries.get(name).map(|entry| &entry.owner) else {
+                    continue;
+                };
+                let cause =
+                    format!("{kind} {key}: the name {name} is not published, because the host {host} has it");
+                feature.problems.push(Problem::new(
+                    ProblemId::LanNameConflict,
+                    (kind, key),
+                    cause,
+                    "choose another name, or rename that host",
+                ));
+            }
+        }
+
+        let mut unavailable = |cause: &str, remedy| {
+            let cause = format!("{node}: cannot answer mDNS queries: {cause}");
+            feature.problems.push(Problem::new(
+                ProblemId::LanNamesUnavailable,
+                ("Node", node),
+                cause,
+                remedy,
+            ));
+        };
+        if let Some(error) = &self.error {
+            unavailable(
+                error,
+                "let the other responder share the port: for Avahi, set disallow-other-stacks=no",
+            );
+        }
+        if local_names(&self.names).nth(NAMES_MAX).is_some() {
+            unavailable(
+                &format!("only the first {NAMES_MAX} names are published"),
+                "use --lan-zone for more",
+            );
+        }
+
+        if feature != self.reported {
+            for problem in feature.problems.iter().filter(|problem| {
+                problem.id == ProblemId::LanNameConflict && !self.reported.problems.contains(problem)
+            }) {
+                tracing::warn!(reason = problem.cause, "a name is in use twice");
+            }
+            feature.report(&self.context.health, "mdns");
+            self.reported = feature;
+        }
+    }
+}

@@ -1,0 +1,430 @@
+//! The responder of one link (RFC 6762). Pure: the caller passes the time and the messages.
+//!
+//! A name is probed before it is used. If another host has it, the responder cannot choose another name as a
+//! host would: it stays silent, and probes again later. Several nodes may answer for a name, because identical
+//! records do not conflict.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, Instant};
+
+use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::rr::rdata::NULL;
+use hickory_proto::rr::{DNSClass, RData, Record, RecordType};
+
+use crate::records::{self, address_record};
+
+pub(crate) const PORT: u16 = 5353;
+/// In seconds (section 10).
+const TTL: u32 = 120;
+/// The TTL for resolvers that do not implement mDNS, and so miss changes (section 6.7).
+const LEGACY_TTL: u32 = 10;
+/// The class IN with the bit that replaces cached records (section 10.2).
+const CACHE_FLUSH: DNSClass = DNSClass::Unknown(0x8001);
+const PROBES: u8 = 3;
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// The minimum interval between multicasts of a record, except in defence against a probe (section 6).
+const RESPONSE_INTERVAL: Duration = Duration::from_secs(1);
+const CONFLICT_RETRY: Duration = Duration::from_secs(10);
+
+pub(crate) type Addresses = BTreeSet<IpAddr>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Responder {
+    names: BTreeMap<String, Published>,
+}
+
+#[derive(Debug)]
+struct Published {
+    addresses: Addresses,
+    phase: Phase,
+    /// When to send the next probe or response.
+    due: Option<Instant>,
+    last_sent: Option<Instant>,
+    /// The host that answered the last probes.
+    conflict: Option<IpAddr>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// The number of probes sent.
+    Probing(u8),
+    /// The first of two announcements is due.
+    Announcing,
+    Established,
+}
+
+impl Responder {
+    /// Replaces the names. Returns goodbyes for those that no longer `exist` anywhere; others have moved to
+    /// another node.
+    pub(crate) fn set_names(
+        &mut self,
+        names: BTreeMap<String, Addresses>,
+        exists: impl Fn(&str) -> bool,
+        now: Instant,
+    ) -> Vec<Message> {
+        let mut before = std::mem::take(&mut self.names);
+        for (name, addresses) in names {
+            let published = match before.remove(&name) {
+                Some(same) if same.addresses == addresses => same,
+                old => Published {
+                    addresses,
+                    // A changed record is announced without probing (section 8.4).
+                    phase: if old.is_some_and(|old| old.is_usable()) {
+                        Phase::Announcing
+                    } else {
+                        Phase::Probing(0)
+                    },
+                    due: Some(now),
+                    last_sent: None,
+                    conflict: None,
+                },
+            };
+            self.names.insert(name, published);
+        }
+
+        let gone = before
+            .iter()
+            .filter(|(name, published)| published.is_usable() && !exists(name));
+        gone.map(|(name, published)| published.response(name, 0))
+            .collect()
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.names.values().filter_map(|published| published.due).min()
+    }
+
+    /// The names in use.
+    pub(crate) fn published(&self) -> impl Iterator<Item = &String> {
+        self.names
+            .iter()
+            .filter(|(_, published)| published.is_usable())
+            .map(|(name, _)| name)
+    }
+
+    /// The names that other hosts have, with those hosts.
+    pub(crate) fn conflicts(&self) -> impl Iterator<Item = (&String, IpAddr)> {
+        self.names
+            .iter()
+            .filter_map(|(name, published)| Some((name, published.conflict?)))
+    }
+
+    /// The multicasts that are due.
+    pub(crate) fn poll(&mut self, now: Instant) -> Vec<Message> {
+        let due = self
+            .names
+            .iter_mut()
+            .filter(|(_, published)| published.due.is_some_and(|due| due <= now));
+        due.map(|(name, published)| published.advance(name, now))
+            .collect()
+    }
+
+    /// Returns the unicast reply to a resolver that does not implement mDNS.
+    pub(crate) fn receive(&mut self, message: &Message, from: SocketAddr, now: Instant) -> Option<Message> {
+        let metadata = &message.metadata;
+        if metadata.op_code != OpCode::Query || metadata.response_code != ResponseCode::NoError {
+            return None;
+        }
+        match (metadata.message_type, from.port()) {
+            (MessageType::Query, PORT) => self.receive_query(message, now),
+            (MessageType::Query, _) => return self.legacy_reply(message),
+            (MessageType::Response, PORT) => self.receive_response(message, from.ip(), now),
+            (MessageType::Response, _) => {}
+        }
+        None
+    }
+
+    fn receive_response(&mut self, message: &Message, from: IpAddr, now: Instant) {
+        for (name, theirs) in addresses(message.answers.iter().chain(&message.additionals), 1) {
+            let Some(published) = self
+                .names
+                .get_mut(&name)
+                .filter(|published| published.conflicts_with(&theirs))
+            else {
+                continue;
+            };
+            match published.phase {
+                // The response may be outdated: the probes decide (section 9).
+                Phase::Announcing | Phase::Established => {
+                    published.restart(published.not_before(RESPONSE_INTERVAL, now))
+                }
+                Phase::Probing(0) => {}
+                Phase::Probing(_) => {
+                    published.conflict = Some(from);
+                    published.restart(now + CONFLICT_RETRY);
+                }
+            }
+        }
+    }
+
+    fn receive_query(&mut self, message: &Message, now: Instant) {
+        let (proposed, known) = (
+            addresses(message.authorities.iter(), 0),
+            addresses(message.answers.iter(), TTL / 2),
+        );
+        for question in &message.queries {
+            let name = records::key(&question.name);
+            let Some(published) = self.names.get_mut(&name) else {
+                continue;
+            };
+            let proposed = proposed.get(&name);
+
+            if published.is_usable() {
+                let mut asked = published
+                    .addresses
+                    .iter()
+                    .filter(|address| is_asked(question, **address))
+                    .peekable();
+                let is_known = asked.peek().is_some()
+                    && known
+                        .get(&name)
+                        .is_some_and(|known| asked.all(|address| known.contains(address)));
+                let at = published.not_before(
+                    if proposed.is_some() {
+                        PROBE_INTERVAL
+                    } else {
+                        RESPONSE_INTERVAL
+                    },
+                    now,
+                );
+                if !is_known {
+                    published.due = Some(published.due.map_or(at, |due| due.min(at)));
+                }
+            } else if published.phase != Phase::Probing(0)
+                && proposed.is_some_and(|theirs| *theirs > published.addresses)
+            {
+                // Of two hosts that probe at once, the one with the later records wins (section 8.2).
+                published.restart(now + RESPONSE_INTERVAL);
+            }
+        }
+    }
+
+    fn legacy_reply(&self, query: &Message) -> Option<Message> {
+        let [question] = &query.queries[..] else {
+            return None;
+        };
+        let published = self
+            .names
+            .get(&records::key(&question.name))
+            .filter(|published| published.is_usable())?;
+
+        let mut reply = Message::response(query.metadata.id, OpCode::Query);
+        reply.metadata.authoritative = true;
+        reply.queries.push(question.clone());
+        let asked = published
+            .addresses
+            .iter()
+            .filter(|address| is_asked(question, **address));
+        reply
+            .answers
+            .extend(asked.map(|address| address_record(&question.name, LEGACY_TTL, *address)));
+        Some(reply)
+    }
+}
+
+impl Published {
+    fn is_usable(&self) -> bool {
+        !matches!(self.phase, Phase::Probing(_))
+    }
+
+    fn restart(&mut self, at: Instant) {
+        (self.phase, self.due) = (Phase::Probing(0), Some(at));
+    }
+
+    fn not_before(&self, interval: Duration, now: Instant) -> Instant {
+        self.last_sent.map_or(now, |sent| now.max(sent + interval))
+    }
+
+    /// Whether another host has different addresses of a family that this name has too.
+    fn conflicts_with(&self, theirs: &Addresses) -> bool {
+        [true, false].into_iter().any(|is_v4| {
+            let [own, theirs] = [&self.addresses, theirs]
+                .map(|all| Vec::from_iter(all.iter().filter(|ip| ip.is_ipv4() == is_v4)));
+            !own.is_empty() && !theirs.is_empty() && own != theirs
+        })
+    }
+
+    fn advance(&mut self, name: &str, now: Instant) -> Message {
+        self.last_sent = Some(now);
+        (self.phase, self.due) = match self.phase {
+            Phase::Probing(sent) if sent < PROBES => (Phase::Probing(sent + 1), Some(now + PROBE_INTERVAL)),
+            Phase::Probing(_) | Phase::Announcing => (Phase::Established, Some(now + RESPONSE_INTERVAL)),
+            Phase::Established => (Phase::Established, None),
+        };
+        if self.is_usable() {
+            self.conflict = None;
+            return self.response(name, TTL);
+        }
+
+        // The probe does not request a unicast response, which Avahi would receive instead.
+        let (name, mut probe) = (
+            records::name(name),
+            Message::new(0, MessageType::Query, OpCode::Query),
+        );
+        probe.authorities.extend(
+            self.addresses
+                .iter()
+                .map(|address| address_record(&name, TTL, *address)),
+        );
+        probe.queries.push(Query::query(name, RecordType::ANY));
+        probe
+    }
+
+    /// All addresses, and an NSEC record so that clients do not wait for other types (section 6.1).
+    fn response(&self, name: &str, ttl: u32) -> Message {
+        let (name, mut response) = (records::name(name), Message::response(0, OpCode::Query));
+        response.metadata.authoritative = true;
+        response.answers.extend(
+            self.addresses
+                .iter()
+                .map(|address| address_record(&name, ttl, *address)),
+        );
+
+        // The name itself, window 0, and a bitmap with A (type 1) and AAAA (type 28).
+        let labels = name
+            .iter()
+            .flat_map(|label| std::iter::once(label.len() as u8).chain(label.iter().copied()));
+        let a = if self.addresses.iter().any(IpAddr::is_ipv4) {
+            0x40
+        } else {
+            0
+        };
+        let has_aaaa = self.addresses.iter().any(IpAddr::is_ipv6);
+        let bitmap = if has_aaaa {
+            vec![0, 0, 4, a, 0, 0, 0x08]
+        } else {
+            vec![0, 0, 1, a]
+        };
+        let nsec = RData::Unknown {
+            code: RecordType::NSEC,
+            rdata: NULL::with(labels.chain(bitmap).collect()),
+        };
+        response
+            .additionals
+            .push(Record::from_rdata(name.clone(), ttl, nsec));
+
+        for record in response.answers.iter_mut().chain(&mut response.additionals) {
+            record.dns_class = CACHE_FLUSH;
+        }
+        response
+    }
+}
+
+fn is_asked(question: &Query, address: IpAddr) -> bool {
+    let own = if address.is_ipv4() {
+        RecordType::A
+    } else {
+        RecordType::AAAA
+    };
+    [own, RecordType::ANY].contains(&question.query_type)
+}
+
+/// The addresses by name, of the records with at least this TTL.
+fn addresses<'a>(records: impl Iterator<Item = &'a Record>, ttl_min: u32) -> BTreeMap<String, Addresses> {
+    let mut all = BTreeMap::<String, Addresses>::new();
+    for record in records.filter(|record| record.ttl >= ttl_min) {
+        if let Some(address) = record.data.ip_addr() {
+            all.entry(records::key(&record.name)).or_default().insert(address);
+        }
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NAME: &str = "shop.local";
+
+    fn responder(last: u8, now: Instant) -> Responder {
+        let mut responder = Responder::default();
+        responder.set_names(
+            [(NAME.to_string(), [[10, 0, 0, last].into()].into())].into(),
+            |_| true,
+            now,
+        );
+        responder
+    }
+
+    /// Runs responders on one link, through the wire format. Returns the number of messages.
+    fn run(responders: &mut [Responder], now: &mut Instant, seconds: u32, noise: Option<&Message>) -> usize {
+        let mut count = 0;
+        for _ in 0..seconds * 100 {
+            *now += Duration::from_millis(10);
+            let sent: Vec<Message> = responders
+                .iter_mut()
+                .flat_map(|responder| responder.poll(*now))
+                .collect();
+            count += sent.len();
+            for message in sent.iter().chain(noise) {
+                let message = Message::from_vec(&message.to_vec().unwrap()).unwrap();
+                for responder in &mut *responders {
+                    responder.receive(&message, ([10, 0, 0, 99], PORT).into(), *now);
+                }
+            }
+        }
+        count
+    }
+
+    fn owners(responders: &[Responder]) -> Vec<bool> {
+        responders
+            .iter()
+            .map(|responder| responder.published().count() == 1)
+            .collect()
+    }
+
+    #[test]
+    fn a_name_is_probed_three_times_and_announced_twice() {
+        let mut now = Instant::now();
+        let mut link = [responder(1, now)];
+        assert_eq!(run(&mut link, &mut now, 5, None), 5);
+        assert_eq!(link[0].deadline(), None, "an idle responder has no timer");
+
+        let goodbyes = link[0].set_names(BTreeMap::new(), |_| false, now);
+        assert_eq!(goodbyes[0].answers[0].ttl, 0);
+    }
+
+    #[test]
+    fn the_first_host_keeps_a_name_and_the_next_gets_it_later() {
+        let mut now = Instant::now();
+        let mut link = vec![responder(1, now)];
+        run(&mut link, &mut now, 3, None);
+        link.extend([responder(2, now), responder(1, now)]);
+        run(&mut link, &mut now, 30, None);
+        assert_eq!(
+            owners(&link),
+            [true, false, true],
+            "identical records do not conflict"
+        );
+        assert_eq!(link[1].conflicts().count(), 1);
+
+        run(&mut link[1..2], &mut now, 12, None);
+        assert_eq!((link[1].published().count(), link[1].conflicts().count()), (1, 0));
+    }
+
+    #[test]
+    fn of_simultaneous_probes_the_later_address_wins() {
+        let mut now = Instant::now();
+        let mut link = [responder(1, now), responder(2, now)];
+        run(&mut link, &mut now, 5, None);
+        assert_eq!(owners(&link), [false, true]);
+    }
+
+    #[test]
+    fn a_flood_of_queries_gets_one_response_per_second_and_known_answers_none() {
+        let mut now = Instant::now();
+        let mut link = [responder(1, now)];
+        run(&mut link, &mut now, 3, None);
+
+        let mut query = Message::query();
+        query
+            .queries
+            .push(Query::query(records::name(NAME), RecordType::A));
+        assert_eq!(run(&mut link, &mut now, 10, Some(&query)), 10);
+        run(&mut link, &mut now, 2, None);
+        query
+            .answers
+            .push(address_record(&records::name(NAME), TTL, [10, 0, 0, 1].into()));
+        assert_eq!(run(&mut link, &mut now, 10, Some(&query)), 0);
+    }
+}

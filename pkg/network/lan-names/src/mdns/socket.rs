@@ -1,0 +1,102 @@
+//! The multicast sockets of one link.
+//!
+//! They are bound to the group's address. So they share port 5353 with Avahi or systemd-resolved without taking
+//! their unicast packets, and receive nothing from beyond the link.
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hickory_proto::op::Message;
+use socket2::{Domain, InterfaceIndexOrAddress, Socket, Type};
+use tokio::net::UdpSocket;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::responder::PORT;
+
+const GROUP_V4: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
+const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xfb);
+/// RFC 6762, sections 11 and 17.
+const HOP_LIMIT: u32 = 255;
+const LENGTH_MAX: usize = 9000;
+
+/// A message, the index of its link, and its sender.
+pub(super) type Received = (Message, u32, SocketAddr);
+
+pub(super) struct Sockets {
+    /// Each socket with its group.
+    sockets: Vec<(Arc<UdpSocket>, SocketAddr)>,
+    /// Aborted on drop.
+    _readers: JoinSet<()>,
+}
+
+impl Sockets {
+    /// One family is enough: the link may lack the other.
+    pub(super) fn open((index, name): (u32, &str), received: &mpsc::Sender<Received>) -> io::Result<Self> {
+        let groups = [
+            SocketAddr::from((GROUP_V4, PORT)),
+            SocketAddrV6::new(GROUP_V6, PORT, 0, index).into(),
+        ];
+        let opened = groups.map(|group| Ok((Arc::new(join(group, index, name)?), group)));
+        let sockets: Vec<_> = match opened {
+            [Err(error), Err(_)] => return Err(error),
+            [Err(error), _] if io::Error::kind(&error) == io::ErrorKind::AddrInUse => return Err(error),
+            opened => opened.into_iter().flatten().collect(),
+        };
+
+        let mut readers = JoinSet::new();
+        for (socket, _) in &sockets {
+            readers.spawn(read(socket.clone(), index, received.clone()));
+        }
+        Ok(Self {
+            sockets,
+            _readers: readers,
+        })
+    }
+
+    /// Sends to one host, or to all. A full buffer drops the message, and clients repeat their query.
+    pub(super) fn send(&self, message: &Message, to: Option<SocketAddr>) {
+        let Ok(bytes) = message.to_vec() else { return };
+        for (socket, group) in &self.sockets {
+            let to = to.unwrap_or(*group);
+            if to.is_ipv4() == group.is_ipv4() {
+                _ = socket2::SockRef::from(&**socket).send_to(&bytes, &to.into());
+            }
+        }
+    }
+}
+
+fn join(group: SocketAddr, index: u32, name: &str) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::for_address(group), Type::DGRAM.nonblocking(), None)?;
+    socket.set_reuse_address(true)?;
+    socket.bind_device(Some(name.as_bytes()))?;
+    socket.bind(&group.into())?;
+    if group.is_ipv4() {
+        socket.set_ttl_v4(HOP_LIMIT)?;
+        socket.set_multicast_ttl_v4(HOP_LIMIT)?;
+        socket.join_multicast_v4_n(&GROUP_V4, &InterfaceIndexOrAddress::Index(index))?;
+    } else {
+        socket.set_unicast_hops_v6(HOP_LIMIT)?;
+        socket.set_multicast_hops_v6(HOP_LIMIT)?;
+        socket.join_multicast_v6(&GROUP_V6, index)?;
+    }
+    UdpSocket::from_std(socket.into())
+}
+
+/// While the queue is full, the kernel drops packets.
+async fn read(socket: Arc<UdpSocket>, link: u32, received: mpsc::Sender<Received>) {
+    let mut buffer = vec![0; LENGTH_MAX];
+    loop {
+        let Ok((length, from)) = socket.recv_from(&mut buffer).await else {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            continue;
+        };
+        if let Ok(message) = Message::from_vec(&buffer[..length])
+            && received.send((message, link, from)).await.is_err()
+        {
+            return;
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Answers for the zone. Pure. There is no recursion: other names are refused.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::rr::rdata::SOA;
+use hickory_proto::rr::{DNSClass, RData, Record, RecordType};
+
+use crate::records::{self, address_record};
+use crate::view::Names;
+
+/// In seconds, also for negative answers.
+const TTL: u32 = 30;
+/// Never fragmented.
+const UDP_MAX: u16 = 1232;
+
+#[derive(Debug)]
+pub(crate) struct Zone {
+    apex: String,
+    /// All names that exist. Those that only have children have no addresses. `None` until the view is complete.
+    names: Option<BTreeMap<String, BTreeSet<IpAddr>>>,
+}
+
+/// The name and its ancestors.
+fn ancestors(name: &str) -> impl Iterator<Item = &str> {
+    std::iter::successors(Some(name), |name| Some(name.split_once('.')?.1))
+}
+
+pub(crate) fn is_within(name: &str, apex: &str) -> bool {
+    ancestors(name).any(|ancestor| ancestor == apex)
+}
+
+impl Zone {
+    pub(crate) fn new(apex: &str, names: Option<&Names>) -> Self {
+        let of_zone = |names: &Names| {
+            let mut all = BTreeMap::from([(apex.to_string(), BTreeSet::new())]);
+            for (name, entry) in names.entries.iter().filter(|(name, _)| is_within(name, apex)) {
+                all.insert(name.clone(), entry.addresses.clone());
+                for parent in ancestors(name).take_while(|parent| *parent != apex) {
+                    all.entry(parent.to_string()).or_default();
+                }
+            }
+            all
+        };
+        Self {
+            apex: apex.to_string(),
+            names: names.map(of_zone),
+        }
+    }
+
+    /// Returns `None` for anything but a query.
+    pub(crate) fn respond(&self, bytes: &[u8], is_udp: bool) -> Option<Vec<u8>> {
+        let query = Message::from_vec(bytes).ok()?;
+        if query.metadata.message_type != MessageType::Query {
+            return None;
+        }
+
+        let mut reply = Message::response(query.metadata.id, query.metadata.op_code);
+        reply.metadata.recursion_desired = query.metadata.recursion_desired;
+        reply.edns = query.edns.as_ref().map(|_| {
+            let mut edns = Edns::new();
+            edns.set_max_payload(UDP_MAX);
+            edns
+        });
+        reply.metadata.response_code = match &query.queries[..] {
+            _ if query.metadata.op_code != OpCode::Query => ResponseCode::NotImp,
+            _ if query.version() != 0 => ResponseCode::BADVERS,
+            [question] => {
+                reply.queries.push(question.clone());
+                self.answer(question, &mut reply)
+            }
+            _ => ResponseCode::FormErr,
+        };
+
+        let encoded = reply.to_vec().ok()?;
+        if is_udp && encoded.len() > query.max_payload().min(UDP_MAX).into() {
+            return reply.truncate().to_vec().ok();
+        }
+        Some(encoded)
+    }
+
+    fn answer(&self, question: &Query, reply: &mut Message) -> ResponseCode {
+        let (key, asked) = (records::key(&question.name), question.query_type);
+        let is_transfer = [RecordType::AXFR, RecordType::IXFR].contains(&asked);
+        if question.query_class != DNSClass::IN || is_transfer || !is_within(&key, &self.apex) {
+            return ResponseCode::Refused;
+        }
+        let Some(names) = &self.names else {
+            return ResponseCode::ServFail;
+        };
+
+        // A wildcard applies below the closest name that exists (RFC 4592).
+        let wildcard = || {
+            names.get(&format!(
+                "*.{}",
+                ancestors(&key).find(|parent| names.contains_key(*parent))?
+            ))
+        };
+        let found = names.get(&key).or_else(wildcard);
+        let all = found
+            .into_iter()
+            .flatten()
+            .map(|address| address_record(&question.name, TTL, *address));
+        let all = all.chain((key == self.apex).then(|| self.soa()));
+        reply
+            .answers
+            .extend(all.filter(|record| asked == RecordType::ANY || record.record_type() == asked));
+
+        reply.metadata.authoritative = true;
+        if reply.answers.is_empty() {
+            reply.authorities.push(self.soa());
+        }
+        if found.is_some() {
+            ResponseCode::NoError
+        } else {
+            ResponseCode::NXDomain
+        }
+    }
+
+    /// Without zone transfers, only the TTL matters.
+    fn soa(&self) -> Record {
+        let apex = records::name(&self.apex);
+        let mailbox = records::name(&format!("hostmaster.{}", self.apex));
+        Record::from_rdata(
+            apex.clone(),
+            TTL,
+            RData::SOA(SOA::new(apex, mailbox, 1, 7200, 1800, 86400, TTL)),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::view::Entry;
+
+    #[test]
+    fn names_exist_as_in_a_zone_file() {
+        let entry = |count: u8| Entry {
+            addresses: (1..=count).map(|last| [10, 0, 0, last].into()).collect(),
+            owner: ("Ingress", String::new()),
+            rival: None,
+        };
+        let entries = [
+            ("a.b.lab.test", 1),
+            ("*.apps.lab.test", 2),
+            ("big.lab.test", 32),
+            ("other.test", 1),
+        ];
+        let names = Names {
+            entries: entries
+                .map(|(name, count)| (name.to_string(), entry(count)))
+                .into(),
+            own: Vec::new(),
+        };
+        let ask = |zone: &Zone, name: &str| {
+            let mut query = Message::query();
+            query
+                .queries
+                .push(Query::query(records::name(name), RecordType::A));
+            let reply = Message::from_vec(&zone.respond(&query.to_vec().unwrap(), true).unwrap()).unwrap();
+            assert!(!reply.metadata.recursion_available);
+            (
+                reply.metadata.response_code,
+                reply.answers.len(),
+                reply.metadata.truncation,
+            )
+        };
+
+        let zone = Zone::new("lab.test", Some(&names));
+        assert_eq!(ask(&zone, "A.b.lab.test"), (ResponseCode::NoError, 1, false));
+        assert_eq!(ask(&zone, "b.lab.test"), (ResponseCode::NoError, 0, false));
+        assert_eq!(ask(&zone, "c.b.lab.test"), (ResponseCode::NXDomain, 0, false));
+        assert_eq!(ask(&zone, "x.y.apps.lab.test"), (ResponseCode::NoError, 2, false));
+        assert_eq!(ask(&zone, "big.lab.test"), (ResponseCode::NoError, 0, true));
+        assert_eq!(ask(&zone, "other.test"), (ResponseCode::Refused, 0, false));
+        assert_eq!(
+            ask(&Zone::new("lab.test", None), "a.b.lab.test").0,
+            ResponseCode::ServFail
+        );
+    }
+}
