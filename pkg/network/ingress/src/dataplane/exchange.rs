@@ -42,6 +42,9 @@ impl Worker {
             Ok(request) => request,
             Err(status) => return invalid(status),
         };
+        if let Some(response) = self.answer_challenge(&parts) {
+            return response;
+        }
         let id = request_id(&request, &table.defaults.headers);
         let request = Request { id: &id, ..request };
         let found = table.find(&request);
@@ -74,11 +77,10 @@ impl Worker {
             Ok(response) => (page.unwrap_or(response), None),
             Err(answer) => (page.unwrap_or_else(|| own_response(&answer)), Some(answer.reason)),
         };
-        let status = response.status();
+        let (status, route) = (response.status(), found.as_ref().ok().map(|found| found.route));
         if let Ok(found) = &found {
             headers::to_client(response.headers_mut(), found, &request, &table, status);
         }
-        let route = found.as_ref().ok().map(|found| found.route);
         let responded = Responded {
             status,
             reason: reason.as_ref(),
@@ -102,6 +104,20 @@ impl Worker {
         };
         let ends_connection = table.defaults.client_timeouts.idle.is_zero();
         response.map(|body| body.recorded(record, ends_connection))
+    }
+
+    /// Pending ACME challenges precede all routes, redirects and access rules. Other tokens are routed as usual,
+    /// to cert-manager's solver for example.
+    fn answer_challenge(&self, request: &http::request::Parts) -> Option<Response<Body>> {
+        let token = request
+            .uri
+            .path()
+            .strip_prefix(svcnet_api::acme::CHALLENGE_PATH)?;
+        let mut response = Response::new(Body::text(self.shared.challenges.load().get(token)?.clone()));
+        response
+            .headers_mut()
+            .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+        Some(response)
     }
 
     async fn handle<'t>(

@@ -34,6 +34,7 @@ mod telemetry;
 mod tls;
 mod upgrade;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -100,6 +101,8 @@ struct Shared {
     /// Notifies of each new table.
     changes: watch::Sender<()>,
     default_certificate: ArcSwap<CertifiedKey>,
+    /// The responses to pending ACME challenges, by token.
+    challenges: ArcSwap<BTreeMap<String, String>>,
     tls: tls::Configs,
     names: Names,
     policy: Option<Arc<dyn ConnectionPolicy>>,
@@ -152,6 +155,7 @@ impl Server {
             table: ArcSwap::default(),
             changes: watch::Sender::default(),
             default_certificate: ArcSwap::from(config.default_certificate.key),
+            challenges: ArcSwap::default(),
             tls: tls::Configs::new().map_err(io::Error::other)?,
             names: config.names,
             policy: config.policy,
@@ -195,6 +199,10 @@ impl Server {
 
     pub fn set_default_certificate(&self, certificate: &Certificate) {
         self.shared.default_certificate.store(certificate.key.clone());
+    }
+
+    pub(crate) fn set_challenges(&self, challenges: BTreeMap<String, String>) {
+        self.shared.challenges.store(Arc::new(challenges));
     }
 
     pub fn access_log(&self) -> &AccessLog {

@@ -274,6 +274,7 @@ impl Reconciler for IngressRole {
             return Err(SyncError::Waiting("waiting for NetworkPolicies".to_string()));
         }
         self.use_default_certificate();
+        self.server.set_challenges(self.feed.challenges());
         self.server
             .set_unavailable_certificates(unavailable_hosts(&self.feed));
         let certificates = self.desired.table.certificates.clone();

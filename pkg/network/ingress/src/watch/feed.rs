@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use svcnet_api::acme;
 use svcnet_api::types::ObjectKey;
 use svcnet_runtime::{Change, Context, Index, Scope};
 use tokio::sync::mpsc::Receiver;
@@ -25,6 +26,8 @@ struct Config {
     defaults: Defaults,
     /// The entries of `tcp-services` and `udp-services`.
     ports: BTreeMap<String, String>,
+    /// The responses to ACME challenges, by token.
+    challenges: BTreeMap<String, String>,
 }
 
 /// Watches everything that routes depend on.
@@ -142,6 +145,12 @@ impl Feed {
         }
     }
 
+    /// The responses to pending ACME challenges, by token.
+    pub(crate) fn challenges(&self) -> BTreeMap<String, String> {
+        let config = self.configs.get(&ObjectKey::new(NAMESPACE, acme::CONFIG_MAP));
+        config.map(|config| config.challenges.clone()).unwrap_or_default()
+    }
+
     /// Whether all initial lists have arrived.
     pub(crate) fn is_listed(&self) -> bool {
         let view = &self.view;
@@ -166,10 +175,23 @@ impl Config {
                 ..Self::default()
             });
         }
+        if name == Some(acme::CONFIG_MAP) {
+            let challenge = |(key, response): (String, String)| {
+                Some((
+                    key.strip_prefix(acme::CHALLENGE_KEY_PREFIX)?.to_string(),
+                    response,
+                ))
+            };
+            let challenges: BTreeMap<String, String> = data.into_iter().filter_map(challenge).collect();
+            return (!challenges.is_empty()).then(|| Self {
+                challenges,
+                ..Self::default()
+            });
+        }
         (name == Some(CONTROLLER)).then(|| Self {
             uid: object.metadata.uid.clone().unwrap_or_default(),
             defaults: Defaults::parse(&data),
-            ports: BTreeMap::new(),
+            ..Self::default()
         })
     }
 }

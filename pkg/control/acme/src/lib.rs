@@ -1,0 +1,341 @@
+//! Gets and renews the TLS Secrets of Ingresses and Gateways that are annotated `kubernetes.io/tls-acme: "true"`,
+//! from an ACME CA by HTTP-01. It runs with the other controllers, on the server that holds their Lease.
+//!
+//! `view` collects the requests, `plan` decides when each is due, and `order` carries one out. Orders run one
+//! after the other, which is fast enough and keeps within the CA's limits.
+
+mod config;
+mod https;
+mod objects;
+mod order;
+mod plan;
+mod view;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ObjectReference;
+use svcnet_api::types::ObjectKey;
+use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::controller::Events;
+use svcnet_runtime::events::Recorder;
+use svcnet_runtime::feature::{Feature, Problem, ProblemId};
+use svcnet_runtime::{Context, if_any};
+
+pub use crate::config::Config;
+use crate::objects::{Failures, Objects};
+use crate::order::{Order, Outcome};
+use crate::plan::{Cause, Error, Failure, renew_at};
+use crate::view::{Event, Request, View};
+
+const COMPONENT: &str = "acme";
+/// Timers do not follow the wall clock, which may be set or pause during suspend.
+const SLEEP_SECONDS_MAX: i64 = 3600;
+const PROBLEMS_MAX: usize = 100;
+
+struct Controller {
+    config: Arc<Config>,
+    context: Context,
+    objects: Objects,
+    recorder: Recorder,
+    view: View,
+    failures: Failures,
+    /// The problems that were logged.
+    reported: Vec<Problem>,
+}
+
+/// Subscribes to the watches, and returns the controller. It runs until the context's shutdown.
+pub fn start(config: &Arc<Config>, context: &Context) -> BoxFuture<'static, ()> {
+    let events = view::subscribe(&context.informers);
+    let (recorder, notices) = Recorder::new("svcnet-acme");
+    let controller = Controller {
+        config: config.clone(),
+        context: context.clone(),
+        objects: Objects(context.client.clone()),
+        recorder,
+        view: View::default(),
+        failures: Failures::new(),
+        reported: Vec::new(),
+    };
+
+    let context = context.clone();
+    Box::pin(async move {
+        let both = futures::future::join(
+            controller.run(events),
+            notices.write(context.client.clone(), None),
+        );
+        context.shutdown.run_until_cancelled(both).await;
+        Feature::default().report(&context.health, COMPONENT);
+    })
+}
+
+fn now() -> i64 {
+    Timestamp::now().as_second()
+}
+
+fn time(seconds: i64) -> Timestamp {
+    Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX)
+}
+
+impl Controller {
+    async fn run(mut self, mut events: Events<Event>) {
+        let objects = self.objects.clone();
+        let loading = async move {
+            let mut backoff = Backoff::default();
+            loop {
+                match objects.failures().await {
+                    Ok(failures) => return failures,
+                    Err(error) => {
+                        tokio::time::sleep(
+                            backoff.failed_quietly("cannot start ACME, retrying", &error.reason),
+                        )
+                        .await
+                    }
+                }
+            }
+        };
+        self.failures = self.observing(&mut events, loading).await;
+
+        loop {
+            let requests = self.view.requests();
+            let mut next = None;
+            if self.view.is_synced() {
+                self.forget_outdated_failures(&requests);
+                self.report(&requests);
+                next = requests
+                    .iter()
+                    .map(|(key, request)| (self.due_at(key, request), key, request))
+                    .min_by_key(|(at, ..)| *at);
+            }
+
+            if let Some((_, secret, request)) = next.filter(|(at, ..)| *at <= now()) {
+                self.order(secret, request, &mut events).await;
+                continue;
+            }
+            let delay = next
+                .map(|(at, ..)| Duration::from_secs((at - now()).clamp(0, SLEEP_SECONDS_MAX).unsigned_abs()));
+            let changed = async {
+                while let Some(event) = events.next().await {
+                    if self.view.observe(event) {
+                        return;
+                    }
+                }
+                std::future::pending().await
+            };
+            tokio::select! {
+                () = changed => {}
+                () = if_any(delay.map(tokio::time::sleep)) => {}
+            }
+        }
+    }
+
+    /// Keeps reading the watches during `work`, because other controllers share them.
+    async fn observing<T>(&mut self, events: &mut Events<Event>, work: impl Future<Output = T>) -> T {
+        tokio::pin!(work);
+        loop {
+            tokio::select! {
+                result = &mut work => return result,
+                Some(event) = events.next() => { self.view.observe(event); }
+            }
+        }
+    }
+
+    fn forget_outdated_failures(&mut self, requests: &BTreeMap<ObjectKey, Request>) {
+        let server = &self.config.server;
+        let is_needed = |(key, request): &(&ObjectKey, &Request)| {
+            renew_at(self.view.issued.get(key), &request.hosts, server) <= now()
+        };
+        let needed: BTreeMap<String, &Request> = requests
+            .iter()
+            .filter(is_needed)
+            .map(|(key, request)| (key.to_string(), request))
+            .collect();
+        self.failures.retain(|key, failure| {
+            needed
+                .get(key)
+                .is_some_and(|request| failure.applies(&request.hosts, server))
+        });
+    }
+
+    fn due_at(&self, secret: &ObjectKey, request: &Request) -> i64 {
+        let delayed = self
+            .failures
+            .get(&secret.to_string())
+            .map_or(0, |failure| failure.delays_until(now()));
+        renew_at(self.view.issued.get(secret), &request.hosts, &self.config.server).max(delayed)
+    }
+
+    async fn order(&mut self, secret: &ObjectKey, request: &Request, events: &mut Events<Event>) {
+        let (name, config) = (secret.to_string(), self.config.clone());
+        let before = self.failures.get(&name).cloned();
+        let failure =
+            |error: &Error| Failure::new(error, (&request.hosts, &config.server), before.as_ref(), now());
+        let mut order = Order {
+            config: config.clone(),
+            objects: self.objects.clone(),
+            secret: secret.clone(),
+            hosts: request.hosts.clone(),
+            failures: self.failures.clone(),
+        };
+        order.failures.insert(
+            name.clone(),
+            failure(&Error::new(Cause::Refused, "the server stopped during the order")),
+        );
+
+        let result = self.observing(events, order.run(now()).boxed()).await;
+        let is_foreign = result.as_ref().is_err_and(|error| error.cause == Cause::Foreign);
+        match result {
+            Ok(Outcome::Current(issued)) => return drop(self.view.issued.set(secret.clone(), Some(issued))),
+            Ok(Outcome::Issued(issued)) => {
+                let message = format!(
+                    "Stored a certificate in the Secret {}, valid until {}",
+                    secret.name,
+                    time(issued.not_after)
+                );
+                tracing::info!(
+                    object.kind = "Secret",
+                    object.ns = secret.namespace,
+                    object.name = secret.name,
+                    "issued a certificate"
+                );
+                metrics::counter!("svcnet_acme_orders_total", "result" => "issued").increment(1);
+                self.recorder
+                    .normal(request.about.clone(), "CertificateIssued", message);
+                self.failures.remove(&name);
+                self.view.issued.set(secret.clone(), Some(issued));
+            }
+            Err(error) => _ = self.failures.insert(name, failure(&error)),
+        }
+        if is_foreign {
+            return;
+        }
+
+        // Also removes the challenges. If it fails, they are harmless, and the next order replaces them.
+        let (objects, failures) = (self.objects.clone(), self.failures.clone());
+        _ = self
+            .observing(events, objects.publish(&failures, &[]).boxed())
+            .await;
+        if self.failures.contains_key(&secret.to_string()) {
+            metrics::counter!("svcnet_acme_orders_total", "result" => "failed").increment(1);
+        }
+    }
+
+    /// Each problem with its object, and the times to append to its cause.
+    fn problems<'a>(
+        &'a self,
+        requests: &'a BTreeMap<ObjectKey, Request>,
+    ) -> Vec<(&'a ObjectReference, Problem, String)> {
+        let mut found = Vec::new();
+        for (about, why) in self.view.skipped() {
+            found.push((
+                about,
+                problem(
+                    ProblemId::AcmeSkipped,
+                    about,
+                    why,
+                    "correct it, or remove the annotation kubernetes.io/tls-acme",
+                ),
+                String::new(),
+            ));
+        }
+        for (secret, request) in requests {
+            let Some(failure) = self.failures.get(&secret.to_string()) else {
+                continue;
+            };
+            let (id, remedy) = remedy(failure.cause);
+            let cause = format!(
+                "no new certificate for the Secret {}: {}",
+                secret.name, failure.reason
+            );
+            let expiry = self
+                .view
+                .issued
+                .get(secret)
+                .map(|issued| format!("; the current one expires at {}", time(issued.not_after)));
+            let times = format!(
+                "{}; next attempt at {}",
+                expiry.unwrap_or_default(),
+                time(failure.retry_at)
+            );
+            found.push((
+                &request.about,
+                problem(id, &request.about, &cause, remedy),
+                if id == ProblemId::AcmeSkipped {
+                    String::new()
+                } else {
+                    times
+                },
+            ));
+        }
+        found.truncate(PROBLEMS_MAX);
+        found
+    }
+
+    fn report(&mut self, requests: &BTreeMap<ObjectKey, Request>) {
+        let found = self.problems(requests);
+        // Logs and Events omit the times, so that a repeated failure appears once.
+        for (about, problem, _) in found
+            .iter()
+            .filter(|(_, problem, _)| !self.reported.contains(problem))
+        {
+            tracing::warn!(reason = problem.cause, "cannot get a certificate");
+            self.recorder.warning(
+                (*about).clone(),
+                "CertificateNotIssued",
+                format!("{}; {}", problem.cause, problem.remedy),
+            );
+        }
+        let reported = found.iter().map(|(_, problem, _)| problem.clone()).collect();
+
+        let problems = found.into_iter().map(|(_, mut problem, times)| {
+            problem.cause += &times;
+            problem
+        });
+        let is_valid = |key: &&ObjectKey| {
+            self.view
+                .issued
+                .get(key)
+                .is_some_and(|issued| issued.not_after > now())
+        };
+        let state = format!(
+            "certificates from {}: {} of {} valid",
+            self.config.server,
+            requests.keys().filter(is_valid).count(),
+            requests.len()
+        );
+        Feature::new(vec![state], problems.collect()).report(&self.context.health, COMPONENT);
+        self.reported = reported;
+    }
+}
+
+fn problem(id: ProblemId, about: &ObjectReference, cause: &str, remedy: &str) -> Problem {
+    let [kind, namespace, name] =
+        [&about.kind, &about.namespace, &about.name].map(|field| field.as_deref().unwrap_or_default());
+    let key = format!("{namespace}/{name}");
+    Problem::new(id, (kind, &key), format!("{kind} {key}: {cause}"), remedy)
+}
+
+fn remedy(cause: Cause) -> (ProblemId, &'static str) {
+    match cause {
+        Cause::Foreign => (
+            ProblemId::AcmeSkipped,
+            "delete the Secret to let svcnet replace it",
+        ),
+        Cause::Unavailable => (
+            ProblemId::AcmeOrderFailed,
+            "check --acme-server, and the server's access to it",
+        ),
+        Cause::RateLimited => (
+            ProblemId::AcmeOrderFailed,
+            "wait, and use the CA's staging server for experiments",
+        ),
+        Cause::Refused => (
+            ProblemId::AcmeOrderFailed,
+            "check that each host resolves to the ingress, and that the CA can reach its port 80",
+        ),
+    }
+}

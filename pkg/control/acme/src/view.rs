@@ -1,0 +1,309 @@
+//! The certificates that Ingresses and Gateways request, and those that were issued.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::api::DynamicObject;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+use serde_json::Value;
+use svcnet_api::Fields as _;
+use svcnet_api::types::ObjectKey;
+use svcnet_api::wellknown::GROUP_GATEWAY;
+use svcnet_runtime::controller::{Events, changes};
+use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope, WholeObject};
+use x509_parser::extensions::GeneralName;
+
+const ANNOTATION_REQUEST: &str = "kubernetes.io/tls-acme";
+/// Marks the Secrets that svcnet may overwrite.
+pub(crate) const LABEL_MANAGED: &str = "svcnet.io/acme";
+/// The directory URL of the CA that issued a Secret's certificate.
+pub(crate) const ANNOTATION_SERVER: &str = "svcnet.io/acme-server";
+/// With these, cert-manager handles an Ingress, a Gateway or a Secret.
+const CERT_MANAGER: [&str; 3] = [
+    "cert-manager.io/issuer",
+    "cert-manager.io/cluster-issuer",
+    "cert-manager.io/certificate-name",
+];
+/// Let's Encrypt's limit for one certificate.
+const HOSTS_MAX: usize = 100;
+
+pub(crate) type Hosts = BTreeSet<String>;
+
+pub(crate) enum Event {
+    Ingress(Change<Ingress>),
+    Gateway(Change<DynamicObject>),
+    Secret(Change<WholeObject>),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct View {
+    ingresses: Index<Requester>,
+    gateways: Index<Requester>,
+    pub(crate) issued: Index<Issued>,
+}
+
+/// An annotated object.
+#[derive(Debug, PartialEq)]
+struct Requester {
+    about: ObjectReference,
+    /// By name of the Secret.
+    secrets: BTreeMap<String, Hosts>,
+    /// What gets no certificate, and why.
+    skipped: Vec<String>,
+}
+
+/// The certificate for one Secret, which several objects may share.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Request {
+    pub(crate) hosts: Hosts,
+    /// The first of the objects.
+    pub(crate) about: ObjectReference,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Issued {
+    pub(crate) hosts: Hosts,
+    pub(crate) server: String,
+    /// Seconds since the epoch.
+    pub(crate) not_before: i64,
+    pub(crate) not_after: i64,
+}
+
+pub(crate) fn subscribe(informers: &Informers) -> Events<Event> {
+    let scope = |group, kind, plural| Scope {
+        resource: Some(ResourceName {
+            group,
+            version: "v1",
+            kind,
+            plural,
+        }),
+        ..Scope::default()
+    };
+    let secrets = Scope {
+        labels: Some(format!("{LABEL_MANAGED}=true")),
+        ..scope("", "Secret", "secrets")
+    };
+    let all = [
+        changes(informers, Scope::default(), Event::Ingress),
+        changes(
+            informers,
+            scope(GROUP_GATEWAY, "Gateway", "gateways"),
+            Event::Gateway,
+        ),
+        changes(informers, secrets, Event::Secret),
+    ];
+    all.into_iter().collect()
+}
+
+impl View {
+    pub(crate) fn is_synced(&self) -> bool {
+        self.ingresses.is_synced() && self.gateways.is_synced() && self.issued.is_synced()
+    }
+
+    /// Returns whether anything has changed, or a list has arrived.
+    pub(crate) fn observe(&mut self, event: Event) -> bool {
+        let was_synced = self.is_synced();
+        let changes = match event {
+            Event::Ingress(change) => self.ingresses.take(change, Requester::of_ingress).len(),
+            Event::Gateway(change) => self.gateways.take(change, Requester::of_gateway).len(),
+            Event::Secret(change) => self
+                .issued
+                .take(change, |secret| Issued::of(&serde_json::to_value(secret).ok()?))
+                .len(),
+        };
+        changes > 0 || !was_synced
+    }
+
+    pub(crate) fn requests(&self) -> BTreeMap<ObjectKey, Request> {
+        let mut requests = BTreeMap::new();
+        for (key, requester) in self.ingresses.iter().chain(self.gateways.iter()) {
+            for (secret, hosts) in &requester.secrets {
+                let request = requests
+                    .entry(ObjectKey::new(key.namespace.as_str(), secret))
+                    .or_insert_with(|| Request {
+                        hosts: Hosts::new(),
+                        about: requester.about.clone(),
+                    });
+                request.hosts.extend(hosts.iter().cloned());
+            }
+        }
+        requests
+    }
+
+    pub(crate) fn skipped(&self) -> impl Iterator<Item = (&ObjectReference, &String)> {
+        let all = self.ingresses.iter().chain(self.gateways.iter());
+        all.flat_map(|(_, requester)| requester.skipped.iter().map(|why| (&requester.about, why)))
+    }
+}
+
+impl Requester {
+    fn new(meta: &ObjectMeta, api_version: String, kind: &str) -> Option<Self> {
+        let annotations = meta.annotations.as_ref()?;
+        let is_requested = annotations.get(ANNOTATION_REQUEST)?.eq_ignore_ascii_case("true");
+        let is_delegated = CERT_MANAGER.iter().any(|name| annotations.contains_key(*name));
+        (is_requested && !is_delegated && meta.deletion_timestamp.is_none()).then(|| Self {
+            about: ObjectReference {
+                api_version: Some(api_version),
+                kind: Some(kind.to_string()),
+                namespace: meta.namespace.clone(),
+                name: meta.name.clone(),
+                uid: meta.uid.clone(),
+                ..ObjectReference::default()
+            },
+            secrets: BTreeMap::new(),
+            skipped: Vec::new(),
+        })
+    }
+
+    fn of_ingress(ingress: &Ingress) -> Option<Self> {
+        let mut requester = Self::new(&ingress.metadata, "networking.k8s.io/v1".to_string(), "Ingress")?;
+        for (index, tls) in ingress.spec.as_ref()?.tls.iter().flatten().enumerate() {
+            let hosts = tls.hosts.iter().flatten().map(String::as_str);
+            requester.add(
+                &format!("spec.tls[{index}]"),
+                tls.secret_name.as_deref().unwrap_or_default(),
+                hosts,
+            );
+        }
+        Some(requester.or_skipped("spec.tls is empty: list the hosts and a secretName there"))
+    }
+
+    fn of_gateway(gateway: &DynamicObject) -> Option<Self> {
+        let mut requester = Self::new(&gateway.metadata, format!("{GROUP_GATEWAY}/v1"), "Gateway")?;
+        for (index, listener) in gateway.data["spec"].list("listeners").iter().enumerate() {
+            let (path, tls) = (format!("spec.listeners[{index}]"), &listener["tls"]);
+            let Some(secret) = tls
+                .list("certificateRefs")
+                .first()
+                .filter(|_| tls.text("mode") != "Passthrough")
+            else {
+                continue;
+            };
+            // A ReferenceGrant allows reading a Secret, not writing it.
+            let is_foreign = secret["namespace"]
+                .as_str()
+                .is_some_and(|other| Some(other) != gateway.metadata.namespace.as_deref());
+            if is_foreign || !["", "Secret"].contains(&secret.text("kind")) {
+                requester.skipped.push(format!(
+                    "{path}: the certificate must be a Secret in the Gateway's namespace"
+                ));
+            } else {
+                requester.add(
+                    &path,
+                    secret.text("name"),
+                    listener["hostname"].as_str().into_iter(),
+                );
+            }
+        }
+        Some(requester.or_skipped("no listener has tls.certificateRefs: add one, with a hostname"))
+    }
+
+    fn add<'a>(&mut self, path: &str, secret: &str, hosts: impl Iterator<Item = &'a str>) {
+        let hosts: Hosts = hosts.map(str::to_ascii_lowercase).collect();
+        // A certificate for only some of the hosts would be served for all of them.
+        let obstacle = match hosts.iter().find(|host| host.contains('*')) {
+            Some(wildcard) => format!("HTTP-01 cannot validate the wildcard {wildcard}: list each host"),
+            None if hosts.is_empty() || secret.is_empty() => {
+                "it needs both a host and the name of a Secret".to_string()
+            }
+            None if hosts.len() > HOSTS_MAX => {
+                format!("it has more than {HOSTS_MAX} hosts: use several Secrets")
+            }
+            None => return self.secrets.entry(secret.to_string()).or_default().extend(hosts),
+        };
+        self.skipped.push(format!("{path}: {obstacle}"));
+    }
+
+    fn or_skipped(mut self, why: &str) -> Self {
+        if self.secrets.is_empty() && self.skipped.is_empty() {
+            self.skipped.push(why.to_string());
+        }
+        self
+    }
+}
+
+pub(crate) fn is_managed(secret: &Value) -> bool {
+    let meta = &secret["metadata"];
+    meta["labels"].text(LABEL_MANAGED) == "true"
+        && !CERT_MANAGER.iter().any(|name| meta["annotations"].has(name))
+}
+
+impl Issued {
+    /// `None` for a Secret that svcnet does not manage, or whose content is damaged.
+    pub(crate) fn of(secret: &Value) -> Option<Self> {
+        if !is_managed(secret) || secret["data"].text("tls.key").is_empty() {
+            return None;
+        }
+        let der =
+            CertificateDer::from_pem_slice(&STANDARD.decode(secret["data"].text("tls.crt")).ok()?).ok()?;
+        let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
+        let names = certificate
+            .subject_alternative_name()
+            .ok()??
+            .value
+            .general_names
+            .iter();
+        let hosts = names.filter_map(|name| match name {
+            GeneralName::DNSName(host) => Some(host.to_ascii_lowercase()),
+            _ => None,
+        });
+        Some(Self {
+            hosts: hosts.collect(),
+            server: secret["metadata"]["annotations"]
+                .text(ANNOTATION_SERVER)
+                .to_string(),
+            not_before: certificate.validity().not_before.timestamp(),
+            not_after: certificate.validity().not_after.timestamp(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn objects_share_a_secret_and_impossible_requests_are_reported() {
+        let meta =
+            |name: &str| json!({"namespace": "a", "name": name, "annotations": {ANNOTATION_REQUEST: "true"}});
+        let tls = json!([{"hosts": ["a.test"], "secretName": "shared"}, {"hosts": ["*.a.test"], "secretName": "wild"}]);
+        let ingress = json!({"metadata": meta("web"), "spec": {"tls": tls}});
+        let mut delegated =
+            json!({"metadata": meta("other"), "spec": {"tls": [{"hosts": ["c.test"], "secretName": "c"}]}});
+        delegated["metadata"]["annotations"]["cert-manager.io/issuer"] = "ca".into();
+        let listener = |secret: Value| json!({"hostname": "b.test", "tls": {"certificateRefs": [secret]}});
+        let listeners = [
+            listener(json!({"name": "shared"})),
+            listener(json!({"name": "x", "namespace": "kube-system"})),
+        ];
+        let gateway = json!({"metadata": meta("gw"), "spec": {"listeners": listeners}});
+
+        let mut view = View::default();
+        view.observe(Event::Ingress(Change::Reset(
+            [ingress, delegated]
+                .map(|one| Arc::new(from_value(one).unwrap()))
+                .into(),
+        )));
+        view.observe(Event::Gateway(Change::Apply(Arc::new(
+            from_value(gateway).unwrap(),
+        ))));
+
+        let requests = view.requests();
+        assert_eq!(Vec::from_iter(requests.keys()), [&ObjectKey::new("a", "shared")]);
+        assert_eq!(
+            Vec::from_iter(requests.values().flat_map(|request| &request.hosts)),
+            ["a.test", "b.test"]
+        );
+        let paths = view.skipped().map(|(_, why)| why.split(':').next().unwrap());
+        assert_eq!(Vec::from_iter(paths), ["spec.tls[1]", "spec.listeners[1]"]);
+    }
+}
