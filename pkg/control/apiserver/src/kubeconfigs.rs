@@ -1,7 +1,7 @@
 //! The kubeconfigs that the server writes: the administrator's, and those of the roles on its own host. Their
 //! certificates are renewed before they expire; clients reread the file for each connection.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +24,7 @@ pub(crate) struct Kubeconfigs {
     pub(crate) agent: PathBuf,
     /// The server's addresses, with the ports that were bound.
     pub(crate) addresses: Vec<SocketAddr>,
+    pub(crate) virtual_address: Option<IpAddr>,
 }
 
 impl Kubeconfigs {
@@ -34,7 +35,7 @@ impl Kubeconfigs {
 
     /// Writes each kubeconfig that is missing, about to expire, or outdated.
     ///
-    /// The administrator may be on another host, and gets the advertised address. The roles on this host get
+    /// The administrator may be on another host, and gets the virtual or the advertised address. The roles on this host get
     /// loopback, if it is served: that stays valid when the host's address changes.
     pub(crate) fn write(&self, server: &Server) -> anyhow::Result<()> {
         let config = &server.config;
@@ -49,7 +50,8 @@ impl Kubeconfigs {
             |a| format!("{}:{}", loopback(a), a.port()),
         );
         let node = format!("system:node:{}", config.node_name);
-        let advertised = advertised.to_string();
+        let advertised =
+            SocketAddr::new(self.virtual_address.unwrap_or(advertised.ip()), self.port()).to_string();
         let files = [
             (
                 "admin",

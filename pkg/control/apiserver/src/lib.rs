@@ -105,7 +105,19 @@ pub struct ApiServer {
 impl ApiServer {
     /// Binds the ports, opens the store and the certificates, restores the state of the admission hooks, and
     /// creates the objects that every cluster has.
-    pub async fn start(mut config: Config) -> Result<Self, Error> {
+    pub async fn start(config: Config) -> Result<Self, Error> {
+        Self::start_at(config, None).await
+    }
+
+    /// Like [`start`](Self::start), with the servers' virtual address in the certificate and in the
+    /// administrator's kubeconfig.
+    pub async fn start_at(
+        mut config: Config,
+        virtual_address: Option<std::net::IpAddr>,
+    ) -> Result<Self, Error> {
+        config
+            .tls_sans
+            .extend(virtual_address.map(|address| address.to_string()));
         let mut listeners = Vec::new();
         for address in &config.listen {
             listeners.push(listen(*address, &config.listen)?);
@@ -155,6 +167,7 @@ impl ApiServer {
             controller: data_dir.join("controller/kubeconfig.yaml"),
             agent: data_dir.join("agent/kubeconfig.yaml"),
             addresses,
+            virtual_address,
         };
         kubeconfigs.write(&server)?;
         let started = Self {

@@ -17,7 +17,8 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 use svcnet_api::wellknown::{
-    CLAIMS_DIR, GROUP_GATEWAY, NAMESPACE_METALLB, NAMESPACE_NODE_LEASE, NAMESPACE_SYSTEM,
+    CLAIMS_DIR, CONFIG_MAP_CUSTOM_DNS, GROUP_GATEWAY, NAMESPACE_METALLB, NAMESPACE_NODE_LEASE,
+    NAMESPACE_SYSTEM,
 };
 use svcnet_api::{Fields as _, metallb};
 use svcnet_store::{Key, Range, Store};
@@ -176,6 +177,12 @@ impl NodeAuthorizer {
         self.pods.contains(&secret.key(node))
             || self.volumes.any(&secret.key(""), is_mounted)
             || self.ingress.may_read(node) && self.is_ingress_secret(namespace, name)
+            || namespace == NAMESPACE_METALLB && self.is_bgp_password(name)
+    }
+
+    fn is_bgp_password(&self, secret: &str) -> bool {
+        let mut peers = self.objects("bgppeers.metallb.io", Some(NAMESPACE_METALLB));
+        peers.any(|peer| peer["spec"]["passwordSecret"].text("name") == secret)
     }
 
     /// The cause for a denied read of a Secret. Without it, the node's ingress assumes that `--ingress-nodes`
@@ -210,12 +217,11 @@ impl NodeAuthorizer {
             )
     }
 
-    /// Whether the proxy, the announcer or the ingress reads the ConfigMap.
+    /// Whether the proxy, the DNS server, the announcer or the ingress reads the ConfigMap.
     fn configures_agents(&self, namespace: &str, name: &str) -> bool {
         match (namespace, name) {
-            (NAMESPACE_METALLB | ingress_config_maps::NAMESPACE, _) | (NAMESPACE_SYSTEM, "kube-proxy") => {
-                true
-            }
+            (NAMESPACE_METALLB | ingress_config_maps::NAMESPACE, _)
+            | (NAMESPACE_SYSTEM, "kube-proxy" | CONFIG_MAP_CUSTOM_DNS) => true,
             ("", _) | (_, "") => false,
             _ => ingress_config_maps::is_referenced(self, namespace, name),
         }

@@ -1,0 +1,198 @@
+//! One virtual address for the API of several servers (`--api-address`), held by a server whose API works.
+//!
+//! It depends on neither the API nor etcd: the servers elect the holder on the link itself (`election`,
+//! `heartbeat`). The holder's kernel has the address only for a few seconds at a time (`link`).
+
+mod election;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
+mod heartbeat;
+mod link;
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use svcnet_api::types::MacAddr;
+use svcnet_runtime::Context;
+use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::feature::{Feature, Problem, ProblemId};
+use tokio::sync::watch;
+
+use crate::election::{Election, INTERVAL, State, TIMEOUT};
+use crate::link::{Frame, Link, Place};
+
+/// The interval at which the link is checked and the address is renewed.
+const RENEW_INTERVAL: Duration = Duration::from_secs(1);
+const COMPONENT: &str = "api-address";
+
+pub struct ApiAddress {
+    address: IpAddr,
+    context: Context,
+    /// Whether this process has added the address to the link.
+    is_leased: bool,
+    reported: Option<Feature>,
+}
+
+impl ApiAddress {
+    /// The context's client must connect to this server only.
+    pub fn new(address: IpAddr, context: &Context) -> Self {
+        Self {
+            address,
+            context: context.clone(),
+            is_leased: false,
+            reported: None,
+        }
+    }
+
+    /// Runs until shutdown, and then hands the address over.
+    pub async fn run(mut self) -> Result<(), Infallible> {
+        let (health, client) = (watch::Sender::new(false), self.context.client.clone());
+        tokio::select! {
+            () = check_api(client, &health) => {}
+            () = self.keep(health.subscribe()) => {}
+        }
+        Ok(())
+    }
+
+    async fn keep(&mut self, mut health: watch::Receiver<bool>) {
+        let (shutdown, mut backoff) = (
+            self.context.shutdown.clone(),
+            Backoff::new(INTERVAL, RENEW_INTERVAL),
+        );
+        while let Err(error) = self.serve(&mut health).await {
+            let remedy = "set --api-address to a free address in the servers' common network";
+            self.report(None, Some((format!("{error:#}"), remedy)));
+            let delay = tokio::time::sleep(backoff.next_delay());
+            if shutdown.run_until_cancelled(delay).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Takes part in the election until shutdown, or until the link changes.
+    async fn serve(&mut self, health: &mut watch::Receiver<bool>) -> anyhow::Result<()> {
+        let link = Link::open(Place::find(self.address, false).await?, self.address)?;
+        let mut election = Election::new(
+            self.address,
+            (&self.context.node_name, link.place.mac),
+            Instant::now(),
+        );
+        let result = self.elect(&link, &mut election, health).await;
+
+        if std::mem::take(&mut self.is_leased) {
+            _ = link.set_address(false).await;
+            election.set_healthy(false, Instant::now());
+            link.send(&election.step(Instant::now()));
+        }
+        metrics::gauge!("svcnet_api_address_held").set(0.0);
+        result
+    }
+
+    async fn elect(
+        &mut self,
+        link: &Link,
+        election: &mut Election,
+        health: &mut watch::Receiver<bool>,
+    ) -> anyhow::Result<()> {
+        let mut renew_at = Instant::now();
+        loop {
+            let now = Instant::now();
+            election.set_healthy(*health.borrow_and_update(), now);
+            let step = election.step(now);
+
+            let is_holder = election.is_holder();
+            if now >= renew_at || is_holder != self.is_leased {
+                renew_at = now + RENEW_INTERVAL;
+                ensure!(
+                    Place::find(self.address, self.is_leased).await? == link.place,
+                    "its interface has changed"
+                );
+                if is_holder || self.is_leased {
+                    link.set_address(is_holder).await?;
+                }
+                self.is_leased = is_holder;
+                metrics::gauge!("svcnet_api_address_held").set(f64::from(u8::from(is_holder)));
+                self.report_election(election, &link.place, now);
+            }
+            link.send(&step);
+
+            // Frames come first, so that a process that was suspended learns of its successor before it acts.
+            tokio::select! {
+                biased;
+                () = self.context.shutdown.cancelled() => return Ok(()),
+                frame = link.receive() => match frame? {
+                    Frame::Heartbeat(heartbeat) => election.receive(heartbeat, Instant::now()),
+                    Frame::Claim(mac) => election.claimed_by(mac, Instant::now()),
+                },
+                Ok(()) = health.changed() => {}
+                () = tokio::time::sleep_until(election.deadline().into()) => {}
+            }
+        }
+    }
+
+    fn report_election(&mut self, election: &Election, place: &Place, now: Instant) {
+        let state = match election.state(now) {
+            State::Holder => format!("holds the API address {} on {}", self.address, place.name),
+            State::Standby(holder) => format!(
+                "is a standby for the API address {}, which {holder} holds",
+                self.address
+            ),
+            State::Vacant => format!("waits to claim the API address {}", self.address),
+        };
+        let conflict = election.foreign(now).map(|mac| {
+            let cause = format!(
+                "another device, {} on {}, answers for it",
+                MacAddr::new(mac),
+                place.name
+            );
+            (
+                cause,
+                "give the device another address, or change --api-address on all servers",
+            )
+        });
+        self.report(Some(state), conflict);
+    }
+
+    /// `problem` is a cause and its remedy.
+    fn report(&mut self, state: Option<String>, problem: Option<(String, &str)>) {
+        let node = &self.context.node_name;
+        let problem = problem.map(|(cause, remedy)| {
+            let cause = format!("{node}: cannot use the API address {}: {cause}", self.address);
+            Problem::new(ProblemId::ApiAddressUnavailable, ("Node", node), cause, remedy)
+        });
+        let feature = Feature::new(
+            Vec::from_iter(state.map(|state| format!("{node} {state}"))),
+            Vec::from_iter(problem),
+        );
+        if self.reported.as_ref() == Some(&feature) {
+            return;
+        }
+
+        match (feature.problems.first(), feature.states.first()) {
+            (Some(problem), _) => tracing::warn!(
+                reason = problem.cause,
+                remedy = problem.remedy,
+                "API address unavailable"
+            ),
+            (None, state) => tracing::info!(state, "API address"),
+        }
+        feature.report(&self.context.health, COMPONENT);
+        self.reported = Some(feature);
+    }
+}
+
+/// Requests `/readyz` as a client would, so that a hanging datastore or server counts as a failure.
+async fn check_api(client: kube::Client, health: &watch::Sender<bool>) {
+    loop {
+        let mut request = http::Request::new(Vec::new());
+        *request.uri_mut() = http::Uri::from_static("/readyz");
+        let is_ready = matches!(
+            tokio::time::timeout(TIMEOUT, client.request_text(request)).await,
+            Ok(Ok(_))
+        );
+        health.send_if_modified(|known| std::mem::replace(known, is_ready) != is_ready);
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
