@@ -7,8 +7,10 @@
 //! | `range_overlaps` | the cluster's address ranges against this host's network: pure |
 //! | `cluster_ranges` | refuses conflicting ranges when a node starts, and new gateways later |
 //! | `pod_network` | faults that the probes of a running agent found |
+//! | `features` | the state of its optional features |
 
 pub mod cluster_ranges;
+mod features;
 mod finding;
 mod host;
 mod kernel_features;
@@ -20,6 +22,7 @@ use svcnet_firewall::Settings;
 use svcnet_overlay::Mode;
 use svcnet_runtime::Status;
 
+pub use features::features;
 pub use finding::{Finding, Verdict};
 pub use host::{full_disk, ranges};
 pub use pod_network::pod_network;

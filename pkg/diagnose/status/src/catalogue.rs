@@ -43,6 +43,7 @@ pub(crate) enum Section {
     UndeclaredPort,
     WithoutEffect,
     Extension,
+    Feature,
 }
 
 macro_rules! catalogue {
@@ -164,6 +165,16 @@ catalogue! {
     ApiServiceUnavailable: Error, Extension, "APIService is unavailable", "repair its server, or delete the APIService";
     WebhookBypassed: Warning, Extension, "Admission webhook is bypassed", "repair the webhook, or delete its configuration";
     WebhookCallFailed: Warning, Extension, "Last call of a webhook failed", "check the webhook's log and its certificate";
+
+    ApiAddressUnavailable: Error, Feature, "Server cannot use the API address", "correct --api-address";
+    BgpSessionDown: Error, Feature, "BGP session is down", "check the router and the BGPPeer";
+    BgpMisconfigured: Error, Feature, "BGP configuration is invalid", "correct the object";
+    DnsEntriesInvalid: Error, Feature, "Custom DNS entries are invalid", "correct the ConfigMap kube-system/coredns-custom";
+    LanNameConflict: Error, Feature, "Name is in use twice", "choose another name";
+    LanNamesUnavailable: Error, Feature, "Node cannot serve LAN names", "free the port on the node";
+    AcmeOrderFailed: Error, Feature, "Certificate was not issued", "check that the CA reaches the ingress on port 80";
+    AcmeSkipped: Warning, Feature, "Certificate was not requested", "correct the object's TLS settings";
+    DnsEntryIgnored: Warning, Feature, "Custom DNS entry has no effect", "remove the line, or use a supported form";
 }
 
 impl FindingId {

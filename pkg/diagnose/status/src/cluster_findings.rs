@@ -1,5 +1,6 @@
 //! The cluster's part of `svcnet status`: its nodes, and the findings by section, as text and as JSON.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use k8s_openapi::api::core::v1::Node;
@@ -25,6 +26,8 @@ pub(crate) struct ClusterFindings {
     pub(crate) shown_above: Option<String>,
     /// Which program provides which function on nodes with a kubelet.
     programs: String,
+    /// What the optional features report as working.
+    features: BTreeSet<String>,
 }
 
 /// The fields of `svcnet status -o json` that list the findings by section.
@@ -42,6 +45,8 @@ pub(crate) struct Sections<'a> {
     split_claims: &'a [SplitClaim],
     #[serde(skip_serializing_if = "Vec::is_empty")]
     node_problems: Vec<Problem>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    features: &'a BTreeSet<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -91,6 +96,11 @@ impl ClusterFindings {
             split_claims,
             shown_above: None,
             programs: replaced_programs::table_of(&cluster.nodes, &cluster.pods),
+            features: view
+                .features
+                .iter()
+                .flat_map(|feature| feature.states.clone())
+                .collect(),
         }
     }
 
@@ -145,6 +155,7 @@ impl ClusterFindings {
             certificate_problems: texts(Section::Certificate),
             split_claims: &self.split_claims,
             node_problems: of_nodes.map(Problem::of).collect(),
+            features: &self.features,
         }
     }
 }
@@ -174,6 +185,14 @@ impl fmt::Display for ClusterFindings {
         let (services, problems) = (count(self.services, "Service"), self.service_problems().len());
         writeln!(f, "\n{services}, {problems} with a problem")?;
         write_lines(f, self.section(Section::Service))?;
+
+        if !self.features.is_empty() || self.section(Section::Feature).next().is_some() {
+            writeln!(f, "\nOptional features:")?;
+            for state in &self.features {
+                writeln!(f, "  {}", state.replace(char::is_control, " "))?;
+            }
+            write_lines(f, self.section(Section::Feature))?;
+        }
 
         for (section, title) in [
             (Section::Extension, "Webhooks and APIServices:"),

@@ -9,6 +9,7 @@ use svcnet_api::read::volume::Volume;
 use svcnet_api::wellknown::DEFAULT_CLUSTER_DOMAIN;
 use svcnet_join::tokens::joined_with_server_token;
 use svcnet_runtime::Status;
+use svcnet_runtime::feature::Feature;
 use svcnet_why::gather::{self, Objects, Settings};
 
 use crate::evidence::{Evidence, Inquiry};
@@ -31,6 +32,8 @@ pub(crate) struct ClusterView {
     pub(crate) with_server_token: Vec<String>,
     pub(crate) volumes: Vec<Volume>,
     pub(crate) extensions: Extensions,
+    /// The optional features of all nodes, without duplicates.
+    pub(crate) features: Vec<Feature>,
 }
 
 impl ClusterView {
@@ -78,6 +81,7 @@ impl ClusterView {
             with_server_token: Vec::new(),
             volumes: Vec::new(),
             extensions: Extensions::default(),
+            features: Vec::new(),
         }
     }
 
@@ -96,6 +100,11 @@ impl ClusterView {
 
     /// Adds what all nodes that run a role report alike.
     pub(crate) fn add_roles(&mut self, roles: &Status) {
+        for (_, feature) in Feature::all(roles) {
+            if !self.features.contains(&feature) {
+                self.features.push(feature);
+            }
+        }
         add_new(&mut self.dns, roles, "dns", "addresses");
         add_new(
             &mut self.certificate_problems,

@@ -35,9 +35,11 @@ impl Problem {
             Section::Service => (ProblemKind::Service, finding.service.clone()),
             Section::LoadBalancer | Section::NotAnnounced => (ProblemKind::LoadBalancer, None),
             Section::Certificate => (ProblemKind::Certificate, None),
-            Section::Route | Section::UndeclaredPort | Section::WithoutEffect | Section::Extension => {
-                (ProblemKind::Setting, None)
-            }
+            Section::Route
+            | Section::UndeclaredPort
+            | Section::WithoutEffect
+            | Section::Extension
+            | Section::Feature => (ProblemKind::Setting, None),
         };
         Self {
             kind,

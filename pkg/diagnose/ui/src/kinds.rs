@@ -100,6 +100,7 @@ pub(crate) fn all() -> Vec<Kind> {
         },
         kind(metallb, "ipaddresspools", Balancing, unread),
         kind(metallb, "l2advertisements", Balancing, unread),
+        kind(metallb, "bgpadvertisements", Balancing, unread),
         kind(metallb, "servicel2statuses", Balancing, unread),
     ];
     kinds.extend(RouteKind::ALL.map(|of| kind(gateways, of.resource().plural, Optional, route)));

@@ -6,9 +6,10 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
-use svcnet_announcer::inspect::AddressState;
+use svcnet_announcer::inspect::{AddressState, BGP_ADVERTISED};
 use svcnet_api::ingress_names::{self, LABEL_GATEWAY};
 use svcnet_api::metallb::{NamespaceEffect, refusal};
+use svcnet_api::node_addresses;
 use svcnet_api::read::{node, service};
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::{CONDITION_POD_NETWORK, NAMESPACE_METALLB};
@@ -22,8 +23,8 @@ use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
 use crate::finding::{Finding, ObjectRef};
 
-/// Announcer reasons that are transient, or that mean that another implementation handles the address.
-const NO_FAULT: [&str; 3] = ["Settling", "Probing", "OtherClass"];
+/// Announcer reasons that are transient, or that mean that BGP or another implementation handles the address.
+const NO_FAULT: [&str; 4] = ["settling", "probing", "other_class", BGP_ADVERTISED];
 
 /// The subnets of all nodes.
 struct Networks {
@@ -110,7 +111,10 @@ impl Networks {
 }
 
 fn pending(service: &Service, key: &ObjectKey, missing: Option<&MissingAddress>) -> Finding {
-    let why = missing.map(|missing| missing.cause.as_str()).or(refusal(service));
+    let why = missing
+        .map(|missing| missing.cause.as_str())
+        .or(refusal(service))
+        .or(node_addresses::refusal(service));
     let mut predicate = match why {
         Some(why) => format!("has no LoadBalancer address: {why}"),
         None => "has no LoadBalancer address yet".to_string(),
@@ -129,7 +133,10 @@ fn pending(service: &Service, key: &ObjectKey, missing: Option<&MissingAddress>)
     } else {
         Id::AddressPending
     };
-    Finding::of_service(id, key, &predicate).maybe_remedy(missing.map(|missing| &missing.remedy))
+    let of_ports =
+        node_addresses::is_in_use(service).then_some("free the port on a node, or change spec.ports");
+    Finding::of_service(id, key, &predicate)
+        .maybe_remedy(of_ports.or(missing.map(|missing| missing.remedy.as_str())))
 }
 
 /// Clients in a node's subnet need an announcement. Any other address may be routed to the nodes.
@@ -244,7 +251,7 @@ fn pools_outside(view: &ClusterView, networks: &Networks) -> Vec<Finding> {
         .filter(|_| is_inspected && !networks.known.is_empty())
     {
         let key = ObjectKey::of(&pool.metadata);
-        let mut advertisements = balancing.advertisements.iter().flatten();
+        let mut advertisements = balancing.layer2_advertisements();
         let is_advertised = advertisements
             .any(|one| one.spec.ip_address_pools.is_empty() || one.spec.ip_address_pools.contains(&key.name));
         let mut ranges = pool.ranges().unwrap_or_default().into_iter();
@@ -295,7 +302,7 @@ fn of_configuration(view: &ClusterView) -> Vec<Finding> {
     });
     let mut found: Vec<Finding> = notes.collect();
 
-    for advertisement in balancing.advertisements.iter().flatten() {
+    for advertisement in balancing.layer2_advertisements() {
         let effect = match NamespaceEffect::of(&advertisement.metadata) {
             NamespaceEffect::Home => continue,
             NamespaceEffect::Older => "stays in use for the pools of its namespace until they are moved",

@@ -2,6 +2,7 @@
 
 pub(crate) mod addresses;
 mod extensions;
+mod features;
 #[cfg(feature = "ingress")]
 mod gateways;
 mod nodes;
@@ -41,6 +42,7 @@ pub(crate) fn all(view: &ClusterView, split_claims: &[SplitClaim]) -> Vec<Findin
     found.extend(routes::check(view, &index, &policies));
     found.extend(split_claims.iter().flat_map(SplitClaim::findings));
     found.extend(extensions::check(&view.extensions, &index));
+    found.extend(features::check(&view.features));
 
     finding::sort(&mut found);
     found

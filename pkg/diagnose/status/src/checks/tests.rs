@@ -382,9 +382,11 @@ fn addresses_that_clients_cannot_reach_are_errors() {
         .has(&[AddressInUse], "02:00:00:00:00:07 on eth0");
 
     let because = |name| holder(json!({"notAnnounced": {"name": name, "text": "no link"}}));
-    because("NoLink").has(&[AddressUnanswered], "no node announces it: n1 (no link)");
-    because("Probing").has(&[], "");
-    because("NoLink").with("/n3/announcer", Value::Null).has(&[], "");
+    because("no_link").has(&[AddressUnanswered], "no node announces it: n1 (no link)");
+    for harmless in ["settling", "probing", "other_class"] {
+        because(harmless).has(&[], "");
+    }
+    because("no_link").with("/n3/announcer", Value::Null).has(&[], "");
     World::working()
         .with("/advertisements", json!([]))
         .has(&[AddressNotAdvertised], "no L2Advertisement selects its pool");

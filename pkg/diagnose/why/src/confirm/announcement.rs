@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use svcnet_announcer::inspect::{AddressState, Cause};
+use svcnet_announcer::inspect::{AddressState, BGP_ADVERTISED, Cause};
 
 use super::Confirmer;
 use crate::check::{Check, Stage};
@@ -12,7 +12,7 @@ use crate::observations::Observations;
 use crate::reason::{Reason, list, reason};
 use crate::trace::{ConnectionPath, Origin, announcer_down};
 
-/// Announcer causes that mean that another implementation, or BGP, handles the address.
+/// Announcer causes that mean that another implementation handles the address.
 const HANDLED_ELSEWHERE: [&str; 2] = ["other_class", "no_pool"];
 /// Announcer causes that resolve within seconds.
 const TRANSIENT: [&str; 2] = ["settling", "probing"];
@@ -49,12 +49,17 @@ impl<'a> Confirmer<'a> {
         let holders: Vec<String> = holders
             .map(|(node, links)| format!("{node} ({})", list(links)))
             .collect();
+        let routes = bgp_routes(address, announcers);
         let check = match (&conflict, &unrouted, announcers.unasked.values().next()) {
             (Some(conflict), ..) => Check::no(Stage::Announce, conflict),
             (_, Some(unrouted), _) => Check::doubt(Stage::Announce, unrouted.clone()),
             _ if !holders.is_empty() => Check::ok(
                 Stage::Announce,
                 format!("{address} is announced by {}", list(&holders)),
+            ),
+            _ if !routes.is_empty() => Check::ok(
+                Stage::Announce,
+                format!("{address} is advertised with BGP by {}", list(&routes)),
             ),
             (.., Some(unasked)) => Check::doubt(Stage::Announce, unasked.clone()),
             _ => Check::unseen(
@@ -82,7 +87,7 @@ impl<'a> Confirmer<'a> {
     /// Why no node announces the address, if svcnet is responsible for it.
     pub(super) fn unannounced(&self) -> Option<Reason> {
         let (address, announcers) = self.announcers()?;
-        if announcers.holders(address).next().is_some() {
+        if announcers.holders(address).next().is_some() || !bgp_routes(address, announcers).is_empty() {
             return None;
         }
         if let Some(reason) = address_in_use(address, announcers) {
@@ -129,6 +134,18 @@ impl<'a> Confirmer<'a> {
 fn states(address: IpAddr, announcers: &Announcers) -> impl Iterator<Item = (&String, &AddressState)> {
     let all = announcers.states.iter();
     all.filter_map(move |(node, state)| Some((node, state.addresses.get(&address)?)))
+}
+
+/// Each node that advertises the address, with its routers.
+fn bgp_routes(address: IpAddr, announcers: &Announcers) -> Vec<String> {
+    let routes = states(address, announcers).filter_map(|(node, state)| {
+        let cause = state
+            .not_announced
+            .as_ref()
+            .filter(|cause| cause.name == BGP_ADVERTISED)?;
+        Some(format!("{node} (to {})", cause.text))
+    });
+    routes.collect()
 }
 
 fn address_in_use(address: IpAddr, announcers: &Announcers) -> Option<Reason> {

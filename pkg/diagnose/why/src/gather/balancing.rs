@@ -8,7 +8,8 @@ use kube::api::{DynamicObject, ListParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Api, ResourceExt as _};
 use svcnet_api::metallb::layer2::{Advertisement, Announcing, Coverage, Pool};
-use svcnet_api::metallb::{CONFIG_MAP_NAME, GROUP, IPAddressPool, L2Advertisement, VERSION};
+use svcnet_api::metallb::{CONFIG_MAP_NAME, GROUP, IPAddressPool, L2Advertisement, VERSION, bgp};
+use svcnet_api::node_addresses;
 use svcnet_api::read::service;
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::NAMESPACE_METALLB;
@@ -18,7 +19,7 @@ use svcnet_runtime::lenient::Lenient as _;
 #[derive(Debug, Clone, Default)]
 pub struct Balancing {
     pub pools: Vec<IPAddressPool>,
-    /// `None` if the API does not serve the kind.
+    /// `None` if the API does not serve the kind. Includes the selectors of BGPAdvertisements, without a name.
     pub advertisements: Option<Vec<L2Advertisement>>,
     /// MetalLB's legacy configuration.
     pub config_map: Option<ConfigMap>,
@@ -40,21 +41,37 @@ pub async fn read(client: &kube::Client) -> Balancing {
         Api::<Namespace>::all(client.clone()),
         Api::<DynamicObject>::namespaced_with(client.clone(), NAMESPACE_METALLB, &statuses),
     );
-    let (pools, advertisements, config_map, namespaces, statuses) = tokio::join!(
+    let (pools, advertisements, config_map, namespaces, statuses, bgp) = tokio::join!(
         pools.list_leniently(&all),
         advertisements.list_leniently(&all),
         maps.get_opt(CONFIG_MAP_NAME),
         namespaces.list_leniently(&all),
-        statuses.list_leniently(&all)
+        statuses.list_leniently(&all),
+        bgp_selectors(client)
     );
     let statuses = statuses.map(|list| list.items).unwrap_or_default();
     Balancing {
         pools: pools.map(|list| list.items).unwrap_or_default(),
-        advertisements: advertisements.map(|list| list.items).ok(),
+        advertisements: advertisements.map(|list| [list.items, bgp].concat()).ok(),
         config_map: config_map.ok().flatten(),
         namespaces: namespaces.map(|list| list.items).unwrap_or_default(),
         announcers: statuses.iter().filter_map(announcer).collect(),
     }
+}
+
+async fn bgp_selectors(client: &kube::Client) -> Vec<L2Advertisement> {
+    let kind = GroupVersionKind::gvk(GROUP, VERSION, "BGPAdvertisement");
+    let kind = ApiResource::from_gvk_with_plural(&kind, "bgpadvertisements");
+    let api = Api::<DynamicObject>::namespaced_with(client.clone(), NAMESPACE_METALLB, &kind);
+    let objects = api
+        .list_leniently(&ListParams::default())
+        .await
+        .map(|list| list.items)
+        .unwrap_or_default();
+    objects
+        .iter()
+        .filter_map(|object| bgp::Advertisement::selectors(&object.data).ok())
+        .collect()
 }
 
 fn announcer(object: &DynamicObject) -> Option<(ObjectKey, String)> {
@@ -65,6 +82,13 @@ fn announcer(object: &DynamicObject) -> Option<(ObjectKey, String)> {
 }
 
 impl Balancing {
+    pub fn layer2_advertisements(&self) -> impl Iterator<Item = &L2Advertisement> {
+        self.advertisements
+            .iter()
+            .flatten()
+            .filter(|advertisement| advertisement.metadata.name.is_some())
+    }
+
     /// Services without one or all of their LoadBalancer addresses, and why.
     pub fn missing_addresses<'a>(
         &'a self,
@@ -116,6 +140,7 @@ impl Balancing {
         let omitted = services.into_iter().filter_map(|found| {
             let omitted = announcing
                 .omits(found)
+                .filter(|_| !node_addresses::is_in_use(found))
                 .map(|(address, why)| (address, why.to_string()));
             Some((
                 ObjectKey::of(&found.metadata).to_string(),

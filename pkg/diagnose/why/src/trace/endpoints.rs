@@ -141,6 +141,12 @@ impl Tracer<'_> {
                 let announcer = self.cluster.announcers.get(&key(&service.metadata));
                 text += &announcer.map_or_else(String::new, |node| format!(", announced by {node}"));
             }
+            FrontendKey::Address { ip, .. } if !service::external_ips(service).any(|other| other == ip) => {
+                text += &format!(
+                    ", the node's address as LoadBalancer address of {}",
+                    key(&service.metadata)
+                );
+            }
             FrontendKey::Address { .. } => text += ", external address",
         }
         if !port.name.is_empty() {

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use svcnet_api::forwarded_port::ForwardedPort;
+use svcnet_api::node_addresses::{self, Port};
 use svcnet_api::read::service::{self, ServicePort};
 use svcnet_api::read::{node, pod};
 use svcnet_api::types::Pod;
@@ -48,6 +49,17 @@ impl Tracer<'_> {
                 port: *number,
             };
             return self.frontend(origin, service, port, place, Some(called.to_string()));
+        }
+
+        if let Some((service, port)) = balanced_at(cluster, node, *number, ask.protocol) {
+            self.facts.service = Some(key(&service.metadata));
+            return self.frontend(
+                origin,
+                service,
+                port,
+                TargetAddress::Address(address),
+                Some(called.to_string()),
+            );
         }
 
         let protocol = ask.protocol.unwrap_or(Protocol::Tcp);
@@ -172,6 +184,27 @@ fn service_at<'a>(
             && protocol.is_none_or(|asked| asked == port.protocol)
     });
     fitting.min_by_key(|(_, port)| port.protocol)
+}
+
+/// The LoadBalancer Service to which a port of the node's own addresses forwards.
+fn balanced_at<'a>(
+    cluster: &'a Cluster,
+    node: &Node,
+    number: u16,
+    protocol: Option<Protocol>,
+) -> Option<(&'a Service, ServicePort<'a>)> {
+    node_addresses::grants(node)
+        .into_iter()
+        .find_map(|(name, grant)| {
+            let (namespace, name) = name.split_once('/')?;
+            let service = cluster.service(namespace, name)?;
+            let is_asked = |port: &ServicePort<'_>| {
+                port.number == number && protocol.is_none_or(|asked| asked == port.protocol)
+            };
+            let port = service::ports(service)
+                .find(|port| is_asked(port) && grant.ports.contains(&Port(number, port.protocol)))?;
+            Some((service, port))
+        })
 }
 
 /// The pod that has a host port. Pods on the host network listen there themselves.

@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use serde_json::json;
 use svcnet_api::forwarded_port::ForwardedPort;
 use svcnet_api::metallb::refusal;
+use svcnet_api::node_addresses;
 use svcnet_api::read::node;
 use svcnet_api::read::service::{self, ServicePort};
 use svcnet_api::wellknown::LABEL_SERVICE_PROXY_NAME;
@@ -156,6 +157,7 @@ impl Tracer<'_> {
                     own_node,
                 ))
             }
+            AddressedBy::Name if node_addresses::is_in_use(service) => self.node_address(service),
             AddressedBy::Name => match (balanced.first(), port.node_port) {
                 (Some(address), _) => {
                     let node = self.announced(&shown, *address)?;
@@ -175,6 +177,36 @@ impl Tracer<'_> {
                 }
             },
         }
+    }
+
+    /// The first address of a Service that uses the nodes' addresses, and its node.
+    fn node_address(&self, service: &Service) -> Result<(TargetAddress, Option<String>), Stopped> {
+        let published = service::load_balancer_ingress(service).iter();
+        let found = published
+            .filter_map(|ingress| ingress.ip.as_ref()?.parse().ok())
+            .find_map(|address: IpAddr| {
+                let node = self
+                    .cluster
+                    .nodes
+                    .iter()
+                    .find(|node| node::internal_ips(node).any(|ip| ip == address))?;
+                Some((
+                    TargetAddress::Address(address),
+                    Some(name(&node.metadata).to_string()),
+                ))
+            });
+        found.ok_or_else(|| {
+            let why = node_addresses::refusal(service).unwrap_or("no controller has handled it");
+            let reason = Reason::no_service_address(
+                &key(&service.metadata),
+                &format!("node's address: {why}"),
+                "LoadBalancer",
+            );
+            (
+                Stage::Frontend,
+                reason.hint("free the port on a node, or change spec.ports"),
+            )
+        })
     }
 
     /// The node that announces the address, if known.

@@ -1,0 +1,31 @@
+//! The problems that the optional features report themselves: DNS entries, LAN names, BGP, the API's address,
+//! and ACME.
+
+use svcnet_runtime::feature::{Feature, ProblemId};
+
+use crate::catalogue::FindingId as Id;
+use crate::finding::{Finding, ObjectRef};
+
+pub(super) fn check(features: &[Feature]) -> Vec<Finding> {
+    let problems = features.iter().flat_map(|feature| &feature.problems);
+    let findings = problems.map(|problem| {
+        let object = ObjectRef::new(&problem.kind, &problem.name);
+        Finding::new(id(problem.id), object, problem.cause.as_str()).remedy(problem.remedy.as_str())
+    });
+    findings.collect()
+}
+
+fn id(problem: ProblemId) -> Id {
+    match problem {
+        ProblemId::DnsEntriesInvalid => Id::DnsEntriesInvalid,
+        ProblemId::DnsEntryIgnored => Id::DnsEntryIgnored,
+        ProblemId::LanNameConflict => Id::LanNameConflict,
+        ProblemId::LanNamesUnavailable => Id::LanNamesUnavailable,
+        ProblemId::BgpSessionDown => Id::BgpSessionDown,
+        ProblemId::BgpMisconfigured => Id::BgpMisconfigured,
+        ProblemId::ApiAddressUnavailable => Id::ApiAddressUnavailable,
+        ProblemId::AcmeOrderFailed => Id::AcmeOrderFailed,
+        ProblemId::AcmeSkipped => Id::AcmeSkipped,
+        _ => Id::SettingWithoutEffect,
+    }
+}
