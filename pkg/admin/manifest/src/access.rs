@@ -41,7 +41,7 @@ const ALL: &[Role] = &[Overlay, Policy, Cni, Proxy, Dns, Announcer, Ingress];
 
 /// The permissions of the agent, with the roles that need them.
 #[rustfmt::skip]
-const AGENT: [(&[Role], Permission); 30] = [
+const AGENT: [(&[Role], Permission); 34] = [
     (ALL, right("", &["nodes"], &[], WATCH)),
     // The conditions PodNetworkReady and ProxyMode.
     (ALL, right("", &["nodes/status"], &[], &["patch"])),
@@ -60,12 +60,17 @@ const AGENT: [(&[Role], Permission); 30] = [
     (&[Cni], right("", &["pods/status"], &[], &["patch"])),
     (&[Overlay], right("networking.k8s.io", &["servicecidrs"], &[], WATCH)),
     (&[Proxy], right("", &["configmaps"], &["kube-proxy"], WATCH)),
+    (&[Dns], right("", &["configmaps"], &["coredns-custom"], WATCH)),
     (&[Announcer], right("", &["configmaps"], &["config"], WATCH)),
     // A repeated Event increments the count of the first one.
-    (&[Proxy, Announcer, Ingress], right("", &["events"], &[], &["create", "patch"])),
+    (&[Proxy, Dns, Announcer, Ingress], right("", &["events"], &[], &["create", "patch"])),
     (&[Announcer], right("metallb.io", &["ipaddresspools", "l2advertisements"], &[], WATCH)),
+    (&[Announcer], right("metallb.io", &["bgpadvertisements", "bgppeers", "communities"], &[], WATCH)),
     (&[Announcer], right("metallb.io", &["servicel2statuses"], &[], &["list", "create", "delete"])),
     (&[Announcer], right("metallb.io", &["servicel2statuses/status"], &[], &["patch"])),
+    // The hosts that `--mdns` and `--lan-zone` publish.
+    (&[Announcer], right("networking.k8s.io", &["ingresses"], &[], WATCH)),
+    (&[Announcer], right(GATEWAY, &["gateways", "grpcroutes", "httproutes", "tlsroutes"], &[], WATCH)),
     (&[Ingress], right("networking.k8s.io", &["ingresses", "ingressclasses"], &[], WATCH)),
     (&[Ingress], right("networking.k8s.io", &["ingresses/status"], &[], &["patch"])),
     // The ConfigMaps and Secrets that Ingresses and Gateways refer to may be in any namespace.

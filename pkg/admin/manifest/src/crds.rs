@@ -48,6 +48,15 @@ fn columns(kind: &Kind) -> &'static [(&'static str, &'static str, &'static str)]
             ),
             ("Interfaces", "string", ".spec.interfaces"),
         ],
+        "BGPPeer" => &[
+            ("Address", "string", ".spec.peerAddress"),
+            ("ASN", "string", ".spec.peerASN"),
+        ],
+        "BGPAdvertisement" => &[
+            ("IPAddressPools", "string", ".spec.ipAddressPools"),
+            ("Peers", "string", ".spec.peers"),
+        ],
+        "Community" => &[],
         _ => &[
             ("Allocated Node", "string", ".status.node"),
             ("Service Name", "string", ".status.serviceName"),

@@ -24,7 +24,7 @@ fn a_distribution_has_defaults() {
         ("10.42.0.0/16".to_string(), "10.43.0.0/16".to_string())
     );
     assert_eq!(settings.dns, ["10.43.0.10".parse::<IpAddr>().unwrap()]);
-    assert_eq!(settings.crds.len(), 3);
+    assert_eq!(settings.crds.len(), 6);
 }
 
 #[test]
