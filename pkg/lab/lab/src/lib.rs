@@ -13,11 +13,13 @@
 //! | [`process`] | processes that outlive the command that started them |
 //! | [`segment`] | namespaces, cables, the bridge |
 //! | [`site`], [`router`] | private networks behind NAT |
+//! | [`bgp_router`] | BIRD on the client |
 //! | [`up`], [`down`], [`node`], [`pods`], [`list`], [`exec`] | the commands |
 //! | [`relay`] | lets kubectl and a browser on the host reach a lab |
 //! | [`cluster_pods`] | pods that the nodes' agents run |
 //! | [`pod`] | `svcnet pod run`: a process as a pod, in a lab or not |
 
+pub mod bgp_router;
 pub mod cluster_pods;
 mod compat;
 pub mod down;

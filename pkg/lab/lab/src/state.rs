@@ -215,6 +215,11 @@ impl LabDir {
         write(&self.path.join("lab.json"), record)
     }
 
+    /// A file of the BGP router.
+    pub(crate) fn bird(&self, extension: &str) -> PathBuf {
+        self.path.join(format!("bird.{extension}"))
+    }
+
     /// First directory on the PATH of members; contains the lab's `svcnet`.
     pub fn programs(&self) -> PathBuf {
         self.path.join("bin")
