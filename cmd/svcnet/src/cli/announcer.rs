@@ -1,5 +1,7 @@
 //! The flags of the announcer, and `svcnet announcer`.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -73,12 +75,13 @@ fn read_key(path: &str) -> Result<Key, String> {
 }
 
 /// Without `node_ips`, the announcer takes the addresses from the Node object and follows their changes.
+/// Returns the nodes that have moved, and the addresses that this one announces.
 pub(super) fn start(
     process: &mut Process,
     ctx: &Context,
     flags: &AnnouncerFlags,
     node_ips: Option<NodeIps>,
-) -> anyhow::Result<watch::Receiver<MovedNodes>> {
+) -> anyhow::Result<(watch::Receiver<MovedNodes>, watch::Receiver<BTreeSet<IpAddr>>)> {
     let config = Config {
         node_ips: node_ips.into_iter().flat_map(NodeIps::iter).collect(),
         timeout: flags.announcer_failure_timeout,
@@ -92,21 +95,24 @@ pub(super) fn start(
         ..Config::default()
     };
     let announcer = Announcer::new(config, ctx)?.with_handover(process.handover(Part::Announcer));
-    let (moved, inspector) = (announcer.moved_nodes(), announcer.inspector());
+    let (outputs, inspector) = (
+        (announcer.moved_nodes(), announcer.announced()),
+        announcer.inspector(),
+    );
     process
         .routes
         .add(svcnet_announcer::inspect::STATE, move |question| {
             inspector.state(question)
         });
     process.spawn("announcer", announcer.run());
-    Ok(moved)
+    Ok(outputs)
 }
 
-/// Run only the announcer, which answers ARP and NDP for LoadBalancer addresses
+/// Run only the announcer, which announces LoadBalancer addresses with ARP, NDP and BGP
 ///
 /// Exactly one node answers for each address that comes from an IPAddressPool and matches an L2Advertisement.
 /// Nodes exchange heartbeats on UDP port 7946. If a node fails, another takes over its addresses within a
-/// second and announces the change.
+/// second and announces the change. Addresses that match a BGPAdvertisement are advertised to the BGPPeers.
 #[derive(Debug, Args)]
 pub(crate) struct AnnouncerArgs {
     #[command(flatten)]

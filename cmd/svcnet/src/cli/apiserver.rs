@@ -38,7 +38,7 @@ pub(crate) struct ApiFlags {
     /// Listen addresses of the API server, comma-separated [default: 0.0.0.0, or :: if it advertises an IPv6
     /// address]
     #[arg(long, value_name = "ADDRESSES", default_value = "", hide_default_value = true, value_parser = list::<IpAddr>)]
-    bind_address: List<IpAddr>,
+    pub(super) bind_address: List<IpAddr>,
     /// Additional names and addresses for the serving certificate, comma-separated
     #[arg(long, value_name = "NAMES", default_value = "", hide_default_value = true,
           value_parser = list::<String>)]
@@ -138,6 +138,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
             cluster: &args.cluster,
             node_name: name,
             node_ip: address,
+            virtual_address: None,
             data_dir: args.process.dirs.data_dir.clone(),
             default_certificate: args.default_ssl_certificate.clone(),
         };
@@ -173,9 +174,23 @@ pub(super) struct ApiServerOptions<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) node_name: String,
     pub(super) node_ip: IpAddr,
+    /// `--api-address`
+    pub(super) virtual_address: Option<IpAddr>,
     pub(super) data_dir: PathBuf,
     /// `--default-ssl-certificate`
     pub(super) default_certificate: Option<ObjectKey>,
+}
+
+impl ApiServerOptions<'_> {
+    fn listen_addresses(&self) -> Vec<IpAddr> {
+        if !self.api.bind_address.is_empty() {
+            self.api.bind_address.clone()
+        } else if self.node_ip.is_ipv6() || self.virtual_address.is_some_and(|address| address.is_ipv6()) {
+            vec![Ipv6Addr::UNSPECIFIED.into()]
+        } else {
+            vec![Ipv4Addr::UNSPECIFIED.into()]
+        }
+    }
 }
 
 /// Opens the store and the ports, so that errors about them appear before anything else starts.
@@ -185,13 +200,7 @@ pub(super) async fn start(
 ) -> anyhow::Result<(ApiServer, ServiceAllocator)> {
     let ApiServerOptions { api, cluster, .. } = options;
     tls_san::warn(&api.tls_san);
-    let mut addresses = api.bind_address.clone();
-    if addresses.is_empty() {
-        addresses.push(match options.node_ip {
-            IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-            IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-        });
-    }
+    let addresses = options.listen_addresses();
     host_address::has_addresses(&process.start, &addresses).await;
     if let Some(etcd) = &options.datastore.etcd {
         // Wait before binding the port, so that clients get "connection refused" and try another server.
@@ -248,7 +257,7 @@ pub(super) async fn start(
         certificates_last: security.cluster_signing_duration,
         metrics: Some(Arc::new(process.render_metrics())),
     };
-    let server = ApiServer::start(config).await?;
+    let server = ApiServer::start_at(config, options.virtual_address).await?;
     Ok((super::build::extend_api(server), allocator))
 }
 

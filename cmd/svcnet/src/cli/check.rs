@@ -101,6 +101,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
     if !args.lab {
         findings.extend(svcnet_check::ranges(&ranges));
         findings.extend(svcnet_check::pod_network(&status));
+        findings.extend(svcnet_check::features(&status));
     }
     if args.with_kubelet {
         findings.extend(block_on(args.kubelet.check())?.1);

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 
 use svcnet_api::wellknown::DEFAULT_KUBECONFIG;
-use svcnet_controller::{Companion, Config, Controllers, Selection, Timing};
+use svcnet_controller::{Companion, Config, Controllers, Options, Selection, Timing};
 use svcnet_runtime::{Context, foreign};
 
+use super::lan::ControllerFlags;
 use crate::flags::{Cluster, NodeFlags, OpsFlags, ProcessFlags};
 use crate::process::{self, Process};
 use crate::restart::RestartConfig;
@@ -42,6 +43,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "CLASS", help_heading = "Controllers")]
     load_balancer_class: Option<String>,
     #[command(flatten)]
+    features: ControllerFlags,
+    #[command(flatten)]
     cluster: Cluster,
 }
 
@@ -49,9 +52,12 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let mut problems = Problems::new(given);
     let name = args.node.name.name(&mut problems);
     args.cluster.check(&mut problems);
+    let options = args.features.options(&mut problems);
+    let ignored = super::build::check_settings(|setting| setting.starts_with("acme-"), &mut problems);
     problems.check()?;
     let dirs = &args.process.dirs;
     process::run(&args.process.logging, RestartConfig::none(), async |process| {
+        super::build::warn(ignored);
         process.serve_ops(args.ops.address(OPS_PORT)).await?;
         let ctx = process
             .context(&args.kubeconfig, &name, dirs, Some(dirs.cache()))
@@ -71,19 +77,24 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
             selection,
             load_balancer_class: args.load_balancer_class.clone(),
         };
-        start(process, &ctx, config)?;
+        start(process, &ctx, config, options)?;
         ctx.informers.start();
         Ok(())
     })
 }
 
-pub(super) fn start(process: &mut Process, ctx: &Context, config: Config) -> anyhow::Result<()> {
+pub(super) fn start(
+    process: &mut Process,
+    ctx: &Context,
+    config: Config,
+    options: Options,
+) -> anyhow::Result<()> {
     Controllers::check(&config)?;
     let ctx = ctx.clone();
     // Another Kubernetes has its own workload controllers.
     let workloads: Option<Companion> = super::build::WORKLOADS.filter(|_| config.selection == Selection::All);
     process.spawn("controller", async move {
-        svcnet_controller::lead(config, workloads, &ctx, Timing::default()).await
+        svcnet_controller::lead_with((config, options), workloads, &ctx, Timing::default()).await
     });
     Ok(())
 }

@@ -19,6 +19,7 @@ mod ingress_flags;
 mod input;
 mod isolation;
 mod kubelet;
+mod lan;
 mod local_agent;
 mod overlay;
 mod policy;

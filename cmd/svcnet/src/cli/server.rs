@@ -1,17 +1,21 @@
 //! `svcnet server`: API server, controllers and an agent in one process.
 
+use std::net::IpAddr;
 use std::path::Path;
 
+use svcnet_api_address::ApiAddress;
 use svcnet_check::cluster_ranges::{NodeStart, RangesOf};
-use svcnet_controller::{NO_LOAD_BALANCER, Selection};
+use svcnet_controller::alloc::ServiceAllocator;
+use svcnet_controller::{NO_LOAD_BALANCER, Options, Selection};
 use svcnet_netlink::Rtnl;
 use svcnet_node::{NodeName, ServerLabel, host_address};
 use svcnet_overlay::Mode;
-use svcnet_runtime::{Health, node_of, output};
+use svcnet_runtime::{Context, Health, node_of, output};
 
 use super::agent::{self, Agent, AgentFlags};
 use super::apiserver::{self, ApiFlags, ApiServerOptions};
 use super::datastore::Datastore;
+use super::lan::{self, ControllerFlags};
 use super::{build, controller};
 use crate::flags::{Cluster, KubeconfigFlags, NodeFlags, OpsFlags, ProcessFlags, RestartFlags, host_name};
 use crate::process::{self, Process};
@@ -39,6 +43,10 @@ pub(crate) struct Args {
     cluster: Cluster,
     #[command(flatten)]
     api: ApiFlags,
+    /// Virtual address for the API, which one working server holds; a free address in the servers' network,
+    /// the same on all of them
+    #[arg(long, value_name = "ADDRESS", help_heading = "API")]
+    api_address: Option<IpAddr>,
     /// Do not run an agent, so that this host is not a node
     #[arg(long, value_name = "BOOL", help_heading = "Node", num_args = 0..=1, require_equals = true,
           default_value = "false", default_missing_value = "true", hide_default_value = true,
@@ -46,6 +54,8 @@ pub(crate) struct Args {
     disable_agent: bool,
     #[command(flatten)]
     pub(super) agent: AgentFlags,
+    #[command(flatten)]
+    features: ControllerFlags,
     #[command(flatten)]
     restart: RestartFlags,
     #[command(flatten)]
@@ -79,12 +89,16 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let datastore = args.api.check(args.process.dirs.has_run_server(), &mut problems);
     let ignored = args.agent.check_build(true, &mut problems);
     args.cluster.check(&mut problems);
+    let options = args.features.options(&mut problems);
+    if let Some(address) = args.api_address {
+        lan::check_api_address(address, &args.api.bind_address, &args.cluster, &mut problems);
+    }
     problems.check()?;
     let restart = args.restart.config(&args.process.dirs);
     process::run(&args.process.logging, restart, async |process| {
         build::warn(ignored);
         process.serve_ops(args.ops.address(agent::OPS_PORT)).await?;
-        start(process, args, given, name, datastore).await
+        start(process, args, given, name, (datastore, options)).await
     })
     .inspect_err(|_| svcnet_cleanup::free_gateways())
 }
@@ -94,7 +108,7 @@ async fn start(
     args: &Args,
     given: &GivenSettings,
     name: NodeName,
-    datastore: Datastore,
+    (datastore, features): (Datastore, Options),
 ) -> anyhow::Result<()> {
     let dirs = &args.process.dirs;
     let name = name.choose(has_pods);
@@ -113,6 +127,7 @@ async fn start(
         cluster: &args.cluster,
         node_name: name.clone(),
         node_ip: address,
+        virtual_address: args.api_address,
         data_dir: dirs.data_dir.clone(),
         default_certificate: args.agent.serving.default_ssl_certificate.clone(),
     };
@@ -126,20 +141,12 @@ async fn start(
     // Controllers and agent have credentials of their own. The controllers need no journal: the server is in
     // this process.
     let ctx = process.context(&controller_config, &name, dirs, None).await?;
-    let config = svcnet_controller::Config {
-        cluster_cidr: args.cluster.cluster_cidr.clone(),
-        allocator: Some(allocator),
-        selection: Selection::All,
-        load_balancer_class: (!args.agent.runs("loadbalancer")).then(|| NO_LOAD_BALANCER.to_string()),
-    };
-    controller::start(process, &ctx, config)?;
-    if args.agent.runs("ingress") {
-        build::publish_ingress_status(process, &ctx, &args.agent.serving);
+    start_controllers(process, args, &ctx, allocator, features)?;
+    if let Some(address) = args.api_address {
+        // A separate connection, on which no watch can delay its health checks.
+        let ctx = process.context(&controller_config, &name, dirs, None).await?;
+        process.spawn("api-address", ApiAddress::new(address, &ctx).run());
     }
-    if !args.disable_agent {
-        process.spawn("server-label", ServerLabel::new(&ctx).run());
-    }
-    ctx.informers.start();
     if !args.disable_agent {
         let mut cluster = args.cluster.clone();
         cluster.range_known = true;
@@ -159,12 +166,39 @@ async fn start(
         agent.wait_for_other_host(process, &ctx).await;
         agent.start(process, &ctx)?;
     }
-    let (health, url) = (process.health.clone(), args.api.url(address));
+    let (health, url) = (
+        process.health.clone(),
+        args.api.url(args.api_address.unwrap_or(address)),
+    );
     let overlay = args.agent.network.overlay;
     svcnet_runtime::task::spawn(async move {
         until_ready(&health).await;
         print_next_steps(&url, &admin_config, overlay);
     });
+    Ok(())
+}
+
+fn start_controllers(
+    process: &mut Process,
+    args: &Args,
+    ctx: &Context,
+    allocator: ServiceAllocator,
+    features: Options,
+) -> anyhow::Result<()> {
+    let config = svcnet_controller::Config {
+        cluster_cidr: args.cluster.cluster_cidr.clone(),
+        allocator: Some(allocator),
+        selection: Selection::All,
+        load_balancer_class: (!args.agent.runs("loadbalancer")).then(|| NO_LOAD_BALANCER.to_string()),
+    };
+    controller::start(process, ctx, config, features)?;
+    if args.agent.runs("ingress") {
+        build::publish_ingress_status(process, ctx, &args.agent.serving);
+    }
+    if !args.disable_agent {
+        process.spawn("server-label", ServerLabel::new(ctx).run());
+    }
+    ctx.informers.start();
     Ok(())
 }
 

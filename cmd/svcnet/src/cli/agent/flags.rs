@@ -6,6 +6,7 @@ use crate::cli::announcer::AnnouncerFlags;
 use crate::cli::build::{self, LabName};
 use crate::cli::dns::DnsFlags;
 use crate::cli::ingress_flags::IngressFlags;
+use crate::cli::lan::NameFlags;
 use crate::cli::overlay::NetworkFlags;
 use crate::cli::proxy::ProxyFlags;
 use crate::flags::{List, list, list_of};
@@ -43,6 +44,8 @@ pub(crate) struct AgentFlags {
     pub(super) ingress: Option<bool>,
     #[command(flatten)]
     pub(crate) serving: IngressFlags,
+    #[command(flatten)]
+    pub(super) names: NameFlags,
     #[command(flatten)]
     pub(super) runtimes: RuntimeFlags,
     /// Run this node's pods as sandboxed processes of this lab; set by `svcnet lab up`, and empty if a

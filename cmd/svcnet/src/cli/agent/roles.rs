@@ -1,11 +1,13 @@
 //! Starts the roles of a node.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
 use svcnet_agent_api::NoParameters;
 use svcnet_api::types::NodeIps;
-use svcnet_api::wellknown::{OWN_LINKS, ROLE_SERVER};
+use svcnet_api::wellknown::{OWN_LINKS, ROLE_LAN_ZONE, ROLE_SERVER};
 use svcnet_check::cluster_ranges::{RangesOf, gateways_stay_reachable};
 use svcnet_cleanup::HostRecord;
 use svcnet_cni::CniDaemon;
@@ -15,7 +17,7 @@ use svcnet_netlink::Rtnl;
 use svcnet_netlink::nft::Family;
 use svcnet_netlink::probe_source::ProbeSource;
 use svcnet_netlink::underlay::Choice;
-use svcnet_node::{Machine, NodeRole, RolesNote};
+use svcnet_node::{LoadBalancerPorts, Machine, NodeRole, RolesNote};
 use svcnet_overlay::Mode;
 use svcnet_policy::PolicyRole;
 use svcnet_policy::attach::Attacher;
@@ -70,6 +72,7 @@ impl Agent<'_> {
         if self.ranges_of == RangesOf::ThisServer {
             roles.push(ROLE_SERVER);
         }
+        roles.extend(flags.names.lan_zone.as_ref().map(|_| ROLE_LAN_ZONE));
         process.spawn("roles", RolesNote::new(ctx, &roles).run());
         if self.follows.is_some() || self.ranges_of == RangesOf::ThisServer {
             process.spawn("servers", discover_servers(ctx, self.kubeconfig));
@@ -97,15 +100,10 @@ impl Agent<'_> {
         if flags.runs("dns") {
             dns::start(process, ctx, cluster, &flags.dns)?;
         }
-        if flags.runs("announcer") {
-            // A detected address may change: then the announcer follows the Node object.
-            let is_fixed = !self.registers_node || self.underlay.address.is_some();
-            let moved = announcer::start(process, ctx, &flags.announcer, is_fixed.then_some(self.ips))?;
-            if let Some(kubeconfig) = self.follows {
-                let (client, kubeconfig) = (ctx.client.clone(), kubeconfig.to_path_buf());
-                process.restart_after(async move { follow_servers(&client, &kubeconfig, moved).await });
-            }
-        }
+        let announced = flags
+            .runs("announcer")
+            .then(|| self.start_announcer(process, ctx));
+        flags.names.start(process, ctx, announced.transpose()?);
 
         if serves_ingress {
             build::start_ingress(self, process, ctx, evaluator)?;
@@ -116,6 +114,23 @@ impl Agent<'_> {
         ctx.informers.start();
         process.release_unused_parts();
         Ok(())
+    }
+
+    /// Returns the addresses that it announces.
+    fn start_announcer(
+        &self,
+        process: &mut Process,
+        ctx: &Context,
+    ) -> anyhow::Result<watch::Receiver<BTreeSet<IpAddr>>> {
+        // A detected address may change: then the announcer follows the Node object.
+        let is_fixed = !self.registers_node || self.underlay.address.is_some();
+        let (moved, announced) =
+            announcer::start(process, ctx, &self.flags.announcer, is_fixed.then_some(self.ips))?;
+        if let Some(kubeconfig) = self.follows {
+            let (client, kubeconfig) = (ctx.client.clone(), kubeconfig.to_path_buf());
+            process.restart_after(async move { follow_servers(&client, &kubeconfig, moved).await });
+        }
+        Ok(announced)
     }
 
     fn start_proxy(&self, process: &mut Process, ctx: &Context, policy: Option<Evaluator>) -> Inspector {
@@ -129,6 +144,13 @@ impl Agent<'_> {
         let mut config = flags.proxy.config(cluster, node_local);
         // The announcer must be the only one to answer for an address.
         config.strict_arp |= flags.runs("announcer");
+
+        // Under another Kubernetes, only these roles have the permission to watch Pods.
+        let with_pods = flags.runs("dns") || flags.runs("policy");
+        process.spawn(
+            "load-balancer-ports",
+            LoadBalancerPorts::new(ctx, with_pods).run(),
+        );
         proxy::start(process, ctx, config, policy)
     }
 

@@ -3,10 +3,11 @@
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use svcnet_agent_api::NoParameters;
 use svcnet_apiserver::ApiServer;
-use svcnet_controller::Companion;
+use svcnet_controller::{Companion, Options};
 use svcnet_ingress::Publisher;
 pub(crate) use svcnet_lab::names::LabName;
 use svcnet_lab::names::Member;
@@ -84,6 +85,19 @@ pub(crate) fn run_helper(args: &[OsString]) -> Option<ExitCode> {
 /// Adds the dashboard.
 pub(in crate::cli) fn extend_api(server: ApiServer) -> ApiServer {
     server.with_page(svcnet_ui::respond)
+}
+
+/// Adds the ACME controller. `account` is the contact address and the CA's URL.
+pub(in crate::cli) fn add_acme(
+    options: &mut Options,
+    account: (&str, &str),
+    ca_file: Option<&Path>,
+) -> Result<(), String> {
+    let config = Arc::new(svcnet_acme::Config::new(account.0, account.1, ca_file)?);
+    options
+        .tasks
+        .push(Arc::new(move |ctx| svcnet_acme::start(&config, ctx)));
+    Ok(())
 }
 
 /// Starts the controller of a server that creates the ingress's objects and writes the status of Ingresses.

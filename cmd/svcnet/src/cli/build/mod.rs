@@ -32,6 +32,9 @@ pub(super) const MISSING_SETTINGS: &[&str] = if IS_FULL {
         "default-backend-service",
         "publish-service",
         "lab-pods",
+        "acme-email",
+        "acme-server",
+        "acme-ca-file",
     ]
 };
 

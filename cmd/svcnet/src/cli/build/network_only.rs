@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use http::StatusCode;
 use svcnet_api::{Kind, gateway};
 use svcnet_apiserver::ApiServer;
-use svcnet_controller::Companion;
+use svcnet_controller::{Companion, Options};
 use svcnet_policy::userspace::Evaluator;
 use svcnet_runtime::Context;
 use svcnet_why::gather::ClientHost;
@@ -94,6 +94,10 @@ fn no_controller(kind: &Kind) -> Option<String> {
             kind.plural
         )
     })
+}
+
+pub(in crate::cli) fn add_acme(_: &mut Options, _: (&str, &str), _: Option<&Path>) -> Result<(), String> {
+    Ok(())
 }
 
 pub(in crate::cli) fn publish_ingress_status(_: &mut Process, _: &Context, _: &IngressFlags) {}

@@ -105,6 +105,9 @@ pub(super) struct UpArgs {
     /// ::100)
     #[arg(long)]
     pub(super) dual_stack: bool,
+    /// Run a BGP router on `client` (172.30.0.100, AS 64501), which needs BIRD on this machine
+    #[arg(long)]
+    pub(super) bgp: bool,
     /// Run real images instead of stand-ins; podman or containerd on this machine pulls and stores them
     #[arg(long, value_enum, value_name = "ENGINE", num_args = 0..=1, require_equals = true, default_missing_value = "auto")]
     pub(super) containers: Option<Containers>,

@@ -17,7 +17,7 @@ use svcnet_lab::names::{LAB_VARIABLE, LabName, NodeId, Stack, default_lab};
 use svcnet_lab::node::{self, StopScope};
 use svcnet_lab::pods::{self, PodOptions};
 use svcnet_lab::up::{self, Interrupted, Outcome, Progress, UpOptions};
-use svcnet_lab::{down, exec, interrupt, router, state};
+use svcnet_lab::{bgp_router, down, exec, interrupt, router, state};
 use svcnet_lab_kubelet::images::engine::{Engine, EngineKind};
 use svcnet_text::table;
 
@@ -119,6 +119,7 @@ fn bring_up(name: LabName, args: UpArgs) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let keep = options.keep;
+    args.bgp.then(bgp_router::program).transpose()?;
     interrupt::catch().context("catch signals")?;
     let begun = Instant::now();
     // Scripts only need the result.
@@ -151,11 +152,23 @@ fn bring_up(name: LabName, args: UpArgs) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::from(128 + u8::try_from(*signal as i32)?));
         }
     }
-    match Engine::open(&state::LabDir::of(&name).engine())? {
-        Some(engine) => print_hints_with_images(&name, engine.kind()),
-        None => print_hints(&name),
-    }
+    finish_up(&name, args.bgp)?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn finish_up(name: &LabName, with_bgp: bool) -> anyhow::Result<()> {
+    if with_bgp {
+        let (socket, asn) = (bgp_router::start(name)?, bgp_router::ASN);
+        println!(
+            "client is a BGP router with AS {asn}: birdc -s {} show protocols",
+            socket.display()
+        );
+    }
+    match Engine::open(&state::LabDir::of(name).engine())? {
+        Some(engine) => print_hints_with_images(name, engine.kind()),
+        None => print_hints(name),
+    }
+    Ok(())
 }
 
 /// Prints a line to stderr. Ignores errors: if the terminal was closed, the lab must still be removed.

@@ -1,0 +1,147 @@
+//! The flags of the optional features for bare-metal networks: names, node addresses, certificates, and the
+//! API's virtual address.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use clap::Args;
+use svcnet_controller::Options;
+use svcnet_lan_names::{LanNames, ZoneName};
+use svcnet_runtime::Context;
+use tokio::sync::watch;
+
+use super::build;
+use crate::flags::Cluster;
+use crate::process::Process;
+use crate::settings::Problems;
+
+const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Names on the LAN")]
+pub(crate) struct NameFlags {
+    /// Answer mDNS queries for the hosts of Ingresses, Gateways and annotated Services under .local; set it on
+    /// all nodes
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value = "false",
+          default_missing_value = "true", hide_default_value = true, value_parser = str::parse::<bool>,
+          action = clap::ArgAction::Set)]
+    mdns: bool,
+    /// Serve the hosts under this domain at the LoadBalancer Service kube-system/lan-dns, for a router to
+    /// forward to
+    #[arg(long, value_name = "DOMAIN")]
+    pub(super) lan_zone: Option<ZoneName>,
+}
+
+/// Flags of the controllers, in a server or alone.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Controllers")]
+pub(crate) struct ControllerFlags {
+    /// Give LoadBalancer Services without a class the nodes' own addresses, instead of one from a pool
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value = "false",
+          default_missing_value = "true", hide_default_value = true, value_parser = str::parse::<bool>,
+          action = clap::ArgAction::Set)]
+    node_load_balancer: bool,
+    /// Get certificates for Ingresses and Gateways annotated kubernetes.io/tls-acme, with this contact address;
+    /// this accepts the CA's terms of service
+    #[arg(long, value_name = "ADDRESS", help_heading = "Certificates", value_parser = email)]
+    acme_email: Option<String>,
+    /// Directory URL of the ACME CA
+    #[arg(long, value_name = "URL", help_heading = "Certificates", default_value = LETS_ENCRYPT, value_parser = https_url)]
+    acme_server: String,
+    /// File with CA certificates to trust for --acme-server, besides the host's
+    #[arg(long, value_name = "FILE", help_heading = "Certificates")]
+    acme_ca_file: Option<PathBuf>,
+}
+
+fn email(text: &str) -> Result<String, String> {
+    let is_part = |part: &str| {
+        !part.is_empty()
+            && part
+                .bytes()
+                .all(|byte| byte.is_ascii_graphic() && !b"@,?:".contains(&byte))
+    };
+    match text.split_once('@') {
+        Some((user, domain)) if is_part(user) && is_part(domain) => Ok(text.to_string()),
+        _ => Err(format!(
+            "{text:?} is not an e-mail address, such as admin@example.com"
+        )),
+    }
+}
+
+fn https_url(text: &str) -> Result<String, String> {
+    match text.parse::<http::Uri>() {
+        Ok(url) if url.scheme_str() == Some("https") => Ok(text.to_string()),
+        _ => Err(format!("{text:?} is not an https URL, such as {LETS_ENCRYPT}")),
+    }
+}
+
+impl NameFlags {
+    /// `announced` are the LoadBalancer addresses of this node's announcer.
+    pub(super) fn start(
+        &self,
+        process: &mut Process,
+        ctx: &Context,
+        announced: Option<watch::Receiver<BTreeSet<IpAddr>>>,
+    ) {
+        if self.mdns || self.lan_zone.is_some() {
+            let mut config = svcnet_lan_names::Config::default();
+            (config.mdns, config.zone, config.announced) = (self.mdns, self.lan_zone.clone(), announced);
+            process.spawn("lan-names", LanNames::new(config, ctx).run());
+        }
+    }
+}
+
+impl ControllerFlags {
+    pub(super) fn options(&self, problems: &mut Problems<'_>) -> Options {
+        let mut options = Options::default();
+        options.node_load_balancer = self.node_load_balancer;
+        match &self.acme_email {
+            Some(email) => {
+                let added = build::add_acme(
+                    &mut options,
+                    (email, &self.acme_server),
+                    self.acme_ca_file.as_deref(),
+                );
+                added.unwrap_or_else(|why| problems.add("acme-ca-file", why));
+            }
+            None => {
+                for flag in ["acme-server", "acme-ca-file"]
+                    .into_iter()
+                    .filter(|flag| problems.given.has(flag))
+                    .collect::<Vec<_>>()
+                {
+                    problems.add(flag, "has no effect without --acme-email");
+                }
+            }
+        }
+        options
+    }
+}
+
+/// Checks `--api-address`. `listen` are the addresses that the API server binds.
+pub(super) fn check_api_address(
+    address: IpAddr,
+    listen: &[IpAddr],
+    cluster: &Cluster,
+    problems: &mut Problems<'_>,
+) {
+    let mut ranges = cluster
+        .cluster_cidr
+        .iter()
+        .chain(cluster.service_cluster_ip_range.iter());
+    // `::` includes IPv4.
+    let is_served = listen
+        .iter()
+        .any(|bound| bound.is_unspecified() && (bound.is_ipv6() || address.is_ipv4()));
+    let why = if address.is_unspecified() || address.is_loopback() || address.is_multicast() {
+        format!("{address} is not a host address: use a free one in the servers' network")
+    } else if let Some(range) = ranges.find(|range| range.contains(&address)) {
+        format!("{address} is in the cluster's range {range}: use a free address in the servers' network")
+    } else if !is_served && !listen.is_empty() {
+        format!("the API server would not listen on {address}: remove --bind-address, or add :: to it")
+    } else {
+        return;
+    };
+    problems.add("api-address", why);
+}
