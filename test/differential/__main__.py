@@ -17,6 +17,7 @@ from .parts.authorization import Authorization
 from .parts.custom import Custom
 from .parts.dns import Dns
 from .parts.endpoints import Endpoints
+from .parts.entries import Entries
 from .parts.loadbalancer import LoadBalancer
 from .parts.policy import Policy
 from .parts.proxy import Proxy
@@ -34,6 +35,7 @@ PARTS: dict[str, Callable[[Both], Part]] = {
     "workloads": Workloads,
     "loadbalancer": LoadBalancer,
     "dns": Dns,
+    "entries": Entries,
     "proxy": Proxy,
     "policy": Policy,
 }
@@ -43,7 +45,7 @@ SHORT_PARTS = [name for name in PARTS if name not in ("policy", "workloads")]
 # Minutes of comparisons in `test/run`. The programs need some more to start.
 SHORT = 1.5
 # Seconds of these for some parts. The others share the rest.
-SHORT_SECONDS = {"authorization": 6, "custom": 18}
+SHORT_SECONDS = {"authorization": 6, "custom": 18, "entries": 6}
 
 
 def arguments() -> argparse.Namespace:

@@ -35,6 +35,8 @@ class Resolver:
             response, _ = dns.query.udp_with_fallback(query, self.server, port=self.port, timeout=3)
         except dns.exception.Timeout:
             return {"code": "no answer"}
+        except dns.query.BadResponse:
+            return {"code": "another question"}
         return {
             "code": dns.rcode.to_text(response.rcode()),
             "answer": records(response.answer),

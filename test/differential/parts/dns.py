@@ -39,9 +39,7 @@ class Dns:
     def __init__(self, both: Both) -> None:
         self.both = both
         both.need("controllers")
-        for side in both.sides:
-            both.programs.start(f"{side.name}-upstream", f"{side.name}-node", Path(sys.executable), "-m", "differential.upstream")
-        both.need("dns")
+        start_servers(both)
         self.resolvers = (Resolver("kubernetes-node", "127.0.0.1", 5353), Resolver("svcnet-node", svcnet.DNS, 53))
         self.heartbeats = nodes.Heartbeats(both)
         self.namespaces = count()
@@ -97,6 +95,14 @@ class Dns:
                 return settled + [difference for question in questions for difference in found[question]]
             # Both serve what they have heard of the API, a moment later.
             time.sleep(0.2)
+
+
+def start_servers(both: Both) -> None:
+    """Starts both DNS servers with their upstream resolvers, unless they are running."""
+    if "dns" not in both.started:
+        for side in both.sides:
+            both.programs.start(f"{side.name}-upstream", f"{side.name}-node", Path(sys.executable), "-m", "differential.upstream")
+    both.need("dns")
 
 
 def compare(question: Question, missing: set[str], coredns: dict[str, Any], own: dict[str, Any]) -> list[Difference]:
