@@ -187,12 +187,12 @@ fn wait_for(server: &str) -> Result<()> {
     bail!("{server} does not answer")
 }
 
-struct Run {
-    rate: f64,
-    answers: f64,
+pub(crate) struct Run {
+    pub(crate) rate: f64,
+    pub(crate) answers: f64,
 }
 
-fn dnsperf(server: &str, questions: &Path, seconds: u64) -> Result<Run> {
+pub(crate) fn dnsperf(server: &str, questions: &Path, seconds: u64) -> Result<Run> {
     let seconds = seconds.to_string();
     let output = Command::new("dnsperf")
         .args([
@@ -211,7 +211,7 @@ fn dnsperf(server: &str, questions: &Path, seconds: u64) -> Result<Run> {
     Ok(Run { rate, answers })
 }
 
-fn print_pair(what: &str, [ours, theirs]: &[Vec<f64>; 2], digits: usize) {
+pub(crate) fn print_pair(what: &str, [ours, theirs]: &[Vec<f64>; 2], digits: usize) {
     let [ours_shown, theirs_shown] = [ours, theirs].map(|side| Spread::new(side, digits).to_string());
     row(
         what,

@@ -50,6 +50,11 @@ pub(crate) fn measure(rounds: usize) -> Result<()> {
 }
 
 fn resident_mb(lab: &Lab, node: &str) -> Result<f64> {
+    memory::resident_mb(pid(lab, node)?)
+}
+
+/// The process of a node's server or agent.
+pub(crate) fn pid(lab: &Lab, node: &str) -> Result<u32> {
     let state = lab.state();
     let members = state["members"].as_array().context("the lab has no members")?;
     let member = members
@@ -57,7 +62,7 @@ fn resident_mb(lab: &Lab, node: &str) -> Result<f64> {
         .find(|member| member["name"] == node)
         .context("no such node")?;
     let pid = member["pids"][0].as_u64().context("the node has no process")?;
-    memory::resident_mb(u32::try_from(pid)?)
+    Ok(u32::try_from(pid)?)
 }
 
 /// Seconds to create a bridge with three hosts, each in a namespace, with `ip`.

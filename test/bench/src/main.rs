@@ -7,6 +7,7 @@ mod cni;
 mod cpu;
 mod custom;
 mod dns;
+mod dns_entries;
 #[allow(clippy::unwrap_used, clippy::expect_used, reason = "shared with tests")]
 #[path = "../../../pkg/base/store/tests/etcd/mod.rs"]
 mod etcd;
@@ -92,6 +93,15 @@ enum What {
         services: usize,
         /// Duration of one measurement, in seconds.
         #[arg(long, default_value_t = 4)]
+        seconds: u64,
+    },
+    /// DNS answers per second for cluster names, with and without custom entries (Debian: dnsperf).
+    DnsEntries {
+        /// Rounds; each measures both, one after the other.
+        #[arg(long, default_value_t = 5)]
+        runs: usize,
+        /// Duration of one measurement, in seconds.
+        #[arg(long, default_value_t = 3)]
         seconds: u64,
     },
     /// HTTP requests through the ingress, nginx and haproxy (Debian: nginx-light haproxy wrk) to one backend,
@@ -255,6 +265,7 @@ fn main() -> anyhow::Result<()> {
             seconds,
             connections,
         } => ingress::measure(runs, seconds, connections),
+        What::DnsEntries { runs, seconds } => dns_entries::measure(runs, seconds),
         What::Lab { runs } => lab::measure(runs),
         What::LabPods { runs, nodes, pods } => lab_pods::measure(runs, nodes, pods),
         What::Overlay { runs, seconds, trips } => overlay::measure(runs, seconds, trips),

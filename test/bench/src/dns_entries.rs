@@ -1,0 +1,76 @@
+//! DNS answers for cluster names with and without 1,000 custom entries, from a lab's server.
+
+use std::fmt::Write as _;
+use std::fs;
+
+use anyhow::Result;
+use serde_json::json;
+use svcnet_e2e::{Lab, until};
+use svcnet_netlink::netns::NetNs;
+
+use crate::dns::{dnsperf, print_pair};
+use crate::{cpu, lab};
+
+/// Of each of the five kinds.
+const ENTRIES: usize = 200;
+
+pub(crate) fn measure(rounds: usize, seconds: u64) -> Result<()> {
+    let lab = Lab::up(&["--nodes=1", "--agent-arg=--upstream-dns=127.0.0.1:5399"]);
+    let (node, pid) = (NetNs::open(&lab.namespace("n1"))?, lab::pid(&lab, "n1")?);
+    let questions = tempfile::NamedTempFile::new()?;
+    fs::write(
+        &questions,
+        "kubernetes.default.svc.cluster.local A\nwww.example.com.default.svc.cluster.local A\n",
+    )?;
+
+    let (mut rates, mut costs) = ([Vec::new(), Vec::new()], [Vec::new(), Vec::new()]);
+    for _ in 0..rounds {
+        for (side, data) in [entries()?, json!({})].into_iter().enumerate() {
+            let metadata = json!({"name": "coredns-custom", "namespace": "kube-system"});
+            lab.apply(
+                &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data})
+                    .to_string(),
+            );
+            until("the entries have changed", || {
+                ((lab.dig("n1", &["h0.test"]) == ["10.0.0.1"]) == (side == 0)).then_some(())
+            });
+
+            let before = cpu::of_process(pid)?;
+            let run = node.run(|| dnsperf("10.96.0.10", questions.path(), seconds))??;
+            rates[side].push(run.rate);
+            costs[side].push((cpu::of_process(pid)? - before) / run.answers * 1e6);
+        }
+    }
+    print_pair(
+        "DNS answers per second for cluster names: with 1,000 entries, without",
+        &rates,
+        0,
+    );
+    print_pair(
+        "CPU time for such an answer in us: with 1,000 entries, without",
+        &costs,
+        2,
+    );
+    Ok(())
+}
+
+fn entries() -> Result<serde_json::Value> {
+    let (mut hosts, mut rules, mut servers) = (String::new(), String::new(), String::new());
+    for n in 0..ENTRIES {
+        writeln!(hosts, "10.0.0.1 h{n}.test")?;
+        writeln!(
+            rules,
+            "rewrite name r{n}.test kubernetes.default.svc.cluster.local"
+        )?;
+        writeln!(
+            rules,
+            r"rewrite name regex (.*)\.x{n}\.test {{1}}.default.svc.cluster.local"
+        )?;
+        writeln!(
+            rules,
+            "template IN A t{n}.test {{\nanswer \"{{{{ .Name }}}} 60 IN A 10.0.0.2\"\n}}"
+        )?;
+        writeln!(servers, "z{n}.test {{\nforward . 127.0.0.1:5398\n}}")?;
+    }
+    Ok(json!({"a.override": format!("hosts {{\n{hosts}}}\n{rules}"), "a.server": servers}))
+}
