@@ -1,12 +1,24 @@
-//! A shell on a lab node that sees copies of the host's /etc and /run.
+//! A shell in a network namespace that sees copies of the host's /etc and /run.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Child, ChildStdin, ChildStdout, Stdio};
+use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+
+use svcnet_netlink::netns::NetNs;
 
 use crate::{Lab, binary};
 
 /// Directories that the programs write to.
 const COPIED: &str = "/etc /lib/ufw";
+const PRIVATE_SHELL: [&str; 8] = [
+    "unshare",
+    "--mount",
+    "--uts",
+    "--pid",
+    "--fork",
+    "--kill-child",
+    "--mount-proc",
+    "sh",
+];
 
 /// A long-running shell: its child processes end with it, even if the test is killed.
 pub struct Machine {
@@ -25,17 +37,18 @@ pub struct Checked {
 
 impl Machine {
     pub fn of(lab: &Lab, node: &str) -> Self {
-        let private = [
-            "unshare",
-            "--mount",
-            "--pid",
-            "--fork",
-            "--kill-child",
-            "--mount-proc",
-            "sh",
-        ];
-        let mut shell = lab
-            .exec_command(node, &private)
+        Self::start(lab.exec_command(node, &PRIVATE_SHELL))
+    }
+
+    /// A machine outside labs.
+    pub fn in_namespace(netns: &NetNs) -> Self {
+        let mut command = crate::without_host_settings(Command::new(PRIVATE_SHELL[0]));
+        command.args(&PRIVATE_SHELL[1..]);
+        netns.run(|| Self::start(command)).unwrap()
+    }
+
+    fn start(mut command: Command) -> Self {
+        let mut shell = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -86,6 +99,16 @@ impl Machine {
             }
             text += &line;
         }
+    }
+
+    /// Repeats a script until it succeeds and prints `expected`, and returns its output.
+    #[track_caller]
+    pub fn until(&mut self, script: &str, expected: &str) -> String {
+        crate::until(&format!("`{script}` prints {expected:?}"), || {
+            let (good, text) = self.try_run(script);
+            eprintln!("{text}");
+            (good && text.contains(expected)).then_some(text)
+        })
     }
 
     /// Runs `svcnet check`, as before an installation.

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::net::{Ipv4Addr, UdpSocket};
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -10,7 +12,7 @@ use svcnet_e2e::until;
 
 use crate::access::{Server, rights};
 use crate::host::Host;
-use crate::{SERVER, connect};
+use crate::{AGENT, SERVER, connect};
 
 const ADDRESS: &str = SERVER[0];
 
@@ -20,11 +22,11 @@ apiVersion: v1
 kind: Node
 metadata: {name: g1}
 spec: {podCIDR: 10.244.0.0/24, podCIDRs: [10.244.0.0/24]}
-status: {addresses: [{type: InternalIP, address: 172.30.9.11}]}
+status: {addresses: [{type: InternalIP, address: 172.30.9.11}], conditions: [{type: Ready, status: 'True'}]}
 ---
 apiVersion: v1
 kind: Service
-metadata: {name: web}
+metadata: {name: web, annotations: {svcnet.io/hostname: web.local}}
 spec: {type: LoadBalancer, clusterIP: 10.96.7.7, selector: {app: web}, ports: [{port: 80}]}
 ---
 apiVersion: networking.k8s.io/v1
@@ -40,6 +42,16 @@ spec: {addresses: [172.30.9.240-172.30.9.250]}
 apiVersion: metallb.io/v1beta1
 kind: L2Advertisement
 metadata: {name: first, namespace: metallb-system}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: coredns-custom, namespace: kube-system}
+data: {a.override: rewrite name web.test web.default.svc.cluster.local}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: direct}
+spec: {type: LoadBalancer, loadBalancerClass: svcnet.io/node, ports: [{port: 8080}]}
 ";
 
 struct Guest {
@@ -162,6 +174,27 @@ fn start(mut host: Host) -> Guest {
     }
 }
 
+fn check_names_and_node_address(guest: &Guest, client: &Host, address: &str) {
+    for name in ["web.default.svc.cluster.local", "web.test"] {
+        until(&format!("{name} resolves"), || {
+            let answer = guest.host.run("dig", &["@10.96.0.10", "+short", "+time=2", name]);
+            (answer.out.trim() == "10.96.7.7").then_some(())
+        });
+    }
+
+    let socket = client.ns.run(|| UdpSocket::bind((AGENT[0], 0))).unwrap().unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+    let octets = address.parse::<Ipv4Addr>().unwrap().octets();
+    until("mDNS answers for web.local", || {
+        let query = b"\0\x01\0\0\0\x01\0\0\0\0\0\0\x03web\x05local\0\0\x01\0\x01";
+        socket.send_to(query, "224.0.0.251:5353").unwrap();
+        let mut response = [0; 512];
+        socket.recv(&mut response).ok()?;
+        response.windows(4).any(|bytes| bytes == octets).then_some(())
+    });
+    assert_eq!(guest.until_assigned("direct"), ADDRESS);
+}
+
 #[test]
 fn the_rights_in_the_manifest_are_those_that_svcnet_needs() {
     let root = tempfile::tempdir().unwrap();
@@ -174,6 +207,7 @@ fn the_rights_in_the_manifest_are_those_that_svcnet_needs() {
     assert!(installed.ok, "{installed:?}");
     let mut agent = guest.command("DaemonSet");
     agent.extend(guest.host.places());
+    agent.push("--mdns".to_string());
     guest.host.start("agent", &agent);
     guest.start_controller("controller", 10262);
     let address = guest.until_assigned("web");
@@ -202,11 +236,7 @@ fn the_rights_in_the_manifest_are_those_that_svcnet_needs() {
             (answer.out.trim() == "web1").then_some(())
         });
     }
-    let name = "web.default.svc.cluster.local";
-    until("the name of the Service is known", || {
-        let answer = guest.host.run("dig", &["@10.96.0.10", "+short", "+time=2", name]);
-        (answer.out.trim() == "10.96.7.7").then_some(())
-    });
+    check_names_and_node_address(&guest, &client, &address);
 
     // The other replica takes over.
     guest.host.stop("controller", Signal::SIGTERM);

@@ -48,6 +48,8 @@ fixtures:
 bases:
   - {kind: APIService, metadata: {name: v1.NAME.example.com}, spec: {group: NAME.example.com, version: v1, groupPriorityMinimum: 1,
       versionPriority: 1, insecureSkipTLSVerify: true, service: {namespace: default, name: backend}}}
+  - {kind: BGPAdvertisement, metadata: {namespace: metallb-system}, spec: {communities: ["1:2"]}}
+  - {kind: BGPPeer, metadata: {namespace: metallb-system}, spec: {myASN: 1, peerASN: 2, peerAddress: 172.30.0.100}}
   - {kind: BackendTLSPolicy, spec: {targetRefs: [{group: "", kind: Service, name: backend}],
       validation: {hostname: backend.test, wellKnownCACertificates: System}}}
   - {kind: CSIDriver, spec: {}}
@@ -56,6 +58,7 @@ bases:
       request: LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlHTE1EOENBUUF3RERFS01BZ0dBMVVFQXd3QllUQXFNQVVHQXl0bGNBTWhBSlUzSlN5OEdVOEs0WWJ0UFdQawpzcm5jSTBMRkIzUC91bXJmWnBoNDNvSVVvQUF3QlFZREsyVndBMEVBSkduMlFETHp2RFlEMkxOOFcwZVZGNTcyCnNuejVyd2JWUGZSclRXL1h2MWtGdGV3TWR0TkdQZ09MekRLYVNrL1RBTHJyeWNzUW1kTmV4YkRFZzM1VUJnPT0KLS0tLS1FTkQgQ0VSVElGSUNBVEUgUkVRVUVTVC0tLS0tCg==}}
   - {kind: ClusterRole, rules: *rules}
   - {kind: ClusterRoleBinding, roleRef: *role, subjects: *subjects}
+  - {kind: Community, metadata: {namespace: metallb-system}, spec: {communities: [{name: NAME, value: "1:2"}]}}
   - {kind: ConfigMap, data: {a: b}}
   - {kind: ControllerRevision, revision: 1, data: {spec: {template: {}}}}
   - {kind: CronJob, spec: {schedule: "@every 1s", concurrencyPolicy: Forbid, jobTemplate: {spec: {template: *batch}}}}

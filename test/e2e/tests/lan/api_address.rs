@@ -1,0 +1,128 @@
+//! `--api-address` on three servers, while kubectl writes and the holder fails.
+
+use std::time::Instant;
+
+use svcnet_e2e::{Machine, until};
+
+use crate::network::{Network, ROUTER};
+
+const ADDRESS: &str = "192.168.1.10";
+const START: &str = "svcnet server --disable-agent --api-address 192.168.1.10 --token a-shared-secret \
+    --datastore-endpoint http://192.168.1.1:2379 >>/run/server.log 2>&1 & server=$!";
+/// Starts a request every 100 ms without waiting for earlier ones, which may hang, until one succeeds.
+const UNTIL_SERVED: &str = "round=$((round + 1)); for _ in $(seq 900); do
+      (curl -fsk --max-time 10 https://192.168.1.10:6443/readyz && touch served$round) >/dev/null 2>&1 &
+      sleep 0.1; [ ! -e served$round ] || break
+    done; [ -e served$round ]";
+const WRITE: &str = "for i in $(seq 1000); do
+      [ ! -e stop ] || break
+      kubectl --request-timeout 3s create configmap m$i >/dev/null 2>&1 && echo configmap/m$i >>acknowledged
+      sleep 0.2
+    done & writer=$!";
+
+/// The switch causes this fault.
+const PARTITION: &str = "a partition";
+const LINK_LOSS: &str = "the loss of the link";
+/// A name, the command that causes the fault on the holder, and the one that ends it.
+const FAULTS: [(&str, &str, &str); 6] = [
+    ("SIGTERM", "kill $server; sleep 0.1", ""),
+    ("SIGKILL", "kill -KILL $server", ""),
+    ("a hang", "kill -STOP $server", "kill -CONT $server"),
+    (
+        "the loss of etcd",
+        "nft 'add table fault; add chain fault out { type filter hook output priority 0; }; add rule fault out tcp dport 2379 drop'",
+        "nft delete table fault",
+    ),
+    (
+        LINK_LOSS,
+        "ip link set eth0 down",
+        "ip link set eth0 up && ip route add default via 192.168.1.1",
+    ),
+    (PARTITION, ":", ":"),
+];
+
+/// Waits until exactly one server has the address, and all of them are ready.
+fn holder(servers: &mut [Machine]) -> usize {
+    for server in &mut *servers {
+        server.until("curl -fsk --max-time 5 https://127.0.0.1:6443/readyz", "ok");
+    }
+    until("one server has the address", || {
+        let has = |server: &mut Machine| !server.run(&format!("ip -o address show to {ADDRESS}")).is_empty();
+        let holders: Vec<usize> = (0..servers.len())
+            .filter(|index| has(&mut servers[*index]))
+            .collect();
+        (holders.len() == 1).then(|| holders[0])
+    })
+}
+
+/// Prints the time of each move: `--no-capture` shows it.
+#[test]
+fn the_api_address_moves_after_each_kind_of_failure() {
+    let mut network = Network::new();
+    let mut client = network.machine("client", ROUTER);
+    client.run(
+        "etcd --data-dir /var/lib/etcd --listen-client-urls http://0.0.0.0:2379 \
+          --advertise-client-urls http://192.168.1.1:2379 >/run/etcd.log 2>&1 &",
+    );
+    let mut servers = [0, 1, 2].map(|index| network.machine(&format!("s{index}"), 11 + index));
+    for server in &mut servers {
+        server.run(START);
+    }
+    holder(&mut servers);
+    let kubeconfig = servers[0].run("cat /etc/svcnet/kubeconfig.yaml");
+    assert!(kubeconfig.contains("https://192.168.1.10:6443"));
+    client.run(&format!(
+        "cat >kubeconfig <<'EOF'\n{kubeconfig}\nEOF\nexport KUBECONFIG=$PWD/kubeconfig"
+    ));
+    client.run(WRITE);
+
+    for (name, fault, repair) in FAULTS {
+        let failed = holder(&mut servers);
+        // kubectl verifies that each holder's certificate has the address.
+        client.until("kubectl --request-timeout 5s get --raw /readyz", "ok");
+        network.set_connected(&format!("s{failed}"), name != PARTITION);
+        servers[failed].run(fault);
+        let begun = Instant::now();
+        client.run(UNTIL_SERVED);
+        println!("the API is served again {:.1?} after {name}", begun.elapsed());
+
+        // Its kernel drops the address even if the process cannot. An isolated server keeps it.
+        if ![PARTITION, LINK_LOSS].contains(&name) {
+            servers[failed].until(&format!("! ip -o address show to {ADDRESS} | grep ."), "");
+        }
+        network.set_connected(&format!("s{failed}"), true);
+        if repair.is_empty() {
+            servers[failed].run(&format!("wait $server; {START}"));
+        } else {
+            servers[failed].run(repair);
+        }
+        assert_ne!(
+            holder(&mut servers),
+            failed,
+            "the address moved back after {name}"
+        );
+    }
+
+    client.run("touch stop; wait $writer; [ -s acknowledged ]");
+    client.until("kubectl get configmaps -o name >stored", "");
+    client.run("! grep -vxFf stored acknowledged");
+}
+
+#[test]
+fn the_api_address_is_not_taken_from_another_device() {
+    let mut network = Network::new();
+    let mut printer = network.machine("printer", 10);
+    let mut server = network.machine("server", 11);
+    server.run("svcnet server --api-address 192.168.1.10 >/run/server.log 2>&1 & server=$!");
+    server.until("cat /run/server.log", "another device");
+    assert_eq!(server.run(&format!("ip -o address show to {ADDRESS}")), "");
+
+    printer.run("ip address flush dev eth0");
+    server.until(
+        "svcnet status",
+        "server holds the API address 192.168.1.10 on eth0",
+    );
+    server.until("svcnet check || :", "holds the API address");
+    server.run("kill $server; wait $server; svcnet cleanup");
+    assert_eq!(server.run(&format!("ip -o address show to {ADDRESS}")), "");
+}

@@ -1,0 +1,98 @@
+//! The guides in docs/: each shell block runs unchanged on the machines that its first line names. The tests
+//! set up only what a guide lists as prerequisites.
+
+use std::collections::BTreeMap;
+
+use svcnet_e2e::Machine;
+
+use crate::certificates::Pebble;
+use crate::names::start_avahi;
+use crate::network::{Network, ROUTER};
+
+type Machines = BTreeMap<&'static str, Machine>;
+
+fn machines(network: &mut Network, hosts: &[(&'static str, u8)]) -> Machines {
+    let all = [("router", ROUTER), ("laptop", 50)]
+        .into_iter()
+        .chain(hosts.iter().copied());
+    all.map(|(name, number)| (name, network.machine(name, number)))
+        .collect()
+}
+
+/// Returns the number of commands whose output was checked.
+fn follow(page: &str, machines: &mut Machines) -> usize {
+    let page = std::fs::read_to_string(format!("../../docs/{page}")).unwrap();
+    let mut checked = 0;
+    for block in page.split("```sh\n").skip(1) {
+        let (names, script) = block.split_once("\n```").unwrap().0.split_once('\n').unwrap();
+        for name in names.strip_prefix("# on ").unwrap().split(", ") {
+            let machine = machines.get_mut(name).unwrap();
+            if !script.contains("# prints: ") {
+                // A failing command ends the shell, which fails the test.
+                machine.run(&format!("set -e\n{script}\nset +e"));
+                continue;
+            }
+            // Changes take a moment to apply.
+            for line in script.lines() {
+                let (command, expected) = line.split_once("# prints: ").unwrap();
+                machine.until(command, expected);
+                checked += 1;
+            }
+        }
+    }
+    checked
+}
+
+#[test]
+fn the_guide_for_one_box_works() {
+    let mut network = Network::new();
+    let mut machines = machines(&mut network, &[("box", 11)]);
+    let pebble = Pebble::new("192.168.1.1");
+    let router = machines.get_mut("router").unwrap();
+    router.run(
+        "dnsmasq -C /dev/null --no-resolv --local=/com/local/ --host-record=web.example.com,192.168.1.11",
+    );
+    let root = pebble.start(router, "127.0.0.1:53", 86_400);
+
+    let laptop = machines.get_mut("laptop").unwrap();
+    start_avahi(laptop, "laptop");
+    laptop.run(&format!("export CURL_CA_BUNDLE={root}"));
+    machines.get_mut("box").unwrap().run(&format!(
+        "export SVCNET_ACME_SERVER={} SVCNET_ACME_CA_FILE={}",
+        pebble.url(),
+        pebble.path("server.crt")
+    ));
+    assert!(follow("guide-one-box.md", &mut machines) >= 4);
+}
+
+#[test]
+fn the_guide_for_three_servers_works() {
+    let servers = [("s1", 11), ("s2", 12), ("s3", 13)];
+    let mut network = Network::new();
+    let mut machines = machines(&mut network, &servers);
+    machines.get_mut("router").unwrap().run(
+        "sysctl -w net.ipv4.ip_forward=1 && mkdir -p /run/bird /etc/bird &&
+        echo 'router id 192.168.1.1; protocol device {}' >/etc/bird/bird.conf && bird",
+    );
+
+    // One certificate serves as the CA, and for all of etcd's servers and clients.
+    let names = servers.map(|(_, number)| format!("192.168.1.{number}"));
+    let identity =
+        rcgen::generate_simple_self_signed([&names[..], &["127.0.0.1".to_string()]].concat()).unwrap();
+    let members = servers.map(|(name, number)| format!("{name}=http://192.168.1.{number}:2380"));
+    for (name, number) in servers {
+        machines.get_mut(name).unwrap().run(&format!(
+            "mkdir -p /etc/etcd /etc/svcnet && echo a-shared-secret >/etc/svcnet/token && (cd /etc/etcd &&
+            echo '{}' >ca.crt && cp ca.crt client.crt && echo '{}' >client.key)
+            etcd --name {name} --data-dir /var/lib/etcd --initial-cluster {} --election-timeout 5000 \
+              --listen-peer-urls http://0.0.0.0:2380 --initial-advertise-peer-urls http://192.168.1.{number}:2380 \
+              --listen-client-urls https://0.0.0.0:2379 --advertise-client-urls https://192.168.1.{number}:2379 \
+              --cert-file /etc/etcd/client.crt --key-file /etc/etcd/client.key \
+              --client-cert-auth --trusted-ca-file /etc/etcd/ca.crt >/run/etcd.log 2>&1 &",
+            identity.cert.pem(),
+            identity.signing_key.serialize_pem(),
+            members.join(","),
+        ));
+    }
+    assert!(follow("guide-three-servers.md", &mut machines) >= 4);
+}

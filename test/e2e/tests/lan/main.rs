@@ -1,0 +1,60 @@
+//! The optional features for bare-metal networks, each with its real peer.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    reason = "a test fails by panicking"
+)]
+
+mod api_address;
+mod bgp;
+mod certificates;
+mod dns_entries;
+mod guides;
+#[expect(dead_code, reason = "shared with the churn tests")]
+#[path = "../churn/load.rs"]
+mod load;
+mod names;
+mod network;
+mod node_addresses;
+
+use svcnet_e2e::{Lab, Ran, binary, until};
+
+fn svcnet(lab: &Lab, arguments: &[&str]) -> Ran {
+    lab.exec("n1", &[&[&*binary().to_string_lossy()], arguments].concat())
+}
+
+/// Waits until the output of a svcnet command on `n1` contains all of `parts`.
+#[track_caller]
+fn shows(lab: &Lab, arguments: &[&str], parts: &[&str]) -> Ran {
+    until(&format!("svcnet {arguments:?} shows {parts:?}"), || {
+        let ran = svcnet(lab, arguments);
+        eprintln!("{}{}", ran.out, ran.err);
+        let text = ran.out.split_whitespace().collect::<Vec<_>>().join(" ");
+        parts.iter().all(|part| text.contains(part)).then_some(ran)
+    })
+}
+
+/// Waits until `svcnet status` reports no error.
+#[track_caller]
+fn recovers(lab: &Lab) {
+    until("svcnet status succeeds", || {
+        let ran = svcnet(lab, &["status"]);
+        eprintln!("{}", ran.out);
+        ran.ok.then_some(())
+    });
+}
+
+/// Runs kubectl with arguments that contain no spaces.
+#[track_caller]
+fn kubectl(lab: &Lab, arguments: &str) -> String {
+    let words: Vec<&str> = arguments.split_whitespace().collect();
+    lab.kubectl(&words).text().to_string()
+}
+
+/// Restarts a node's svcnet process as a service manager would.
+#[track_caller]
+fn restart(lab: &Lab, node: &str) {
+    lab.lab(&["node", "stop"], &[node, "--keep-pods"]).text();
+    lab.lab(&["node", "start"], &[node]).text();
+}

@@ -1,0 +1,142 @@
+//! mDNS with Avahi, and the LAN zone with dnsmasq.
+
+use svcnet_e2e::{Lab, Machine, until};
+
+use crate::{kubectl, recovers, shows};
+
+const OBJECTS: &str = "
+apiVersion: metallb.io/v1beta1
+kind: IPAddressPool
+metadata: {name: first, namespace: metallb-system}
+spec: {addresses: [172.30.0.240-172.30.0.250]}
+---
+apiVersion: metallb.io/v1beta1
+kind: L2Advertisement
+metadata: {name: first, namespace: metallb-system}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: web
+  annotations: {svcnet.io/hostname: 'web.local, web.lab.home.arpa', metallb.io/loadBalancerIPs: 172.30.0.250}
+spec: {type: LoadBalancer, selector: {app: web}, ports: [{port: 80}]}
+";
+
+pub(crate) fn start_avahi(machine: &mut Machine, host_name: &str) {
+    machine.run(&format!(
+        "[ -S /run/dbus/system_bus_socket ] || dbus-daemon --system --nopidfile
+        printf '[server]\\nhost-name={host_name}\\nuse-ipv6=no\\nallow-interfaces=eth0\\n' >/run/avahi.conf
+        avahi-daemon -f /run/avahi.conf --no-drop-root --no-chroot --no-rlimits >/run/avahi.log 2>&1 & avahi=$!"
+    ));
+    machine.until("cat /run/avahi.log", &format!("Host name is {host_name}.local"));
+}
+
+fn resolve(name: &str) -> String {
+    format!("avahi-resolve -4 -n {name}")
+}
+
+fn lab() -> Lab {
+    let lab = Lab::up(&["--agent-arg=--mdns", "--agent-arg=--lan-zone=lab.home.arpa"]);
+    lab.pod("web", "n1", "app=web");
+    lab
+}
+
+fn ingress_address(lab: &Lab) -> String {
+    until("the Ingress has an address from the pool", || {
+        let address = lab.value("ingress/shop", "{.status.loadBalancer.ingress[0].ip}");
+        address.filter(|address| address.starts_with("172.30.0.24"))
+    })
+}
+
+#[test]
+fn avahi_resolves_names_and_the_first_host_keeps_a_contested_one() {
+    let lab = lab();
+    let [mut client, mut node] = ["client", "n2"].map(|member| Machine::of(&lab, member));
+    start_avahi(&mut client, "nas");
+    start_avahi(&mut node, "n2");
+    lab.apply(OBJECTS);
+    // The node that runs Avahi announces the addresses.
+    kubectl(
+        &lab,
+        r#"-n metallb-system patch l2advertisement first --type merge -p
+          {"spec":{"preferredNodeSelectors":[{"weight":1,"preference":{"matchLabels":{"kubernetes.io/hostname":"n2"}}}]}}"#,
+    );
+    kubectl(
+        &lab,
+        "create ingress shop --rule shop.local/*=web:80 --rule nas.local/*=web:80",
+    );
+    let ingress = ingress_address(&lab);
+    shows(&lab, &["status"], &["n2: names published by mDNS on eth0: 2"]);
+    client.until(&resolve("web.local"), "172.30.0.250");
+    client.until(&resolve("shop.local"), &ingress);
+    client.until(&resolve("n2.local"), "172.30.0.12");
+
+    shows(
+        &lab,
+        &["status"],
+        &[
+            "[LanNameConflict]",
+            "nas.local is not published, because the host 172.30.0.100 has it",
+        ],
+    );
+    node.until(&resolve("nas.local"), "172.30.0.100");
+    client.run("! grep -i conflict /run/avahi.log");
+    let late = client
+        .try_run("timeout 60 avahi-publish -a -R web.local 172.30.0.100")
+        .1;
+    assert!(late.contains("collision"), "{late}");
+
+    // Malformed datagrams, and then the failure of the responder's node.
+    client.run(
+        r#"python3 -c 'import random, socket
+sender = socket.socket(type=socket.SOCK_DGRAM)
+sender.bind(("172.30.0.100", 0))
+random.seed(1)
+for _ in range(20000): sender.sendto(bytes(5) + random.randbytes(200), ("224.0.0.251", 5353))'"#,
+    );
+    shows(&lab, &["status"], &["n2: names published by mDNS on eth0: 2"]);
+    lab.lab(&["node", "cut"], &["n2"]).text();
+    // A new daemon has an empty cache, and frees the name.
+    client.run("kill $avahi; wait $avahi; :");
+    start_avahi(&mut client, "laptop");
+    client.until(&resolve("web.local"), "172.30.0.250");
+    client.until(&resolve("nas.local"), &ingress);
+
+    kubectl(&lab, "delete service web");
+    client.until(&format!("{} 2>&1 || :", resolve("web.local")), "Timeout reached");
+}
+
+#[test]
+fn dnsmasq_forwards_the_lan_zone() {
+    let lab = lab();
+    lab.apply(OBJECTS);
+    kubectl(
+        &lab,
+        "create ingress shop --rule shop.lab.home.arpa/*=web:80 --rule *.apps.lab.home.arpa/*=web:80",
+    );
+    let ingress = ingress_address(&lab);
+    let server = until("the zone has an address", || {
+        let path = "jsonpath={.status.loadBalancer.ingress[0].ip}";
+        let address = lab.kubectl(&["-n", "kube-system", "get", "service", "lan-dns", "-o", path]);
+        Some(address.out).filter(|address| !address.is_empty())
+    });
+
+    let mut router = Machine::of(&lab, "client");
+    router.run(&format!(
+        "dnsmasq -C /dev/null --no-resolv --cache-size=0 --server=/lab.home.arpa/{server}"
+    ));
+    for (name, address) in [("web", "172.30.0.250"), ("shop", &ingress), ("a.apps", &ingress)] {
+        for transport in ["+notcp", "+tcp"] {
+            router.until(
+                &format!("dig +short +time=2 {transport} @127.0.0.1 {name}.lab.home.arpa"),
+                address,
+            );
+        }
+    }
+    router.until("dig @127.0.0.1 none.lab.home.arpa", "status: NXDOMAIN");
+    for outside in ["example.com", "kubernetes.default.svc.cluster.local"] {
+        let response = router.run(&format!("dig @{server} {outside}"));
+        assert!(response.contains("status: REFUSED"), "{response}");
+    }
+    recovers(&lab);
+}

@@ -1,0 +1,91 @@
+//! LoadBalancer Services on the nodes' own addresses.
+
+use std::net::TcpListener;
+
+use svcnet_e2e::{Lab, until};
+use svcnet_netlink::netns::NetNs;
+
+use crate::{kubectl, recovers, restart, shows};
+
+fn service(name: &str, port: u16, more: &str) -> String {
+    format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: {name}}},
+          spec: {{type: LoadBalancer, selector: {{app: {name}}}, ports: [{{port: {port}, targetPort: 80}}], {more}}}}}"
+    )
+}
+
+#[track_caller]
+fn has_addresses(lab: &Lab, service: &str, expected: &str) {
+    until(&format!("{service} has the addresses {expected}"), || {
+        let addresses = lab.value(&format!("svc/{service}"), "{.status.loadBalancer.ingress[*].ip}")?;
+        (addresses == expected).then_some(())
+    });
+}
+
+#[test]
+fn one_node_shares_its_address_but_no_port_that_is_in_use() {
+    let lab = Lab::up(&["--nodes=1", "--server-arg=--node-load-balancer"]);
+    let node = NetNs::open(&lab.namespace("n1")).unwrap();
+    let program = node.run(|| TcpListener::bind("0.0.0.0:2222")).unwrap().unwrap();
+    for name in ["one", "two"] {
+        lab.pod(name, "n1", &format!("app={name}"));
+    }
+    lab.apply(&service("one", 8080, ""));
+    has_addresses(&lab, "one", "172.30.0.11");
+    for member in ["client", "n1", "two"] {
+        lab.reaches(member, "http://172.30.0.11:8080", &["one"]);
+    }
+    assert!(shows(&lab, &["why", "outside", "172.30.0.11:8080"], &["default/one"]).ok);
+
+    for (port, user) in [(8080, "the Service default/one"), (6443, ""), (2222, "")] {
+        lab.apply(&service("two", port, ""));
+        shows(
+            &lab,
+            &["status"],
+            &[&format!("n1: port {port}/TCP is used by {user}")],
+        );
+        lab.assert_unset("svc/two", "{.status.loadBalancer.ingress}");
+    }
+    restart(&lab, "n1");
+    lab.reaches("client", "http://172.30.0.11:8080", &["one"]);
+
+    drop(program);
+    has_addresses(&lab, "two", "172.30.0.11");
+    lab.reaches("client", "http://172.30.0.11:2222", &["two"]);
+    kubectl(&lab, "delete service one");
+    until("the port is closed", || {
+        lab.curl("client", "http://172.30.0.11:8080")
+            .is_unreachable()
+            .then_some(())
+    });
+    recovers(&lab);
+}
+
+#[test]
+fn a_class_requests_the_addresses_of_the_nodes_that_can_serve() {
+    let lab = Lab::up(&["--nodes=2"]);
+    lab.pod("web", "n2", "app=web");
+    let class = "loadBalancerClass: svcnet.io/node";
+    lab.apply(&service("web", 8080, class));
+    has_addresses(&lab, "web", "172.30.0.11 172.30.0.12");
+    lab.reaches("client", "http://172.30.0.11:8080", &["web"]);
+
+    lab.apply(&service(
+        "web",
+        8080,
+        &format!("{class}, externalTrafficPolicy: Local"),
+    ));
+    has_addresses(&lab, "web", "172.30.0.12");
+    until("the pod sees the client's address", || {
+        let seen = lab.curl("client", "http://172.30.0.12:8080/clientip");
+        seen.out.starts_with("172.30.0.100:").then_some(())
+    });
+
+    lab.apply(&service(
+        "web",
+        8080,
+        &format!("{class}, externalTrafficPolicy: Cluster"),
+    ));
+    lab.lab(&["node", "cut"], &["n2"]).text();
+    has_addresses(&lab, "web", "172.30.0.11");
+}
