@@ -44,7 +44,7 @@ async fn built_in_kinds_are_listed_as_established() {
     assert_eq!(routes["status"]["storedVersions"], json!(["v1"]));
 
     let (_, all) = server.get(DEFINITIONS).await;
-    assert_eq!(all["items"].as_array().unwrap().len(), 13);
+    assert_eq!(all["items"].as_array().unwrap().len(), 16);
     assert!(all.to_string().len() < 32_000);
 
     let server = Running::start_with(server.stop().await, Vec::new()).await;
