@@ -31,6 +31,10 @@ pub(crate) fn table(
     let Some(columns) = custom.map(|custom| &custom.version().columns) else {
         return table;
     };
+    if std::ptr::eq(kind, &svcnet_api::registry::SCALE) {
+        add_replicas(&mut table, objects);
+        return table;
+    }
 
     if let Some(definitions) = table["columnDefinitions"].as_array_mut() {
         definitions.extend(columns.iter().map(|column| {
@@ -45,6 +49,27 @@ pub(crate) fn table(
         cells.extend(columns.iter().map(|column| column.cell(object, now)));
     }
     table
+}
+
+/// The Scale of a custom resource has its numbers of replicas between the name and the age.
+fn add_replicas(table: &mut Value, scales: &[Value]) {
+    let column = |(name, which)| {
+        let description = format!("Number of {which} replicas");
+        json!({"name": name, "type": "integer", "format": "", "description": description, "priority": 0})
+    };
+    table["columnDefinitions"][1]["type"] = "date".into();
+    if let Some(definitions) = table["columnDefinitions"].as_array_mut() {
+        definitions.splice(
+            1..1,
+            [("Desired", "desired"), ("Available", "actual")].map(column),
+        );
+    }
+
+    let rows = table["rows"].as_array_mut().into_iter().flatten();
+    for (cells, scale) in rows.filter_map(|row| row["cells"].as_array_mut()).zip(scales) {
+        let count = |part| scale[part]["replicas"].as_i64().unwrap_or(0).into();
+        cells.splice(1..1, ["spec", "status"].map(count));
+    }
 }
 
 /// The object as `PartialObjectMetadata`.

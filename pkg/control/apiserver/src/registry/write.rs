@@ -209,7 +209,15 @@ impl Registry {
             Some(_) => Err(ApiError::already_exists(request.kind, name)),
             None => Ok(()),
         };
-        vacant(&attempt, &request.name)?;
+        let vacancy = vacant(&attempt, &request.name);
+        if vacancy.is_err() && attempt.custom.is_some() {
+            // As in Kubernetes, an invalid duplicate is reported as invalid.
+            let new = self
+                .mutate(request, &attempt, None, is_named, new.clone())
+                .await?;
+            self.check(request, &attempt, None, &new).await?;
+        }
+        vacancy?;
 
         let new = self.mutate(request, &attempt, None, is_named, new).await?;
         let name = object::meta_text(&new, "name");

@@ -75,6 +75,6 @@ impl Call {
 
     fn scale_of(&self, workload: &Value) -> Result<Response, ApiError> {
         let scale = Bytes::from(scale::of(workload, self.scale_paths()).to_string());
-        read::render(&SCALE, None, 200, &scale, &self.query, self.form)
+        read::render(&SCALE, self.custom.as_ref(), 200, &scale, &self.query, self.form)
     }
 }

@@ -126,6 +126,19 @@ async fn status_and_scale_change_only_their_own_fields() {
 
     server.kubectl(&["scale", "widget/a", "--replicas=5"]).await;
     assert_eq!(state(server.get(&path).await.1), [Some(5), Some(2), Some(3)]);
+
+    let table = server.kubectl(&["get", "widget/a", "--subresource=scale"]).await;
+    let cells: Vec<&str> = table.split_whitespace().take(7).collect();
+    assert_eq!(cells, ["NAME", "DESIRED", "AVAILABLE", "AGE", "a", "5", "2"]);
+}
+
+#[tokio::test]
+async fn an_invalid_duplicate_is_reported_as_invalid() {
+    let server = server_with_widgets().await;
+    for (replicas, status) in [(json!(1), 201), (json!(2), 409), (json!("many"), 422)] {
+        let object = widget("a", &json!({"replicas": replicas}));
+        assert_eq!(server.post(WIDGETS, &object).await.0, status);
+    }
 }
 
 /// With more kinds than shared collections, some kinds share one.
