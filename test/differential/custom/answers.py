@@ -20,6 +20,9 @@ def compare(subject: str, answers: tuple[Answer, Answer], group: str) -> list[Di
     answers = kubernetes, svcnet = without_group(answers[0], group), without_group(answers[1], group)
     if kubernetes.accepted != svcnet.accepted:
         return acceptance(subject, kubernetes, svcnet)
+    if kubernetes.status == 500 and svcnet.status != 500:
+        # One difference, so that a row of the table can name the internal error.
+        return [Difference(subject, "", "fails in Kubernetes only", str(kubernetes), str(svcnet))]
     if not kubernetes.accepted:
         return fields(f"{subject}, refused by both", refusal(kubernetes), refusal(svcnet))
 
