@@ -37,6 +37,8 @@ pub enum Topic {
     Rules,
     /// IPv4 parameters of links, such as `rp_filter`.
     Ipv4Settings,
+    /// Queueing disciplines and their filters.
+    TrafficControl,
 }
 
 /// A route of any table and type.
@@ -93,6 +95,7 @@ pub enum Notification {
     /// An FDB entry was deleted from the bridge or bridge port with this index.
     BridgeEntryDeleted(u32),
     Ipv4Settings,
+    TrafficControl,
 }
 
 impl Notification {
@@ -116,6 +119,10 @@ impl Notification {
             M::DelNeighbour(entry) if entry.header.family == AddressFamily::Bridge => {
                 Some(Self::BridgeEntryDeleted(entry.header.ifindex))
             }
+            M::NewQueueDiscipline(_)
+            | M::DelQueueDiscipline(_)
+            | M::NewTrafficFilter(_)
+            | M::DelTrafficFilter(_) => Some(Self::TrafficControl),
             _ => None,
         }
     }
@@ -132,6 +139,7 @@ impl ChangeListener {
             match topic {
                 Topic::Of(group) => groups.extend(members(&[*group]).map(|member| member as u32)),
                 Topic::Rules => groups.extend([libc::RTNLGRP_IPV4_RULE, libc::RTNLGRP_IPV6_RULE]),
+                Topic::TrafficControl => groups.push(libc::RTNLGRP_TC),
                 Topic::Ipv4Settings => groups.push(libc::RTNLGRP_IPV4_NETCONF),
             }
         }

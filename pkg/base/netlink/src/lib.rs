@@ -19,6 +19,7 @@ pub mod ethtool;
 mod exchange;
 pub mod fib;
 pub mod follow;
+pub mod forwarding;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 pub mod genl;
@@ -54,6 +55,7 @@ pub mod syscall_filter;
 pub mod sysctl;
 pub mod sysctls;
 pub mod tcp;
+pub mod traffic_filter;
 pub mod tun;
 pub mod udp;
 pub mod underlay;

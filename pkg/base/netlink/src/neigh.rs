@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use futures::FutureExt as _;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
@@ -11,7 +12,7 @@ use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use crate::addr::family;
 use crate::link::{Mac, mac_text};
-use crate::rt::{Answer, Rtnl, Socket};
+use crate::rt::{Answer, Blocking, Error, Rtnl, Socket};
 
 /// A permanent neighbour, which the kernel neither updates nor removes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -244,4 +245,52 @@ impl<S: Socket> Rtnl<S> {
         let message = RouteNetlinkMessage::DelNeighbour(entry.message());
         self.delete(("delete forwarding entry", entry), message)
     }
+}
+
+/// Lookups of single entries, which need Linux 5.0.
+impl Rtnl {
+    /// The Ethernet address of a neighbour, if it is resolved.
+    pub fn neighbour_mac(&mut self, link: u32, address: IpAddr) -> Result<Option<Mac>, Error> {
+        let mut message = permanent(family(address), link, address, [0; 6]);
+        message.attributes.truncate(1);
+        self.find_neighbour(message, |found| match Resolution::of(found)? {
+            Resolution::Permanent(mac) | Resolution::Found(mac) => Some(mac),
+            _ => None,
+        })
+    }
+
+    /// The port on which a bridge has learned an Ethernet address.
+    pub fn bridge_port(&mut self, bridge: u32, mac: Mac) -> Result<Option<u32>, Error> {
+        let mut message = fdb_key(mac);
+        message.attributes.push(NeighbourAttribute::Controller(bridge));
+        self.find_neighbour(message, |found| Some(found.header.ifindex))
+    }
+
+    /// The tunnel endpoint of an Ethernet address on a VXLAN link.
+    pub fn tunnel_endpoint(&mut self, link: u32, mac: Mac) -> Result<Option<IpAddr>, Error> {
+        let mut message = fdb_key(mac);
+        (message.header.ifindex, message.header.flags) = (link, NeighbourFlags::Own);
+        self.find_neighbour(message, destination)
+    }
+
+    fn find_neighbour<T: Send>(
+        &mut self,
+        mut key: NeighbourMessage,
+        read: fn(&NeighbourMessage) -> Option<T>,
+    ) -> Result<Option<T>, Error> {
+        key.header.state = NeighbourState::None;
+        let request = RouteNetlinkMessage::GetNeighbour(key);
+        let found = self.get(("look up", "a neighbour"), request, move |answer| match answer {
+            RouteNetlinkMessage::NewNeighbour(found) => read(&found),
+            _ => None,
+        });
+        Blocking::output(found.map(|found| found.or_else(Error::unless_gone)).boxed())
+    }
+}
+
+fn fdb_key(mac: Mac) -> NeighbourMessage {
+    let mut message = NeighbourMessage::default();
+    message.header.family = AddressFamily::Bridge;
+    message.attributes = vec![NeighbourAttribute::LinkLayerAddress(mac.to_vec())];
+    message
 }

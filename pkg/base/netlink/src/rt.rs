@@ -32,6 +32,7 @@ use rtnetlink::Handle;
 
 use crate::attr::Reader;
 use crate::exchange::{Exchange, Failure, NLMSG_HEADER, NLMSGERR_ATTR_MSG, RawMessage};
+use crate::forwarding;
 use crate::netns::NetNs;
 
 /// The maximum number of attempts at an interrupted dump. The last result is returned even if it is
@@ -295,7 +296,8 @@ impl<S: Socket> Rtnl<S> {
         flags: u16,
     ) -> Answer<'_, S, ()> {
         let acknowledged = self.list(about, message, NLM_F_ACK | flags, nothing);
-        S::output(acknowledged.map(|found| found.map(drop)).boxed())
+        let done = acknowledged.inspect(|_| forwarding::notify());
+        S::output(done.map(|found| found.map(drop)).boxed())
     }
 
     /// Sends a delete request. Succeeds if the object does not exist.
@@ -305,7 +307,8 @@ impl<S: Socket> Rtnl<S> {
         message: RouteNetlinkMessage,
     ) -> Answer<'_, S, ()> {
         let acknowledged = self.list(about, message, NLM_F_ACK, nothing);
-        let deleted = acknowledged.map(|found| found.map(drop).or_else(Error::unless_gone));
+        let done = acknowledged.inspect(|_| forwarding::notify());
+        let deleted = done.map(|found| found.map(drop).or_else(Error::unless_gone));
         S::output(deleted.boxed())
     }
 

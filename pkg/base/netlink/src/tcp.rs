@@ -1,4 +1,4 @@
-//! TCP listeners whose address families do not depend on `net.ipv6.bindv6only`, and MD5 signatures.
+//! TCP listeners whose address families do not depend on `net.ipv6.bindv6only`, MD5 signatures, and statistics.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -37,6 +37,37 @@ pub fn listen_dual_stack(address: SocketAddr) -> io::Result<TcpListener> {
         }
     }
     listen(address)
+}
+
+/// The number of segments that a connection has retransmitted.
+pub fn retransmitted_segments(socket: &impl AsFd) -> io::Result<u32> {
+    Ok(info(socket)?.tcpi_total_retrans)
+}
+
+/// The maximum payload of the segments that a connection sends, in bytes.
+pub fn segment_size(socket: &impl AsFd) -> io::Result<u32> {
+    Ok(info(socket)?.tcpi_snd_mss)
+}
+
+fn info(socket: &impl AsFd) -> io::Result<libc::tcp_info> {
+    // SAFETY: the struct contains only integers, for which zero is valid.
+    let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
+    let (fd, mut length) = (socket.as_fd().as_raw_fd(), size_of_val(&info) as libc::socklen_t);
+    // SAFETY: the descriptor is open, and the kernel writes at most `length` bytes.
+    let result = unsafe {
+        libc::getsockopt(
+            fd,
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            (&raw mut info).cast(),
+            &raw mut length,
+        )
+    };
+    if result == 0 {
+        Ok(info)
+    } else {
+        Err(io::Error::last_os_error())
+    }
 }
 
 /// Signs all segments to a peer, and drops its unsigned ones (RFC 2385). The key has at most 80 bytes.

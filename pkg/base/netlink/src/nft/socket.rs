@@ -117,7 +117,10 @@ impl Socket {
                 {
                     std::thread::sleep(Duration::from_millis(u64::from(attempt)));
                 }
-                _ => return result,
+                _ => {
+                    crate::forwarding::notify();
+                    return result;
+                }
             }
         }
     }
@@ -153,7 +156,7 @@ impl Socket {
     }
 
     /// Sends a request, and reads until an error or until `answer` returns something.
-    pub(super) fn transact<T>(
+    pub(crate) fn transact<T>(
         &mut self,
         request: &mut [u8],
         what: &str,

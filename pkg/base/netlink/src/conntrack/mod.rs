@@ -1,6 +1,8 @@
 //! Lists and deletes conntrack entries. Constants are from
 //! `include/uapi/linux/netfilter/nfnetlink_conntrack.h`.
 
+pub mod offload;
+
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
@@ -23,6 +25,7 @@ const CTA_STATUS: u16 = 3;
 const CTA_PROTOINFO: u16 = 4;
 const CTA_PROTOINFO_TCP: u16 = 1;
 const CTA_PROTOINFO_TCP_STATE: u16 = 1;
+const CTA_HELP: u16 = 5;
 const CTA_TIMEOUT: u16 = 7;
 const CTA_ID: u16 = 12;
 const CTA_ZONE: u16 = 18;
@@ -62,6 +65,9 @@ pub struct Entry {
     zone: u16,
     /// The time until the entry expires, rounded down.
     seconds_left: u32,
+    /// `enum ip_conntrack_status`
+    status: u32,
+    has_helper: bool,
 }
 
 /// How long conntrack keeps closed TCP connections, in seconds.
@@ -194,7 +200,10 @@ pub fn delete(socket: &mut Socket, entry: &Entry) -> Result<bool, Error> {
         }
     });
     match socket.request(&mut request, "delete a connection") {
-        Ok(()) => Ok(true),
+        Ok(()) => {
+            crate::forwarding::notify();
+            Ok(true)
+        }
         Err(error) if error.errno() == Some(Errno::ENOENT) => Ok(false),
         Err(error) => Err(error),
     }
@@ -231,6 +240,8 @@ pub(crate) fn read(body: &[u8]) -> Option<Entry> {
         id: attributes.be32(CTA_ID).unwrap_or_default(),
         zone: zone.map_or(0, u16::from_be_bytes),
         seconds_left: attributes.be32(CTA_TIMEOUT).unwrap_or_default(),
+        status: attributes.be32(CTA_STATUS).unwrap_or_default(),
+        has_helper: attributes.find(CTA_HELP).is_some(),
     })
 }
 

@@ -1,0 +1,158 @@
+//! Maintains the entries of connections whose packets bypass conntrack.
+
+use netlink_packet_core::NLM_F_ACK;
+use nix::errno::Errno;
+
+use super::{
+    CTA_PROTOINFO, CTA_PROTOINFO_TCP, CTA_STATUS, CTA_TIMEOUT, CTA_TUPLE_ORIG, Entry, IPCTNL_MSG_CT_GET,
+    SEEN_REPLY, SUBSYSTEM, TCP_ESTABLISHED, Tuple, UDP, read, write_tuple,
+};
+use crate::nft::batch::request;
+use crate::nft::{Error, Family, Socket};
+
+const IPCTNL_MSG_CT_NEW: u16 = 0;
+/// `CTA_PROTOINFO_TCP_FLAGS_ORIGINAL` and `CTA_PROTOINFO_TCP_FLAGS_REPLY`
+const TCP_FLAGS: [u16; 2] = [4, 5];
+/// `IP_CT_TCP_FLAG_BE_LIBERAL`: accepts packets outside the window that conntrack knows.
+const BE_LIBERAL: u8 = 0x08;
+/// `IP_CT_TCP_FLAG_DATA_UNACKNOWLEDGED`: shortens the timeout until conntrack sees the acknowledgement.
+const DATA_UNACKNOWLEDGED: u8 = 0x10;
+/// `IP_CT_TCP_FLAG_MAXACK_SET`: rejects resets that precede the last acknowledgement that conntrack saw. After
+/// 2 GiB, valid ones appear to do so.
+const MAXACK_SET: u8 = 0x20;
+
+/// `IPS_ASSURED`: protects the entry from eviction when the table is full.
+const ASSURED: u32 = 1 << 2;
+/// `IPS_SRC_NAT`
+const SOURCE_NAT: u32 = 1 << 4;
+/// `IPS_DST_NAT`
+const DESTINATION_NAT: u32 = 1 << 5;
+/// `IPS_SEQ_ADJUST` and `IPS_OFFLOAD`: another feature processes the packets.
+const OTHERWISE_PROCESSED: u32 = 1 << 6 | 1 << 14;
+
+/// The timeouts of the calling thread's network namespace, in seconds.
+#[derive(Debug, Clone, Copy)]
+pub struct Timeouts {
+    established: u32,
+    /// For TCP connections with retransmissions or a closed window.
+    troubled: u32,
+    udp: u32,
+    udp_stream: u32,
+}
+
+impl Timeouts {
+    /// Falls back to the kernel's defaults.
+    pub fn read() -> Self {
+        let seconds = |name: &str, default| {
+            let text = crate::sysctl::read(&format!("net/netfilter/nf_conntrack_{name}"));
+            text.ok().and_then(|text| text.parse().ok()).unwrap_or(default)
+        };
+        Self {
+            established: seconds("tcp_timeout_established", 432_000),
+            troubled: seconds("tcp_timeout_max_retrans", 300).max(seconds("tcp_timeout_unacknowledged", 300)),
+            udp: seconds("udp_timeout", 30),
+            udp_stream: seconds("udp_timeout_stream", 120),
+        }
+    }
+
+    /// The timeout that a packet of an open connection sets.
+    pub fn of(&self, entry: &Entry) -> u32 {
+        match entry.tcp_state {
+            Some(_) => self.established,
+            None if entry.status & SEEN_REPLY != 0 => self.udp_stream,
+            None => self.udp,
+        }
+    }
+
+    /// Whether an established TCP connection may have a timeout that is shorter than the usual one.
+    pub fn is_shortened(&self, entry: &Entry) -> bool {
+        self.troubled < self.established && entry.seconds_left <= self.troubled
+    }
+}
+
+impl Tuple {
+    /// The tuple of a reply, without NAT.
+    pub fn inverse(&self) -> Self {
+        Self {
+            source: self.destination,
+            destination: self.source,
+            protocol: self.protocol,
+        }
+    }
+}
+
+impl Entry {
+    /// Whether it is a UDP flow or an established TCP connection, and NAT is all that its packets need.
+    pub fn can_be_offloaded(&self) -> bool {
+        // IPVS changes the reply tuple without these flags, and must see the packets itself.
+        let is_explained = |from, to, flag| from == to || self.status & flag != 0;
+        (self.original.protocol == UDP || self.tcp_state == Some(TCP_ESTABLISHED))
+            && !self.has_helper
+            && self.status & OTHERWISE_PROCESSED == 0
+            && is_explained(self.original.source, self.reply.destination, SOURCE_NAT)
+            && is_explained(self.original.destination, self.reply.source, DESTINATION_NAT)
+    }
+}
+
+/// The entry in the default zone that has this tuple in either direction.
+pub fn find(socket: &mut Socket, tuple: &Tuple) -> Result<Option<Entry>, Error> {
+    let family = Family::of(tuple.source.ip()).number();
+    let mut request = request(SUBSYSTEM | IPCTNL_MSG_CT_GET, 0, family, |w| {
+        w.nest(CTA_TUPLE_ORIG, |w| write_tuple(w, tuple));
+    });
+    let found = socket.transact(&mut request, "look up a connection", |message| {
+        Some(message.body.get(4..).and_then(read))
+    });
+    match found {
+        Err(error) if error.errno() == Some(Errno::ENOENT) => Ok(None),
+        other => other,
+    }
+}
+
+/// Makes conntrack tolerate the packets that it missed. With `seconds`, also records that packets have passed.
+/// Returns whether the entry still exists.
+pub fn update(socket: &mut Socket, entry: &Entry, seconds: Option<u32>) -> Result<bool, Error> {
+    let family = Family::of(entry.original.source.ip()).number();
+    let mut request = request(SUBSYSTEM | IPCTNL_MSG_CT_NEW, NLM_F_ACK, family, |w| {
+        w.nest(CTA_TUPLE_ORIG, |w| write_tuple(w, &entry.original));
+        if let Some(seconds) = seconds {
+            w.be32(CTA_TIMEOUT, seconds);
+            if entry.status & (SEEN_REPLY | ASSURED) == SEEN_REPLY {
+                w.be32(CTA_STATUS, entry.status | ASSURED);
+            }
+        }
+        if entry.tcp_state.is_some() {
+            // `struct nf_ct_tcp_flags`: flags and mask.
+            let flags = [BE_LIBERAL, BE_LIBERAL | DATA_UNACKNOWLEDGED | MAXACK_SET];
+            w.nest(CTA_PROTOINFO, |w| {
+                w.nest(CTA_PROTOINFO_TCP, |w| {
+                    w.raw(TCP_FLAGS[0], &flags).raw(TCP_FLAGS[1], &flags);
+                });
+            });
+        }
+    });
+    match socket.request(&mut request, "update a connection") {
+        Ok(()) => Ok(true),
+        // The entry is expiring, or another one has replaced it.
+        Err(error) if matches!(error.errno(), Some(Errno::ENOENT | Errno::ETIME | Errno::EBUSY)) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Prepares a TCP connection for passing conntrack again. Returns its entry if it is still established.
+pub fn release(socket: &mut Socket, tuple: &Tuple) -> Result<Option<Entry>, Error> {
+    /// The kernel's default for FIN_WAIT and TIME_WAIT.
+    const CLOSING_SECONDS: u32 = 120;
+
+    let Some(entry) = find(socket, tuple)? else {
+        return Ok(None);
+    };
+    if entry.tcp_state == Some(TCP_ESTABLISHED) {
+        return Ok(update(socket, &entry, None)?.then_some(entry));
+    }
+    // The last update raced with the end of the connection.
+    if entry.seconds_left > CLOSING_SECONDS {
+        update(socket, &entry, Some(CLOSING_SECONDS))?;
+    }
+    Ok(None)
+}

@@ -1,0 +1,72 @@
+//! The filters of the qdiscs `clsact` and `ingress`. Constants are from `include/uapi/linux/pkt_sched.h`.
+
+use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::tc::{TcAttribute, TcHandle, TcMessage};
+
+use crate::rt::{Error, Rtnl};
+
+/// The filters of one direction that have the same priority.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TrafficFilter {
+    pub is_ingress: bool,
+    pub priority: u16,
+}
+
+fn message(link: u32, parent: TcHandle) -> TcMessage {
+    let mut message = TcMessage::with_index(i32::try_from(link).unwrap_or(i32::MAX));
+    message.header.parent = parent;
+    message
+}
+
+/// `TC_H_MAKE(TC_H_CLSACT, TC_H_MIN_INGRESS)`, or the same with `TC_H_MIN_EGRESS`.
+fn hook(is_ingress: bool) -> TcHandle {
+    TcHandle {
+        major: 0xffff,
+        minor: if is_ingress { 0xfff2 } else { 0xfff3 },
+    }
+}
+
+impl Rtnl {
+    /// The indexes of the links that have the qdisc `clsact`.
+    pub fn links_with_clsact(&mut self) -> Result<Vec<u32>, Error> {
+        let request = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::default());
+        let clsact = TcAttribute::Kind("clsact".to_string());
+        self.dump(("list", "queueing disciplines"), request, |answer| match answer {
+            RouteNetlinkMessage::NewQueueDiscipline(qdisc) if qdisc.attributes.contains(&clsact) => {
+                qdisc.header.index.try_into().ok()
+            }
+            _ => None,
+        })
+    }
+
+    pub fn traffic_filters(&mut self, link: u32) -> Result<Vec<TrafficFilter>, Error> {
+        let mut filters = Vec::new();
+        for is_ingress in [true, false] {
+            let request = RouteNetlinkMessage::GetTrafficFilter(message(link, hook(is_ingress)));
+            let about = ("list filters of", format_args!("#{link}"));
+            filters.extend(self.dump(about, request, |answer| match answer {
+                RouteNetlinkMessage::NewTrafficFilter(filter) => Some(TrafficFilter {
+                    is_ingress,
+                    priority: (filter.header.info >> 16) as u16,
+                }),
+                _ => None,
+            })?);
+        }
+        filters.dedup();
+        Ok(filters)
+    }
+
+    pub fn delete_traffic_filter(&mut self, link: u32, filter: TrafficFilter) -> Result<(), Error> {
+        let mut message = message(link, hook(filter.is_ingress));
+        message.header.info = u32::from(filter.priority) << 16;
+        let about = ("delete a filter of", format_args!("#{link}"));
+        self.delete(about, RouteNetlinkMessage::DelTrafficFilter(message))
+    }
+
+    /// Deletes the qdisc `clsact` with its filters.
+    pub fn delete_clsact(&mut self, link: u32) -> Result<(), Error> {
+        let request = RouteNetlinkMessage::DelQueueDiscipline(message(link, TcHandle::INGRESS));
+        self.delete(("delete the qdisc clsact of", format_args!("#{link}")), request)
+    }
+}
