@@ -32,7 +32,7 @@ pub use membership::host_id::{HostId, NameTaken};
 pub use membership::{join, renew, shared_address};
 pub use ops::health::{Component, ComponentStatus, Health, Status, reported};
 pub use ops::local_socket::LocalSocket;
-pub use ops::{connections, feature, health, histogram, memory, output, serve, task, telemetry};
+pub use ops::{connections, feature, health, histogram, memory, output, serve, task, telemetry, ticks};
 pub use reconcile::node_fields::{NodeCondition, NodePart, one_node};
 pub use reconcile::reconciler::{Reconciler, SyncError, Trigger, reconcile};
 pub use reconcile::{controller, events, leader};

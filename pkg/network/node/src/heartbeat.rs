@@ -24,7 +24,7 @@ use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::informer::LeaseRenewals;
 use svcnet_runtime::{HostId, reason};
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::node_ownership::{NodeOwnership, Owner, Renewal};
 use crate::overlap::Overlap;
@@ -65,8 +65,7 @@ pub(crate) async fn run(
     };
     let mut failures = Backoff::default();
     let mut is_handed_over = false;
-    let mut ticks = interval(RENEW_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = svcnet_runtime::ticks::every(RENEW_INTERVAL);
     loop {
         ticks.tick().await;
         let has_kubelet = *kubelet.borrow();

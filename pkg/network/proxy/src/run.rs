@@ -135,7 +135,7 @@ impl Proxy {
             node,
         };
         let mut has_exited = self.start(&first, &sender, receiver, out)?;
-        let mut affinity_checks = tokio::time::interval(AFFINITY_CHECK_INTERVAL);
+        let mut affinity_checks = svcnet_runtime::ticks::every(AFFINITY_CHECK_INTERVAL);
         loop {
             let work = tokio::select! {
                 () = self.ctx.shutdown.cancelled() => break,

@@ -15,10 +15,12 @@ const GROWTH_KIB: u64 = 16 << 10;
 /// Periodically returns free memory to the kernel, until shutdown.
 pub async fn give_back(shutdown: CancellationToken) {
     let mut memory_use = MemoryUse::default();
+    let mut checks = crate::ticks::every(CHECK_INTERVAL);
+    checks.tick().await;
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(CHECK_INTERVAL) => {}
+            _ = checks.tick() => {}
         }
         if !memory::held_kib().is_some_and(|held| memory_use.should_trim(held)) {
             continue;

@@ -12,5 +12,6 @@ pub mod serve;
 mod server;
 pub mod task;
 pub mod telemetry;
+pub mod ticks;
 
 pub use server::{ListenError, OpsServer, metrics, status};

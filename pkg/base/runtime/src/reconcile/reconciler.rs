@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use tokio::task::unconstrained;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::backoff::Backoff;
@@ -88,8 +88,7 @@ async fn run<R: Reconciler>(role: &mut R, component: &Component) {
         backoff: Backoff::default(),
         has_failed: false,
     };
-    let mut checks = interval(R::CHECK_INTERVAL);
-    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut checks = crate::ticks::every(R::CHECK_INTERVAL);
     loop {
         let is_listed = role.is_listed();
         if is_listed && schedule.next <= Instant::now() {

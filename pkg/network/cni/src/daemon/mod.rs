@@ -37,7 +37,7 @@ use svcnet_runtime::{Change, Component, Context, LocalSocket, Scope, reason};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::hostport::{EmptyTables, LOOPBACK_SOURCE};
@@ -135,8 +135,7 @@ impl CniDaemon {
 
         let mut next_pass = Instant::now() + RESYNC;
         let mut next_reconciliation = Instant::now() + RESYNC;
-        let mut poll = interval(POLL);
-        poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut poll = svcnet_runtime::ticks::every(POLL);
         loop {
             tokio::select! {
                 () = self.shutdown.cancelled() => break,

@@ -42,7 +42,7 @@ impl Forwarder {
 
     /// Monitors the list and the health of the upstreams until shutdown.
     pub(crate) async fn monitor(&self, mut loaded: UpstreamListStatus, shutdown: CancellationToken) {
-        let mut reread = tokio::time::interval(REREAD_INTERVAL);
+        let mut reread = svcnet_runtime::ticks::every(REREAD_INTERVAL);
         let mut loops = tokio::time::interval(LOOP_INTERVAL);
         loops.tick().await;
         let mut backoff = Backoff::new(PROBE_MIN, PROBE_MAX);

@@ -10,7 +10,7 @@ use svcnet_runtime::LocalSocket;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _, BufWriter};
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::dataplane::{AccessLog, Entry};
 
@@ -62,8 +62,13 @@ pub(crate) async fn serve(log: AccessLog, path: PathBuf) {
 
 /// Returns when the socket's file was deleted.
 async fn serve_on(socket: &LocalSocket, log: &AccessLog) {
+    let mut checks = svcnet_runtime::ticks::every(CHECK_INTERVAL);
     while socket.exists() {
-        if let Ok(Ok(stream)) = timeout(CHECK_INTERVAL, socket.accept()).await {
+        let accepted = tokio::select! {
+            accepted = socket.accept() => accepted.ok(),
+            _ = checks.tick() => None,
+        };
+        if let Some(stream) = accepted {
             let mut lines = log.subscribe();
             tokio::spawn(async move {
                 let json = |entry: &Entry| serde_json::to_string(entry).unwrap_or_default();
@@ -109,7 +114,9 @@ mod tests {
                     sleep(Duration::from_millis(10)).await;
                 }
             };
-            timeout(Duration::from_secs(60), connected).await.unwrap();
+            tokio::time::timeout(Duration::from_secs(60), connected)
+                .await
+                .unwrap();
             std::fs::remove_file(&path).unwrap();
         }
         serving.abort();

@@ -105,8 +105,7 @@ pub async fn run<C: Controller>(
 ) {
     let mut queue = Queue::default();
     let mut active = FuturesUnordered::new();
-    let mut ticks = tokio::time::interval(C::PERIOD);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = crate::ticks::every(C::PERIOD);
     let mut is_reported = false;
     let mut warned = HashSet::new();
     loop {

@@ -1,0 +1,36 @@
+//! Periodic timers that expire together, so that an idle process wakes up once for all of them.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+
+const GRID: Duration = Duration::from_secs(1);
+
+/// Ticks at once, and then on a grid of seconds that the whole process shares. The first interval may be up to a
+/// second shorter than `period`. Missed ticks are skipped.
+pub fn every(period: Duration) -> Interval {
+    static ORIGIN: OnceLock<Instant> = OnceLock::new();
+    let (origin, now) = (*ORIGIN.get_or_init(Instant::now), Instant::now());
+    let mut ticks = interval_at(now - offset(now - origin, period), period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    ticks
+}
+
+/// The time since the last point of the grid.
+fn offset(elapsed: Duration, period: Duration) -> Duration {
+    let nanoseconds = elapsed.as_nanos().checked_rem(period.min(GRID).as_nanos());
+    Duration::from_nanos(nanoseconds.unwrap_or(0) as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timers_start_from_the_last_point_of_the_grid() {
+        let ms = Duration::from_millis;
+        let offsets = [500, 1000, 60_000].map(|period| offset(ms(7800), ms(period)));
+        assert_eq!(offsets, [ms(300), ms(800), ms(800)]);
+    }
+}
