@@ -1,6 +1,8 @@
 //! Programs the cluster's NetworkPolicies into nftables. The role has its own thread, because a transaction
 //! with thousands of policies blocks for some time.
 
+use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
@@ -14,7 +16,7 @@ use svcnet_runtime::telemetry::milliseconds;
 use svcnet_runtime::{
     Change, Component, Context, Index, Reconciler, Scope, SyncError, Trigger, if_any, reconcile,
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -52,6 +54,7 @@ pub struct PolicyRole {
     relays: Index<Vec<PodCidr>>,
     engine: Engine,
     socket: Socket,
+    ruleset_changed: Arc<Notify>,
     tables: Tables,
     antispoofing: AntiSpoofing,
     /// Whether the CNI daemon has reported all attached pods. Until then, the table of the previous run
@@ -127,6 +130,7 @@ impl PolicyRole {
             relays: Index::default(),
             engine,
             socket: Socket::open()?,
+            ruleset_changed: Arc::default(),
             tables: Tables::new(&config.families),
             antispoofing: AntiSpoofing::default(),
             is_restored: false,
@@ -153,6 +157,7 @@ impl PolicyRole {
             .build();
         let runtime = runtime.context("start the policy thread")?;
         let (ended, has_ended) = oneshot::channel();
+        let generations = follow_generation(Socket::open()?, self.ruleset_changed.clone());
         let work = move || {
             let (component, shutdown) = (self.component.clone(), self.shutdown.clone());
             runtime.block_on(reconcile(&mut self, &component, &shutdown));
@@ -160,24 +165,40 @@ impl PolicyRole {
         };
         let thread = std::thread::Builder::new().name("policy".into()).spawn(work);
         thread.context("start the policy thread")?;
-        has_ended
-            .await
-            .map_err(|_| anyhow!("the policy thread exited unexpectedly"))
+        tokio::select! {
+            ended = has_ended => ended.map_err(|_| anyhow!("the policy thread exited unexpectedly")),
+            never = generations => match never {},
+        }
+    }
+}
+
+/// Signals each change of the node's rulesets within a second. It polls with the other timers of the process,
+/// so that the policy thread can sleep.
+async fn follow_generation(mut socket: Socket, changed: Arc<Notify>) -> Infallible {
+    let (mut ticks, mut known) = (svcnet_runtime::ticks::every(Duration::from_secs(1)), None);
+    loop {
+        ticks.tick().await;
+        let generation = socket.generation().ok();
+        if generation.is_none() || std::mem::replace(&mut known, generation) != generation {
+            changed.notify_one();
+        }
     }
 }
 
 impl Reconciler for PolicyRole {
-    /// The interval at which the tables are checked for changes by other programs.
-    const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+    /// The tables are also checked whenever any ruleset has changed.
+    const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
     async fn next(&mut self) -> Option<Trigger> {
         let deadline = self.starting.iter().map(|pod| pod.deadline).min();
+        let is_listed = self.is_listed();
         tokio::select! {
             Some(change) = self.namespace_changes.recv() => self.take_namespaces(change),
             Some(change) = self.pod_changes.recv() => self.pods.take(&mut self.engine, change, &self.node),
             Some(change) = self.policy_changes.recv() => self.take_policies(change),
             Some(change) = if_any(self.node_changes.as_mut().map(mpsc::Receiver::recv)) => self.take_nodes(change),
             Some(request) = self.requests.recv() => self.take_request(request),
+            () = self.ruleset_changed.notified(), if is_listed => return Some(self.check()),
             () = if_any(deadline.map(sleep_until)) => {
                 self.expire();
                 return Some(Trigger::Nothing);

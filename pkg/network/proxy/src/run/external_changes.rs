@@ -1,7 +1,7 @@
 //! Detects changes that other programs make to the proxy's objects in the kernel.
 
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::Weak;
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -13,19 +13,16 @@ use super::worker::Message;
 const SETTLE: Duration = Duration::from_millis(50);
 
 /// Notifies the worker when another program may have changed our objects in the kernel, until the worker
-/// reads the sockets.
-pub(super) fn watch_for_changes(sockets: &[OwnedFd], sender: &mpsc::WeakSender<Message>, needed: &Weak<()>) {
-    // The worker exits when the last strong sender is dropped, so do not hold one while waiting.
-    while needed.strong_count() > 0 && sender.upgrade().is_some_and(|sender| !sender.is_closed()) {
-        let mut fds: Vec<_> = sockets
-            .iter()
-            .map(|fd| PollFd::new(fd.as_fd(), PollFlags::POLLIN))
-            .collect();
-        // The timeout lets the loop notice that the worker has exited.
-        if !matches!(poll(&mut fds, PollTimeout::from(500u16)), Ok(1..)) {
-            continue;
+/// reads the sockets. Returns when the other end of `stop` is closed.
+pub(super) fn watch_for_changes(sockets: &[OwnedFd], sender: &mpsc::WeakSender<Message>, stop: &UnixStream) {
+    loop {
+        let all = std::iter::once(stop.as_fd()).chain(sockets.iter().map(AsFd::as_fd));
+        let mut fds: Vec<_> = all.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
+        if poll(&mut fds, PollTimeout::NONE).is_ok() && fds[0].any() == Some(true) {
+            return;
         }
         std::thread::sleep(SETTLE);
+        // The worker exits when the last strong sender is dropped, so do not hold one while waiting.
         if let Some(sender) = sender.upgrade() {
             // If the queue is full, the next round tries again.
             _ = sender.try_send(Message::Touched);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
+use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
@@ -60,7 +60,7 @@ pub(super) struct Switching {
     pub(super) flags: Config,
     pub(super) sender: mpsc::WeakSender<Message>,
     /// Keeps the thread of [`watch_for_changes`] running.
-    pub(super) watcher: Option<Arc<()>>,
+    pub(super) watcher: Option<UnixStream>,
 }
 
 /// Programs the kernel.
@@ -257,8 +257,8 @@ impl Worker {
         if sockets.is_empty() {
             return Ok(());
         }
-        let needed = Arc::new(());
-        let (sender, watched) = (switching.sender.clone(), Arc::downgrade(&needed));
+        let (needed, watched) = UnixStream::pair().context(START)?;
+        let sender = switching.sender.clone();
         switching.watcher = Some(needed);
         spawn("proxy-watch", move || {
             watch_for_changes(&sockets, &sender, &watched)
