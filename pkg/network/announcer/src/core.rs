@@ -202,6 +202,8 @@ impl Core {
     }
 
     pub(crate) fn step(&mut self, now: Instant) -> CoreOutput {
+        self.membership
+            .set_idle(now, self.desired.addresses.is_empty() && self.tenures.is_empty());
         self.detect_stall(now);
         self.membership.tick(now);
         let mut operations = Vec::new();

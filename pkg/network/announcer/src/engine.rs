@@ -180,11 +180,8 @@ impl Running {
 
     fn deadline(&self) -> Instant {
         let core = self.socket.is_some().then(|| self.core.deadline());
-        let far = Instant::now() + RETRY * 4;
-        [core, self.retry_at]
-            .into_iter()
-            .flatten()
-            .fold(far, Instant::min)
+        let deadline = [core, self.retry_at].into_iter().flatten().min();
+        deadline.unwrap_or_else(|| Instant::now() + RETRY * 4)
     }
 
     async fn step(&mut self) {

@@ -12,6 +12,10 @@
 //!
 //! The addresses that an announcer holds are reported in the same way (`holdings`).
 //!
+//! Without LoadBalancer addresses nothing can fail over, and heartbeats are marked as idle. While a node and all
+//! its live peers are idle, it sends them only every few seconds. The first address ends that at once. Earlier
+//! releases are never idle.
+//!
 //! A stopping announcer sends a last heartbeat and no leave message. Its node still forwards client traffic,
 //! and if it restarts within the timeout, as in an upgrade, no address moves and no connection breaks.
 //!
@@ -38,6 +42,13 @@ use crate::plan::Host;
 
 /// Maximum number of list chunks sent to a peer with one heartbeat.
 const CHUNKS_PER_HEARTBEAT: usize = 64;
+
+/// The interval of heartbeats, and the least timeout, among idle nodes.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(17);
+/// Marks a heartbeat as idle, as a link address that earlier releases ignore: the bits for "group" and "locally
+/// administered", and a word.
+const IDLE_MARK: Mac = *b"\x03idle\0";
 
 /// Settling takes this many intervals if some peers do not respond.
 const SETTLING_INTERVALS: u32 = 2;
@@ -71,6 +82,12 @@ pub(crate) struct Membership {
     next_heartbeat: Instant,
     last_heartbeat: Instant,
     is_urgent: bool,
+    /// Whether this node knows of no LoadBalancer address.
+    is_idle: bool,
+    /// When it ceased to be idle. Idle peers get the usual timeout from then on.
+    busy_since: Instant,
+    /// Whether `next_heartbeat` is an idle interval after the last one.
+    is_slow: bool,
     changes: u64,
     arrivals: u64,
 }
@@ -93,6 +110,9 @@ impl Membership {
             next_heartbeat: now,
             last_heartbeat: now,
             is_urgent: false,
+            is_idle: false,
+            busy_since: now,
+            is_slow: false,
             changes: 0,
             arrivals: 0,
         }
@@ -290,6 +310,30 @@ impl Membership {
         }
     }
 
+    pub(crate) fn set_idle(&mut self, now: Instant, is_idle: bool) {
+        if std::mem::replace(&mut self.is_idle, is_idle) != is_idle {
+            self.busy_since = now;
+            self.is_urgent = true;
+        }
+    }
+
+    /// Whether no live peer expects frequent heartbeats.
+    fn may_slow_down(&self) -> bool {
+        let mut alive = self.peers.values().filter(|peer| peer.alive);
+        self.is_idle
+            && self.phase == Phase::Active
+            && alive.all(|peer| peer.state.as_ref().is_some_and(|state| state.is_idle))
+    }
+
+    /// When a peer is down, unless another heartbeat arrives.
+    fn expiry(&self, state: &PeerState) -> Instant {
+        match (state.is_idle, self.is_idle) {
+            (true, true) => state.at + self.timing.timeout.max(IDLE_TIMEOUT),
+            (true, false) => state.at.max(self.busy_since) + self.timing.timeout,
+            (false, _) => state.at + self.timing.timeout,
+        }
+    }
+
     pub(crate) fn set_macs(&mut self, macs: Vec<Mac>) {
         self.is_urgent |= self.macs != macs;
         self.macs = macs;
@@ -310,7 +354,8 @@ impl Membership {
             .timeout
             .min(DEFAULT_TIMEOUT)
             .max(self.timing.interval * 2);
-        let has_stalled = !self.peers.is_empty() && now >= self.last_heartbeat + limit;
+        let has_stalled =
+            !self.peers.is_empty() && !self.may_slow_down() && now >= self.last_heartbeat + limit;
         if has_stalled {
             self.last_heartbeat = now;
             self.settle(now);
@@ -337,8 +382,10 @@ impl Membership {
                 self.changes += u64::from(is_expected && peer.holdings.add(chunk));
             }
             Body::Heartbeat(mut beat) => {
+                let is_idle = beat.macs.extract_if(.., |mac| *mac == IDLE_MARK).count() > 0;
                 let state = PeerState {
                     at: now,
+                    is_idle,
                     incarnation: message.incarnation,
                     number: message.number,
                     versions: Versions::take(&mut beat.macs),
@@ -401,12 +448,9 @@ impl Membership {
     }
 
     pub(crate) fn tick(&mut self, now: Instant) {
-        for peer in self.peers.values_mut().filter(|p| p.alive) {
-            if peer
-                .state
-                .as_ref()
-                .is_none_or(|h| h.at + self.timing.timeout <= now)
-            {
+        let mut peers = std::mem::take(&mut self.peers);
+        for peer in peers.values_mut().filter(|p| p.alive) {
+            if peer.state.as_ref().is_none_or(|state| self.expiry(state) <= now) {
                 peer.alive = false;
                 peer.grace = None;
                 self.changes += 1;
@@ -416,6 +460,7 @@ impl Membership {
                 self.changes += 1;
             }
         }
+        self.peers = peers;
         self.end_settling(now);
     }
 
@@ -426,30 +471,37 @@ impl Membership {
             .peers
             .values()
             .filter(|p| p.alive)
-            .filter_map(|p| Some(p.state.as_ref()?.at + self.timing.timeout));
+            .filter_map(|p| Some(self.expiry(p.state.as_ref()?)));
         let graces = self.peers.values().filter_map(|p| p.grace);
         let settled = (self.phase == Phase::Settling).then_some(self.settled_at());
         let earliest = deaths
             .chain(graces)
             .chain(settled)
             .fold(self.next_heartbeat, Instant::min);
-        if self.is_urgent {
-            earliest.min(self.next_heartbeat - self.timing.interval)
+        if self.is_urgent || (self.is_slow && !self.may_slow_down()) {
+            earliest.min(self.last_heartbeat)
         } else {
             earliest
         }
     }
 
     pub(crate) fn messages(&mut self, now: Instant) -> Vec<(IpAddr, Message)> {
+        let may_slow_down = self.may_slow_down();
+        if self.is_slow && !may_slow_down {
+            self.next_heartbeat = now;
+        }
         let due = now >= self.next_heartbeat;
         if !due && !self.is_urgent {
             return Vec::new();
         }
-        if due {
+        if due && may_slow_down {
+            self.next_heartbeat = now + IDLE_INTERVAL;
+        } else if due {
             // Not `now + interval`, so that one late heartbeat does not delay the others.
             self.next_heartbeat =
                 (self.next_heartbeat + self.timing.interval).max(now + self.timing.interval / 2);
         }
+        self.is_slow = may_slow_down && (due || self.is_slow);
         self.is_urgent = false;
         self.last_heartbeat = now;
         self.number += 1;
@@ -475,7 +527,12 @@ impl Membership {
                 phase: self.phase,
                 list: self.list.version(),
                 held: peer.list.as_ref().map_or(0, |l| l.version()),
-                macs: [&versions.macs()[..], &self.macs].concat(),
+                macs: [
+                    &versions.macs()[..],
+                    self.is_idle.then_some(IDLE_MARK).as_slice(),
+                    &self.macs,
+                ]
+                .concat(),
                 receiver: self.health.get(name).copied(),
             };
             messages.push((address, self.message(Body::Heartbeat(beat))));

@@ -218,3 +218,79 @@ fn late_heartbeats_do_not_pile_up() {
     assert_eq!(membership.messages(late).len(), 1);
     assert!(membership.messages(late + ms(50)).is_empty());
 }
+
+/// Two idle announcers, and the time.
+struct IdlePair([Membership; 2], Instant);
+
+impl IdlePair {
+    fn new() -> Self {
+        let now = Instant::now();
+        let nodes = [("n1", "n2"), ("n2", "n1")].map(|(me, peer)| {
+            let mut membership = Membership::new(me, 1, TIMING, now);
+            membership.set_peers(BTreeMap::from([(peer.into(), Some(address(2)))]));
+            membership.set_idle(now, true);
+            membership
+        });
+        let mut pair = Self(nodes, now);
+        pair.run(ms(1000), 2);
+        pair
+    }
+
+    /// Runs the first `nodes` for a while. Returns the number of heartbeats that each has sent.
+    fn run(&mut self, duration: Duration, nodes: usize) -> [usize; 2] {
+        let (end, mut sent) = (self.1 + duration, [0; 2]);
+        while self.1 < end {
+            for (node, sent) in sent.iter_mut().enumerate().take(nodes) {
+                if self.0[node].deadline() > self.1 {
+                    continue;
+                }
+                self.0[node].settle_after_stall(self.1);
+                self.0[node].tick(self.1);
+                for (_, message) in self.0[node].messages(self.1) {
+                    *sent += usize::from(matches!(message.body, Body::Heartbeat(_)));
+                    self.0[1 - node].receive(self.1, message);
+                }
+            }
+            self.1 += ms(10);
+        }
+        sent
+    }
+}
+
+#[test]
+fn idle_nodes_send_few_heartbeats_until_one_has_an_address() {
+    let mut pair = IdlePair::new();
+    let changes = pair.0[0].changes();
+    assert_eq!(pair.run(ms(60_000), 2), [12, 12]);
+    assert_eq!((pair.0[0].counts(), pair.0[0].changes()), ((1, 1), changes));
+
+    pair.0[0].set_idle(pair.1, false);
+    pair.run(ms(100), 2);
+    assert_eq!(pair.run(ms(2000), 2), [10, 10]);
+    assert_eq!(pair.0.each_ref().map(Membership::counts), [(1, 1); 2]);
+    assert!(!pair.0.iter().any(Membership::is_settling));
+}
+
+#[test]
+fn a_silent_idle_peer_gets_the_usual_timeout_once_there_is_an_address() {
+    let mut pair = IdlePair::new();
+    pair.run(ms(8000), 1);
+    pair.0[0].set_idle(pair.1, false);
+    pair.run(ms(690), 1);
+    assert_eq!(pair.0[0].counts(), (1, 1));
+    pair.run(ms(20), 1);
+    assert_eq!(pair.0[0].counts(), (1, 0));
+
+    let mut pair = IdlePair::new();
+    pair.run(IDLE_TIMEOUT, 1);
+    assert_eq!(pair.0[0].counts(), (1, 0));
+}
+
+#[test]
+fn a_peer_of_an_earlier_release_keeps_getting_frequent_heartbeats() {
+    let start = Instant::now();
+    let mut membership = settled(start);
+    membership.set_idle(start, true);
+    membership.messages(start);
+    assert_eq!(membership.deadline(), start + TIMING.interval);
+}

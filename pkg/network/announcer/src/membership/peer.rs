@@ -30,6 +30,8 @@ pub(super) struct Peer {
 #[derive(Debug)]
 pub(super) struct PeerState {
     pub(super) at: Instant,
+    /// Whether the peer knows of no LoadBalancer address.
+    pub(super) is_idle: bool,
     pub(super) incarnation: u64,
     pub(super) number: u64,
     pub(super) beat: Heartbeat,
