@@ -22,11 +22,11 @@ use super::upgrade::{UPGRADE_IDLE_TIMEOUT, Upgrade, UpgradedBackend};
 use super::{compression, error_page};
 use crate::routing::defaults::{Defaults, Headers};
 use crate::routing::gateway::backend_ref::HeaderChanges;
-use crate::routing::headers;
 use crate::routing::request::Request;
 use crate::routing::settings::Affinity;
 use crate::routing::table::{Canary, Endpoints, Table};
 use crate::routing::{Answer, Reason, RouteMatch, SelectedBackend};
+use crate::routing::{headers, reuse};
 
 impl Worker {
     pub(super) async fn respond(
@@ -45,8 +45,9 @@ impl Worker {
         if let Some(response) = self.answer_challenge(&parts) {
             return response;
         }
-        let id = request_id(&request, &table.defaults.headers);
-        let request = Request { id: &id, ..request };
+        let mut id = [0; 32];
+        let id = request_id(&request, &table.defaults.headers, &mut id);
+        let request = Request { id, ..request };
         let found = table.find(&request);
         let settings = found.as_ref().ok().map(|found| &found.route.settings);
         let body_max = settings
@@ -102,8 +103,7 @@ impl Worker {
             ),
             _permit: trace.permit.take(),
         };
-        let ends_connection = table.defaults.client_timeouts.idle.is_zero();
-        response.map(|body| body.recorded(record, ends_connection))
+        response.map(|body| body.recorded(record, table.defaults.client_timeouts.idle.is_zero()))
     }
 
     /// Pending ACME challenges precede all routes, redirects and access rules. Other tokens are routed as usual,
@@ -167,6 +167,7 @@ impl Worker {
                 .as_ref(),
         };
         let (mut response, endpoint) = self.forward(route, &head, upload).await?;
+        reuse::recycle(head.headers);
         trace.endpoint = Some(endpoint);
         trace.connected = response.extensions_mut().remove::<ConnectTime>();
 
@@ -338,21 +339,24 @@ fn choose<'t>(found: &RouteMatch<'t>, request: &Request<'_>) -> Result<(Selected
     Ok((chosen, order))
 }
 
-fn request_id(request: &Request<'_>, options: &Headers) -> String {
-    match request.header("x-request-id") {
-        Some(id) => id.to_string(),
-        None if options.generates_id => random_id(),
-        None => String::new(),
+/// The client's ID, or a random one in `buffer`.
+fn request_id<'a>(request: &Request<'a>, options: &Headers, buffer: &'a mut [u8; 32]) -> &'a str {
+    let given = request.headers.get(&headers::REQUEST_ID);
+    match given.and_then(|id| id.to_str().ok()) {
+        Some(id) => id,
+        None if options.generates_id => random_id(buffer),
+        None => "",
     }
 }
 
 /// 32 hexadecimal digits. Formatting a number would be much slower.
-fn random_id() -> String {
-    let bytes: [u8; 16] = rand::random();
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits
-        .map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))
-        .collect()
+fn random_id(buffer: &mut [u8; 32]) -> &str {
+    let mut bits: u128 = rand::random();
+    for digit in buffer.iter_mut() {
+        *digit = b"0123456789abcdef"[bits as usize & 15];
+        bits >>= 4;
+    }
+    std::str::from_utf8(buffer).unwrap_or_default()
 }
 
 /// The response to an ambiguous request, which two servers could interpret differently. The connection is

@@ -116,8 +116,8 @@ impl Worker {
                 tried.clear();
                 continue;
             };
-            tried.push(address);
             let Some(peer) = self.peer(address, &route) else {
+                tried.push(address);
                 continue;
             };
             if let Some(backoff) = limits.backoff.filter(|_| attempts > 0) {
@@ -134,7 +134,7 @@ impl Worker {
                     let retry = retry_on.statuses.contains(&response.status())
                         && repeatable
                         && limits.allow(attempts);
-                    if !retry || limits.backoff.is_none() && tried.len() == addresses.len() {
+                    if !retry || limits.backoff.is_none() && tried.len() + 1 == addresses.len() {
                         return Ok((response, address));
                     }
                 }
@@ -151,6 +151,8 @@ impl Worker {
                     }
                 }
             }
+            // Most requests succeed at once, and never allocate the list.
+            tried.push(address);
         }
         Err(match last {
             Some(Failure { reason, status, .. }) => failed(status, reason),

@@ -4,11 +4,11 @@ use std::net::IpAddr;
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
-use crate::routing::RouteMatch;
 use crate::routing::defaults::Defaults;
 use crate::routing::request::{Request, Scheme, append_forwarded_for, forwarded_chain};
 use crate::routing::settings::{Cors, HeaderAction, HeaderChange};
 use crate::routing::table::Table;
+use crate::routing::{RouteMatch, reuse};
 
 /// The hop-by-hop headers, in addition to those that `Connection` lists.
 static HOP_BY_HOP: [HeaderName; 6] = [
@@ -29,7 +29,7 @@ const ORIGINAL_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-original-
 const ORIGINAL_URI: HeaderName = HeaderName::from_static("x-original-uri");
 const PROXY: HeaderName = HeaderName::from_static("proxy");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
-const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const SCHEME: HeaderName = HeaderName::from_static("x-scheme");
 /// The number of headers that svcnet adds to a request.
 const ADDED: usize = 10;
@@ -47,7 +47,7 @@ pub fn end_to_end(received: &HeaderMap, defaults: &Defaults) -> HeaderMap {
             // Backends may treat `Remote_User` as `Remote-User`.
             && (defaults.underscores || !name.as_str().contains('_'))
     };
-    let mut headers = HeaderMap::with_capacity(received.len() + ADDED);
+    let mut headers = reuse::header_map(received.len() + ADDED);
     for (name, value) in received {
         if goes_on(name, value) {
             headers.append(name, value.clone());
@@ -71,6 +71,7 @@ pub fn strip_connection(headers: &mut HeaderMap) {
 fn listed_by_connection(headers: &HeaderMap) -> Vec<HeaderName> {
     let values = headers.get_all(header::CONNECTION).iter();
     let names = values
+        .filter(|value| *value != "keep-alive")
         .filter_map(|value| value.to_str().ok())
         .flat_map(|value| value.split(','));
     let names = names
@@ -146,16 +147,17 @@ pub(crate) fn to_backend_via(
         Some(given) if given.as_bytes() == text.as_bytes() => Some(given.clone()),
         _ => HeaderValue::from_str(text).ok(),
     };
+    let public_host = shared(request.public_host());
     let host = match &found.route.settings.host_header {
         Some(host) => shared(&found.render(host, request)),
-        None => shared(request.public_host()),
+        None => public_host.clone(),
     };
-    let address = HeaderValue::try_from(request.client.to_string()).ok();
+    let address = reuse::address_value(request.client);
     for (name, value) in [
         (header::HOST, host),
         (REAL_IP, address.clone()),
         (FORWARDED_FOR, forwarded_for.or(address)),
-        (FORWARDED_HOST, shared(request.public_host())),
+        (FORWARDED_HOST, public_host),
         (FORWARDED_PORT, Some(forwarded_port.cloned().unwrap_or(port))),
         (FORWARDED_PROTO, Some(scheme.clone())),
         (FORWARDED_SCHEME, Some(scheme.clone())),

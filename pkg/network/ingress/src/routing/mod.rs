@@ -19,6 +19,7 @@ pub mod path;
 pub mod regex;
 pub mod request;
 pub(crate) mod restrictions;
+pub(crate) mod reuse;
 pub mod rules;
 pub(crate) mod secret;
 pub mod settings;

@@ -71,7 +71,7 @@ impl<'a> Request<'a> {
     /// The host that the client requested, with the port.
     pub fn public_host(&self) -> &'a str {
         // Several proxies may have added theirs; the first one is the client's.
-        let forwarded = self.header("x-forwarded-host").filter(|_| self.trusted);
+        let forwarded = self.trusted.then(|| self.header("x-forwarded-host")).flatten();
         let first = forwarded.and_then(|hosts| hosts.split(',').next());
         first
             .map(str::trim)

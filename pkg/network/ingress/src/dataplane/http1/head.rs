@@ -123,14 +123,11 @@ pub(super) fn response(
         response.extensions_mut().insert(reason);
     }
     let coded = response.headers().contains_key(header::TRANSFER_ENCODING);
-    let sized = response.headers().contains_key(header::CONTENT_LENGTH);
-    if coded {
-        response.headers_mut().remove(header::CONTENT_LENGTH);
-    }
+    let has_both = coded && response.headers_mut().remove(header::CONTENT_LENGTH).is_some();
     let head = ResponseHead {
         framing: response_framing(response.headers(), version, status, method)?,
         // Data after such a response cannot be trusted.
-        persistent: is_persistent(response.headers(), version) && !(coded && sized),
+        persistent: is_persistent(response.headers(), version) && !has_both,
         response,
     };
     Ok(Some(head))

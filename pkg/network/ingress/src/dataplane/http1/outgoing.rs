@@ -118,12 +118,14 @@ impl Output {
 impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
     /// Creates a message from a head that lacks only the framing fields.
     pub(super) fn new(mut head: BytesMut, framing: Framing, body: B) -> Self {
-        // Writing to memory cannot fail.
-        _ = match framing {
-            Framing::Length(length) => write!(head, "content-length: {length}\r\n\r\n"),
-            Framing::Chunked => write!(head, "transfer-encoding: chunked\r\n\r\n"),
-            Framing::UntilClose => write!(head, "\r\n"),
-        };
+        match framing {
+            Framing::Length(length) => {
+                write_field(&mut head, "content-length", decimal(length, &mut [0; 20]))
+            }
+            Framing::Chunked => write_field(&mut head, "transfer-encoding", b"chunked"),
+            Framing::UntilClose => {}
+        }
+        head.extend_from_slice(b"\r\n");
         Self::complete(head, framing, body)
     }
 
@@ -231,5 +233,30 @@ pub(super) fn write_field(head: &mut BytesMut, name: &str, value: &[u8]) {
     head.reserve(name.len() + value.len() + 4);
     for part in [name.as_bytes(), b": ", value, b"\r\n"] {
         head.extend_from_slice(part);
+    }
+}
+
+/// Formats a number without `fmt`, which is several times slower.
+fn decimal(mut number: u64, buffer: &mut [u8; 20]) -> &[u8] {
+    let mut start = buffer.len();
+    loop {
+        start -= 1;
+        buffer[start] = b'0' + (number % 10) as u8;
+        number /= 10;
+        if number == 0 {
+            return &buffer[start..];
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_are_decimal() {
+        for number in [0, 9, 10, 1_000_001, u64::MAX] {
+            assert_eq!(decimal(number, &mut [0; 20]), number.to_string().as_bytes());
+        }
     }
 }
