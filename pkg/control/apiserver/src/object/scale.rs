@@ -29,9 +29,14 @@ pub(crate) fn of(workload: &Value, paths: Option<&Paths>) -> Value {
     if !selector.is_empty() {
         status["selector"] = selector.into();
     }
+    // Go omits a zero.
+    let spec = match number(replicas_path(paths)) {
+        0 => json!({}),
+        replicas => json!({"replicas": replicas}),
+    };
     json!({
         "kind": SCALE.kind, "apiVersion": SCALE.api_version(), "metadata": metadata,
-        "spec": {"replicas": number(replicas_path(paths))}, "status": status,
+        "spec": spec, "status": status,
     })
 }
 
@@ -152,6 +157,15 @@ pub(crate) fn applied(kind: &Kind, scale: &Value, paths: Option<&Paths>) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn zero_desired_replicas_are_omitted() {
+        let scale = of(&json!({"metadata": {}, "spec": {"replicas": 0}}), None);
+        assert_eq!(
+            (&scale["spec"], &scale["status"]["replicas"]),
+            (&json!({}), &json!(0))
+        );
+    }
 
     #[test]
     fn a_scale_has_the_selector_as_text() {
