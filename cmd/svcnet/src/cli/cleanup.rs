@@ -100,6 +100,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
         bail!("{why}, or use --force");
     }
     stop_keepers(&run_dirs);
+    plan.filter_removal().iter().for_each(say);
     svcnet_cleanup::apply(&plan, &mut report)?;
     let left = svcnet_cleanup::plan(&scope)?;
     if left.is_empty() {

@@ -14,6 +14,7 @@ mod config;
 mod controller;
 mod datastore;
 mod dns;
+mod fast_path;
 mod help;
 mod ingress_flags;
 mod input;

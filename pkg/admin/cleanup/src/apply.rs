@@ -14,6 +14,9 @@ use crate::{host_record, kubelet};
 /// Executes the plan, continues after failures, and reports the result of each operation.
 pub fn apply(plan: &Plan, report: &mut dyn FnMut(&Operation, anyhow::Result<()>)) -> anyhow::Result<()> {
     let mut rtnl = Rtnl::open()?;
+    if !plan.1.is_empty() {
+        svcnet_fast_path::remove_filters(&mut rtnl)?;
+    }
     for operation in &plan.0 {
         report(operation, execute(operation, &mut rtnl));
     }

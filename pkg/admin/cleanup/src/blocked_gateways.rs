@@ -54,5 +54,8 @@ pub(crate) fn plan_gateway_repair() -> anyhow::Result<Plan> {
         .into_iter()
         .filter(|table| table.name == TABLES[0]);
     let routes = routes.into_iter().map(Operation::Route);
-    Ok(Plan(routes.chain(rules.map(Operation::Table)).collect()))
+    Ok(Plan(
+        routes.chain(rules.map(Operation::Table)).collect(),
+        Vec::new(),
+    ))
 }

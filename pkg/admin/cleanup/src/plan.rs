@@ -116,16 +116,29 @@ impl fmt::Display for Operation {
 
 /// The operations of a cleanup, ordered so that none depends on something already removed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Plan(pub(crate) Vec<Operation>);
+pub struct Plan(
+    pub(crate) Vec<Operation>,
+    /// The links with filters of the fast path. `Operation` is exhaustive, so it cannot gain a variant.
+    pub(crate) Vec<String>,
+);
 
 impl Plan {
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.is_empty() && self.1.is_empty()
+    }
+
+    /// Describes the removal of the fast path's filters, if there are any. [`apply`](crate::apply()) does that
+    /// first, and does not report it.
+    pub fn filter_removal(&self) -> Option<String> {
+        (!self.1.is_empty()).then(|| format!("delete the eBPF filters of {}", self.1.join(", ")))
     }
 }
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.filter_removal()
+            .iter()
+            .try_for_each(|line| writeln!(f, "{line}"))?;
         self.0.iter().try_for_each(|operation| writeln!(f, "{operation}"))
     }
 }
@@ -163,6 +176,8 @@ pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
     plan.0
         .extend(existing_tables()?.into_iter().map(Operation::Table));
     let mut rtnl = Rtnl::open()?;
+    let filtered = svcnet_fast_path::links_with_filters(&mut rtnl)?;
+    plan.1 = filtered.into_iter().map(|link| link.name).collect();
     let links = rtnl.links()?;
     let bridge = links
         .iter()

@@ -175,6 +175,7 @@ catalogue! {
     AcmeOrderFailed: Error, Feature, "Certificate was not issued", "check that the CA reaches the ingress on port 80";
     AcmeSkipped: Warning, Feature, "Certificate was not requested", "correct the object's TLS settings";
     DnsEntryIgnored: Warning, Feature, "Custom DNS entry has no effect", "remove the line, or use a supported form";
+    FastPathUnavailable: Warning, Feature, "Node runs without the fast path", "remove --fast-path";
 }
 
 impl FindingId {

@@ -72,6 +72,7 @@ pub(crate) fn assess(
                 Err(reason) => Outcome::NotReached(reason),
                 Ok(()) => confirmer.announced_connection(connection, origin, seen),
             };
+            confirmer.cached_connections();
             // A probe connects to an address, so it says nothing about the name.
             let is_resolved = trace.dns.is_none() || seen.dns.is_some();
             let is_connected = matches!(seen.probe, Some(ProbeResult::Connected { .. }));

@@ -1,7 +1,7 @@
 //! The results of simulated connections and the announcement state of their address, as plain data:
 //! [`crate::gather`] collects it, and [`crate::confirm`] evaluates it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use svcnet_announcer::inspect::State;
@@ -84,4 +84,6 @@ pub(crate) struct Journeys {
     /// The journey of an unanswered DNS query.
     pub(crate) dns: Option<Journey>,
     pub(crate) announcers: Option<Announcers>,
+    /// The client's open connections that the fast path of the forwarding node has cached.
+    pub(crate) cached: BTreeSet<SocketAddr>,
 }

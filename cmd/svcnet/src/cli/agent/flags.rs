@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use crate::cli::announcer::AnnouncerFlags;
 use crate::cli::build::{self, LabName};
 use crate::cli::dns::DnsFlags;
+use crate::cli::fast_path::FastPathFlags;
 use crate::cli::ingress_flags::IngressFlags;
 use crate::cli::lan::NameFlags;
 use crate::cli::overlay::NetworkFlags;
@@ -31,6 +32,8 @@ pub(crate) struct AgentFlags {
     disable: List<&'static str>,
     #[command(flatten)]
     pub(crate) network: NetworkFlags,
+    #[command(flatten)]
+    pub(super) fast_path: FastPathFlags,
     #[command(flatten)]
     pub(super) proxy: ProxyFlags,
     #[command(flatten)]

@@ -92,6 +92,8 @@ impl Agent<'_> {
         let (attacher, evaluator) = policy.transpose()?.unzip();
         let probe_source = flags.runs("cni").then(|| self.start_cni(process, ctx, attacher));
         let probe_source = probe_source.transpose()?;
+        let network = (cluster, self.underlay);
+        flags.fast_path.start(process, ctx, network, probe_source.clone());
         let proxy = flags
             .runs("proxy")
             .then(|| self.start_proxy(process, ctx, evaluator.clone()));

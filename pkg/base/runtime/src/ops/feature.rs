@@ -45,6 +45,7 @@ pub enum ProblemId {
     ApiAddressUnavailable,
     AcmeOrderFailed,
     AcmeSkipped,
+    FastPathUnavailable,
     /// A problem that a later release reports.
     #[serde(other)]
     Unknown,

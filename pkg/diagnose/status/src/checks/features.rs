@@ -1,5 +1,5 @@
 //! The problems that the optional features report themselves: DNS entries, LAN names, BGP, the API's address,
-//! and ACME.
+//! ACME and the fast path.
 
 use svcnet_runtime::feature::{Feature, ProblemId};
 
@@ -26,6 +26,7 @@ fn id(problem: ProblemId) -> Id {
         ProblemId::ApiAddressUnavailable => Id::ApiAddressUnavailable,
         ProblemId::AcmeOrderFailed => Id::AcmeOrderFailed,
         ProblemId::AcmeSkipped => Id::AcmeSkipped,
+        ProblemId::FastPathUnavailable => Id::FastPathUnavailable,
         _ => Id::SettingWithoutEffect,
     }
 }

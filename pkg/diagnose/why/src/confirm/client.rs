@@ -85,6 +85,21 @@ impl Confirmer<'_> {
         }
     }
 
+    /// Notes the client's connections that bypass the rules.
+    pub(super) fn cached_connections(&mut self) {
+        let Some(cached) = self.journeys.map(|journeys| &journeys.cached) else {
+            return;
+        };
+        let Some(first) = cached.first() else { return };
+        let which = match cached.len() {
+            1 => format!("the open connection from {first}"),
+            more => format!("{} from {first} and others", count(more, "open connection")),
+        };
+        let node = self.node;
+        let text = format!("the fast path of {node} caches {which}; netfilter does not see cached packets");
+        self.checks.push(Check::ok(Stage::Now, text));
+    }
+
     fn stale_connections(&self, connection: &ConnectionPath, seen: &Observations) -> Vec<Reason> {
         let Some(frontend) = &connection.frontend else {
             return Vec::new();

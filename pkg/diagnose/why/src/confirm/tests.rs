@@ -101,7 +101,7 @@ fn report(
             states: [("n1".to_string(), object::<State>(state))].into(),
             ..Announcers::default()
         }),
-        dns: None,
+        ..Journeys::default()
     };
     let plan = plan(cluster, &source.parse().unwrap(), &target.parse().unwrap());
     assess(cluster, plan, Some(&seen), Some(&journeys))

@@ -1,12 +1,13 @@
 //! Queries the agents along the path of a connection, so that the result does not depend on where the command
 //! runs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
 use svcnet_agent_api::{Agents, AskError};
+use svcnet_fast_path::inspect::{CachedFlow, FLOWS, Query};
 use svcnet_firewall::Obstacle;
 use svcnet_proxy::Protocol;
 
@@ -116,12 +117,37 @@ impl Inquiry<'_> {
             }
         }
 
+        if let TraceResult::Path(connection) = &plan.trace.end {
+            journeys.cached = self
+                .cached(&Question::of(&plan.trace, connection, any_node, false))
+                .await;
+        }
+
         let report = assess(cluster, plan.clone(), Some(&seen), Some(&journeys));
         Answer {
             report,
             plan,
             journeys,
         }
+    }
+
+    /// The client's connections that the fast path forwards.
+    async fn cached(&self, question: &Question) -> BTreeSet<SocketAddr> {
+        let status = self.status(&question.node).await;
+        let origin = question.origin.as_ref();
+        let client = origin.and_then(|origin| origin.address(question.to.is_ipv6()));
+        let Some(client) =
+            client.filter(|_| status.is_ok_and(|roles| roles.contains_key(svcnet_fast_path::ROLE)))
+        else {
+            return BTreeSet::new();
+        };
+
+        let mut query = Query::default();
+        (query.clients, query.to) = (vec![client], Some(question.to));
+        query.protocol = Some(question.protocol.number());
+        let flows: Vec<CachedFlow> = self.post(&question.node, FLOWS, &query).await.unwrap_or_default();
+        let used = flows.into_iter().filter(|flow| flow.packets > 0);
+        used.map(|flow| flow.client).collect()
     }
 
     async fn adopt_settings(&self, cluster: &mut Cluster, node: &str) -> bool {

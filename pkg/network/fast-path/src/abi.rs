@@ -1,0 +1,262 @@
+//! The structs of `bpf/flow_cache.c` as bytes. The loader rejects maps whose sizes differ from these.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use svcnet_netlink::conntrack::Tuple;
+use svcnet_netlink::link::Mac;
+
+pub(crate) type TupleBytes = [u8; 40];
+pub(crate) type FlowBytes = [u8; 176];
+pub(crate) type StateBytes = [u8; 32];
+
+/// The headers before a packet, as in `struct frame`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Frame(pub(crate) [u8; 68]);
+
+/// The addresses of an Ethernet header.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Macs {
+    pub(crate) destination: Mac,
+    pub(crate) source: Mac,
+}
+
+/// A packet that left the node by the normal path, and with which its flow reached the threshold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Observation {
+    /// After NAT.
+    pub(crate) tuple: Tuple,
+    pub(crate) link: u32,
+    pub(crate) is_encapsulated: bool,
+    pub(crate) header: Frame,
+}
+
+/// What an arriving packet must match besides its tuple.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Entrance {
+    pub(crate) link: u32,
+    pub(crate) macs: Macs,
+    /// The peer's address and this node's, if the cache may decapsulate the packets itself.
+    pub(crate) tunnel: Option<(Ipv4Addr, Ipv4Addr)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Exit {
+    /// Into the pod behind this link.
+    Pod(u32),
+    /// To the observed link.
+    Link,
+    /// To the observed link, with the observed VXLAN header.
+    Encapsulated,
+}
+
+/// One direction of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Flow {
+    /// Before NAT.
+    pub(crate) tuple: Tuple,
+    pub(crate) entrance: Entrance,
+    pub(crate) exit: Exit,
+    /// The model for forwarded packets.
+    pub(crate) observed: Observation,
+}
+
+/// What the programs record about a flow.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Usage {
+    pub(crate) packets: u64,
+    pub(crate) bytes: u64,
+    pub(crate) is_closing: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct State {
+    pub(crate) epoch: u64,
+    /// On the monotonic clock. Zero while there are no flows.
+    pub(crate) expires_ns: u64,
+    /// Packets per second.
+    pub(crate) threshold: u16,
+    pub(crate) underlay: u32,
+    pub(crate) vni: u32,
+    pub(crate) vxlan_port: u16,
+}
+
+/// The bytes at an offset; zeros if there are too few.
+fn field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
+    let field = bytes.get(offset..).and_then(<[u8]>::first_chunk);
+    field.copied().unwrap_or([0; N])
+}
+
+/// Concatenates fields, and pads them with zeros.
+fn join<const N: usize>(fields: &[&[u8]]) -> [u8; N] {
+    let mut bytes = [0; N];
+    for (to, from) in bytes.iter_mut().zip(fields.iter().copied().flatten()) {
+        *to = *from;
+    }
+    bytes
+}
+
+pub(crate) fn encode_tuple(tuple: &Tuple) -> TupleBytes {
+    let address = |address: SocketAddr| match address.ip() {
+        IpAddr::V4(ip) => join(&[&ip.octets()]),
+        IpAddr::V6(ip) => ip.octets(),
+    };
+    join(&[
+        &address(tuple.source),
+        &address(tuple.destination),
+        &tuple.source.port().to_be_bytes(),
+        &tuple.destination.port().to_be_bytes(),
+        &[tuple.protocol, tuple.source.is_ipv6().into()],
+    ])
+}
+
+/// The index of a flow in the map `svcnet_ports`.
+pub(crate) fn port_slot(tuple: &Tuple) -> u32 {
+    u32::from(tuple.source.port() ^ tuple.destination.port()) % 4096
+}
+
+fn decode_tuple(bytes: &TupleBytes) -> Tuple {
+    let end = |address, port| {
+        let ip: IpAddr = match bytes[37] {
+            0 => field::<4>(bytes, address).into(),
+            _ => field::<16>(bytes, address).into(),
+        };
+        SocketAddr::new(ip, u16::from_be_bytes(field(bytes, port)))
+    };
+    Tuple {
+        source: end(0, 32),
+        destination: end(16, 34),
+        protocol: bytes[36],
+    }
+}
+
+impl Frame {
+    const ETHERNET: usize = 2;
+    const ADDRESSES: usize = 28;
+    const INNER: usize = 52;
+
+    pub(crate) fn macs(&self) -> Macs {
+        self.macs_at(Self::ETHERNET)
+    }
+
+    pub(crate) fn inner_macs(&self) -> Macs {
+        self.macs_at(Self::INNER)
+    }
+
+    /// Source and destination of the outer IP header.
+    pub(crate) fn tunnel(&self) -> (Ipv4Addr, Ipv4Addr) {
+        let address = |offset| field::<4>(&self.0, offset).into();
+        (address(Self::ADDRESSES), address(Self::ADDRESSES + 4))
+    }
+
+    fn macs_at(&self, offset: usize) -> Macs {
+        Macs {
+            destination: field(&self.0, offset),
+            source: field(&self.0, offset + 6),
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn of(macs: Macs, tunnel: Option<((Ipv4Addr, Ipv4Addr), Macs)>) -> Self {
+        let mut bytes = [0; 68];
+        let mut write = |offset: usize, parts: [&[u8]; 2]| {
+            let both = parts.concat();
+            bytes[offset..offset + both.len()].copy_from_slice(&both);
+        };
+        write(Self::ETHERNET, [&macs.destination, &macs.source]);
+        if let Some(((source, destination), inner)) = tunnel {
+            write(Self::ADDRESSES, [&source.octets(), &destination.octets()]);
+            write(Self::INNER, [&inner.destination, &inner.source]);
+        }
+        Self(bytes)
+    }
+}
+
+impl Observation {
+    pub(crate) fn decode(bytes: &[u8]) -> Self {
+        Self {
+            tuple: decode_tuple(&field(bytes, 0)),
+            link: u32::from_ne_bytes(field(bytes, 40)),
+            is_encapsulated: field(bytes, 44) != [0; 4],
+            header: Frame(field(bytes, 48)),
+        }
+    }
+}
+
+impl Flow {
+    /// The offset of the fields that the agent sets.
+    const EXIT: usize = 28;
+
+    pub(crate) fn encode(&self) -> FlowBytes {
+        let Self {
+            entrance, observed, ..
+        } = self;
+        let (exit, out_link) = match self.exit {
+            Exit::Pod(link) => (0, link),
+            Exit::Link => (1, observed.link),
+            Exit::Encapsulated => (2, observed.link),
+        };
+        let none = (Ipv4Addr::UNSPECIFIED, Ipv4Addr::UNSPECIFIED);
+        let (peer, local) = entrance.tunnel.unwrap_or(none);
+        join(&[
+            &[0; Self::EXIT],
+            &[exit, (self.tuple != observed.tuple).into(), 0, 0],
+            &entrance.link.to_ne_bytes(),
+            &out_link.to_ne_bytes(),
+            &observed.link.to_ne_bytes(),
+            &peer.octets(),
+            &local.octets(),
+            &entrance.macs.destination,
+            &entrance.macs.source,
+            &encode_tuple(&observed.tuple),
+            &observed.header.0,
+        ])
+    }
+}
+
+impl Usage {
+    pub(crate) fn decode(bytes: &FlowBytes) -> Self {
+        Self {
+            packets: u64::from_ne_bytes(field(bytes, 8)),
+            bytes: u64::from_ne_bytes(field(bytes, 16)),
+            is_closing: bytes[26] != 0,
+        }
+    }
+}
+
+impl State {
+    pub(crate) fn encode(&self) -> StateBytes {
+        // Sampling keeps the observer cheap. Eight samples are enough to exclude short connections.
+        let sampling: u16 = 1 << (self.threshold / 8).clamp(1, 16).ilog2();
+        join(&[
+            &self.epoch.to_ne_bytes(),
+            &self.expires_ns.to_ne_bytes(),
+            &(self.threshold / sampling).to_ne_bytes(),
+            &(sampling - 1).to_ne_bytes(),
+            &self.underlay.to_ne_bytes(),
+            &(self.vni << 8).to_be_bytes(),
+            &self.vxlan_port.to_be_bytes(),
+        ])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn tuples_decode_as_they_were_encoded(
+            addresses: [[u8; 16]; 2], ports: [u16; 2], protocol: u8, is_ipv6: bool,
+        ) {
+            let [source, destination] = [0, 1].map(|end| {
+                let bytes = addresses[end];
+                let ip: IpAddr = if is_ipv6 { bytes.into() } else { field::<4>(&bytes, 0).into() };
+                SocketAddr::new(ip, ports[end])
+            });
+            let tuple = Tuple { source, destination, protocol };
+            prop_assert_eq!(decode_tuple(&encode_tuple(&tuple)), tuple);
+        }
+    }
+}

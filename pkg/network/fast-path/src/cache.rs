@@ -1,0 +1,368 @@
+//! Keeps the flows in the kernel, and the conntrack entries of their connections.
+
+use std::collections::{HashMap, HashSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::Result;
+use ipnet::IpNet;
+use svcnet_netlink::Rtnl;
+use svcnet_netlink::conntrack::offload::{self, Timeouts};
+use svcnet_netlink::conntrack::{Entry, Tuple};
+use svcnet_netlink::ip_protocol::TCP;
+use svcnet_netlink::nft::Socket;
+use svcnet_netlink::underlay::Choice;
+
+use crate::Config;
+use crate::abi::{Exit, Flow, Observation, Usage};
+use crate::epoch::Epoch;
+use crate::plan::{self, Connection, Encapsulation, Ends, Renewal};
+use crate::programs::{self, Observations, Program, Programs};
+use crate::view::{Links, Locator};
+
+/// The maximum number of TCP connections that are watched after they have left the cache.
+const RETURNED_MAX: usize = 32_768;
+
+pub(crate) struct Cache {
+    underlay: Choice,
+    pods: Vec<IpNet>,
+    capacity: usize,
+    rt: Rtnl,
+    conntrack: Socket,
+    programs: Programs,
+    epoch: Arc<Epoch>,
+    links: Links,
+    /// The ruleset generation at the last renewal.
+    generation: u32,
+    own_headers: OwnHeaders,
+    /// By the tuple of arriving packets.
+    flows: HashMap<Tuple, Cached>,
+    /// From the tuple of leaving packets to that of arriving ones.
+    exits: HashMap<Tuple, Tuple>,
+    /// Open TCP connections that were cached, by their original tuple.
+    returned: HashSet<Tuple>,
+}
+
+/// The flows whose VXLAN header the cache may write itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OwnHeaders {
+    Untested,
+    /// Only those from the socket of the self-test.
+    Testing(SocketAddr),
+    All,
+}
+
+pub(crate) struct Cached {
+    pub(crate) flow: Flow,
+    pub(crate) connection: Connection,
+    ends: Ends,
+    usage: Usage,
+    last_used: Instant,
+}
+
+impl Cache {
+    pub(crate) fn open(config: &Config) -> Result<(Self, Observations)> {
+        let mut rt = Rtnl::open()?;
+        programs::remove_filters(&mut rt)?;
+        let (programs, observations, epoch) = Programs::load(config.capacity, config.threshold)?;
+        let mut cache = Self {
+            underlay: config.underlay.clone(),
+            pods: config.pods.clone(),
+            capacity: config.capacity as usize,
+            rt,
+            conntrack: Socket::open()?,
+            programs,
+            epoch,
+            links: Links::default(),
+            generation: 0,
+            own_headers: OwnHeaders::Untested,
+            flows: HashMap::new(),
+            exits: HashMap::new(),
+            returned: HashSet::new(),
+        };
+        cache.relocate()?;
+        Ok((cache, observations))
+    }
+
+    pub(crate) fn flows(&self) -> impl ExactSizeIterator<Item = &Cached> {
+        self.flows.values()
+    }
+
+    pub(crate) fn has_returned_connections(&self) -> bool {
+        !self.returned.is_empty()
+    }
+
+    pub(crate) fn links(&self) -> &Links {
+        &self.links
+    }
+
+    pub(crate) fn epoch(&self) -> &Epoch {
+        &self.epoch
+    }
+
+    pub(crate) fn usage(&self, tuple: &Tuple) -> Usage {
+        self.programs.usage(tuple).unwrap_or_default()
+    }
+
+    /// What the cache has sent with its own VXLAN header in a flow.
+    pub(crate) fn encapsulated(&self, tuple: &Tuple) -> Usage {
+        match self.flows.get(tuple) {
+            Some(cached) if cached.flow.exit == Exit::Encapsulated => self.usage(tuple),
+            _ => Usage::default(),
+        }
+    }
+
+    /// Whether the location of any flow depends on the neighbour entry of an address.
+    pub(crate) fn uses_neighbour(&self, address: IpAddr) -> bool {
+        let mut ends = self
+            .flows()
+            .flat_map(|cached| [&cached.ends.from, &cached.ends.to]);
+        ends.any(|end| end.neighbours().any(|neighbour| neighbour == address))
+    }
+
+    pub(crate) fn set_own_headers(&mut self, own_headers: OwnHeaders) {
+        self.own_headers = own_headers;
+        if let Some((vxlan, _)) = self.links.vxlan.as_ref().filter(|_| !self.observes_vxlan()) {
+            self.programs
+                .retain(|link, program| (link, program) != (vxlan.index, Program::Observe));
+        }
+        self.remove_where(|cached| cached.flow.exit == Exit::Link && own_headers.allow(&cached.flow.tuple));
+    }
+
+    /// Whether flows may leave through the VXLAN link. Otherwise its packets are observed only once they are
+    /// encapsulated.
+    fn observes_vxlan(&self) -> bool {
+        self.own_headers != OwnHeaders::All || self.links.encapsulating().is_none()
+    }
+
+    pub(crate) fn forget_link(&mut self, index: u32) {
+        self.programs.retain(|link, _| link != index);
+    }
+
+    /// Reads links and locations again, and removes the flows whose ends have moved.
+    pub(crate) fn relocate(&mut self) -> Result<()> {
+        let links = Links::read(&mut self.rt, &self.underlay)?;
+        if links != self.links {
+            self.remove_where(|_| true);
+            self.programs.retain(|_, _| false);
+            self.epoch.set_links(&links);
+            self.links = links;
+        }
+        let Links {
+            bridge,
+            vxlan,
+            underlay,
+            ..
+        } = &self.links;
+        let vxlan = vxlan.as_ref().filter(|_| self.observes_vxlan());
+        let vxlan = vxlan.map(|(interface, _)| *interface);
+        for link in [*bridge, vxlan, *underlay].into_iter().flatten() {
+            self.programs.attach(&mut self.rt, Program::Observe, link.index)?;
+        }
+
+        let mut locator = Locator::new(&mut self.rt, &self.links, &self.pods);
+        let mut moved = HashSet::new();
+        for (tuple, cached) in &self.flows {
+            if ends(&mut locator, tuple, &cached.flow.observed)? != Some(cached.ends) {
+                moved.insert(*tuple);
+            }
+        }
+        self.remove_where(|cached| moved.contains(&cached.flow.tuple));
+        Ok(())
+    }
+
+    /// Caches the flows of these packets where possible. Returns how many were added.
+    pub(crate) fn admit(&mut self, observations: &[Observation]) -> Result<usize> {
+        let mut locator = Locator::new(&mut self.rt, &self.links, &self.pods);
+        let mut planned = Vec::new();
+        for observed in observations {
+            if locator.locate(observed.tuple.destination.ip())?.is_none() {
+                continue;
+            }
+            let Some(entry) = offload::find(&mut self.conntrack, &observed.tuple.inverse())? else {
+                continue;
+            };
+            let connection = Connection::of(&entry);
+            let Some(tuple) = connection.arriving(observed) else {
+                continue;
+            };
+            let Some(ends) = ends(&mut locator, &tuple, observed)? else {
+                continue;
+            };
+            let encapsulation = if self.own_headers.allow(&tuple) {
+                Encapsulation::ByCache
+            } else {
+                Encapsulation::ByLink
+            };
+            let flow = plan::flow(observed, &connection, &ends, &self.links, encapsulation);
+            planned.extend(flow.map(|flow| (flow, entry, ends)));
+        }
+
+        let mut added = 0;
+        for (flow, entry, ends) in planned {
+            added += usize::from(self.insert(flow, &entry, ends)?);
+        }
+        Ok(added)
+    }
+
+    fn insert(&mut self, flow: Flow, entry: &Entry, ends: Ends) -> Result<bool> {
+        // Each CPU counts packets separately, so a flow may be reported more than once.
+        let is_same = |cached: &Cached| {
+            (cached.flow.observed.tuple, cached.flow.exit, cached.ends)
+                == (flow.observed.tuple, flow.exit, ends)
+        };
+        if self.flows.get(&flow.tuple).is_some_and(is_same) {
+            return Ok(false);
+        }
+        self.remove(&flow.tuple);
+        if let Some(earlier) = self.exits.get(&flow.observed.tuple).copied() {
+            self.remove(&earlier);
+        }
+        if self.flows.len() >= self.capacity {
+            metrics::counter!("svcnet_fast_path_overflows_total").increment(1);
+            return Ok(false);
+        }
+
+        let underlay = self.links.underlay.filter(|_| flow.entrance.tunnel.is_some());
+        for link in std::iter::once(flow.entrance.link).chain(underlay.map(|underlay| underlay.index)) {
+            self.programs.attach(&mut self.rt, Program::Forward, link)?;
+        }
+        if self.flows.is_empty() {
+            self.generation = self.conntrack.generation()?;
+            self.epoch.renew();
+        }
+        self.programs.insert(&flow)?;
+        let cached = Cached {
+            flow,
+            connection: Connection::of(entry),
+            ends,
+            usage: Usage::default(),
+            last_used: Instant::now(),
+        };
+        self.flows.insert(flow.tuple, cached);
+        self.exits.insert(flow.observed.tuple, flow.tuple);
+
+        // The flow notices from now on if the connection ends. Before that, another one could have replaced it.
+        let current = offload::find(&mut self.conntrack, &flow.tuple)?;
+        match current.filter(|current| Connection::of(current) == Connection::of(entry)) {
+            Some(current) if offload::update(&mut self.conntrack, &current, None)? => {
+                self.programs.enable(&flow)?;
+                Ok(true)
+            }
+            _ => {
+                self.remove(&flow.tuple);
+                Ok(false)
+            }
+        }
+    }
+
+    /// Extends the lease, and does for each connection what its packets would have done in conntrack.
+    pub(crate) fn renew(&mut self) -> Result<()> {
+        // Detects the changes of other programs. A subscription would slow down the proxy's large batches.
+        let generation = self.conntrack.generation()?;
+        if std::mem::replace(&mut self.generation, generation) != generation {
+            self.epoch.advance();
+        }
+
+        let (timeouts, now) = (Timeouts::read(), Instant::now());
+        let mut ended = Vec::new();
+        for (tuple, cached) in &mut self.flows {
+            let entry = offload::find(&mut self.conntrack, tuple)?;
+            let usage = (cached.usage, self.programs.usage(tuple).unwrap_or_default());
+            let connection = entry.as_ref().map(Connection::of);
+            let renewal = plan::renewal(&cached.flow, connection.as_ref(), usage, now - cached.last_used);
+            match (renewal, entry) {
+                (Renewal::Refresh, Some(entry)) => {
+                    offload::update(&mut self.conntrack, &entry, Some(timeouts.of(&entry)))?;
+                    cached.last_used = now;
+                    cached.count(usage.1);
+                }
+                (Renewal::Keep, _) => {}
+                _ => ended.push(*tuple),
+            }
+        }
+        ended.iter().for_each(|tuple| self.remove(tuple));
+
+        if !self.flows.is_empty() {
+            self.epoch.renew();
+        }
+        Ok(())
+    }
+
+    /// Conntrack shortens the timeout of a connection with retransmissions or a closed window. It cannot see
+    /// that condition end once its sequence numbers are outdated, so an idle connection would lose its NAT.
+    pub(crate) fn restore_timeouts(&mut self) -> Result<()> {
+        let timeouts = Timeouts::read();
+        for tuple in std::mem::take(&mut self.returned) {
+            let entry = offload::find(&mut self.conntrack, &tuple)?;
+            let Some(entry) = entry.filter(Entry::can_be_offloaded) else {
+                continue;
+            };
+            if timeouts.is_shortened(&entry) {
+                offload::update(&mut self.conntrack, &entry, Some(timeouts.of(&entry)))?;
+            }
+            self.returned.insert(tuple);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn remove_where(&mut self, is_removed: impl Fn(&Cached) -> bool) {
+        let removed = self.flows().filter(|cached| is_removed(cached));
+        let removed: Vec<Tuple> = removed.map(|cached| cached.flow.tuple).collect();
+        removed.iter().for_each(|tuple| self.remove(tuple));
+    }
+
+    /// Returns a flow to the normal path.
+    fn remove(&mut self, tuple: &Tuple) {
+        let Some(mut cached) = self.flows.remove(tuple) else {
+            return;
+        };
+        cached.count(self.usage(tuple));
+        self.exits.remove(&cached.flow.observed.tuple);
+        self.programs.remove(&cached.flow);
+        if self.flows.is_empty() {
+            self.epoch.expire();
+            (self.flows, self.exits) = Default::default();
+        }
+
+        if tuple.protocol == TCP {
+            match offload::release(&mut self.conntrack, tuple) {
+                // After a reset, conntrack may keep the state and only shorten the timeout.
+                Ok(Some(entry)) if cached.usage.is_closing => _ = self.returned.remove(&entry.original),
+                Ok(Some(entry)) if self.returned.len() < RETURNED_MAX => {
+                    _ = self.returned.insert(entry.original)
+                }
+                Ok(_) => {}
+                Err(error) => tracing::debug!(%error, "cannot update a connection that left the cache"),
+            }
+        }
+    }
+}
+
+impl Drop for Cache {
+    fn drop(&mut self) {
+        self.remove_where(|_| true);
+    }
+}
+
+impl OwnHeaders {
+    fn allow(self, flow: &Tuple) -> bool {
+        self == Self::All || self == Self::Testing(flow.source)
+    }
+}
+
+impl Cached {
+    fn count(&mut self, usage: Usage) {
+        let before = std::mem::replace(&mut self.usage, usage);
+        metrics::counter!("svcnet_fast_path_packets_total")
+            .increment(usage.packets.saturating_sub(before.packets));
+        metrics::counter!("svcnet_fast_path_bytes_total").increment(usage.bytes.saturating_sub(before.bytes));
+    }
+}
+
+fn ends(locator: &mut Locator<'_>, arriving: &Tuple, observed: &Observation) -> Result<Option<Ends>> {
+    let from = locator.locate(arriving.source.ip())?;
+    let to = locator.locate(observed.tuple.destination.ip())?;
+    Ok(from.zip(to).map(|(from, to)| Ends { from, to }))
+}

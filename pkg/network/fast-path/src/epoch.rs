@@ -1,0 +1,69 @@
+//! The state that all flows depend on. Other roles start a new epoch from their own threads, through
+//! [`svcnet_netlink::forwarding`], before they report a change as applied.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use aya::maps::{Array, MapData};
+use nix::time::{ClockId, clock_gettime};
+use svcnet_netlink::forwarding::{self, Subscriber};
+
+use crate::abi::{State, StateBytes};
+use crate::view::Links;
+
+/// The programs stop forwarding this long after the last renewal, in case the agent has hung or was killed.
+const LEASE: Duration = Duration::from_secs(3);
+
+pub(crate) struct Epoch(Mutex<(State, Array<MapData, StateBytes>)>);
+
+impl Epoch {
+    pub(crate) fn new(map: Array<MapData, StateBytes>, threshold: u16) -> Arc<Self> {
+        let state = State {
+            threshold,
+            ..State::default()
+        };
+        let epoch = Arc::new(Self(Mutex::new((state, map))));
+        // New flows have the epoch 0.
+        epoch.advance();
+        forwarding::subscribe(Arc::<Self>::downgrade(&epoch));
+        epoch
+    }
+
+    /// Returns all flows to the normal path until they are verified again.
+    pub(crate) fn advance(&self) {
+        self.change(|state| state.epoch += 1);
+    }
+
+    pub(crate) fn renew(&self) {
+        let now = clock_gettime(ClockId::CLOCK_MONOTONIC).map_or(Duration::ZERO, Duration::from);
+        self.change(|state| state.expires_ns = (now + LEASE).as_nanos().try_into().unwrap_or(0));
+    }
+
+    /// Makes the programs skip their lookups.
+    pub(crate) fn expire(&self) {
+        self.change(|state| state.expires_ns = 0);
+    }
+
+    pub(crate) fn set_links(&self, links: &Links) {
+        let vxlan = links.vxlan.as_ref().map(|(_, vxlan)| (vxlan.vni, vxlan.port));
+        self.change(|state| {
+            state.underlay = links.underlay.map_or(0, |underlay| underlay.index);
+            (state.vni, state.vxlan_port) = vxlan.unwrap_or_default();
+        });
+    }
+
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        let (state, map) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        change(state);
+        // Writing an array allocates nothing. If it fails regardless, the lease expires.
+        if let Err(error) = map.set(0, state.encode(), 0) {
+            tracing::debug!(%error, "cannot update the state of the fast path");
+        }
+    }
+}
+
+impl Subscriber for Epoch {
+    fn changed(&self) {
+        self.advance();
+    }
+}

@@ -1,0 +1,167 @@
+//! Decides which flows to cache, and for how long. Pure.
+
+#[cfg(test)]
+mod tests;
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use svcnet_netlink::conntrack::{Entry, Tuple};
+
+use crate::abi::{Entrance, Exit, Flow, Macs, Observation, Usage};
+use crate::view::{Interface, Links, Location, Neighbour};
+
+/// A flow without packets leaves the cache after this time.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What conntrack knows about a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Connection {
+    pub(crate) original: Tuple,
+    pub(crate) reply: Tuple,
+    /// Whether it is open, and conntrack needs to see none of its data.
+    pub(crate) is_cacheable: bool,
+}
+
+/// The locations of the sender and the receiver of a flow's packets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Ends {
+    pub(crate) from: Location,
+    pub(crate) to: Location,
+}
+
+/// What adds the VXLAN header to a flow's packets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Encapsulation {
+    ByCache,
+    ByLink,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Renewal {
+    /// Restart the conntrack timeout, as the flow's packets would have.
+    Refresh,
+    Keep,
+    Remove,
+}
+
+impl Connection {
+    pub(crate) fn of(entry: &Entry) -> Self {
+        Self {
+            original: entry.original,
+            reply: entry.reply,
+            is_cacheable: entry.can_be_offloaded(),
+        }
+    }
+
+    /// The tuple with which an observed packet arrived. It leaves with the inverse of the other direction's.
+    pub(crate) fn arriving(&self, observed: &Observation) -> Option<Tuple> {
+        let directions = [(self.original, self.reply), (self.reply, self.original)];
+        let mut directions = directions.into_iter().filter(|_| self.is_cacheable);
+        directions.find_map(|(own, other)| (other.inverse() == observed.tuple).then_some(own))
+    }
+}
+
+/// The flow for an observed packet. `None` if its packets must take the normal path.
+pub(crate) fn flow(
+    observed: &Observation,
+    connection: &Connection,
+    ends: &Ends,
+    links: &Links,
+    encapsulation: Encapsulation,
+) -> Option<Flow> {
+    let is_pod = |end| matches!(end, Location::Pod { .. });
+    if !is_pod(ends.from) && !is_pod(ends.to) {
+        return None;
+    }
+    Some(Flow {
+        tuple: connection.arriving(observed)?,
+        entrance: entrance(ends.from, links)?,
+        exit: exit(observed, ends.to, links, encapsulation)?,
+        observed: *observed,
+    })
+}
+
+/// Packets must arrive the way that replies leave. That keeps anti-spoofing and the guard on the VXLAN port in
+/// effect.
+fn entrance(from: Location, links: &Links) -> Option<Entrance> {
+    let (link, own, neighbour, tunnel) = match from {
+        Location::Pod { link, neighbour } => (link, links.bridge?, neighbour, None),
+        Location::Direct { neighbour } => {
+            let underlay = links.underlay.filter(|_| !links.is_underlay_filtered)?;
+            (underlay.index, underlay, neighbour, None)
+        }
+        Location::Tunnel {
+            neighbour,
+            peer,
+            next_hop,
+        } => {
+            let (vxlan, settings) = links.vxlan.as_ref()?;
+            let tunnel = match (peer, settings.local, next_hop) {
+                (IpAddr::V4(peer), Some(IpAddr::V4(local)), Some(_)) if !links.is_underlay_filtered => {
+                    Some((peer, local))
+                }
+                _ => None,
+            };
+            (vxlan.index, *vxlan, neighbour, tunnel)
+        }
+    };
+    let macs = Macs {
+        destination: own.mac,
+        source: neighbour.mac,
+    };
+    Some(Entrance { link, macs, tunnel })
+}
+
+/// The observed packet must have left the way that the kernel's tables specify.
+fn exit(observed: &Observation, to: Location, links: &Links, encapsulation: Encapsulation) -> Option<Exit> {
+    let macs = |own: &Interface, neighbour: Neighbour| Macs {
+        destination: neighbour.mac,
+        source: own.mac,
+    };
+    let (exit, link, neighbour) = match to {
+        Location::Pod { link, neighbour } => (Exit::Pod(link), links.bridge?, neighbour),
+        Location::Direct { neighbour } => (Exit::Link, links.underlay?, neighbour),
+        Location::Tunnel {
+            neighbour,
+            peer,
+            next_hop,
+        } => {
+            let (vxlan, _) = links.vxlan.as_ref()?;
+            // Over IPv6 the outer UDP header needs a checksum, which the cache cannot compute.
+            match next_hop.filter(|_| encapsulation == Encapsulation::ByCache && peer.is_ipv4()) {
+                None => (Exit::Link, *vxlan, neighbour),
+                Some(next_hop) => {
+                    let header = &observed.header;
+                    if header.tunnel().1 != peer || header.inner_macs() != macs(vxlan, neighbour) {
+                        return None;
+                    }
+                    (Exit::Encapsulated, links.underlay?, next_hop)
+                }
+            }
+        }
+    };
+    let is_as_observed = observed.link == link.index
+        && observed.header.macs() == macs(&link, neighbour)
+        && observed.is_encapsulated == (exit == Exit::Encapsulated);
+    is_as_observed.then_some(exit)
+}
+
+/// `connection` is `None` if conntrack no longer has it. `idle` is the time since `before` was read.
+pub(crate) fn renewal(
+    flow: &Flow,
+    connection: Option<&Connection>,
+    (before, now): (Usage, Usage),
+    idle: Duration,
+) -> Renewal {
+    let arriving = connection.and_then(|connection| connection.arriving(&flow.observed));
+    if arriving != Some(flow.tuple) || now.is_closing {
+        Renewal::Remove
+    } else if now.packets != before.packets {
+        Renewal::Refresh
+    } else if idle < IDLE_TIMEOUT {
+        Renewal::Keep
+    } else {
+        Renewal::Remove
+    }
+}

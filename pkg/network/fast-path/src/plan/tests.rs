@@ -1,0 +1,192 @@
+use std::net::Ipv4Addr;
+
+use proptest::prelude::*;
+use svcnet_netlink::ip_protocol::TCP;
+use svcnet_netlink::link::Vxlan;
+
+use super::*;
+use crate::abi::Frame;
+
+const BRIDGE: Interface = interface(2);
+const VXLAN: Interface = interface(3);
+const UNDERLAY: Interface = interface(4);
+const NODE: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 11);
+const PEER: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 12);
+
+const fn interface(index: u8) -> Interface {
+    Interface {
+        index: index as u32,
+        mac: [index; 6],
+    }
+}
+
+fn neighbour(id: u8) -> Neighbour {
+    Neighbour {
+        address: [10, 0, 0, id].into(),
+        mac: [id; 6],
+    }
+}
+
+fn links() -> Links {
+    let settings = Vxlan {
+        vni: 1,
+        port: 8472,
+        local: Some(NODE.into()),
+        device: Some(UNDERLAY.index),
+        learning: false,
+    };
+    Links {
+        bridge: Some(BRIDGE),
+        vxlan: Some((VXLAN, settings)),
+        underlay: Some(UNDERLAY),
+        is_underlay_filtered: false,
+    }
+}
+
+fn pod() -> Location {
+    Location::Pod {
+        link: 20,
+        neighbour: neighbour(20),
+    }
+}
+
+fn remote() -> Location {
+    Location::Tunnel {
+        neighbour: neighbour(30),
+        peer: PEER.into(),
+        next_hop: Some(neighbour(40)),
+    }
+}
+
+fn tuple(source: &str, destination: &str) -> Tuple {
+    Tuple {
+        source: source.parse().unwrap(),
+        destination: destination.parse().unwrap(),
+        protocol: TCP,
+    }
+}
+
+/// From a local pod through a ClusterIP to a remote one.
+fn connection() -> Connection {
+    Connection {
+        original: tuple("10.244.1.2:4000", "10.96.0.7:80"),
+        reply: tuple("10.244.2.2:8080", "10.244.1.2:4000"),
+        is_cacheable: true,
+    }
+}
+
+fn macs(from: Interface, to: u8) -> Macs {
+    Macs {
+        destination: [to; 6],
+        source: from.mac,
+    }
+}
+
+fn request() -> Observation {
+    Observation {
+        tuple: connection().reply.inverse(),
+        link: UNDERLAY.index,
+        is_encapsulated: true,
+        header: Frame::of(macs(UNDERLAY, 40), Some(((NODE, PEER), macs(VXLAN, 30)))),
+    }
+}
+
+fn reply() -> Observation {
+    Observation {
+        tuple: connection().original.inverse(),
+        link: BRIDGE.index,
+        is_encapsulated: false,
+        header: Frame::of(macs(BRIDGE, 20), None),
+    }
+}
+
+fn plan(observed: &Observation, from: Location, to: Location, by: Encapsulation) -> Option<Flow> {
+    flow(observed, &connection(), &Ends { from, to }, &links(), by)
+}
+
+#[test]
+fn both_directions_of_a_service_connection_are_translated() {
+    let request = plan(&request(), pod(), remote(), Encapsulation::ByCache).unwrap();
+    assert_eq!(request.tuple, connection().original);
+    assert_eq!(
+        (request.entrance.link, request.entrance.macs.source),
+        (20, [20; 6])
+    );
+    assert_eq!(request.exit, Exit::Encapsulated);
+
+    let reply = plan(&reply(), remote(), pod(), Encapsulation::ByCache).unwrap();
+    assert_eq!(reply.tuple, connection().reply);
+    assert_eq!(reply.entrance.link, VXLAN.index);
+    assert_eq!(reply.entrance.tunnel, Some((PEER, NODE)));
+    assert_eq!(reply.exit, Exit::Pod(20));
+}
+
+#[test]
+fn only_one_of_the_two_observations_of_a_tunnelled_packet_counts() {
+    let inner = Observation {
+        link: VXLAN.index,
+        is_encapsulated: false,
+        header: Frame::of(macs(VXLAN, 30), None),
+        ..request()
+    };
+    let exits = |by| [request(), inner].map(|seen| plan(&seen, pod(), remote(), by).map(|flow| flow.exit));
+    assert_eq!(exits(Encapsulation::ByCache), [Some(Exit::Encapsulated), None]);
+    assert_eq!(exits(Encapsulation::ByLink), [None, Some(Exit::Link)]);
+}
+
+#[test]
+fn filters_on_the_underlay_still_see_arriving_packets() {
+    let links = Links {
+        is_underlay_filtered: true,
+        ..links()
+    };
+    let direct = Location::Direct {
+        neighbour: neighbour(40),
+    };
+    assert_eq!(entrance(remote(), &links).unwrap().tunnel, None);
+    assert_eq!(entrance(direct, &links), None);
+}
+
+#[test]
+fn transit_traffic_is_not_cached() {
+    assert_eq!(plan(&request(), remote(), remote(), Encapsulation::ByCache), None);
+}
+
+#[test]
+fn a_flow_lasts_as_long_as_its_connection_is_open_unchanged_and_in_use() {
+    let flow = plan(&request(), pod(), remote(), Encapsulation::ByCache).unwrap();
+    let (same, second) = (connection(), Duration::from_secs(1));
+    let usage = |packets, is_closing| Usage {
+        packets,
+        bytes: 0,
+        is_closing,
+    };
+    let renew = |connection, now, idle| renewal(&flow, connection, (usage(1, false), now), idle);
+    assert_eq!(
+        renew(Some(&same), usage(2, false), IDLE_TIMEOUT),
+        Renewal::Refresh
+    );
+    assert_eq!(renew(Some(&same), usage(1, false), second), Renewal::Keep);
+    assert_eq!(renew(Some(&same), usage(1, false), IDLE_TIMEOUT), Renewal::Remove);
+    assert_eq!(renew(Some(&same), usage(2, true), second), Renewal::Remove);
+
+    let (mut closed, mut other_endpoint, mut direct) = (same, same, same);
+    closed.is_cacheable = false;
+    other_endpoint.reply.source.set_port(8081);
+    direct.original = same.reply.inverse();
+    for connection in [None, Some(&closed), Some(&other_endpoint), Some(&direct)] {
+        assert_eq!(renew(connection, usage(2, false), second), Renewal::Remove);
+    }
+}
+
+proptest! {
+    /// The bytes are the Ethernet addresses, and the destination of the outer header.
+    #[test]
+    fn a_packet_that_left_another_way_is_not_cached(
+        byte in prop_oneof![2..14_usize, 32..36_usize, 52..64_usize], change in 1..=255_u8,
+    ) {
+        let mut observed = request();
+        observed.header.0[byte] ^= change;
+        prop_assert_eq!(plan(&observed, pod(), remote(), Encapsulation::ByCache), None);
+    }
+}

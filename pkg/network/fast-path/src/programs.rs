@@ -1,0 +1,223 @@
+//! Loads and attaches the programs, and accesses their maps.
+//!
+//! From Linux 6.6 on they attach with tcx, and detach when the process exits. Older kernels need filters of a
+//! `clsact` qdisc, which outlive a killed process.
+
+use std::collections::HashMap;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use aya::maps::{self, Array, Map, MapData, MapError, RingBuf};
+use aya::programs::tc::{self, NlOptions, SchedClassifierLink, TcAttachOptions};
+use aya::programs::{LinkOrder, SchedClassifier, TcAttachType};
+use aya::util::KernelVersion;
+use aya::{Ebpf, EbpfLoader, VerifierLogLevel};
+use svcnet_netlink::conntrack::Tuple;
+use svcnet_netlink::link::Link;
+use svcnet_netlink::{Rtnl, rt};
+
+use crate::abi::{Flow, FlowBytes, Observation, TupleBytes, Usage, encode_tuple, port_slot};
+use crate::epoch::Epoch;
+use crate::view::FILTER_PRIORITY;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Program {
+    /// On ingress.
+    Forward,
+    /// On egress.
+    Observe,
+}
+
+pub(crate) struct Programs {
+    ebpf: Ebpf,
+    has_tcx: bool,
+    /// By link. Dropping a value detaches its program.
+    attached: HashMap<(u32, Program), SchedClassifierLink>,
+    flows: maps::HashMap<MapData, TupleBytes, FlowBytes>,
+    exits: maps::HashMap<MapData, TupleBytes, TupleBytes>,
+    /// The number of flows in each slot.
+    ports: Array<MapData, u32>,
+}
+
+/// The observations that the programs report.
+pub(crate) struct Observations(RingBuf<MapData>);
+
+impl Program {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Forward => "svcnet_forward",
+            Self::Observe => "svcnet_observe",
+        }
+    }
+
+    fn of(self, ebpf: &mut Ebpf) -> Result<&mut SchedClassifier> {
+        let program = ebpf.program_mut(self.name());
+        Ok(program
+            .with_context(|| format!("no program {}", self.name()))?
+            .try_into()?)
+    }
+}
+
+impl Programs {
+    pub(crate) fn load(capacity: u32, threshold: u16) -> Result<(Self, Observations, Arc<Epoch>)> {
+        let mut ebpf = EbpfLoader::new()
+            .btf(None)
+            .verifier_log_level(VerifierLogLevel::DISABLE)
+            .map_max_entries("svcnet_flows", capacity)
+            .map_max_entries("svcnet_exits", capacity)
+            .load(aya::include_bytes_aligned!("../bpf/flow_cache.o"))
+            .context("create the eBPF maps")?;
+        // The loader has parsed the kernel's BTF, which takes megabytes.
+        svcnet_netlink::memory::trim_heap();
+        for program in [Program::Forward, Program::Observe] {
+            let loaded = program.of(&mut ebpf)?.load();
+            loaded.with_context(|| format!("load the eBPF program {}", program.name()))?;
+        }
+
+        let mut map =
+            |name: &str| -> Result<Map> { ebpf.take_map(name).with_context(|| format!("no map {name}")) };
+        let epoch = Epoch::new(map("svcnet_state")?.try_into()?, threshold);
+        let observations = Observations(map("svcnet_events")?.try_into()?);
+        let programs = Self {
+            flows: map("svcnet_flows")?.try_into()?,
+            exits: map("svcnet_exits")?.try_into()?,
+            ports: map("svcnet_ports")?.try_into()?,
+            ebpf,
+            has_tcx: KernelVersion::current().is_ok_and(|version| version >= KernelVersion::new(6, 6, 0)),
+            attached: HashMap::new(),
+        };
+        Ok((programs, observations, epoch))
+    }
+
+    /// Attaches a program, unless it is attached.
+    pub(crate) fn attach(&mut self, rt: &mut Rtnl, program: Program, link: u32) -> Result<()> {
+        if self.attached.contains_key(&(link, program)) {
+            return Ok(());
+        }
+        let Some(Link { name, .. }) = rt.link_at(link)? else {
+            return Ok(());
+        };
+        match self.attach_to(rt, program, link, &name) {
+            // The pod was deleted meanwhile.
+            Err(_) if rt.link_at(link)?.is_none() => Ok(()),
+            result => result,
+        }
+    }
+
+    fn attach_to(&mut self, rt: &mut Rtnl, program: Program, link: u32, name: &str) -> Result<()> {
+        let options = if self.has_tcx {
+            TcAttachOptions::TcxOrder(LinkOrder::last())
+        } else {
+            let qdiscs = rt.qdiscs(link)?;
+            let has = |kind| qdiscs.iter().any(|qdisc| qdisc.kind == kind);
+            // It occupies the place of `clsact`, and has no egress hook. The link's flows take the normal path.
+            if has("ingress") {
+                return Ok(());
+            }
+            if !has("clsact") {
+                tc::qdisc_add_clsact(name).with_context(|| format!("add the qdisc clsact to {name}"))?;
+            }
+            TcAttachOptions::Netlink(NlOptions {
+                priority: FILTER_PRIORITY,
+                ..NlOptions::default()
+            })
+        };
+        let direction = match program {
+            Program::Forward => TcAttachType::Ingress,
+            Program::Observe => TcAttachType::Egress,
+        };
+        let classifier = program.of(&mut self.ebpf)?;
+        let id = classifier.attach_with_options(name, direction, options);
+        let id = id.with_context(|| format!("attach {} to {name}", program.name()))?;
+        self.attached.insert((link, program), classifier.take_link(id)?);
+        Ok(())
+    }
+
+    /// Detaches the programs that `is_needed` rejects.
+    pub(crate) fn retain(&mut self, mut is_needed: impl FnMut(u32, Program) -> bool) {
+        self.attached
+            .retain(|(link, program), _| is_needed(*link, *program));
+    }
+
+    /// Inserts a flow that cannot be verified yet. It already records the end of its connection.
+    pub(crate) fn insert(&mut self, flow: &Flow) -> Result<(), MapError> {
+        self.flows.insert(encode_tuple(&flow.tuple), flow.encode(), 0)?;
+        self.count(flow, 1)
+    }
+
+    /// Lets the next packet on the normal path verify an inserted flow.
+    pub(crate) fn enable(&mut self, flow: &Flow) -> Result<(), MapError> {
+        let (leaving, arriving) = (encode_tuple(&flow.observed.tuple), encode_tuple(&flow.tuple));
+        self.exits.insert(leaving, arriving, 0)
+    }
+
+    pub(crate) fn remove(&mut self, flow: &Flow) {
+        // Deleting fails only for a missing key.
+        _ = self.flows.remove(&encode_tuple(&flow.tuple));
+        _ = self.exits.remove(&encode_tuple(&flow.observed.tuple));
+        // A count that is too high only costs speed.
+        _ = self.count(flow, -1);
+    }
+
+    fn count(&mut self, flow: &Flow, change: i32) -> Result<(), MapError> {
+        let slot = port_slot(&flow.tuple);
+        let count = self.ports.get(&slot, 0)?;
+        self.ports.set(slot, count.saturating_add_signed(change), 0)
+    }
+
+    pub(crate) fn usage(&self, tuple: &Tuple) -> Option<Usage> {
+        let bytes = self.flows.get(&encode_tuple(tuple), 0).ok()?;
+        Some(Usage::decode(&bytes))
+    }
+}
+
+impl Drop for Programs {
+    fn drop(&mut self) {
+        if !self.has_tcx {
+            // Also deletes the qdiscs, which detaching would leave.
+            _ = Rtnl::open().and_then(|mut rt| remove_filters(&mut rt));
+        }
+    }
+}
+
+impl Iterator for Observations {
+    type Item = Observation;
+
+    fn next(&mut self) -> Option<Observation> {
+        self.0.next().map(|bytes| Observation::decode(&bytes))
+    }
+}
+
+impl AsFd for Observations {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
+
+/// The links that have filters of the fast path.
+pub fn links_with_filters(rt: &mut Rtnl) -> Result<Vec<Link>, rt::Error> {
+    let mut found = Vec::new();
+    for index in rt.links_with_clsact()? {
+        let filters = rt.traffic_filters(index)?;
+        if filters.iter().any(|filter| filter.priority == FILTER_PRIORITY) {
+            found.extend(rt.link_at(index)?);
+        }
+    }
+    Ok(found)
+}
+
+/// Removes the filters that a killed agent left, and their qdiscs unless other programs use them.
+pub fn remove_filters(rt: &mut Rtnl) -> Result<(), rt::Error> {
+    for Link { index, .. } in links_with_filters(rt)? {
+        let filters = rt.traffic_filters(index)?;
+        if filters.iter().all(|filter| filter.priority == FILTER_PRIORITY) {
+            rt.delete_clsact(index)?;
+            continue;
+        }
+        for filter in filters.iter().filter(|filter| filter.priority == FILTER_PRIORITY) {
+            rt.delete_traffic_filter(index, *filter)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,131 @@
+//! Starts the cache, tests it, and reports its state.
+
+use std::convert::Infallible;
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use svcnet_runtime::feature::{Feature, Problem, ProblemId};
+use svcnet_runtime::task::spawn_blocking;
+use svcnet_runtime::{Context, Health};
+use tokio::sync::{oneshot, watch};
+use tokio_util::sync::CancellationToken;
+
+use crate::inspect::Inspector;
+use crate::self_test::{self, Outcome};
+use crate::worker::{SharedCache, Worker};
+use crate::{Config, ROLE};
+
+/// The first and the longest interval between self-tests without a result.
+const TEST_INTERVALS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(60)];
+const REMEDY: &str = "remove --fast-path; it needs Linux 5.13 or later with eBPF, CAP_BPF and CAP_NET_ADMIN, \
+    and a network that passes VXLAN datagrams without a UDP checksum";
+
+pub struct FastPath {
+    config: Config,
+    node: String,
+    health: Health,
+    shutdown: CancellationToken,
+    cache: SharedCache,
+}
+
+impl FastPath {
+    pub fn new(config: Config, ctx: &Context) -> Self {
+        Self {
+            config,
+            node: ctx.node_name.clone(),
+            health: ctx.health.clone(),
+            shutdown: ctx.shutdown.clone(),
+            cache: SharedCache::default(),
+        }
+    }
+
+    pub fn inspector(&self) -> Inspector {
+        Inspector(self.cache.clone())
+    }
+
+    /// Runs until shutdown. A failure only disables the fast path.
+    pub async fn run(self) -> Result<(), Infallible> {
+        if let Err(error) = self.serve().await {
+            let error = format!("{error:#}");
+            tracing::warn!(error, "running without the fast path");
+            self.report_failure(&error);
+            self.shutdown.cancelled().await;
+        }
+        Ok(())
+    }
+
+    async fn serve(&self) -> Result<()> {
+        let (stop, stopped) = UnixStream::pair()?;
+        let (failures, failure) = watch::channel(None);
+        let (result, mut ended) = oneshot::channel();
+        let (config, cache) = (self.config.clone(), self.cache.clone());
+        let worker = spawn_blocking(move || Worker::open(&config, cache)).await??;
+        let work = move || {
+            _ = result.send(worker.run(&stopped, |failure| {
+                match &failure {
+                    Some(error) => tracing::warn!(error, "the fast path is suspended"),
+                    None => tracing::info!("the fast path has resumed"),
+                }
+                failures.send_replace(failure);
+            }));
+        };
+        std::thread::Builder::new().name(ROLE.into()).spawn(work)?;
+
+        let result = tokio::select! {
+            result = &mut ended => return result.context("the worker panicked")?,
+            result = self.supervise(failure) => result,
+            () = self.shutdown.cancelled() => Ok(()),
+        };
+        // The programs must be detached before a keeper inherits their descriptors.
+        drop(stop);
+        _ = ended.await;
+        result
+    }
+
+    /// Repeats the self-test until it has a result, and reports the state. Returns only if the test fails.
+    async fn supervise(&self, mut failure: watch::Receiver<Option<String>>) -> Result<()> {
+        let [mut interval, longest] = TEST_INTERVALS;
+        let mut outcome = Outcome::NoPeer;
+        loop {
+            match (&*failure.borrow_and_update(), &outcome) {
+                (_, Outcome::Failed(why)) => bail!("the self-test failed: {why}"),
+                (Some(error), _) => self.report_failure(error),
+                (None, outcome) => self.report(outcome),
+            }
+
+            tokio::select! {
+                Ok(()) = failure.changed() => continue,
+                () = tokio::time::sleep(interval), if !matches!(outcome, Outcome::Passed(_)) => {}
+                else => return std::future::pending().await,
+            }
+            interval = longest.min(interval * 2);
+            let source = self.config.probe_source.borrow().clone().unwrap_or_default();
+            let (cache, shutdown) = (self.cache.clone(), self.shutdown.clone());
+            outcome = spawn_blocking(move || self_test::run(&cache, &source, &shutdown)).await?;
+            tracing::debug!(?outcome, "ran the self-test");
+        }
+    }
+
+    fn report(&self, outcome: &Outcome) {
+        let details = match outcome {
+            Outcome::Passed(peer) => format!(", and encapsulates their packets (tested with {peer})"),
+            Outcome::Inconclusive(why) => {
+                format!(", but leaves encapsulation to the kernel until a self-test is possible ({why})")
+            }
+            Outcome::NoPeer | Outcome::Failed(_) => String::new(),
+        };
+        let state = format!("Fast path: {} caches busy connections{details}", self.node);
+        Feature::new(vec![state], Vec::new()).report(&self.health, ROLE);
+    }
+
+    fn report_failure(&self, error: &str) {
+        let problem = Problem::new(
+            ProblemId::FastPathUnavailable,
+            ("Node", &self.node),
+            error.into(),
+            REMEDY,
+        );
+        Feature::new(Vec::new(), vec![problem]).report(&self.health, ROLE);
+    }
+}

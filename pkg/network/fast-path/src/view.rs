@@ -1,0 +1,204 @@
+//! Reads from the kernel where the ends of a flow are.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use svcnet_api::wellknown::{BRIDGE_NAME, OWN_LINKS, VXLAN_NAME};
+use svcnet_netlink::fib::{self, Lookup};
+use svcnet_netlink::link::{Kind, Link, Mac, Vxlan};
+use svcnet_netlink::underlay::{self, Choice};
+use svcnet_netlink::{Rtnl, rt};
+
+/// Identifies svcnet's filters: "sv" in ASCII.
+pub(crate) const FILTER_PRIORITY: u16 = 0x7376;
+
+/// The links that flows use, besides those of pods.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Links {
+    pub(crate) bridge: Option<Interface>,
+    pub(crate) vxlan: Option<(Interface, Vxlan)>,
+    /// `None` unless it is an Ethernet link.
+    pub(crate) underlay: Option<Interface>,
+    /// Whether another program filters or shapes the packets that arrive on the underlay. The cache would
+    /// bypass that.
+    pub(crate) is_underlay_filtered: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Interface {
+    pub(crate) index: u32,
+    pub(crate) mac: Mac,
+}
+
+/// How the node reaches an address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Location {
+    /// A pod of this node, behind this port of the bridge.
+    Pod { link: u32, neighbour: Neighbour },
+    Tunnel {
+        /// The peer's VXLAN link.
+        neighbour: Neighbour,
+        peer: IpAddr,
+        /// The next hop to the peer, if that is on the underlay.
+        next_hop: Option<Neighbour>,
+    },
+    /// A pod of another node, which is routed over the underlay.
+    Direct { neighbour: Neighbour },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Neighbour {
+    pub(crate) address: IpAddr,
+    pub(crate) mac: Mac,
+}
+
+impl Location {
+    /// The addresses of the neighbour entries that it depends on.
+    pub(crate) fn neighbours(&self) -> impl Iterator<Item = IpAddr> {
+        let (first, second) = match *self {
+            Self::Pod { neighbour, .. } | Self::Direct { neighbour } => (neighbour, None),
+            Self::Tunnel {
+                neighbour, next_hop, ..
+            } => (neighbour, next_hop),
+        };
+        std::iter::once(first).chain(second).map(|hop| hop.address)
+    }
+}
+
+impl Interface {
+    fn of(link: &Link) -> Option<Self> {
+        Some(Self {
+            index: link.index,
+            mac: link.mac.filter(|_| !link.loopback && !link.no_arp)?,
+        })
+    }
+}
+
+impl Links {
+    /// The VXLAN link, if the cache can do its encapsulation.
+    pub(crate) fn encapsulating(&self) -> Option<Interface> {
+        let (interface, vxlan) = self.underlay.and(self.vxlan.as_ref())?;
+        vxlan
+            .local
+            .is_some_and(|local| local.is_ipv4())
+            .then_some(*interface)
+    }
+
+    pub(crate) fn read(rt: &mut Rtnl, choice: &Choice) -> Result<Self, rt::Error> {
+        let underlay = match underlay::find(rt, choice, &OWN_LINKS)? {
+            Ok(underlay) => rt.link_at(underlay.link)?.as_ref().and_then(Interface::of),
+            Err(_) => None,
+        };
+        let vxlan = rt.link(VXLAN_NAME)?.and_then(|link| match &link.kind {
+            Kind::Vxlan(settings) => Some((Interface::of(&link)?, settings.clone())),
+            _ => None,
+        });
+        let filters = match underlay {
+            Some(underlay) => rt.traffic_filters(underlay.index)?,
+            None => Vec::new(),
+        };
+        Ok(Self {
+            bridge: rt.link(BRIDGE_NAME)?.as_ref().and_then(Interface::of),
+            vxlan,
+            underlay,
+            is_underlay_filtered: filters
+                .iter()
+                .any(|filter| filter.is_ingress && filter.priority != FILTER_PRIORITY),
+        })
+    }
+}
+
+/// Looks up locations, each only once. It lives for one batch of work.
+pub(crate) struct Locator<'a> {
+    rt: &'a mut Rtnl,
+    links: &'a Links,
+    pods: &'a [IpNet],
+    known: HashMap<IpAddr, Option<Location>>,
+}
+
+impl<'a> Locator<'a> {
+    pub(crate) fn new(rt: &'a mut Rtnl, links: &'a Links, pods: &'a [IpNet]) -> Self {
+        Self {
+            rt,
+            links,
+            pods,
+            known: HashMap::new(),
+        }
+    }
+
+    /// `None` for addresses whose packets must take the normal path.
+    pub(crate) fn locate(&mut self, address: IpAddr) -> Result<Option<Location>, rt::Error> {
+        if let Some(known) = self.known.get(&address) {
+            return Ok(*known);
+        }
+        let location = match self.read(address) {
+            Err(error) if error.is_gone() => None,
+            other => other?,
+        };
+        self.known.insert(address, location);
+        Ok(location)
+    }
+
+    fn read(&mut self, address: IpAddr) -> Result<Option<Location>, rt::Error> {
+        if !self.pods.iter().any(|pods| pods.contains(&address)) {
+            return Ok(None);
+        }
+        let Some((link, neighbour)) = self.next_hop(address)? else {
+            return Ok(None);
+        };
+
+        let Links {
+            bridge,
+            vxlan,
+            underlay,
+            ..
+        } = self.links;
+        let is = |interface: Option<Interface>, link| interface.is_some_and(|known| known.index == link);
+        if is(*bridge, link) {
+            let Some(port) = self.rt.bridge_port(link, neighbour.mac)? else {
+                return Ok(None);
+            };
+            let is_cacheable = neighbour.address == address && self.is_plain_pod_link(port)?;
+            Ok(is_cacheable.then_some(Location::Pod {
+                link: port,
+                neighbour,
+            }))
+        } else if is(vxlan.as_ref().map(|(interface, _)| *interface), link) {
+            let Some(peer) = self.rt.tunnel_endpoint(link, neighbour.mac)? else {
+                return Ok(None);
+            };
+            let next_hop = self.next_hop(peer)?.filter(|(link, _)| is(*underlay, *link));
+            Ok(Some(Location::Tunnel {
+                neighbour,
+                peer,
+                next_hop: next_hop.map(|(_, neighbour)| neighbour),
+            }))
+        } else {
+            Ok(is(*underlay, link).then_some(Location::Direct { neighbour }))
+        }
+    }
+
+    /// The outgoing link and the resolved next hop of an address.
+    fn next_hop(&mut self, to: IpAddr) -> Result<Option<(u32, Neighbour)>, rt::Error> {
+        let hop = match self.rt.fib_lookup(&fib::Flow::to(to))? {
+            Lookup::Found(hop) if !hop.local => hop,
+            _ => return Ok(None),
+        };
+        let address = hop.gateway.unwrap_or(to);
+        let mac = self.rt.neighbour_mac(hop.link, address)?;
+        Ok(mac.map(|mac| (hop.link, Neighbour { address, mac })))
+    }
+
+    /// Whether a link leads into another namespace, without bandwidth limits or filters of other programs.
+    fn is_plain_pod_link(&mut self, index: u32) -> Result<bool, rt::Error> {
+        let is_pod = |link: Link| link.kind == Kind::Veth && link.peer_netns.is_some() && link.lower_up;
+        if !self.rt.link_at(index)?.is_some_and(is_pod) {
+            return Ok(false);
+        }
+        let (qdiscs, filters) = (self.rt.qdiscs(index)?, self.rt.traffic_filters(index)?);
+        let mut kinds = qdiscs.iter().map(|qdisc| qdisc.kind.as_str());
+        Ok(kinds.all(|kind| ["noqueue", "clsact"].contains(&kind))
+            && filters.iter().all(|filter| filter.priority == FILTER_PRIORITY))
+    }
+}

@@ -1,0 +1,179 @@
+//! The thread that maintains the cache. It has no timer while the cache is empty.
+
+use std::os::fd::AsFd as _;
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use svcnet_netlink::changes::{ChangeListener, Notification, Topic};
+use svcnet_netlink::monitor::{ChangeKind, Event, Group};
+
+use crate::Config;
+use crate::cache::Cache;
+use crate::programs::Observations;
+
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+/// Packets that pass conntrack just before a flow takes over leave state there, which a renewal resets.
+const FIRST_RENEWAL: Duration = Duration::from_millis(100);
+/// Well below conntrack's shortened TCP timeouts, which are five minutes by default.
+const RESTORE_INTERVAL: Duration = Duration::from_secs(60);
+/// The number of observations per batch, and the pause after it. They bound the CPU time that a pod with many
+/// busy connections can cause.
+const BATCH_MAX: usize = 64;
+const BATCH_PAUSE: Duration = Duration::from_millis(25);
+/// Changes to links and routes come in bursts.
+const RELOCATION_DELAY: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// The cache, while the fast path is running.
+#[derive(Clone, Default)]
+pub(crate) struct SharedCache(Arc<Mutex<Option<Cache>>>);
+
+pub(crate) struct Worker {
+    cache: SharedCache,
+    observations: Observations,
+    changes: ChangeListener,
+    timers: Timers,
+}
+
+#[derive(Default)]
+struct Timers {
+    renew: Option<Instant>,
+    relocate: Option<Instant>,
+    restore: Option<Instant>,
+    /// The end of the pause after a batch.
+    admit: Option<Instant>,
+}
+
+impl SharedCache {
+    /// Blocks during a renewal.
+    pub(crate) fn with<T>(&self, access: impl FnOnce(&mut Cache) -> T) -> Option<T> {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .as_mut()
+            .map(access)
+    }
+
+    fn set(&self, cache: Option<Cache>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = cache;
+    }
+}
+
+impl Worker {
+    pub(crate) fn open(config: &Config, shared: SharedCache) -> Result<Self> {
+        let groups = [Group::Link, Group::Address, Group::Route, Group::Neighbour].map(Topic::Of);
+        let changes = ChangeListener::open(&[&groups[..], &[Topic::Rules, Topic::TrafficControl]].concat())?;
+        let (cache, observations) = Cache::open(config)?;
+        shared.set(Some(cache));
+        Ok(Self {
+            cache: shared,
+            observations,
+            changes,
+            timers: Timers::default(),
+        })
+    }
+
+    /// Runs until the other end of `stop` is closed. Calls `report` whenever a failure begins or ends.
+    pub(crate) fn run(mut self, stop: &UnixStream, report: impl Fn(Option<String>)) -> Result<()> {
+        let (shared, mut has_failed) = (self.cache.clone(), false);
+        while self.wait(stop)? {
+            let now = Instant::now();
+            let result = shared.with(|cache| {
+                let result = self.step(cache, now);
+                if result.is_err() {
+                    // What the flows depend on is unknown.
+                    cache.remove_where(|_| true);
+                    (self.timers.relocate, self.timers.admit) =
+                        (Some(now + RETRY_DELAY), Some(now + RETRY_DELAY));
+                }
+                metrics::gauge!("svcnet_fast_path_flows").set(cache.flows().len() as f64);
+                result
+            });
+            match result.unwrap_or(Ok(())) {
+                Err(error) if !std::mem::replace(&mut has_failed, true) => report(Some(format!("{error:#}"))),
+                Ok(()) if self.timers.relocate.is_none() && std::mem::take(&mut has_failed) => report(None),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for work. Returns false to stop.
+    fn wait(&self, stop: &UnixStream) -> Result<bool> {
+        let Timers {
+            renew,
+            relocate,
+            restore,
+            admit,
+        } = self.timers;
+        let next = [renew, relocate, restore, admit].into_iter().flatten().min();
+        // `poll` rounds down to milliseconds.
+        let left = next.map(|next| next.saturating_duration_since(Instant::now()) + Duration::from_millis(1));
+        let timeout = left.map_or(Ok(PollTimeout::NONE), PollTimeout::try_from)?;
+
+        let all = [stop.as_fd(), self.changes.as_fd(), self.observations.as_fd()];
+        let mut all = all.map(|descriptor| PollFd::new(descriptor, PollFlags::POLLIN));
+        let count = if admit.is_some() { 2 } else { 3 };
+        match poll(&mut all[..count], timeout) {
+            Ok(_) | Err(Errno::EINTR) => Ok(all[0].any() != Some(true)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn step(&mut self, cache: &mut Cache, now: Instant) -> Result<()> {
+        let is_due = |timer: &mut Option<Instant>| timer.take_if(|at| *at <= now).is_some();
+        let timers = &mut self.timers;
+        let mut has_changed = false;
+        for notification in self.changes.drain()? {
+            has_changed |= affects_flows(cache, &notification);
+        }
+        if has_changed {
+            cache.epoch().advance();
+            timers.relocate.get_or_insert(now + RELOCATION_DELAY);
+        }
+        if is_due(&mut timers.relocate) {
+            cache.relocate()?;
+        }
+
+        if is_due(&mut timers.admit) || timers.admit.is_none() {
+            let batch: Vec<_> = self.observations.by_ref().take(BATCH_MAX).collect();
+            timers.admit = (!batch.is_empty()).then_some(now + BATCH_PAUSE);
+            if cache.admit(&batch)? > 0 && timers.renew.is_none() {
+                timers.renew = Some(now + FIRST_RENEWAL);
+            }
+        }
+
+        if is_due(&mut timers.renew) {
+            cache.renew()?;
+            timers.renew = (cache.flows().len() > 0).then_some(now + RENEWAL_INTERVAL);
+        }
+        if is_due(&mut timers.restore) {
+            cache.restore_timeouts()?;
+        }
+        if cache.has_returned_connections() {
+            timers.restore.get_or_insert(now + RESTORE_INTERVAL);
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        self.cache.set(None);
+    }
+}
+
+fn affects_flows(cache: &mut Cache, notification: &Notification) -> bool {
+    match notification {
+        Notification::Event(Event::Neighbour(_, _, address, _)) => cache.uses_neighbour(*address),
+        Notification::Event(Event::Link(ChangeKind::Deleted, link)) => {
+            cache.forget_link(link.index);
+            true
+        }
+        _ => true,
+    }
+}
