@@ -15,6 +15,9 @@ RELEASES = ("b11d89b", "f3e1f0b", "4684365")
 DIFFERENTIAL_MINUTES = os.environ.get("SVCNET_DIFFERENTIAL_MINUTES", "30")
 SYSTEMD_STEPS = os.environ.get("SVCNET_SYSTEMD_STEPS", "")
 
+# The lab tests of Services, policies and the overlay.
+FAST_PATH_TESTS = "binary_id(/^svcnet-e2e::(services|policy|vantage|cni)$/) | test(deleted_objects_come_back)"
+
 
 def script(name: str, command: str, minutes: float, *programs: str, settings: tuple[str, ...] = ()) -> Suite:
     """A suite that needs no test program of the debug build."""
@@ -52,6 +55,9 @@ SUITES = (
     tests("vm-ipvs-beside", "test/vm/run --timeout 1200 ipvs-beside", 30),
     tests("vm-vantage", "test/vm/run --memory 1536 --timeout 3000 vantage", 60),
     tests("vm-wireguard", "test/vm/run --memory 1536 --timeout 1600 wireguard", 40),
+    tests("vm-fast-path", "test/vm/run --memory 1536 --timeout 3000 fast-path", 60),
+    script("vm-pair", "test/vm/pair", 40),
+    tests("fast-path", f"env SVCNET_E2E_FAST_PATH=1 test/run -E {shlex.quote(FAST_PATH_TESTS)}", 45),
     script("vm-systemd", f"test/vm/systemd {SYSTEMD_STEPS}", 120, settings=("SVCNET_SYSTEMD_STEPS",)),
     tests("large-dashboard", "test/run --run-ignored only a_large_cluster_is_drawn", 30),
     soak("faults", 90, "SVCNET_FAULT_", is_concurrent=False),

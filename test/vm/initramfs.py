@@ -24,6 +24,7 @@ MODULES = (
     "kernel/drivers/net/macvlan.ko",
     "kernel/drivers/net/tun.ko",
     "kernel/drivers/net/veth.ko",
+    "kernel/drivers/net/virtio_net.ko",
     "kernel/drivers/net/vxlan",
     "kernel/drivers/net/wireguard",
     "kernel/drivers/virtio/virtio_pci.ko",

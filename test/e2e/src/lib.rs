@@ -169,6 +169,16 @@ pub fn proxy_mode() -> Option<String> {
         .filter(|mode| !mode.is_empty())
 }
 
+/// With `SVCNET_E2E_FAST_PATH=1`, labs cache every connection from its first packet on, unless a test decides.
+fn fast_path_args(given: &[&str]) -> &'static [&'static str] {
+    let is_wanted = std::env::var_os("SVCNET_E2E_FAST_PATH").is_some_and(|value| value == "1");
+    if is_wanted && !given.iter().any(|arg| arg.contains("--fast-path")) {
+        &["--agent-arg=--fast-path", "--agent-arg=--fast-path-threshold=1"]
+    } else {
+        &[]
+    }
+}
+
 impl Lab {
     /// Brings up a lab with a unique name; `args` are additional arguments to `svcnet lab up`.
     ///
@@ -218,7 +228,8 @@ impl Lab {
         };
         let up = run(Command::new(binary())
             .args(["lab", "up", "--name", &lab.name])
-            .args(args));
+            .args(args)
+            .args(fast_path_args(args)));
         assert!(up.ok, "lab up failed: {}\n{}", up.out, up.err);
         lab
     }

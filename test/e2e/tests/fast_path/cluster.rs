@@ -1,0 +1,167 @@
+//! A lab with the fast path: the pods `visitor` and `near` on n1, and `far` on n2. `near` and `far` are echo
+//! servers, each with a Service of the same name.
+
+use std::net::{IpAddr, SocketAddr};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::json;
+use socket2::Type;
+use svcnet_e2e::{Lab, until};
+use svcnet_netlink::netns::NetNs;
+
+use crate::traffic::{self, Client, PORT};
+
+/// The Services' port, which differs from the pods'.
+pub(crate) const SERVICE_PORT: u16 = 70;
+const NODES: [&str; 2] = ["n1", "n2"];
+/// The round trips of one sample.
+const TRIPS: u64 = 100;
+
+pub(crate) struct Cluster {
+    pub(crate) lab: Lab,
+}
+
+impl Cluster {
+    pub(crate) fn up(args: &[&str]) -> Self {
+        Self::up_with(args, |_| {})
+    }
+
+    /// `prepare` runs before the pods start.
+    pub(crate) fn up_with(args: &[&str], prepare: impl FnOnce(&Lab)) -> Self {
+        // Emulated machines do not reach the default threshold.
+        let always = [
+            "--nodes=2",
+            "--agent-arg=--fast-path",
+            "--agent-arg=--fast-path-threshold=4",
+        ];
+        let lab = Lab::up(&[&always, args].concat());
+        prepare(&lab);
+        for (pod, node) in [("visitor", "n1"), ("near", "n1"), ("far", "n2")] {
+            lab.pod_with(pod, node, &format!("app={pod}"), &[]);
+        }
+
+        let cluster = Self { lab };
+        let services = ["near", "far"].map(|name| {
+            traffic::serve(&cluster.netns(name));
+            let ports = ["TCP", "UDP"].map(|protocol| {
+                json!({"name": protocol.to_lowercase(), "protocol": protocol, "port": SERVICE_PORT, "targetPort": PORT})
+            });
+            let spec = json!({"selector": {"app": name}, "ports": ports, "ipFamilyPolicy": "PreferDualStack"});
+            json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec})
+        });
+        cluster
+            .lab
+            .apply(&json!({"apiVersion": "v1", "kind": "List", "items": services}).to_string());
+        cluster
+    }
+
+    pub(crate) fn netns(&self, member: &str) -> NetNs {
+        NetNs::open(&self.lab.namespace(member)).unwrap()
+    }
+
+    /// The addresses of a pod's echo server, IPv4 first.
+    pub(crate) fn pod(&self, name: &str) -> Vec<SocketAddr> {
+        self.addresses(&format!("pod/{name}"), "{.status.podIPs[*].ip}", PORT)
+    }
+
+    pub(crate) fn service(&self, name: &str) -> Vec<SocketAddr> {
+        self.addresses(&format!("svc/{name}"), "{.spec.clusterIPs[*]}", SERVICE_PORT)
+    }
+
+    fn addresses(&self, object: &str, path: &str, port: u16) -> Vec<SocketAddr> {
+        let text = until("the object has addresses", || self.lab.value(object, path));
+        let addresses = text.split(' ').map(|ip| ip.parse::<IpAddr>().unwrap());
+        addresses.map(|ip| (ip, port).into()).collect()
+    }
+
+    /// Connects from `visitor`.
+    #[track_caller]
+    pub(crate) fn connect(&self, kind: Type, to: SocketAddr) -> Client {
+        let visitor = self.netns("visitor");
+        until(&format!("{to} responds"), || {
+            Client::try_connect(&visitor, kind, to)
+        })
+    }
+
+    #[track_caller]
+    pub(crate) fn cached(&self, kind: Type, to: SocketAddr) -> Client {
+        let client = self.connect(kind, to);
+        self.until_cached(&client);
+        client
+    }
+
+    #[track_caller]
+    pub(crate) fn until_cached(&self, client: &Client) {
+        until(&format!("{client:?} is cached"), || {
+            self.is_cached(client).then_some(())
+        });
+    }
+
+    /// Whether both directions are cached on both nodes.
+    #[track_caller]
+    pub(crate) fn is_cached(&self, client: &Client) -> bool {
+        self.passes_per_trip(client) == [0, 0]
+    }
+
+    /// How often the packets of a round trip pass each node's bridge, rounded: twice without the cache, or four
+    /// times between pods of one node.
+    #[track_caller]
+    pub(crate) fn passes_per_trip(&self, client: &Client) -> [u64; 2] {
+        let passes = self.bridged(|| (0..TRIPS).for_each(|_| client.echo(b"ping")));
+        passes.map(|passes| (passes + TRIPS / 2) / TRIPS)
+    }
+
+    /// The packets that pass each node's bridge during some work.
+    pub(crate) fn bridged(&self, work: impl FnOnce()) -> [u64; 2] {
+        let before = NODES.map(|node| self.packets(node, "svcnet0"));
+        work();
+        [0, 1].map(|node| self.packets(NODES[node], "svcnet0") - before[node])
+    }
+
+    /// The packets that a link has received and sent.
+    pub(crate) fn packets(&self, member: &str, link: &str) -> u64 {
+        let links = self.read(member, "/proc/thread-self/net/dev");
+        let (_, counters) = links.split_once(&format!("{link}:")).unwrap();
+        let counters: Vec<u64> = counters
+            .split_whitespace()
+            .map_while(|word| word.parse().ok())
+            .collect();
+        counters[1] + counters[9]
+    }
+
+    pub(crate) fn read(&self, member: &str, path: &str) -> String {
+        self.netns(member)
+            .run(|| std::fs::read_to_string(path))
+            .unwrap()
+            .unwrap()
+    }
+
+    #[track_caller]
+    pub(crate) fn shell(&self, member: &str, line: &str) -> String {
+        self.lab.exec(member, &["sh", "-ec", line]).text().to_string()
+    }
+
+    /// A page of an agent's operations port.
+    pub(crate) fn ops(&self, node: &str, path: &str) -> String {
+        self.lab.curl(node, &format!("http://127.0.0.1:10249{path}")).out
+    }
+
+    /// Waits until both nodes encapsulate packets themselves.
+    pub(crate) fn until_tested(&self) {
+        for node in NODES {
+            until("the self-test has passed", || {
+                self.ops(node, "/status").contains("tested with").then_some(())
+            });
+        }
+    }
+
+    pub(crate) fn signal_agents(&self, signal: Signal) {
+        let state = self.lab.state();
+        let members = state["members"].as_array().unwrap().iter();
+        for node in members.filter(|member| NODES.iter().any(|node| member["name"] == *node)) {
+            let pid = node["pids"][0].as_i64().unwrap();
+            kill(Pid::from_raw(pid.try_into().unwrap()), signal).unwrap();
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Cached packets arrive as they would by the normal path.
+
+use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use nix::sys::socket::{setsockopt, sockopt};
+use socket2::Type;
+use svcnet_e2e::until;
+use svcnet_netlink::ethtool::Ethtool;
+
+use crate::cluster::Cluster;
+use crate::traffic::{Client, PORT, pattern};
+
+/// Sends data of all sizes over each kind of connection. Receivers drop packets with wrong checksums.
+fn every_connection_carries_data(cluster: &Cluster) {
+    let targets = ["near", "far"].map(|name| [cluster.pod(name), cluster.service(name)].concat());
+    let connect = |to| [Type::STREAM, Type::DGRAM].map(|kind| cluster.cached(kind, to));
+    let clients: Vec<[Client; 2]> = targets.concat().into_iter().map(connect).collect();
+    assert_eq!(clients.len(), 8, "both address families");
+
+    // Without offload, a link completes the checksums and segments the packets, and the receiver verifies them.
+    for without_offload in [&[][..], &["n1", "n2"], &["visitor", "near", "far"]] {
+        for member in without_offload {
+            let ethtool = cluster.netns(member).run(Ethtool::open).unwrap().unwrap();
+            ethtool.set_tx_checksum("eth0", false).unwrap();
+        }
+        for [tcp, udp] in &clients {
+            cluster.until_cached(tcp);
+            tcp.stream(1024);
+            cluster.until_cached(udp);
+            // The largest ones are fragmented.
+            for length in [1, 2, 17, 1000, 1001, 1400, 1401, 1430, 5000] {
+                (0..3).for_each(|_| udp.echo(&pattern(length)));
+            }
+            if without_offload.len() < 3 {
+                segmented_datagrams_arrive(udp);
+            }
+        }
+    }
+
+    for member in ["visitor", "near", "far"] {
+        let snmp = cluster.read(member, "/proc/thread-self/net/snmp");
+        let lines: Vec<Vec<&str>> = snmp.lines().map(|line| line.split(' ').collect()).collect();
+        let counters = lines.chunks(2).flat_map(|pair| pair[0].iter().zip(&pair[1]));
+        let mut errors = counters.filter(|(name, _)| ["InCsumErrors", "InHdrErrors"].contains(name));
+        assert!(errors.all(|(_, count)| *count == "0"), "{member}: {snmp}");
+    }
+}
+
+/// As QUIC sends them.
+fn segmented_datagrams_arrive(udp: &Client) {
+    let data = pattern(4500);
+    setsockopt(&udp.0, sockopt::UdpGsoSegment, &1000).unwrap();
+    for _ in 0..3 {
+        udp.0.send(&data).unwrap();
+        data.chunks(1000).for_each(|datagram| udp.expect(datagram));
+    }
+    setsockopt(&udp.0, sockopt::UdpGsoSegment, &0).unwrap();
+}
+
+#[test]
+fn every_kind_of_connection_is_cached_with_vxlan() {
+    let cluster = Cluster::up(&["--dual-stack"]);
+    cluster.until_tested();
+
+    let client = cluster.cached(Type::STREAM, cluster.service("far")[0]);
+    until("packets bypass the VXLAN link", || {
+        let before = cluster.packets("n1", "svcnet.1");
+        (0..100).for_each(|_| client.echo(b"ping"));
+        (cluster.packets("n1", "svcnet.1") - before < 20).then_some(())
+    });
+    let why = cluster
+        .lab
+        .exec("n1", &["svcnet", "why", "pod/visitor", "far:70"]);
+    let note = format!(
+        "the fast path of n1 caches the open connection from {}",
+        client.local()
+    );
+    let words: Vec<&str> = why.out.split_whitespace().collect();
+    assert!(words.join(" ").contains(&note), "{why:?}");
+    until("cached packets are counted", || {
+        let metrics = cluster.ops("n1", "/metrics");
+        let mut lines = metrics.lines();
+        let count = lines.find_map(|line| line.strip_prefix("svcnet_fast_path_packets_total "))?;
+        (count.parse::<u64>().unwrap() >= 200).then_some(())
+    });
+
+    every_connection_carries_data(&cluster);
+}
+
+#[test]
+fn every_kind_of_connection_is_cached_with_direct_routes() {
+    every_connection_carries_data(&Cluster::up(&["--dual-stack", "--agent-arg=--overlay=direct"]));
+}
+
+#[test]
+fn headers_arrive_as_by_the_normal_path() {
+    let cluster = Cluster::up(&[]);
+    cluster.until_tested();
+    let client = cluster.cached(Type::DGRAM, cluster.service("far")[0]);
+    // DSCP 10 with ECT(0). Two nodes decrement the TTL.
+    client.0.set_tos_v4(0x2a).unwrap();
+    client.0.set_ttl_v4(9).unwrap();
+    let source = client.local();
+    let expected = format!(
+        "ip saddr {} udp sport {} ip ttl 7 ip dscp 10",
+        source.ip(),
+        source.port()
+    );
+    let only = |matches: &str| {
+        let chain = format!("type filter hook input priority 0; {matches} accept; udp dport {PORT} drop;");
+        cluster.shell(
+            "far",
+            &format!("nft 'flush ruleset; table ip t {{ chain c {{ {chain} }}; }}'"),
+        );
+    };
+    only(&format!("{expected} ip ecn ect0"));
+    cluster.until_cached(&client);
+
+    // A router between the nodes signals congestion in the outer header.
+    let congested = "type filter hook forward priority 0; udp dport 8472 ip ecn ect0 ip ecn set ce;";
+    cluster.shell(
+        "lan",
+        &format!("nft 'table bridge t {{ chain c {{ {congested} }}; }}'"),
+    );
+    only(&format!("{expected} ip ecn ce"));
+    cluster.until_cached(&client);
+
+    // The second node reports the expired TTL.
+    setsockopt(&client.0, sockopt::Ipv4RecvErr, &true).unwrap();
+    client.0.set_ttl_v4(2).unwrap();
+    client.0.send(b"?").unwrap();
+    let error = until("the sender gets an ICMP error", || client.0.take_error().unwrap());
+    assert_eq!(error.kind(), std::io::ErrorKind::HostUnreachable);
+}
+
+#[test]
+fn datagrams_without_replies_are_cached_but_limited_pods_are_not() {
+    let cluster = Cluster::up(&[]);
+    let bind = |member| {
+        let any = SocketAddr::from((Ipv6Addr::UNSPECIFIED, PORT + 1));
+        cluster
+            .netns(member)
+            .run(|| UdpSocket::bind(any))
+            .unwrap()
+            .unwrap()
+    };
+    let (sender, receiver) = (bind("visitor"), bind("far"));
+    receiver.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    let to = SocketAddr::new(cluster.pod("far")[0].ip(), PORT + 1);
+    let passes = || {
+        cluster.bridged(|| {
+            for _ in 0..100 {
+                sender.send_to(b"?", to).unwrap();
+                receiver.recv(&mut [0]).unwrap();
+            }
+        })
+    };
+    until("the stream is cached", || {
+        (passes().iter().sum::<u64>() < 20).then_some(())
+    });
+
+    // As the CNI plugin limits the bandwidth to a pod.
+    let links = "ip -o link show master svcnet0 | cut -d ' ' -f 2 | cut -d @ -f 1";
+    let limit = "tc qdisc add dev $link root tbf rate 100mbit burst 64k limit 1m";
+    cluster.shell("n2", &format!("for link in $({links}); do {limit}; done"));
+    until("the stream passes the limit", || {
+        (passes()[1] >= 100).then_some(())
+    });
+    for _ in 0..10 {
+        std::thread::sleep(Duration::from_millis(250));
+        assert!(passes()[1] >= 100, "the stream was cached again");
+    }
+}

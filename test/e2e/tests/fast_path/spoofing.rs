@@ -1,0 +1,98 @@
+//! Packets that imitate a cached flow gain nothing.
+
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+
+use socket2::{Domain, Socket, Type};
+use svcnet_e2e::until;
+use svcnet_netlink::Rtnl;
+use svcnet_netlink::link::mac_text;
+
+use crate::cluster::Cluster;
+use crate::traffic::Client;
+
+const FORGED: &[u8] = b"fake";
+
+fn mac(cluster: &Cluster, member: &str, link: &str) -> [u8; 6] {
+    let link = Rtnl::open_in(&cluster.netns(member)).unwrap().link(link);
+    link.unwrap().unwrap().mac.unwrap()
+}
+
+/// RFC 1071.
+fn checksum(bytes: &[u8]) -> [u8; 2] {
+    let sum: u32 = bytes
+        .chunks(2)
+        .map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1]))
+        .sum();
+    let folded = (sum & 0xffff) + (sum >> 16);
+    (!((folded + (folded >> 16)) as u16)).to_be_bytes()
+}
+
+/// An IPv4 datagram with [`FORGED`].
+fn datagram(from: SocketAddr, to: SocketAddr) -> Vec<u8> {
+    let (IpAddr::V4(source), IpAddr::V4(destination)) = (from.ip(), to.ip()) else {
+        panic!("not IPv4");
+    };
+    let addresses = [source.octets(), destination.octets()].concat();
+    let mut ip = [&[0x45, 0, 0, 32, 0, 0, 0, 0, 64, 17, 0, 0], &addresses[..]].concat();
+    let ip_checksum = checksum(&ip);
+    ip[10..12].copy_from_slice(&ip_checksum);
+
+    let ports = [from.port().to_be_bytes(), to.port().to_be_bytes()].concat();
+    let udp_checksum = checksum(&[&addresses[..], &[0, 17, 0, 12], &ports, &[0, 12], FORGED].concat());
+    [&ip[..], &ports, &[0, 12], &udp_checksum, FORGED].concat()
+}
+
+#[test]
+fn imitating_a_cached_flow_gains_nothing() {
+    let cluster = Cluster::up(&[]);
+    cluster.until_tested();
+    let to = cluster.pod("far")[0];
+    let victim = cluster.cached(Type::DGRAM, to);
+    let from = victim.local();
+    // The server would echo a forged datagram to the victim, ahead of the next real one.
+    let is_ignored = || {
+        for _ in 0..20 {
+            victim.echo(b"real");
+        }
+        assert!(cluster.is_cached(&victim));
+    };
+
+    // The attacker's link has the cache's program too.
+    let attacker = cluster.netns("near");
+    let own = until("far responds", || Client::try_connect(&attacker, Type::DGRAM, to));
+    cluster.until_cached(&own);
+    let victims_mac = mac_text(mac(&cluster, "visitor", "eth0"));
+    let gateway = mac_text(mac(&cluster, "n1", "svcnet0"));
+    let spoofed_mac = format!(
+        "ip link set eth0 address {victims_mac}; \
+         ip neigh replace $(ip route show default | cut -d ' ' -f 3) lladdr {gateway} dev eth0"
+    );
+    for spoof in [format!("ip address add {} dev eth0", from.ip()), spoofed_mac] {
+        cluster.shell("near", &spoof);
+        let socket = attacker
+            .run(|| Socket::new(Domain::IPV4, Type::DGRAM, None))
+            .unwrap()
+            .unwrap();
+        socket.bind(&from.into()).unwrap();
+        let sent = cluster.packets("near", "eth0");
+        (0..100).for_each(|_| _ = socket.send_to(FORGED, &to.into()).unwrap());
+        assert!(cluster.packets("near", "eth0") - sent >= 100);
+        is_ignored();
+    }
+
+    // The same VXLAN datagram is dropped from a host that is not a node, and delivered from the node.
+    let macs = ["n2", "n1"].map(|node| mac(&cluster, node, "svcnet.1")).concat();
+    let vxlan = [&[8, 0, 0, 0, 0, 0, 1, 0], &macs[..], &[8, 0], &datagram(from, to)].concat();
+    let send_from = |member| {
+        let socket = cluster
+            .netns(member)
+            .run(|| UdpSocket::bind("0.0.0.0:0"))
+            .unwrap()
+            .unwrap();
+        socket.send_to(&vxlan, "172.30.0.12:8472").unwrap();
+    };
+    (0..20).for_each(|_| send_from("client"));
+    is_ignored();
+    send_from("n1");
+    victim.expect(FORGED);
+}

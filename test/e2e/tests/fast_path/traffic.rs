@@ -1,0 +1,99 @@
+//! Echo servers and their clients.
+
+use std::io::{Read as _, Write as _};
+use std::net::{Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
+use std::time::Duration;
+
+use socket2::{Domain, Socket, Type};
+use svcnet_netlink::netns::NetNs;
+
+pub(crate) const PORT: u16 = 7000;
+/// For responses that must arrive.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// For responses that must not arrive.
+const SILENCE: Duration = Duration::from_millis(500);
+
+/// Echoes TCP and UDP on [`PORT`], until the process exits.
+pub(crate) fn serve(netns: &NetNs) {
+    let any = SocketAddr::from((Ipv6Addr::UNSPECIFIED, PORT));
+    let bind = || (TcpListener::bind(any).unwrap(), UdpSocket::bind(any).unwrap());
+    let (listener, socket) = netns.run(bind).unwrap();
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            stream.set_nodelay(true).unwrap();
+            std::thread::spawn(move || {
+                let mut buffer = vec![0; 1 << 17];
+                while let Ok(length @ 1..) = (&stream).read(&mut buffer) {
+                    _ = (&stream).write_all(&buffer[..length]);
+                }
+            });
+        }
+    });
+    std::thread::spawn(move || {
+        let mut buffer = vec![0; 1 << 16];
+        while let Ok((length, from)) = socket.recv_from(&mut buffer) {
+            _ = socket.send_to(&buffer[..length], from);
+        }
+    });
+}
+
+/// A connected TCP or UDP socket.
+#[derive(Debug)]
+pub(crate) struct Client(pub(crate) Socket);
+
+impl Client {
+    /// `None` until the server responds.
+    pub(crate) fn try_connect(netns: &NetNs, kind: Type, to: SocketAddr) -> Option<Self> {
+        let socket = netns.run(|| Socket::new(Domain::for_address(to), kind, None));
+        let client = Self(socket.unwrap().unwrap());
+        client.0.connect_timeout(&to.into(), SILENCE).ok()?;
+        if kind == Type::STREAM {
+            client.0.set_tcp_nodelay(true).unwrap();
+        }
+        client.is_answered().then_some(client)
+    }
+
+    pub(crate) fn local(&self) -> SocketAddr {
+        self.0.local_addr().unwrap().as_socket().unwrap()
+    }
+
+    /// Sends a message and checks its echo.
+    #[track_caller]
+    pub(crate) fn echo(&self, message: &[u8]) {
+        (&self.0).write_all(message).unwrap();
+        self.expect(message);
+    }
+
+    #[track_caller]
+    pub(crate) fn expect(&self, message: &[u8]) {
+        self.0.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let mut echo = vec![0; message.len()];
+        let read = (&self.0).read_exact(&mut echo);
+        read.unwrap_or_else(|error| panic!("{self:?} got no echo of {} bytes: {error}", message.len()));
+        assert!(echo == message, "{self:?} got a different echo");
+    }
+
+    /// Sends `?`, and returns whether its echo arrives promptly.
+    pub(crate) fn is_answered(&self) -> bool {
+        self.0.set_read_timeout(Some(SILENCE)).unwrap();
+        self.0.send(b"?").is_ok() && (&self.0).read(&mut [0]).is_ok_and(|length| length == 1)
+    }
+
+    /// Streams data to a TCP server while it checks the echo.
+    #[track_caller]
+    pub(crate) fn stream(&self, kibibytes: usize) {
+        let block = pattern(kibibytes.min(256) << 10);
+        let blocks = (kibibytes << 10) / block.len();
+        std::thread::scope(|scope| {
+            scope.spawn(|| (0..blocks).try_for_each(|_| (&self.0).write_all(&block)));
+            (0..blocks).for_each(|_| self.expect(&block));
+        });
+    }
+}
+
+/// Bytes without a short period, so that misplaced segments differ.
+pub(crate) fn pattern(length: usize) -> Vec<u8> {
+    (0..length)
+        .map(|index| (index ^ index >> 8 ^ index >> 16) as u8)
+        .collect()
+}

@@ -1,0 +1,70 @@
+#!/bin/sh
+# The check of test/vm/pair. Both machines run it, and the last digit of their Ethernet address tells them apart. Machine 1 runs the
+# server and the clients; machine 2 runs an agent and an echo server, until it is turned off.
+# shellcheck source=test/vm/guest/lib.sh
+. /vm/lib.sh
+
+number=$(cut -c 17 /sys/class/net/eth0/address)
+ip address add "172.30.0.1$number/24" dev eth0
+ip link set eth0 up
+ranges="--cluster-cidr=10.244.0.0/16,fd00:244::/56 --service-cluster-ip-range=10.96.0.0/12,fd00:96::/112"
+# An emulated machine may not reach the default threshold.
+flags="--node-name=m$number --node-ip=172.30.0.1$number --token=pair-of-machines --fast-path --fast-path-threshold=4 --disable=ingress"
+page() { wget -qO- "http://127.0.0.1:10249/$1"; }
+is_tested() { page status | grep "tested with"; }
+cached_bytes() { page metrics | sed -n 's/^svcnet_fast_path_bytes_total //p'; }
+checksum_errors() { ip netns exec "$1" awk '/^(Tcp|Udp): [0-9]/ { sum += ($1 == "Tcp:" ? $16 : $8) } END { print sum }' /proc/net/snmp; }
+
+if [ "$number" = 2 ]; then
+  # shellcheck disable=SC2086 # a list of flags
+  svcnet agent --server https://172.30.0.11:6443 $flags >/tmp/agent.log 2>&1 &
+  until_true "the self-test has passed" is_tested
+  svcnet pod run echo --node-name m2 --label app=echo --container-port 7 -- socat -t 60 TCP6-LISTEN:7,fork PIPE >/tmp/echo.log 2>&1 &
+  until_true "the pod exists" ip netns exec pod-default-echo true
+  ip netns exec pod-default-echo socat UDP6-RECVFROM:7,fork PIPE &
+  while :; do echo "$(cached_bytes) $(checksum_errors pod-default-echo)" | nc -l -p 9000; done
+fi
+
+export KUBECONFIG=/etc/svcnet/kubeconfig.yaml
+# shellcheck disable=SC2086 # lists of flags
+svcnet server $ranges $flags >/tmp/server.log 2>&1 &
+server=$!
+until_true "the self-test has passed" is_tested
+svcnet pod run visitor --node-name m1 -- sleep 3600 >/tmp/visitor.log 2>&1 &
+kubectl apply --validate=false -f - >/dev/null <<YAML
+apiVersion: v1
+kind: Service
+metadata: {name: echo}
+spec:
+  clusterIPs: [10.96.0.80, "fd00:96::80"]
+  ipFamilyPolicy: RequireDualStack
+  selector: {app: echo}
+  ports: [{name: tcp, port: 70, targetPort: 7}, {name: udp, port: 70, targetPort: 7, protocol: UDP}]
+YAML
+visitor() { ip netns exec pod-default-visitor "$@"; }
+answers() { [ "$(echo ping | visitor socat -t 5 - "$1")" = ping ]; }
+head -c 8000000 /dev/urandom >/tmp/data
+# The pauses let the agents cache the connection before the bulk of the data.
+slowly() { for _ in $(seq 40); do echo ping; sleep 0.05; done; }
+
+for address in 10.96.0.80 "[fd00:96::80]"; do
+  until_true "$address answers" answers "TCP:$address:70"
+  expect "TCP to $address" "$({ slowly; cat /tmp/data; } | md5sum)" "$({ slowly; cat /tmp/data; } | visitor socat -t 60 - "TCP:$address:70" | md5sum)"
+  until_true "$address answers over UDP" answers "UDP:$address:70"
+  expect "UDP to $address" 40 "$(slowly | visitor socat -t 5 - "UDP:$address:70" | wc -l)"
+done
+sleep 2
+# The first report was prepared before the traffic.
+nc 172.30.0.12 9000 </dev/null >/dev/null
+until_true "machine 2 reports" sh -c 'nc 172.30.0.12 9000 </dev/null >/tmp/report'
+read -r bytes errors </tmp/report
+say "of 32 MB, the caches forwarded $(($(cached_bytes) / 1000000)) and $((bytes / 1000000)) MB"
+for forwarded in "$(cached_bytes)" "$bytes"; do [ "$forwarded" -gt 24000000 ] || fail "a cache was bypassed"; done
+expect "checksum errors in the pods" "0 0" "$(checksum_errors pod-default-visitor) $errors"
+
+# Filters outlive a killed process, but their flows expire.
+{ slowly; kill -KILL $server; slowly; slowly; cat /tmp/data; } | visitor socat -t 60 - TCP:10.96.0.80:70 >/tmp/echoed
+expect "TCP across the kill" "$(md5sum </tmp/data)" "$(tail -c 8000000 /tmp/echoed | md5sum)"
+contains "before the cleanup" "$(tc qdisc show dev eth0)" clsact
+contains "the cleanup" "$(svcnet cleanup --force)" "delete the eBPF filters of"
+lacks "after the cleanup" "$(tc qdisc show)" clsact
