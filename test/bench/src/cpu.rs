@@ -51,6 +51,20 @@ pub(crate) fn of_threads(name: &str) -> Result<f64> {
     Ok(seconds)
 }
 
+/// How often the current threads of a process have blocked.
+pub(crate) fn wake_ups(pid: u32) -> Result<f64> {
+    let mut count = 0.0;
+    for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
+        // The thread may have exited.
+        let status = fs::read_to_string(thread?.path().join("status")).unwrap_or_default();
+        let switches = status
+            .lines()
+            .find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
+        count += switches.map_or(Ok(0.0), |number| number.trim().parse())?;
+    }
+    Ok(count)
+}
+
 /// Parent PID and CPU time from a line of /proc/PID/stat.
 fn parse(stat: &str) -> Option<(u32, f64)> {
     // The name in parentheses may contain any character.

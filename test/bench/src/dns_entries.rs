@@ -11,8 +11,10 @@ use svcnet_netlink::netns::NetNs;
 use crate::dns::{dnsperf, print_pair};
 use crate::{cpu, lab};
 
-/// Of each of the five kinds.
+/// The number of entries of each of the five kinds.
 const ENTRIES: usize = 200;
+/// Each round alternates this often between both sides, and reports the best result of each.
+const BATCHES: usize = 3;
 
 pub(crate) fn measure(rounds: usize, seconds: u64) -> Result<()> {
     let lab = Lab::up(&["--nodes=1", "--agent-arg=--upstream-dns=127.0.0.1:5399"]);
@@ -24,8 +26,10 @@ pub(crate) fn measure(rounds: usize, seconds: u64) -> Result<()> {
     )?;
 
     let (mut rates, mut costs) = ([Vec::new(), Vec::new()], [Vec::new(), Vec::new()]);
+    let sides = [entries()?, json!({})];
     for _ in 0..rounds {
-        for (side, data) in [entries()?, json!({})].into_iter().enumerate() {
+        let mut best = [(0.0, f64::INFINITY); 2];
+        for (side, data) in sides.iter().enumerate().cycle().take(2 * BATCHES) {
             let metadata = json!({"name": "coredns-custom", "namespace": "kube-system"});
             lab.apply(
                 &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data})
@@ -37,8 +41,12 @@ pub(crate) fn measure(rounds: usize, seconds: u64) -> Result<()> {
 
             let before = cpu::of_process(pid)?;
             let run = node.run(|| dnsperf("10.96.0.10", questions.path(), seconds))??;
-            rates[side].push(run.rate);
-            costs[side].push((cpu::of_process(pid)? - before) / run.answers * 1e6);
+            let cost = (cpu::of_process(pid)? - before) / run.answers * 1e6;
+            best[side] = (run.rate.max(best[side].0), cost.min(best[side].1));
+        }
+        for (side, (rate, cost)) in best.into_iter().enumerate() {
+            rates[side].push(rate);
+            costs[side].push(cost);
         }
     }
     print_pair(

@@ -1,18 +1,22 @@
-//! Time until a lab answers, and memory of idle processes.
+//! Time until a lab answers, and memory and wake-ups of idle processes.
 
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use svcnet_e2e::Lab;
 
-use crate::memory;
 use crate::stats::{Spread, ratios, row};
+use crate::{cpu, memory};
+
+/// It includes one round of the readiness probes.
+const IDLE_TIME: Duration = Duration::from_secs(10);
 
 /// Brings up labs of three nodes with a Service of two pods, one by one, and for comparison the same
 /// namespaces and links made with `ip`, with nothing running in them.
 pub(crate) fn measure(rounds: usize) -> Result<()> {
     let (mut answered, mut by_hand, mut server, mut agent) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut wake_ups = [Vec::new(), Vec::new()];
     for round in 0..rounds {
         by_hand.push(links_by_hand(round)?);
         let begun = Instant::now();
@@ -26,6 +30,12 @@ pub(crate) fn measure(rounds: usize) -> Result<()> {
         svcnet_e2e::until("the Service answers", || lab.curl("n1", &url).ok.then_some(()));
         answered.push(begun.elapsed().as_secs_f64());
         std::thread::sleep(memory::SETTLE);
+        let pids = [pid(&lab, "n1")?, pid(&lab, "n3")?];
+        let before = pids.map(cpu::wake_ups);
+        std::thread::sleep(IDLE_TIME);
+        for ((rates, pid), before) in wake_ups.iter_mut().zip(pids).zip(before) {
+            rates.push((cpu::wake_ups(pid)? - before?) / IDLE_TIME.as_secs_f64());
+        }
         server.push(resident_mb(&lab, "n1")?);
         agent.push(resident_mb(&lab, "n3")?);
     }
@@ -35,10 +45,12 @@ pub(crate) fn measure(rounds: usize) -> Result<()> {
         &Spread::s(&by_hand).to_string(),
         &Spread::new(&ratios(&answered, &by_hand), 1).to_string(),
     );
-    for (process, megabytes, bar) in [
-        ("server with agent", &server, "45 MB"),
-        ("agent", &agent, "20 MB"),
+    for (process, megabytes, wake_ups, bar) in [
+        ("server with agent", &server, &wake_ups[0], "35 MB"),
+        ("agent", &agent, &wake_ups[1], "22 MB"),
     ] {
+        let rate = Spread::new(wake_ups, 1).to_string();
+        row(&format!("wake-ups per second, idle: {process}"), &rate, "", "");
         row(
             &format!("resident memory, idle, program text included: {process}"),
             &Spread::new(megabytes, 1).unit(" MB").to_string(),

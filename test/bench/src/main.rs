@@ -11,6 +11,7 @@ mod dns_entries;
 #[allow(clippy::unwrap_used, clippy::expect_used, reason = "shared with tests")]
 #[path = "../../../pkg/base/store/tests/etcd/mod.rs"]
 mod etcd;
+mod fast_path;
 mod ingress;
 mod kube_apiserver;
 mod lab;
@@ -101,8 +102,14 @@ enum What {
         #[arg(long, default_value_t = 5)]
         runs: usize,
         /// Duration of one measurement, in seconds.
-        #[arg(long, default_value_t = 3)]
+        #[arg(long, default_value_t = 1)]
         seconds: u64,
+    },
+    /// Pod to pod across two nodes with and without --fast-path: round trips, throughput, new connections.
+    FastPath {
+        /// Rounds; each measures both, in alternating batches.
+        #[arg(long, default_value_t = 5)]
+        runs: usize,
     },
     /// HTTP requests through the ingress, nginx and haproxy (Debian: nginx-light haproxy wrk) to one backend,
     /// one worker each.
@@ -266,6 +273,7 @@ fn main() -> anyhow::Result<()> {
             connections,
         } => ingress::measure(runs, seconds, connections),
         What::DnsEntries { runs, seconds } => dns_entries::measure(runs, seconds),
+        What::FastPath { runs } => fast_path::measure(runs),
         What::Lab { runs } => lab::measure(runs),
         What::LabPods { runs, nodes, pods } => lab_pods::measure(runs, nodes, pods),
         What::Overlay { runs, seconds, trips } => overlay::measure(runs, seconds, trips),

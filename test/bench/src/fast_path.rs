@@ -1,0 +1,169 @@
+//! Pod to pod across two nodes, in a lab with `--fast-path` and in one without.
+//!
+//! One thread drives both ends of a connection, so the kernel processes each packet within a system call and
+//! nothing waits for a wake-up. Each figure is the best of many short, alternating batches.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use serde_json::json;
+use socket2::SockRef;
+use svcnet_e2e::{Lab, until};
+use svcnet_netlink::netns::NetNs;
+
+use crate::stats::{Spread, ratios, row};
+
+const PORT: u16 = 7000;
+const BATCHES: usize = 40;
+const TRIPS: u32 = 500;
+const CONNECTIONS: u32 = 100;
+/// It fits into the socket buffers, so that one thread can write it and then read it.
+const BLOCK: usize = 64 << 10;
+const BLOCKS: u32 = 200;
+/// Long enough for a flow to be cached.
+const WARM_UP: Duration = Duration::from_millis(200);
+
+struct Side {
+    client: NetNs,
+    listener: TcpListener,
+    /// The pod's address, and the Service's.
+    targets: [SocketAddr; 2],
+    _lab: Lab,
+}
+
+/// Measures operations per second.
+type Batch = fn(&Side, SocketAddr, &mut (TcpStream, TcpStream)) -> io::Result<f64>;
+
+pub(crate) fn measure(rounds: usize) -> Result<()> {
+    let sides = [Side::new(true)?, Side::new(false)?];
+    let batches: [(&str, Batch, f64, usize); 3] = [
+        ("round trips per second", round_trips, 1.0, 0),
+        ("Gbit/s", stream, 1e-9, 1),
+        ("new connections per second", connect, 1.0, 0),
+    ];
+    for (target, via) in ["pod to pod", "through a ClusterIP"].into_iter().enumerate() {
+        for (what, batch, factor, digits) in batches {
+            let mut rates = [Vec::new(), Vec::new()];
+            for _ in 0..rounds {
+                let best = sides[0].client.run(|| best_rates(&sides, target, batch))??;
+                rates
+                    .iter_mut()
+                    .zip(best)
+                    .for_each(|(rates, best)| rates.push(best));
+            }
+            row(
+                &format!("{what}, {via}: with --fast-path, without"),
+                &Spread::scaled(&rates[0], factor, digits).to_string(),
+                &Spread::scaled(&rates[1], factor, digits).to_string(),
+                &Spread::new(&ratios(&rates[0], &rates[1]), 2).to_string(),
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Switches the calling thread between the clients' namespaces.
+fn best_rates(sides: &[Side; 2], target: usize, batch: Batch) -> Result<[f64; 2]> {
+    let mut pairs = Vec::new();
+    for side in sides {
+        side.client.enter_this_thread()?;
+        let mut pair = side.connect(side.targets[target])?;
+        let begun = Instant::now();
+        while begun.elapsed() < WARM_UP {
+            round_trips(side, side.targets[target], &mut pair)?;
+        }
+        pairs.push(pair);
+    }
+
+    let mut best = [0.0_f64; 2];
+    for _ in 0..BATCHES {
+        for ((side, pair), best) in sides.iter().zip(&mut pairs).zip(&mut best) {
+            side.client.enter_this_thread()?;
+            *best = best.max(batch(side, side.targets[target], pair)?);
+        }
+    }
+    Ok(best)
+}
+
+impl Side {
+    fn new(fast_path: bool) -> Result<Self> {
+        let lab = Lab::up(&["--nodes=2", &format!("--agent-arg=--fast-path={fast_path}")]);
+        lab.pod("server", "n2", "app=server");
+        lab.pod("visitor", "n1", "app=visitor");
+        let ports = [80, PORT].map(|port| json!({"name": format!("p{port}"), "port": port}));
+        let spec = json!({"selector": {"app": "server"}, "ports": ports});
+        lab.apply(
+            &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "server"}, "spec": spec})
+                .to_string(),
+        );
+        let (pod, service) = (lab.pod_ip("server"), lab.cluster_ip("server"));
+        lab.reaches("visitor", &format!("http://{service}/"), &["server"]);
+        for node in ["n1", "n2"].into_iter().filter(|_| fast_path) {
+            let is_tested = || {
+                lab.curl(node, "http://127.0.0.1:10249/status")
+                    .out
+                    .contains("tested with")
+            };
+            until("the self-test has passed", || is_tested().then_some(()));
+        }
+
+        let server = NetNs::open(&lab.namespace("server"))?;
+        Ok(Self {
+            client: NetNs::open(&lab.namespace("visitor"))?,
+            listener: server.run(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)))??,
+            targets: [
+                SocketAddr::new(pod.parse()?, PORT),
+                SocketAddr::new(service.parse()?, PORT),
+            ],
+            _lab: lab,
+        })
+    }
+
+    /// Returns the client's end and the server's.
+    fn connect(&self, to: SocketAddr) -> io::Result<(TcpStream, TcpStream)> {
+        let (client, (server, _)) = (TcpStream::connect(to)?, self.listener.accept()?);
+        client.set_nodelay(true)?;
+        server.set_nodelay(true)?;
+        Ok((client, server))
+    }
+}
+
+fn rate(count: u32, mut operation: impl FnMut() -> io::Result<()>) -> io::Result<f64> {
+    let begun = Instant::now();
+    (0..count).try_for_each(|_| operation())?;
+    Ok(f64::from(count) / begun.elapsed().as_secs_f64())
+}
+
+fn round_trip((client, server): &mut (TcpStream, TcpStream)) -> io::Result<()> {
+    client.write_all(&[0])?;
+    server.read_exact(&mut [0])?;
+    server.write_all(&[0])?;
+    client.read_exact(&mut [0])
+}
+
+fn round_trips(_: &Side, _: SocketAddr, pair: &mut (TcpStream, TcpStream)) -> io::Result<f64> {
+    rate(TRIPS, || round_trip(pair))
+}
+
+/// Bits per second.
+fn stream(_: &Side, _: SocketAddr, (client, server): &mut (TcpStream, TcpStream)) -> io::Result<f64> {
+    let mut block = vec![0; BLOCK];
+    let blocks = rate(BLOCKS, || {
+        client.write_all(&block)?;
+        server.read_exact(&mut block)
+    })?;
+    Ok(blocks * (BLOCK * 8) as f64)
+}
+
+/// Each connection has one round trip. A cached connection is open meanwhile, so the programs do their lookups.
+fn connect(side: &Side, to: SocketAddr, open: &mut (TcpStream, TcpStream)) -> io::Result<f64> {
+    round_trip(open)?;
+    rate(CONNECTIONS, || {
+        let mut pair = side.connect(to)?;
+        // A reset leaves no port in TIME_WAIT.
+        SockRef::from(&pair.0).set_linger(Some(Duration::ZERO))?;
+        round_trip(&mut pair)
+    })
+}
