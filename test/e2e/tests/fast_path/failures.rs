@@ -1,5 +1,6 @@
 //! Failures of the agent and limits of the cache cost only speed.
 
+use std::net::Shutdown;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
@@ -8,7 +9,7 @@ use svcnet_e2e::until;
 use svcnet_netlink::sysctl;
 
 use crate::cluster::Cluster;
-use crate::traffic::Client;
+use crate::traffic::{self, Client};
 
 /// The conntrack entry of a connection on n1.
 fn entry(cluster: &Cluster, port: u16) -> String {
@@ -92,6 +93,16 @@ fn conntrack_sees_the_end_of_a_cached_connection() {
             (seconds <= timeout && (linger.is_some() || entry.contains("TIME_WAIT"))).then_some(())
         });
     }
+
+    // A half-closed connection may be silent for long.
+    let client = cluster.cached(Type::STREAM, to);
+    client.0.send(traffic::HOLD).unwrap();
+    client.0.shutdown(Shutdown::Write).unwrap();
+    until("the entry has the timeout for half-closed connections", || {
+        let entry = entry(&cluster, client.local().port());
+        let seconds: u32 = entry.split_whitespace().nth(2)?.parse().unwrap();
+        (3000..=3600).contains(&seconds).then_some(())
+    });
     until("the cache is empty", || {
         cluster
             .ops("n1", "/metrics")

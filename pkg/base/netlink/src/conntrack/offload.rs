@@ -21,6 +21,12 @@ const DATA_UNACKNOWLEDGED: u8 = 0x10;
 /// 2 GiB, valid ones appear to do so.
 const MAXACK_SET: u8 = 0x20;
 
+/// `TCP_CONNTRACK_FIN_WAIT` and `TCP_CONNTRACK_CLOSE_WAIT`: one side has closed the connection.
+const TCP_FIN_WAIT: u8 = 4;
+const TCP_CLOSE_WAIT: u8 = 5;
+/// The kernel's default.
+const TIME_WAIT_SECONDS: u32 = 120;
+
 /// `IPS_ASSURED`: protects the entry from eviction when the table is full.
 const ASSURED: u32 = 1 << 2;
 /// `IPS_SRC_NAT`
@@ -43,10 +49,6 @@ pub struct Timeouts {
 impl Timeouts {
     /// Falls back to the kernel's defaults.
     pub fn read() -> Self {
-        let seconds = |name: &str, default| {
-            let text = crate::sysctl::read(&format!("net/netfilter/nf_conntrack_{name}"));
-            text.ok().and_then(|text| text.parse().ok()).unwrap_or(default)
-        };
         Self {
             established: seconds("tcp_timeout_established", 432_000),
             troubled: seconds("tcp_timeout_max_retrans", 300).max(seconds("tcp_timeout_unacknowledged", 300)),
@@ -68,6 +70,12 @@ impl Timeouts {
     pub fn is_shortened(&self, entry: &Entry) -> bool {
         self.troubled < self.established && entry.seconds_left <= self.troubled
     }
+}
+
+/// A timeout of the calling thread's network namespace.
+fn seconds(name: &str, default: u32) -> u32 {
+    let text = crate::sysctl::read(&format!("net/netfilter/nf_conntrack_{name}"));
+    text.ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
 impl Tuple {
@@ -141,18 +149,18 @@ pub fn update(socket: &mut Socket, entry: &Entry, seconds: Option<u32>) -> Resul
 
 /// Prepares a TCP connection for passing conntrack again. Returns its entry if it is still established.
 pub fn release(socket: &mut Socket, tuple: &Tuple) -> Result<Option<Entry>, Error> {
-    /// The kernel's default for FIN_WAIT and TIME_WAIT.
-    const CLOSING_SECONDS: u32 = 120;
-
     let Some(entry) = find(socket, tuple)? else {
         return Ok(None);
     };
-    if entry.tcp_state == Some(TCP_ESTABLISHED) {
-        return Ok(update(socket, &entry, None)?.then_some(entry));
-    }
-    // The last update raced with the end of the connection.
-    if entry.seconds_left > CLOSING_SECONDS {
-        update(socket, &entry, Some(CLOSING_SECONDS))?;
-    }
+    let seconds = match entry.tcp_state {
+        Some(TCP_ESTABLISHED) => return Ok(update(socket, &entry, None)?.then_some(entry)),
+        // The acknowledgement of the first FIN may have bypassed conntrack. It would have set the timeout for
+        // half-closed connections, which is an hour on a node.
+        Some(TCP_FIN_WAIT | TCP_CLOSE_WAIT) => seconds("tcp_timeout_close_wait", 60),
+        // The last update raced with the end of the connection.
+        _ if entry.seconds_left > TIME_WAIT_SECONDS => TIME_WAIT_SECONDS,
+        _ => return Ok(None),
+    };
+    update(socket, &entry, Some(seconds))?;
     Ok(None)
 }
