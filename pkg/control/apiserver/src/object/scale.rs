@@ -124,7 +124,8 @@ fn selector(selector: &Value) -> String {
 /// The workload with the replica count from a Scale.
 pub(crate) fn apply(workload: &Value, scale: &Value, paths: Option<&Paths>) -> Result<Value, ApiError> {
     let replicas = scale["spec"]["replicas"].as_i64().unwrap_or_default();
-    if replicas < 0 {
+    // A custom resource gets the error for its own field instead.
+    if replicas < 0 && paths.is_none() {
         let path = FieldPath::new("spec").child("replicas");
         let error = FieldError::invalid(path, replicas, "must be greater than or equal to 0");
         return Err(ApiError::invalid(&SCALE, meta_text(workload, "name"), &[error]));
