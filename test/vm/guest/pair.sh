@@ -9,27 +9,41 @@ ip address add "172.30.0.1$number/24" dev eth0
 ip link set eth0 up
 ranges="--cluster-cidr=10.244.0.0/16,fd00:244::/56 --service-cluster-ip-range=10.96.0.0/12,fd00:96::/112"
 # An emulated machine may not reach the default threshold.
-flags="--node-name=m$number --node-ip=172.30.0.1$number --token=pair-of-machines --fast-path --fast-path-threshold=4 --disable=ingress"
+flags="--node-name=m$number --node-ip=172.30.0.1$number --fast-path --fast-path-threshold=4 --disable=ingress"
 page() { wget -qO- "http://127.0.0.1:10249/$1"; }
-is_tested() { page status | grep "tested with"; }
+has_result() { sleep 1; page status | grep -E "tested with|self-test|FastPathUnavailable"; }
+passes_self_test() {
+  until_true "the self-test has a result" has_result
+  echo "$(has_result)"
+  until_true "the self-test has passed" sh -c 'sleep 1; wget -qO- http://127.0.0.1:10249/status | grep -E "tested with|FastPathUnavailable"'
+  contains "the status" "$(page status)" "tested with"
+}
 cached_bytes() { page metrics | sed -n 's/^svcnet_fast_path_bytes_total //p'; }
 checksum_errors() { ip netns exec "$1" awk '/^(Tcp|Udp): [0-9]/ { sum += ($1 == "Tcp:" ? $16 : $8) } END { print sum }' /proc/net/snmp; }
+# Makes a file available to the other machine.
+share() { cat >/tmp/next && mv /tmp/next "/tmp/shared/$1"; }
+mkdir /tmp/shared
+httpd -p 9000 -h /tmp/shared
 
 if [ "$number" = 2 ]; then
+  until token=$(wget -qO- http://172.30.0.11:9000/token 2>/dev/null); do sleep 1; done
   # shellcheck disable=SC2086 # a list of flags
-  svcnet agent --server https://172.30.0.11:6443 $flags >/tmp/agent.log 2>&1 &
-  until_true "the self-test has passed" is_tested
+  svcnet agent --server https://172.30.0.11:6443 --token "$token" $flags >/tmp/agent.log 2>&1 &
+  passes_self_test
   svcnet pod run echo --node-name m2 --label app=echo --container-port 7 -- socat -t 60 TCP6-LISTEN:7,fork PIPE >/tmp/echo.log 2>&1 &
   until_true "the pod exists" ip netns exec pod-default-echo true
   ip netns exec pod-default-echo socat UDP6-RECVFROM:7,fork PIPE &
-  while :; do echo "$(cached_bytes) $(checksum_errors pod-default-echo)" | nc -l -p 9000; done
+  while :; do echo "$(cached_bytes) $(checksum_errors pod-default-echo)" | share report; sleep 1; done
 fi
 
 export KUBECONFIG=/etc/svcnet/kubeconfig.yaml
 # shellcheck disable=SC2086 # lists of flags
 svcnet server $ranges $flags >/tmp/server.log 2>&1 &
 server=$!
-until_true "the self-test has passed" is_tested
+until_true "the server is ready" grep "cluster is ready" /tmp/server.log
+svcnet token create --role join --node m2 | grep -o "K10[^ ]*" | head -n 1 | share token
+echo "the server is ready"
+passes_self_test
 svcnet pod run visitor --node-name m1 -- sleep 3600 >/tmp/visitor.log 2>&1 &
 kubectl apply --validate=false -f - >/dev/null <<YAML
 apiVersion: v1
@@ -48,15 +62,14 @@ head -c 8000000 /dev/urandom >/tmp/data
 slowly() { for _ in $(seq 40); do echo ping; sleep 0.05; done; }
 
 for address in 10.96.0.80 "[fd00:96::80]"; do
+  echo "sending to $address"
   until_true "$address answers" answers "TCP:$address:70"
   expect "TCP to $address" "$({ slowly; cat /tmp/data; } | md5sum)" "$({ slowly; cat /tmp/data; } | visitor socat -t 60 - "TCP:$address:70" | md5sum)"
   until_true "$address answers over UDP" answers "UDP:$address:70"
   expect "UDP to $address" 40 "$(slowly | visitor socat -t 5 - "UDP:$address:70" | wc -l)"
 done
-sleep 2
-# The first report was prepared before the traffic.
-nc 172.30.0.12 9000 </dev/null >/dev/null
-until_true "machine 2 reports" sh -c 'nc 172.30.0.12 9000 </dev/null >/tmp/report'
+sleep 5
+wget -qO /tmp/report http://172.30.0.12:9000/report
 read -r bytes errors </tmp/report
 say "of 32 MB, the caches forwarded $(($(cached_bytes) / 1000000)) and $((bytes / 1000000)) MB"
 for forwarded in "$(cached_bytes)" "$bytes"; do [ "$forwarded" -gt 24000000 ] || fail "a cache was bypassed"; done
