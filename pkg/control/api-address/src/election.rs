@@ -53,7 +53,7 @@ pub(crate) enum State {
     Vacant,
 }
 
-/// Of two holders, the one with the higher rank keeps the address.
+/// If two servers hold the address, the one with the higher rank keeps it.
 fn rank(heartbeat: &Heartbeat) -> (bool, u32, Mac) {
     (heartbeat.is_healthy, heartbeat.term, heartbeat.mac)
 }

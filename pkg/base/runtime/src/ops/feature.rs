@@ -26,7 +26,7 @@ pub struct Problem {
     pub id: ProblemId,
     /// The kind of the affected object.
     pub kind: String,
-    /// Its name, or `namespace/name`.
+    /// The name of the affected object, as `namespace/name` if it has a namespace.
     pub name: String,
     pub cause: String,
     pub remedy: String,
