@@ -7,16 +7,17 @@
 number=$(cut -c 17 /sys/class/net/eth0/address)
 ip address add "172.30.0.1$number/24" dev eth0
 ip link set eth0 up
+# `ip netns exec` mounts the file of a pod over it.
+: >/etc/resolv.conf
 ranges="--cluster-cidr=10.244.0.0/16,fd00:244::/56 --service-cluster-ip-range=10.96.0.0/12,fd00:96::/112"
 # An emulated machine may not reach the default threshold.
 flags="--node-name=m$number --node-ip=172.30.0.1$number --fast-path --fast-path-threshold=4 --disable=ingress"
 page() { wget -qO- "http://127.0.0.1:10249/$1"; }
-has_result() { sleep 1; page status | grep -E "tested with|self-test|FastPathUnavailable"; }
+has_result() { sleep 1; page status | grep -E "tested with|FastPathUnavailable"; }
 passes_self_test() {
   until_true "the self-test has a result" has_result
-  echo "$(has_result)"
-  until_true "the self-test has passed" sh -c 'sleep 1; wget -qO- http://127.0.0.1:10249/status | grep -E "tested with|FastPathUnavailable"'
   contains "the status" "$(page status)" "tested with"
+  echo "the self-test has passed"
 }
 cached_bytes() { page metrics | sed -n 's/^svcnet_fast_path_bytes_total //p'; }
 checksum_errors() { ip netns exec "$1" awk '/^(Tcp|Udp): [0-9]/ { sum += ($1 == "Tcp:" ? $16 : $8) } END { print sum }' /proc/net/snmp; }
@@ -30,7 +31,7 @@ if [ "$number" = 2 ]; then
   # shellcheck disable=SC2086 # a list of flags
   svcnet agent --server https://172.30.0.11:6443 --token "$token" $flags >/tmp/agent.log 2>&1 &
   passes_self_test
-  svcnet pod run echo --node-name m2 --label app=echo --container-port 7 -- socat -t 60 TCP6-LISTEN:7,fork PIPE >/tmp/echo.log 2>&1 &
+  svcnet pod run echo --node-name m2 --label app=echo --container-port 7 -- socat TCP6-LISTEN:7,fork EXEC:cat,nofork >/tmp/echo.log 2>&1 &
   until_true "the pod exists" ip netns exec pod-default-echo true
   ip netns exec pod-default-echo socat UDP6-RECVFROM:7,fork PIPE &
   while :; do echo "$(cached_bytes) $(checksum_errors pod-default-echo)" | share report; sleep 1; done
@@ -50,6 +51,7 @@ apiVersion: v1
 kind: Service
 metadata: {name: echo}
 spec:
+  clusterIP: 10.96.0.80
   clusterIPs: [10.96.0.80, "fd00:96::80"]
   ipFamilyPolicy: RequireDualStack
   selector: {app: echo}
@@ -77,7 +79,7 @@ expect "checksum errors in the pods" "0 0" "$(checksum_errors pod-default-visito
 
 # Filters outlive a killed process, but their flows expire.
 { slowly; kill -KILL $server; slowly; slowly; cat /tmp/data; } | visitor socat -t 60 - TCP:10.96.0.80:70 >/tmp/echoed
-expect "TCP across the kill" "$(md5sum </tmp/data)" "$(tail -c 8000000 /tmp/echoed | md5sum)"
+expect "TCP across the kill" "$({ yes ping | head -n 120; cat /tmp/data; } | md5sum)" "$(md5sum </tmp/echoed)"
 contains "before the cleanup" "$(tc qdisc show dev eth0)" clsact
 contains "the cleanup" "$(svcnet cleanup --force)" "delete the eBPF filters of"
 lacks "after the cleanup" "$(tc qdisc show)" clsact
