@@ -59,6 +59,8 @@ pub(crate) struct Cached {
     ends: Ends,
     usage: Usage,
     last_used: Instant,
+    /// Whether the last renewal found a shortened conntrack timeout, and left it.
+    is_refresh_deferred: bool,
 }
 
 impl Cache {
@@ -239,6 +241,7 @@ impl Cache {
             ends,
             usage: Usage::default(),
             last_used: Instant::now(),
+            is_refresh_deferred: false,
         };
         self.flows.insert(flow.tuple, cached);
         self.exits.insert(flow.observed.tuple, flow.tuple);
@@ -274,7 +277,12 @@ impl Cache {
             let renewal = plan::renewal(&cached.flow, connection.as_ref(), usage, now - cached.last_used);
             match (renewal, entry) {
                 (Renewal::Refresh, Some(entry)) => {
-                    offload::update(&mut self.conntrack, &entry, Some(timeouts.of(&entry)))?;
+                    // A reset in the other direction may only have shortened the timeout. The connection is
+                    // alive if packets still pass at the next renewal.
+                    cached.is_refresh_deferred =
+                        tuple.protocol == TCP && timeouts.is_shortened(&entry) && !cached.is_refresh_deferred;
+                    let seconds = (!cached.is_refresh_deferred).then(|| timeouts.of(&entry));
+                    offload::update(&mut self.conntrack, &entry, seconds)?;
                     cached.last_used = now;
                     cached.count(usage.1);
                 }
