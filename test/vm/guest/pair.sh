@@ -20,6 +20,7 @@ passes_self_test() {
   echo "the self-test has passed"
 }
 cached_bytes() { page metrics | sed -n 's/^svcnet_fast_path_bytes_total //p'; }
+# shellcheck disable=SC2016 # a program for awk
 checksum_errors() { ip netns exec "$1" awk '/^(Tcp|Udp): [0-9]/ { sum += ($1 == "Tcp:" ? $16 : $8) } END { print sum }' /proc/net/snmp; }
 # Makes a file available to the other machine.
 share() { cat >/tmp/next && mv /tmp/next "/tmp/shared/$1"; }
