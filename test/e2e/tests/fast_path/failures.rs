@@ -96,7 +96,8 @@ fn conntrack_sees_the_end_of_a_cached_connection() {
 
     // A half-closed connection may be silent for long.
     let client = cluster.cached(Type::STREAM, to);
-    client.0.send(traffic::HOLD).unwrap();
+    // With unacknowledged data, a loss probe would repeat the FIN, and conntrack would count both.
+    client.echo(traffic::HOLD);
     client.0.shutdown(Shutdown::Write).unwrap();
     until("the entry has the timeout for half-closed connections", || {
         let entry = entry(&cluster, client.local().port());

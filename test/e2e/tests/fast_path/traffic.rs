@@ -8,7 +8,7 @@ use socket2::{Domain, Socket, Type};
 use svcnet_netlink::netns::NetNs;
 
 pub(crate) const PORT: u16 = 7000;
-/// Makes a TCP server keep its end open and silent.
+/// Makes a TCP server keep its end open and silent after the echo.
 pub(crate) const HOLD: &[u8] = b"hold";
 /// For responses that must arrive.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,10 +26,10 @@ pub(crate) fn serve(netns: &NetNs) {
             std::thread::spawn(move || {
                 let mut buffer = vec![0; 1 << 17];
                 while let Ok(length @ 1..) = (&stream).read(&mut buffer) {
+                    _ = (&stream).write_all(&buffer[..length]);
                     if buffer[..length] == *HOLD {
                         return std::mem::forget(stream);
                     }
-                    _ = (&stream).write_all(&buffer[..length]);
                 }
             });
         }
