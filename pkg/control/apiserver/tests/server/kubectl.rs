@@ -272,7 +272,19 @@ async fn waiting_and_watching() {
     watch
         .until(|out| out.lines().filter(|l| l.starts_with("web ")).count() >= 2)
         .await;
-    outside.until(|out| out.contains("pod/web")).await;
+    // `--watch-only` prints nothing when it starts, so it may have missed every change so far.
+    let touches = async {
+        for count in 0.. {
+            let annotation = format!("touched={count}");
+            server
+                .kubectl(&["annotate", "--overwrite", "pod", "web", &annotation])
+                .await;
+        }
+    };
+    tokio::select! {
+        _ = outside.until(|out| out.contains("pod/web")) => {}
+        () = touches => {}
+    }
     let gone = server.kubectl_spawn(&["wait", "--for=delete", "pod/web", "--timeout=60s"], "gone.out");
     assert_eq!(
         server.kubectl(&["delete", "pod", "web"]).await.trim(),
