@@ -23,6 +23,11 @@ impl Comparison {
         self.removed.is_empty() && self.modified.is_empty() && self.added.is_empty()
     }
 
+    /// The fields that the writer takes from their owners.
+    pub(crate) fn taken(&self) -> Set {
+        self.modified.union(&self.added)
+    }
+
     /// The difference without these fields and everything below them.
     #[must_use]
     pub(crate) fn excluding(&self, fields: &Set) -> Self {

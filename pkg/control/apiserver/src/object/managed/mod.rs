@@ -213,6 +213,7 @@ impl Writer<'_> {
             schema: Shape::root(self.kind, self.schema),
             api_version,
             reset: reset_fields(self.kind, self.subresource),
+            resets_one_version: self.kind.is_custom() && self.subresource.is_empty(),
         }
     }
 

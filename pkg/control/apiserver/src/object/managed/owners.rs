@@ -151,20 +151,24 @@ impl Owners {
     }
 
     /// Removes fields from all managers but one, and drops managers without fields.
-    pub(crate) fn disown(&mut self, fields: &Set, but: Option<&Manager>) {
+    pub(crate) fn disown(&mut self, fields: impl Fn(&ManagedFieldsEntry) -> Set, but: Option<&Manager>) {
         for (manager, owned) in &mut self.0 {
             if Some(manager) != but {
-                owned.fields = owned.fields.difference(fields);
+                owned.fields = owned.fields.difference(&fields(owned));
             }
         }
         self.0.retain(|_, owned| !owned.fields.is_empty());
     }
 
     /// The subset of `fields` that other managers own.
-    pub(crate) fn conflicts(&self, manager: &Manager, fields: &Set) -> Vec<Conflict> {
+    pub(crate) fn conflicts(
+        &self,
+        manager: &Manager,
+        fields: impl Fn(&ManagedFieldsEntry) -> Set,
+    ) -> Vec<Conflict> {
         let others = self.0.iter().filter(|(other, _)| *other != manager);
         let found = others.flat_map(|(other, owned)| {
-            let paths = owned.fields.intersection(fields).paths().into_iter();
+            let paths = owned.fields.intersection(&fields(owned)).paths().into_iter();
             paths.map(|path| Conflict {
                 manager: other.clone(),
                 path,

@@ -540,3 +540,31 @@ fn the_oldest_updaters_are_merged() {
     );
     assert_eq!(object.owned_by("ancient-changes updates").len(), 7);
 }
+
+#[test]
+fn a_custom_kind_protects_the_owners_of_status_only_in_the_written_version() {
+    let owner = |version: &str, field: &str| {
+        json!({"manager": version, "operation": "Update", "apiVersion": version, "fieldsType": "FieldsV1",
+               "fieldsV1": {"f:status": {format!("f:{field}"): {}}}})
+    };
+    let metadata = json!({"managedFields": [owner("v1", "a"), owner("v2", "b")]});
+    let live = json!({"metadata": metadata, "status": {"a": 1, "b": 2}});
+    let writer = Manager::new("", Operation::Update, "v1", "");
+
+    for (resets_one_version, expected) in [(true, &["v1"][..]), (false, &["v1", "v2"])] {
+        let updater = Updater {
+            schema: None,
+            api_version: "v1",
+            reset: [Path::fields(&["status"])].into_iter().collect(),
+            resets_one_version,
+        };
+        let (owners, _) = updater.update(
+            &live,
+            &json!({"metadata": metadata}),
+            Owners::of(&live).unwrap(),
+            &writer,
+        );
+        let names: Vec<&str> = owners.0.keys().map(|manager| manager.name.as_str()).collect();
+        assert_eq!(names, expected);
+    }
+}

@@ -13,6 +13,27 @@ pub(crate) struct Updater<'a> {
     pub(crate) api_version: &'a str,
     /// Fields that a write of this (sub)resource cannot change.
     pub(crate) reset: Set,
+    /// Whether `reset` protects only the owners in `api_version`. Each version of a custom kind has its own
+    /// strategy, which does not know the others.
+    pub(crate) resets_one_version: bool,
+}
+
+/// The changes of a write, as the owners in each version see them.
+struct Changes<'a> {
+    updater: &'a Updater<'a>,
+    /// Without the reset fields.
+    own: Comparison,
+    all: Comparison,
+}
+
+impl Changes<'_> {
+    fn of(&self, owned: &ManagedFieldsEntry) -> &Comparison {
+        if self.updater.resets_one_version && owned.api_version != self.updater.api_version {
+            &self.all
+        } else {
+            &self.own
+        }
+    }
 }
 
 pub(crate) struct Applied {
@@ -31,10 +52,10 @@ impl Updater<'_> {
         mut owners: Owners,
         manager: &Manager,
     ) -> (Owners, Comparison) {
-        let comparison = compare(live, new, self.schema).excluding(&self.reset);
-        owners.disown(&comparison.modified.union(&comparison.added), Some(manager));
-        owners.disown(&comparison.removed, None);
-        let taken = comparison.modified.union(&comparison.added);
+        let changes = self.changes(live, new);
+        owners.disown(|owned| changes.of(owned).taken(), Some(manager));
+        owners.disown(|owned| changes.of(owned).removed.clone(), None);
+        let taken = changes.own.taken();
         if !taken.is_empty() {
             let owned = owners
                 .0
@@ -46,7 +67,7 @@ impl Updater<'_> {
                 });
             owned.fields = owned.fields.union(&taken);
         }
-        (owners, comparison)
+        (owners, changes.own)
     }
 
     /// Merges an applied configuration into an object, and removes the fields that the manager applied before
@@ -75,16 +96,24 @@ impl Updater<'_> {
             Some(last) => self.prune(&merged, &owners, &last),
             None => merged,
         };
-        let comparison = compare(live, &new, self.schema).excluding(&self.reset);
-        let taken = comparison.modified.union(&comparison.added);
-        let conflicts = owners.conflicts(manager, &taken);
+        let changes = self.changes(live, &new);
+        let conflicts = owners.conflicts(manager, |owned| changes.of(owned).taken());
         if !force && !conflicts.is_empty() {
             return Err(conflicts);
         }
-        owners.disown(&taken, Some(manager));
-        owners.disown(&comparison.removed, Some(manager));
-        let object = (!comparison.is_same()).then_some(new);
+        owners.disown(|owned| changes.of(owned).taken(), Some(manager));
+        owners.disown(|owned| changes.of(owned).removed.clone(), Some(manager));
+        let object = (!changes.own.is_same()).then_some(new);
         Ok(Applied { object, owners })
+    }
+
+    fn changes(&self, live: &Value, new: &Value) -> Changes<'_> {
+        let all = compare(live, new, self.schema);
+        Changes {
+            updater: self,
+            own: all.excluding(&self.reset),
+            all,
+        }
     }
 
     /// Removes the fields that the manager applied last time and that have no owner now.
