@@ -23,6 +23,8 @@
 //! from every peer, or for two intervals. Live peers reply to its first heartbeat immediately. Without this
 //! phase, it would briefly claim all addresses. Peers that considered it up wait until it has settled.
 
+mod outgoing;
+mod owners;
 mod peer;
 
 use std::collections::BTreeMap;
@@ -34,14 +36,10 @@ use svcnet_netlink::packet::Mac;
 
 use self::peer::{Peer, PeerState};
 use crate::config::DEFAULT_TIMEOUT;
-use crate::election::{self, Candidate, Scores};
-use crate::holdings::{Holdings, Rank, Standing, Versions};
-use crate::message::{Body, CandidateList, Heartbeat, Message, Phase, ReceiverHealth};
-use crate::networks;
+use crate::election::Scores;
+use crate::holdings::{Holdings, Versions};
+use crate::message::{Body, CandidateList, Message, Phase, ReceiverHealth};
 use crate::plan::Host;
-
-/// Maximum number of list chunks sent to a peer with one heartbeat.
-const CHUNKS_PER_HEARTBEAT: usize = 64;
 
 /// The interval of heartbeats, and the least timeout, among idle nodes.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -54,8 +52,6 @@ const IDLE_MARK: Mac = *b"\x03idle\0";
 const SETTLING_INTERVALS: u32 = 2;
 /// Peers wait this many intervals for an announcer to settle, longer than it takes.
 const GRACE_INTERVALS: u32 = 3;
-/// A claim within this time after a peer went down replaces that peer.
-const RECENTLY_DOWN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timing {
@@ -152,91 +148,6 @@ impl Membership {
     pub(crate) fn has_majority(&self) -> bool {
         let (peers, alive) = self.counts();
         (alive + 1) * 2 > peers + 1
-    }
-
-    /// The elected candidate.
-    pub(crate) fn owner(&self, address: IpAddr) -> Option<&str> {
-        let peers = self
-            .competing(address)
-            .map(|(name, peer)| peer.candidate(name, address));
-        let mut candidates: Vec<Candidate<'_>> = peers.collect();
-        if self.phase == Phase::Active && self.competes(address) {
-            candidates.push(Candidate {
-                node: &self.me,
-                rank: self.own_rank(address),
-                is_legacy: false,
-            });
-        }
-        election::owner(address, self.scores.get(&address), &candidates)
-    }
-
-    /// Whether this node reports itself as a candidate for the address.
-    fn competes(&self, address: IpAddr) -> bool {
-        self.list.contains(address)
-    }
-
-    /// The other nodes that compete for the address.
-    pub(crate) fn competitors(&self, address: IpAddr) -> impl Iterator<Item = &str> {
-        self.competing(address).map(|(name, _)| name)
-    }
-
-    fn competing(&self, address: IpAddr) -> impl Iterator<Item = (&str, &Peer)> {
-        let competitors = self.peers.iter().filter(move |(name, peer)| {
-            // A node that is not ready withdraws its candidacies. If it does not receive this node's
-            // heartbeats, its new list never arrives.
-            let is_current = peer.is_listed() || self.is_ready(name);
-            // A restarted node that is still settling competes for what it held, unless that has moved.
-            let resumes = || peer.rank(address).is_some() && !self.is_answered(address);
-            peer.is_candidate(address) && is_current && (peer.is_active() || resumes())
-        });
-        competitors.map(|(name, peer)| (&**name, peer))
-    }
-
-    pub(crate) fn own_rank(&self, address: IpAddr) -> Option<Rank> {
-        self.holdings.rank(address)
-    }
-
-    /// The best of the live peers that hold the address, whether or not they compete for it.
-    pub(crate) fn holder(&self, address: IpAddr) -> Option<(&str, Rank)> {
-        let holders = self
-            .peers
-            .iter()
-            .filter_map(|(name, peer)| Some((&**name, peer.rank(address)?)));
-        holders.max_by_key(|(_, rank)| *rank)
-    }
-
-    /// Whether a peer answers for the address.
-    pub(crate) fn is_taken_over(&self, address: IpAddr) -> bool {
-        self.holder(address)
-            .is_some_and(|(_, rank)| rank.standing != Standing::Resuming)
-    }
-
-    fn is_answered(&self, address: IpAddr) -> bool {
-        let own = self.own_rank(address);
-        own.is_some_and(|rank| rank.standing != Standing::Resuming) || self.is_taken_over(address)
-    }
-
-    /// Whether a peer that has just gone down may have held the address.
-    pub(crate) fn has_lost_holder(&self, now: Instant, address: IpAddr) -> bool {
-        let is_recent = |state: &PeerState| now < state.at + self.timing.timeout + RECENTLY_DOWN;
-        let mut down = self.peers.values().filter(|peer| !peer.alive);
-        down.any(|peer| peer.state.as_ref().is_some_and(is_recent) && peer.may_have_held(address))
-    }
-
-    /// The highest term in the last holdings of all peers.
-    pub(crate) fn term_max(&self) -> u32 {
-        let terms = self.peers.values().map(|peer| peer.holdings.complete.term_max());
-        terms.max().unwrap_or_default()
-    }
-
-    /// Whether a competitor is on the address's network, and is not less preferred than this node.
-    pub(crate) fn has_rival_on_network(&self, address: IpAddr) -> bool {
-        let score = |node: &str| self.scores.get(&address).and_then(|scores| scores.get(node));
-        self.competitors(address).any(|name| {
-            let state = self.peers.get(name).and_then(|peer| peer.state.as_ref());
-            score(name) >= score(&self.me)
-                && state.is_some_and(|state| networks::contain(&state.beat.macs, address))
-        })
     }
 
     /// Whether the API reports the peer as ready, or does not report its state.
@@ -482,94 +393,6 @@ impl Membership {
             earliest.min(self.last_heartbeat)
         } else {
             earliest
-        }
-    }
-
-    pub(crate) fn messages(&mut self, now: Instant) -> Vec<(IpAddr, Message)> {
-        let may_slow_down = self.may_slow_down();
-        if self.is_slow && !may_slow_down {
-            self.next_heartbeat = now;
-        }
-        let due = now >= self.next_heartbeat;
-        if !due && !self.is_urgent {
-            return Vec::new();
-        }
-        if due && may_slow_down {
-            self.next_heartbeat = now + IDLE_INTERVAL;
-        } else if due {
-            // Not `now + interval`, so that one late heartbeat does not delay the others.
-            self.next_heartbeat =
-                (self.next_heartbeat + self.timing.interval).max(now + self.timing.interval / 2);
-        }
-        self.is_slow = may_slow_down && (due || self.is_slow);
-        self.is_urgent = false;
-        self.last_heartbeat = now;
-        self.number += 1;
-
-        let chunks = self.list.chunks();
-        let is_lacking = self
-            .peers
-            .values()
-            .any(|peer| peer.lacks_holdings(&self.holdings));
-        let holdings = if is_lacking {
-            self.holdings.chunks()
-        } else {
-            Vec::new()
-        };
-        let mut messages = Vec::new();
-        for (name, peer) in &self.peers {
-            let Some(address) = peer.address else { continue };
-            let versions = Versions {
-                own: self.holdings.version(),
-                known: peer.holdings.complete.version(),
-            };
-            let beat = Heartbeat {
-                phase: self.phase,
-                list: self.list.version(),
-                held: peer.list.as_ref().map_or(0, |l| l.version()),
-                macs: [
-                    &versions.macs()[..],
-                    self.is_idle.then_some(IDLE_MARK).as_slice(),
-                    &self.macs,
-                ]
-                .concat(),
-                receiver: self.health.get(name).copied(),
-            };
-            messages.push((address, self.message(Body::Heartbeat(beat))));
-            // A large list waits for the next regular heartbeat. By then, the peer may have computed the same
-            // list itself.
-            if peer.lacks(&self.list) && (due || chunks.len() == 1) {
-                messages.extend(
-                    self.next_chunks(&chunks)
-                        .map(|c| (address, self.message(Body::Chunk(c)))),
-                );
-            }
-            if peer.lacks_holdings(&self.holdings) {
-                messages.extend(
-                    self.next_chunks(&holdings)
-                        .map(|c| (address, self.message(Body::Holdings(c)))),
-                );
-            }
-        }
-        messages
-    }
-
-    /// The chunks for one heartbeat. The starting chunk rotates, because it is unknown which ones were lost.
-    fn next_chunks<T: Clone>(&self, chunks: &[T]) -> impl Iterator<Item = T> {
-        let from = usize::try_from(self.number)
-            .unwrap_or(0)
-            .wrapping_mul(CHUNKS_PER_HEARTBEAT)
-            % chunks.len().max(1);
-        let next_chunks = chunks.iter().cycle().skip(from);
-        next_chunks.take(CHUNKS_PER_HEARTBEAT.min(chunks.len())).cloned()
-    }
-
-    fn message(&self, body: Body) -> Message {
-        Message {
-            node: self.me.clone(),
-            incarnation: self.incarnation,
-            number: self.number,
-            body,
         }
     }
 

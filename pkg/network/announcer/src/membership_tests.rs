@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use super::*;
-use crate::message::CandidateChunk;
+use crate::message::{CandidateChunk, Heartbeat};
 
 const TIMING: Timing = Timing {
     interval: Duration::from_millis(200),

@@ -1,0 +1,101 @@
+//! The heartbeats and lists that this node sends.
+
+use std::net::IpAddr;
+use std::time::Instant;
+
+use super::{IDLE_INTERVAL, IDLE_MARK, Membership};
+use crate::holdings::Versions;
+use crate::message::{Body, Heartbeat, Message};
+
+/// Maximum number of list chunks sent to a peer with one heartbeat.
+const CHUNKS_PER_HEARTBEAT: usize = 64;
+
+impl Membership {
+    pub(crate) fn messages(&mut self, now: Instant) -> Vec<(IpAddr, Message)> {
+        let may_slow_down = self.may_slow_down();
+        if self.is_slow && !may_slow_down {
+            self.next_heartbeat = now;
+        }
+        let due = now >= self.next_heartbeat;
+        if !due && !self.is_urgent {
+            return Vec::new();
+        }
+        if due && may_slow_down {
+            self.next_heartbeat = now + IDLE_INTERVAL;
+        } else if due {
+            // Not `now + interval`, so that one late heartbeat does not delay the others.
+            self.next_heartbeat =
+                (self.next_heartbeat + self.timing.interval).max(now + self.timing.interval / 2);
+        }
+        self.is_slow = may_slow_down && (due || self.is_slow);
+        self.is_urgent = false;
+        self.last_heartbeat = now;
+        self.number += 1;
+
+        let chunks = self.list.chunks();
+        let is_lacking = self
+            .peers
+            .values()
+            .any(|peer| peer.lacks_holdings(&self.holdings));
+        let holdings = if is_lacking {
+            self.holdings.chunks()
+        } else {
+            Vec::new()
+        };
+        let mut messages = Vec::new();
+        for (name, peer) in &self.peers {
+            let Some(address) = peer.address else { continue };
+            let versions = Versions {
+                own: self.holdings.version(),
+                known: peer.holdings.complete.version(),
+            };
+            let beat = Heartbeat {
+                phase: self.phase,
+                list: self.list.version(),
+                held: peer.list.as_ref().map_or(0, |l| l.version()),
+                macs: [
+                    &versions.macs()[..],
+                    self.is_idle.then_some(IDLE_MARK).as_slice(),
+                    &self.macs,
+                ]
+                .concat(),
+                receiver: self.health.get(name).copied(),
+            };
+            messages.push((address, self.message(Body::Heartbeat(beat))));
+            // A large list waits for the next regular heartbeat. By then, the peer may have computed the same
+            // list itself.
+            if peer.lacks(&self.list) && (due || chunks.len() == 1) {
+                messages.extend(
+                    self.next_chunks(&chunks)
+                        .map(|c| (address, self.message(Body::Chunk(c)))),
+                );
+            }
+            if peer.lacks_holdings(&self.holdings) {
+                messages.extend(
+                    self.next_chunks(&holdings)
+                        .map(|c| (address, self.message(Body::Holdings(c)))),
+                );
+            }
+        }
+        messages
+    }
+
+    /// The chunks for one heartbeat. The starting chunk rotates, because it is unknown which ones were lost.
+    fn next_chunks<T: Clone>(&self, chunks: &[T]) -> impl Iterator<Item = T> {
+        let from = usize::try_from(self.number)
+            .unwrap_or(0)
+            .wrapping_mul(CHUNKS_PER_HEARTBEAT)
+            % chunks.len().max(1);
+        let next_chunks = chunks.iter().cycle().skip(from);
+        next_chunks.take(CHUNKS_PER_HEARTBEAT.min(chunks.len())).cloned()
+    }
+
+    fn message(&self, body: Body) -> Message {
+        Message {
+            node: self.me.clone(),
+            incarnation: self.incarnation,
+            number: self.number,
+            body,
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Which node holds an address, and which one is elected for it.
+
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use super::Membership;
+use super::peer::{Peer, PeerState};
+use crate::election::{self, Candidate};
+use crate::holdings::{Rank, Standing};
+use crate::message::Phase;
+use crate::networks;
+
+/// A claim within this time after a peer went down replaces that peer.
+const RECENTLY_DOWN: Duration = Duration::from_secs(1);
+
+impl Membership {
+    /// The elected candidate.
+    pub(crate) fn owner(&self, address: IpAddr) -> Option<&str> {
+        let peers = self
+            .competing(address)
+            .map(|(name, peer)| peer.candidate(name, address));
+        let mut candidates: Vec<Candidate<'_>> = peers.collect();
+        if self.phase == Phase::Active && self.competes(address) {
+            candidates.push(Candidate {
+                node: &self.me,
+                rank: self.own_rank(address),
+                is_legacy: false,
+            });
+        }
+        election::owner(address, self.scores.get(&address), &candidates)
+    }
+
+    /// Whether this node reports itself as a candidate for the address.
+    fn competes(&self, address: IpAddr) -> bool {
+        self.list.contains(address)
+    }
+
+    /// The other nodes that compete for the address.
+    pub(crate) fn competitors(&self, address: IpAddr) -> impl Iterator<Item = &str> {
+        self.competing(address).map(|(name, _)| name)
+    }
+
+    fn competing(&self, address: IpAddr) -> impl Iterator<Item = (&str, &Peer)> {
+        let competitors = self.peers.iter().filter(move |(name, peer)| {
+            // A node that is not ready withdraws its candidacies. If it does not receive this node's
+            // heartbeats, its new list never arrives.
+            let is_current = peer.is_listed() || self.is_ready(name);
+            // A restarted node that is still settling competes for what it held, unless that has moved.
+            let resumes = || peer.rank(address).is_some() && !self.is_answered(address);
+            peer.is_candidate(address) && is_current && (peer.is_active() || resumes())
+        });
+        competitors.map(|(name, peer)| (&**name, peer))
+    }
+
+    pub(crate) fn own_rank(&self, address: IpAddr) -> Option<Rank> {
+        self.holdings.rank(address)
+    }
+
+    /// The best of the live peers that hold the address, whether or not they compete for it.
+    pub(crate) fn holder(&self, address: IpAddr) -> Option<(&str, Rank)> {
+        let holders = self
+            .peers
+            .iter()
+            .filter_map(|(name, peer)| Some((&**name, peer.rank(address)?)));
+        holders.max_by_key(|(_, rank)| *rank)
+    }
+
+    /// Whether a peer answers for the address.
+    pub(crate) fn is_taken_over(&self, address: IpAddr) -> bool {
+        self.holder(address)
+            .is_some_and(|(_, rank)| rank.standing != Standing::Resuming)
+    }
+
+    fn is_answered(&self, address: IpAddr) -> bool {
+        let own = self.own_rank(address);
+        own.is_some_and(|rank| rank.standing != Standing::Resuming) || self.is_taken_over(address)
+    }
+
+    /// Whether a peer that has just gone down may have held the address.
+    pub(crate) fn has_lost_holder(&self, now: Instant, address: IpAddr) -> bool {
+        let is_recent = |state: &PeerState| now < state.at + self.timing.timeout + RECENTLY_DOWN;
+        let mut down = self.peers.values().filter(|peer| !peer.alive);
+        down.any(|peer| peer.state.as_ref().is_some_and(is_recent) && peer.may_have_held(address))
+    }
+
+    /// The highest term in the last holdings of all peers.
+    pub(crate) fn term_max(&self) -> u32 {
+        let terms = self.peers.values().map(|peer| peer.holdings.complete.term_max());
+        terms.max().unwrap_or_default()
+    }
+
+    /// Whether a competitor is on the address's network, and is not less preferred than this node.
+    pub(crate) fn has_rival_on_network(&self, address: IpAddr) -> bool {
+        let score = |node: &str| self.scores.get(&address).and_then(|scores| scores.get(node));
+        self.competitors(address).any(|name| {
+            let state = self.peers.get(name).and_then(|peer| peer.state.as_ref());
+            score(name) >= score(&self.me)
+                && state.is_some_and(|state| networks::contain(&state.beat.macs, address))
+        })
+    }
+}
