@@ -84,6 +84,7 @@ pub(crate) struct Journeys {
     /// The journey of an unanswered DNS query.
     pub(crate) dns: Option<Journey>,
     pub(crate) announcers: Option<Announcers>,
-    /// The client's open connections that the fast path of the forwarding node has cached.
-    pub(crate) cached: BTreeSet<SocketAddr>,
+    /// The client's open connections that the fast path of the forwarding node has cached, or why they are
+    /// unknown.
+    pub(crate) cached: Option<Result<BTreeSet<SocketAddr>, String>>,
 }

@@ -87,15 +87,25 @@ impl Confirmer<'_> {
 
     /// Notes the client's connections that bypass the rules.
     pub(super) fn cached_connections(&mut self) {
-        let Some(cached) = self.journeys.map(|journeys| &journeys.cached) else {
-            return;
+        let node = self.node;
+        let cached = match self.journeys.and_then(|journeys| journeys.cached.as_ref()) {
+            Some(Ok(cached)) => cached,
+            Some(Err(error)) => {
+                let text =
+                    format!("the connections that the fast path of {node} caches are unknown: {error}");
+                // The cache changes no outcome, so the verdict is not in doubt.
+                return self.checks.push(Check {
+                    doubt: None,
+                    ..Check::unseen(Stage::Now, text)
+                });
+            }
+            None => return,
         };
         let Some(first) = cached.first() else { return };
         let which = match cached.len() {
             1 => format!("the open connection from {first}"),
             more => format!("{} from {first} and others", count(more, "open connection")),
         };
-        let node = self.node;
         let text = format!("the fast path of {node} caches {which}; netfilter does not see cached packets");
         self.checks.push(Check::ok(Stage::Now, text));
     }

@@ -118,9 +118,8 @@ impl Inquiry<'_> {
         }
 
         if let TraceResult::Path(connection) = &plan.trace.end {
-            journeys.cached = self
-                .cached(&Question::of(&plan.trace, connection, any_node, false))
-                .await;
+            let question = Question::of(&plan.trace, connection, any_node, false);
+            journeys.cached = Some(self.cached(&question).await.map_err(|error| error.to_string()));
         }
 
         let report = assess(cluster, plan.clone(), Some(&seen), Some(&journeys));
@@ -132,22 +131,22 @@ impl Inquiry<'_> {
     }
 
     /// The client's connections that the fast path forwards.
-    async fn cached(&self, question: &Question) -> BTreeSet<SocketAddr> {
+    async fn cached(&self, question: &Question) -> Result<BTreeSet<SocketAddr>, AskError> {
         let status = self.status(&question.node).await;
         let origin = question.origin.as_ref();
         let client = origin.and_then(|origin| origin.address(question.to.is_ipv6()));
         let Some(client) =
             client.filter(|_| status.is_ok_and(|roles| roles.contains_key(svcnet_fast_path::ROLE)))
         else {
-            return BTreeSet::new();
+            return Ok(BTreeSet::new());
         };
 
         let mut query = Query::default();
         (query.clients, query.to) = (vec![client], Some(question.to));
         query.protocol = Some(question.protocol.number());
-        let flows: Vec<CachedFlow> = self.post(&question.node, FLOWS, &query).await.unwrap_or_default();
+        let flows: Vec<CachedFlow> = self.post(&question.node, FLOWS, &query).await?;
         let used = flows.into_iter().filter(|flow| flow.packets > 0);
-        used.map(|flow| flow.client).collect()
+        Ok(used.map(|flow| flow.client).collect())
     }
 
     async fn adopt_settings(&self, cluster: &mut Cluster, node: &str) -> bool {
