@@ -37,6 +37,9 @@ impl FastPathFlags {
         (cluster, underlay): (&Cluster, &Choice),
         probe_source: Option<watch::Receiver<Option<ProbeSource>>>,
     ) {
+        if !self.fast_path && (self.fast_path_threshold, self.fast_path_flows) != (THRESHOLD, CAPACITY) {
+            tracing::warn!("--fast-path-threshold and --fast-path-flows have no effect without --fast-path");
+        }
         match (self.fast_path, probe_source) {
             (true, Some(probe_source)) => {
                 let mut config = Config::new(
