@@ -13,6 +13,7 @@ use svcnet_netlink::conntrack::{Entry, Tuple};
 use svcnet_netlink::ip_protocol::TCP;
 use svcnet_netlink::nft::Socket;
 use svcnet_netlink::underlay::Choice;
+use tokio::sync::Notify;
 
 use crate::Config;
 use crate::abi::{Exit, Flow, Observation, Usage};
@@ -36,6 +37,8 @@ pub(crate) struct Cache {
     /// The ruleset generation at the last renewal.
     generation: u32,
     own_headers: OwnHeaders,
+    /// Requests another self-test.
+    retest: Arc<Notify>,
     /// By the tuple of arriving packets.
     flows: HashMap<Tuple, Cached>,
     /// From the tuple of leaving packets to that of arriving ones.
@@ -64,10 +67,12 @@ pub(crate) struct Cached {
 }
 
 impl Cache {
-    pub(crate) fn open(config: &Config) -> Result<(Self, Observations)> {
+    pub(crate) fn open(config: &Config, retest: Arc<Notify>) -> Result<(Self, Observations)> {
         let mut rt = Rtnl::open()?;
-        programs::remove_filters(&mut rt)?;
         let (programs, observations, epoch) = Programs::load(config.capacity, config.threshold)?;
+        for link in programs::links_with_filters(&mut rt)? {
+            programs::detach_filters(&mut rt, link.index)?;
+        }
         let mut cache = Self {
             underlay: config.underlay.clone(),
             pods: config.pods.clone(),
@@ -79,6 +84,7 @@ impl Cache {
             links: Links::default(),
             generation: 0,
             own_headers: OwnHeaders::Untested,
+            retest,
             flows: HashMap::new(),
             exits: HashMap::new(),
             returned: HashSet::new(),
@@ -145,6 +151,11 @@ impl Cache {
     /// Reads links and locations again, and removes the flows whose ends have moved.
     pub(crate) fn relocate(&mut self) -> Result<()> {
         let links = Links::read(&mut self.rt, &self.underlay)?;
+        if links.underlay != self.links.underlay {
+            // It may have another driver, or lead to another network.
+            self.own_headers = OwnHeaders::Untested;
+            self.retest.notify_one();
+        }
         if links != self.links {
             self.remove_where(|_| true);
             self.programs.retain(|_, _| false);

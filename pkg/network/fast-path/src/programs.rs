@@ -1,7 +1,8 @@
 //! Loads and attaches the programs, and accesses their maps.
 //!
 //! From Linux 6.6 on they attach with tcx, and detach when the process exits. Older kernels need filters of a
-//! `clsact` qdisc, which outlive a killed process.
+//! `clsact` qdisc, which outlive the process. A link drops its outgoing packets while that qdisc is added or
+//! deleted (`dev_deactivate` in the kernel's `qdisc_graft`), so restarts keep it.
 
 use std::collections::HashMap;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -175,8 +176,8 @@ impl Programs {
 impl Drop for Programs {
     fn drop(&mut self) {
         if !self.has_tcx {
-            // Also deletes the qdiscs, which detaching would leave.
-            _ = Rtnl::open().and_then(|mut rt| remove_filters(&mut rt));
+            // Without flows the filters have no effect. They identify the qdiscs for `remove_filters`.
+            self.attached.drain().for_each(std::mem::forget);
         }
     }
 }
@@ -207,17 +208,24 @@ pub fn links_with_filters(rt: &mut Rtnl) -> Result<Vec<Link>, rt::Error> {
     Ok(found)
 }
 
-/// Removes the filters that a killed agent left, and their qdiscs unless other programs use them.
+/// Removes the filters that an agent left, and their qdiscs unless other programs use them.
 pub fn remove_filters(rt: &mut Rtnl) -> Result<(), rt::Error> {
     for Link { index, .. } in links_with_filters(rt)? {
-        let filters = rt.traffic_filters(index)?;
-        if filters.iter().all(|filter| filter.priority == FILTER_PRIORITY) {
+        if detach_filters(rt, index)? == 0 {
             rt.delete_clsact(index)?;
-            continue;
-        }
-        for filter in filters.iter().filter(|filter| filter.priority == FILTER_PRIORITY) {
-            rt.delete_traffic_filter(index, *filter)?;
         }
     }
     Ok(())
+}
+
+/// Removes svcnet's filters from a link, and keeps the qdisc. Returns the number of other filters.
+pub(crate) fn detach_filters(rt: &mut Rtnl, link: u32) -> Result<usize, rt::Error> {
+    let (own, others): (Vec<_>, Vec<_>) = rt
+        .traffic_filters(link)?
+        .into_iter()
+        .partition(|filter| filter.priority == FILTER_PRIORITY);
+    for filter in own {
+        rt.delete_traffic_filter(link, filter)?;
+    }
+    Ok(others.len())
 }

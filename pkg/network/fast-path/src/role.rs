@@ -2,23 +2,25 @@
 
 use std::convert::Infallible;
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use svcnet_netlink::Rtnl;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 use svcnet_runtime::task::spawn_blocking;
 use svcnet_runtime::{Context, Health};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::inspect::Inspector;
 use crate::self_test::{self, Outcome};
 use crate::worker::{SharedCache, Worker};
-use crate::{Config, ROLE};
+use crate::{Config, ROLE, remove_filters};
 
 /// The first and the longest interval between self-tests without a result.
 const TEST_INTERVALS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(60)];
-const REMEDY: &str = "remove --fast-path; it needs Linux 5.13 or later with eBPF, CAP_BPF and CAP_NET_ADMIN, \
+const REMEDY: &str = "remove --fast-path; it needs root, Linux 5.13 or later with eBPF, \
     and a network that passes VXLAN datagrams without a UDP checksum";
 
 pub struct FastPath {
@@ -50,6 +52,10 @@ impl FastPath {
             let error = format!("{error:#}");
             tracing::warn!(error, "running without the fast path");
             self.report_failure(&error);
+            let remove = || Rtnl::open().and_then(|mut rt| remove_filters(&mut rt));
+            if let Ok(Err(error)) = spawn_blocking(remove).await {
+                tracing::debug!(%error, "cannot remove the filters of the fast path");
+            }
             self.shutdown.cancelled().await;
         }
         Ok(())
@@ -59,8 +65,9 @@ impl FastPath {
         let (stop, stopped) = UnixStream::pair()?;
         let (failures, failure) = watch::channel(None);
         let (result, mut ended) = oneshot::channel();
-        let (config, cache) = (self.config.clone(), self.cache.clone());
-        let worker = spawn_blocking(move || Worker::open(&config, cache)).await??;
+        let retest = Arc::new(Notify::new());
+        let (config, cache, notify) = (self.config.clone(), self.cache.clone(), retest.clone());
+        let worker = spawn_blocking(move || Worker::open(&config, cache, notify)).await??;
         let work = move || {
             _ = result.send(worker.run(&stopped, |failure| {
                 match &failure {
@@ -74,19 +81,20 @@ impl FastPath {
 
         let result = tokio::select! {
             result = &mut ended => return result.context("the worker panicked")?,
-            result = self.supervise(failure) => result,
+            result = self.supervise(failure, &retest) => result,
             () = self.shutdown.cancelled() => Ok(()),
         };
-        // The programs must be detached before a keeper inherits their descriptors.
+        // The programs' descriptors must be closed before a keeper inherits them.
         drop(stop);
         _ = ended.await;
         result
     }
 
-    /// Repeats the self-test until it has a result, and reports the state. Returns only if the test fails.
-    async fn supervise(&self, mut failure: watch::Receiver<Option<String>>) -> Result<()> {
-        let [mut interval, longest] = TEST_INTERVALS;
-        let mut outcome = Outcome::NoPeer;
+    /// Repeats the self-test until it has a result and whenever the underlay changes, and reports the state.
+    /// Returns only if the test fails.
+    async fn supervise(&self, mut failure: watch::Receiver<Option<String>>, retest: &Notify) -> Result<()> {
+        let [first, longest] = TEST_INTERVALS;
+        let (mut interval, mut outcome) = (first, Outcome::NoPeer);
         loop {
             match (&*failure.borrow_and_update(), &outcome) {
                 (_, Outcome::Failed(why)) => bail!("the self-test failed: {why}"),
@@ -97,7 +105,10 @@ impl FastPath {
             tokio::select! {
                 Ok(()) = failure.changed() => continue,
                 () = tokio::time::sleep(interval), if !matches!(outcome, Outcome::Passed(_)) => {}
-                else => return std::future::pending().await,
+                () = retest.notified() => {
+                    (interval, outcome) = (first, Outcome::NoPeer);
+                    continue;
+                }
             }
             interval = longest.min(interval * 2);
             let source = self.config.probe_source.borrow().clone().unwrap_or_default();

@@ -10,6 +10,7 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use svcnet_netlink::changes::{ChangeListener, Notification, Topic};
 use svcnet_netlink::monitor::{ChangeKind, Event, Group};
+use tokio::sync::Notify;
 
 use crate::Config;
 use crate::cache::Cache;
@@ -64,10 +65,10 @@ impl SharedCache {
 }
 
 impl Worker {
-    pub(crate) fn open(config: &Config, shared: SharedCache) -> Result<Self> {
+    pub(crate) fn open(config: &Config, shared: SharedCache, retest: Arc<Notify>) -> Result<Self> {
         let groups = [Group::Link, Group::Address, Group::Route, Group::Neighbour].map(Topic::Of);
         let changes = ChangeListener::open(&[&groups[..], &[Topic::Rules, Topic::TrafficControl]].concat())?;
-        let (cache, observations) = Cache::open(config)?;
+        let (cache, observations) = Cache::open(config, retest)?;
         shared.set(Some(cache));
         Ok(Self {
             cache: shared,
