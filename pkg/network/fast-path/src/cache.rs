@@ -64,6 +64,8 @@ pub(crate) struct Cached {
     last_used: Instant,
     /// Whether the last renewal found a shortened conntrack timeout, and left it.
     is_refresh_deferred: bool,
+    /// The flow of the other direction has had a SYN, FIN or RST.
+    is_reverse_closing: bool,
 }
 
 impl Cache {
@@ -253,6 +255,7 @@ impl Cache {
             usage: Usage::default(),
             last_used: Instant::now(),
             is_refresh_deferred: false,
+            is_reverse_closing: false,
         };
         self.flows.insert(flow.tuple, cached);
         self.exits.insert(flow.observed.tuple, flow.tuple);
@@ -283,15 +286,18 @@ impl Cache {
         let mut ended = Vec::new();
         for (tuple, cached) in &mut self.flows {
             let entry = offload::find(&mut self.conntrack, tuple)?;
-            let usage = (cached.usage, self.programs.usage(tuple).unwrap_or_default());
+            let mut usage = (cached.usage, self.programs.usage(tuple).unwrap_or_default());
+            let reverse = self.programs.usage(&cached.flow.observed.tuple.inverse());
+            cached.is_reverse_closing = reverse.is_some_and(|reverse| reverse.is_closing);
+            usage.1.is_closing |= cached.is_reverse_closing;
             let connection = entry.as_ref().map(Connection::of);
             let renewal = plan::renewal(&cached.flow, connection.as_ref(), usage, now - cached.last_used);
             match (renewal, entry) {
                 (Renewal::Refresh, Some(entry)) => {
-                    // A reset in the other direction may only have shortened the timeout. The connection is
-                    // alive if packets still pass at the next renewal.
+                    // A reset in the other direction, if that is not cached, may only have shortened the
+                    // timeout. The connection is alive if packets still pass at the next renewal.
                     cached.is_refresh_deferred =
-                        tuple.protocol == TCP && timeouts.is_shortened(&entry) && !cached.is_refresh_deferred;
+                        tuple.protocol == TCP && timeouts.may_be_reset(&entry) && !cached.is_refresh_deferred;
                     let seconds = (!cached.is_refresh_deferred).then(|| timeouts.of(&entry));
                     offload::update(&mut self.conntrack, &entry, seconds)?;
                     cached.last_used = now;
@@ -348,7 +354,9 @@ impl Cache {
         if tuple.protocol == TCP {
             match offload::release(&mut self.conntrack, tuple) {
                 // After a reset, conntrack may keep the state and only shorten the timeout.
-                Ok(Some(entry)) if cached.usage.is_closing => _ = self.returned.remove(&entry.original),
+                Ok(Some(entry)) if cached.usage.is_closing || cached.is_reverse_closing => {
+                    self.returned.remove(&entry.original);
+                }
                 Ok(Some(entry)) if self.returned.len() < RETURNED_MAX => {
                     _ = self.returned.insert(entry.original)
                 }

@@ -24,6 +24,8 @@ const MAXACK_SET: u8 = 0x20;
 /// `TCP_CONNTRACK_FIN_WAIT` and `TCP_CONNTRACK_CLOSE_WAIT`: one side has closed the connection.
 const TCP_FIN_WAIT: u8 = 4;
 const TCP_CLOSE_WAIT: u8 = 5;
+/// `TCP_CONNTRACK_CLOSE`: after a reset.
+const TCP_CLOSE: u8 = 8;
 /// The kernel's default.
 const TIME_WAIT_SECONDS: u32 = 120;
 
@@ -42,6 +44,8 @@ pub struct Timeouts {
     established: u32,
     /// For TCP connections with retransmissions or a closed window.
     troubled: u32,
+    /// After a TCP reset.
+    close: u32,
     udp: u32,
     udp_stream: u32,
 }
@@ -52,6 +56,7 @@ impl Timeouts {
         Self {
             established: seconds("tcp_timeout_established", 432_000),
             troubled: seconds("tcp_timeout_max_retrans", 300).max(seconds("tcp_timeout_unacknowledged", 300)),
+            close: close_seconds(),
             udp: seconds("udp_timeout", 30),
             udp_stream: seconds("udp_timeout_stream", 120),
         }
@@ -70,6 +75,16 @@ impl Timeouts {
     pub fn is_shortened(&self, entry: &Entry) -> bool {
         self.troubled < self.established && entry.seconds_left <= self.troubled
     }
+
+    /// Whether an established TCP connection may have had a reset. If its sequence number is not exactly the
+    /// expected one, conntrack keeps the state and only shortens the timeout.
+    pub fn may_be_reset(&self, entry: &Entry) -> bool {
+        self.close < self.established && entry.seconds_left <= self.close
+    }
+}
+
+fn close_seconds() -> u32 {
+    seconds("tcp_timeout_close", 10)
 }
 
 /// A timeout of the calling thread's network namespace.
@@ -158,6 +173,7 @@ pub fn release(socket: &mut Socket, tuple: &Tuple) -> Result<Option<Entry>, Erro
         // half-closed connections, which is an hour on a node.
         Some(TCP_FIN_WAIT | TCP_CLOSE_WAIT) => seconds("tcp_timeout_close_wait", 60),
         // The last update raced with the end of the connection.
+        Some(TCP_CLOSE) => close_seconds().min(entry.seconds_left),
         _ if entry.seconds_left > TIME_WAIT_SECONDS => TIME_WAIT_SECONDS,
         _ => return Ok(None),
     };
