@@ -22,6 +22,25 @@ pub(crate) struct Cluster {
     pub(crate) lab: Lab,
 }
 
+/// Whether the kernel attaches programs without a qdisc, as from Linux 6.6 on.
+pub(crate) fn has_tcx() -> bool {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    let version = release.split('.').map_while(|number| number.parse::<u32>().ok());
+    version.ge([6, 6])
+}
+
+/// A shell loop that runs a command with each pod's `$link` on a node.
+pub(crate) fn for_pod_links(command: &str) -> String {
+    let links = "ip -o link show master svcnet0 | cut -d ' ' -f 2 | cut -d @ -f 1";
+    format!("for link in $({links}); do {command}; done")
+}
+
+/// Restarts a node's processes with further arguments of `svcnet lab node start`.
+pub(crate) fn restart(lab: &Lab, node: &str, args: &[&str]) {
+    lab.lab(&["node", "stop"], &[node, "--keep-pods"]).text();
+    lab.lab(&["node", "start"], &[&[node], args].concat()).text();
+}
+
 impl Cluster {
     pub(crate) fn up(args: &[&str]) -> Self {
         Self::up_with(args, |_| {})
@@ -42,6 +61,11 @@ impl Cluster {
         }
 
         let cluster = Self { lab };
+        if !has_tcx() {
+            // Otherwise the agents add them during a test, which can drop a datagram.
+            let add = for_pod_links("tc qdisc add dev $link clsact");
+            NODES.iter().for_each(|node| _ = cluster.shell(node, &add));
+        }
         let services = ["near", "far"].map(|name| {
             traffic::serve(&cluster.netns(name));
             let ports = ["TCP", "UDP"].map(|protocol| {

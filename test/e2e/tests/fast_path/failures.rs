@@ -5,10 +5,13 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use socket2::Type;
-use svcnet_e2e::until;
+use svcnet_e2e::{Lab, until};
+use svcnet_netlink::conntrack::{Tuple, offload};
+use svcnet_netlink::ip_protocol::TCP;
+use svcnet_netlink::nft::Socket;
 use svcnet_netlink::sysctl;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, has_tcx, restart};
 use crate::traffic::{self, Client};
 
 /// The conntrack entry of a connection on n1.
@@ -19,24 +22,25 @@ fn entry(cluster: &Cluster, port: u16) -> String {
     )
 }
 
+fn set_timeouts(cluster: &Cluster, seconds: &str) {
+    for node in ["n1", "n2"] {
+        for name in ["tcp_timeout_established", "udp_timeout", "udp_timeout_stream"] {
+            let name = format!("net/netfilter/nf_conntrack_{name}");
+            cluster
+                .netns(node)
+                .run(|| sysctl::set(&name, seconds))
+                .unwrap()
+                .unwrap();
+        }
+    }
+}
+
 #[test]
 fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
     let cluster = Cluster::up(&[]);
     cluster.until_tested();
     let to = cluster.service("far")[0];
     let clients = [Type::STREAM, Type::DGRAM].map(|kind| cluster.cached(kind, to));
-    let set_timeouts = |seconds: &str| {
-        for node in ["n1", "n2"] {
-            for name in ["tcp_timeout_established", "udp_timeout", "udp_timeout_stream"] {
-                let name = format!("net/netfilter/nf_conntrack_{name}");
-                cluster
-                    .netns(node)
-                    .run(|| sysctl::set(&name, seconds))
-                    .unwrap()
-                    .unwrap();
-            }
-        }
-    };
     let entries = || {
         let filter = format!(
             "--orig-dst {} -o id 2>/dev/null | grep -o 'id=.*' | sort",
@@ -46,18 +50,42 @@ fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
     };
 
     let first = entries();
-    set_timeouts("5");
-    let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(16) {
-        clients.iter().for_each(|client| client.echo(b"ping"));
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    assert!(clients.iter().all(|client| cluster.is_cached(client)));
+    // An hour has 30 times the shortest of these timeouts for a connection with replies, which is 120 s.
+    set_timeouts(&cluster, "4");
+    let (begun, mut trips) = (Instant::now(), 0);
+    let passes = cluster.bridged(|| {
+        while begun.elapsed() < 30 * Duration::from_secs(4) {
+            clients.iter().for_each(|client| client.echo(b"ping"));
+            trips += 2;
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    });
+    assert!(
+        passes.iter().all(|passes| *passes < trips / 10),
+        "{passes:?} of {trips} round trips"
+    );
     assert_eq!(entries(), first);
-    set_timeouts("600");
+
+    let [tcp, udp] = &clients;
+    set_timeouts(&cluster, "600");
+    for node in ["n1", "n2"] {
+        let list = format!(
+            "conntrack -L -p udp --reply-port-src {} 2>/dev/null",
+            traffic::PORT
+        );
+        until("the UDP entry has the long timeout", || {
+            clients.iter().for_each(|client| client.echo(b"ping"));
+            let entries = cluster.shell(node, &list);
+            let mut seconds = entries
+                .lines()
+                .filter_map(|entry| entry.split_whitespace().nth(2));
+            seconds
+                .any(|seconds| seconds.parse::<u32>().unwrap() > 4)
+                .then_some(())
+        });
+    }
 
     // Conntrack's window is far behind when the packets return to it.
-    let [tcp, udp] = &clients;
     for signal in [Signal::SIGSTOP, Signal::SIGKILL] {
         cluster.until_cached(tcp);
         tcp.stream(16 << 10);
@@ -112,6 +140,111 @@ fn conntrack_sees_the_end_of_a_cached_connection() {
     });
 }
 
+/// Conntrack compares a reset with the last acknowledgement that it saw, and sequence numbers wrap.
+#[test]
+fn a_reset_arrives_after_gibibytes_that_conntrack_has_not_seen() {
+    let cluster = Cluster::up(&[]);
+    let client = cluster.cached(Type::STREAM, cluster.service("far")[0]);
+    let peer = format!("ss -Htn state established dport = {}", client.local().port());
+    client.stream(2100 << 10);
+    assert_ne!(cluster.shell("far", &peer), "");
+
+    client.0.set_linger(Some(Duration::ZERO)).unwrap();
+    drop(client);
+    until("the server's socket is closed", || {
+        cluster.shell("far", &peer).is_empty().then_some(())
+    });
+}
+
+#[test]
+fn a_connection_that_left_the_cache_gets_its_timeout_back() {
+    let cluster = Cluster::up(&[]);
+    let client = cluster.cached(Type::STREAM, cluster.service("far")[0]);
+    until("the idle connection has left the cache", || {
+        let metrics = cluster.ops("n1", "/metrics");
+        metrics.contains("svcnet_fast_path_flows 0\n").then_some(())
+    });
+
+    // As after retransmissions.
+    let port = client.local().port();
+    let tuple = Tuple {
+        source: client.local(),
+        destination: cluster.service("far")[0],
+        protocol: TCP,
+    };
+    let shorten = || {
+        let mut socket = Socket::open().unwrap();
+        let entry = offload::find(&mut socket, &tuple).unwrap().unwrap();
+        offload::update(&mut socket, &entry, Some(300)).unwrap()
+    };
+    assert!(cluster.netns("n1").run(shorten).unwrap());
+    // The agent checks once a minute, which is close to the deadline of `until`.
+    std::thread::sleep(Duration::from_secs(30));
+    until("the entry has the timeout of an established connection", || {
+        let seconds: u32 = entry(&cluster, port).split_whitespace().nth(2)?.parse().unwrap();
+        (seconds > 300).then_some(())
+    });
+}
+
+/// The agent must not take the last packets before a reset for a sign of life.
+#[test]
+fn a_reset_ends_the_entry_of_a_busy_connection() {
+    let cluster = Cluster::up(&[]);
+    let to = cluster.service("far")[0];
+    // The resets fall into different phases of the first renewals.
+    for round in 0..12 {
+        let client = cluster.cached(Type::STREAM, to);
+        client.stream(256 << round.min(5));
+        let port = client.local().port();
+        client.0.set_linger(Some(Duration::ZERO)).unwrap();
+        drop(client);
+        std::thread::sleep(Duration::from_millis(2200));
+        let entry = entry(&cluster, port);
+        let seconds = entry.split_whitespace().nth(2);
+        assert!(
+            seconds.is_none_or(|seconds| seconds.parse::<u32>().unwrap() <= 10),
+            "{entry}"
+        );
+    }
+}
+
+#[test]
+fn a_thousand_flows_stay_cached() {
+    let cluster = Cluster::up(&[]);
+    let to = cluster.service("far")[0];
+    let clients: Vec<Client> = (0..500).map(|_| cluster.connect(Type::DGRAM, to)).collect();
+    let round = || {
+        clients
+            .iter()
+            .for_each(|client| (0..8).for_each(|_| client.echo(b"ping")))
+    };
+    for _ in 0..3 {
+        until("all connections are cached", || {
+            (cluster.bridged(round).iter().sum::<u64>() < 50).then_some(())
+        });
+        // Longer than the interval of renewals.
+        std::thread::sleep(Duration::from_millis(1500));
+    }
+}
+
+#[test]
+fn a_restart_keeps_the_qdiscs_and_an_agent_without_the_flag_removes_them() {
+    let cluster = Cluster::up(&[]);
+    let client = cluster.cached(Type::STREAM, cluster.service("far")[0]);
+    let has_qdisc = || cluster.shell("n1", "tc qdisc show dev eth0").contains("clsact");
+    assert_eq!(has_qdisc(), !has_tcx());
+
+    cluster.lab.lab(&["node", "stop"], &["n1", "--keep-pods"]).text();
+    assert_eq!(has_qdisc(), !has_tcx());
+    assert_eq!(cluster.passes_per_trip(&client)[0], 2);
+    cluster.lab.lab(&["node", "start"], &["n1"]).text();
+    cluster.until_cached(&client);
+
+    restart(&cluster.lab, "n1", &["--agent-arg=--fast-path=false"]);
+    until("the qdisc is removed", || (!has_qdisc()).then_some(()));
+    client.echo(b"ping");
+}
+
 #[test]
 fn a_full_cache_leaves_connections_on_the_normal_path() {
     let cluster = Cluster::up(&["--agent-arg=--fast-path-flows=3", "--agent-arg=--overlay=direct"]);
@@ -140,15 +273,33 @@ fn a_full_cache_leaves_connections_on_the_normal_path() {
     cluster.until_cached(&third);
 }
 
+fn drop_vxlan_without_checksums(lab: &Lab) {
+    let chain = "type filter hook forward priority 0; udp dport 8472 udp checksum 0 drop;";
+    let table = format!("table bridge t {{ chain c {{ {chain} }}; }}");
+    lab.exec("lan", &["nft", &table]).text();
+}
+
+#[test]
+fn the_self_test_runs_again_when_the_underlay_changes() {
+    let cluster = Cluster::up(&[]);
+    cluster.until_tested();
+    drop_vxlan_without_checksums(&cluster.lab);
+    cluster.shell("n1", "ip link set eth0 address 02:00:00:00:77:01");
+    cluster.shell("n2", "ip neighbour flush dev eth0");
+    until("the self-test has failed", || {
+        let status = cluster.ops("n1", "/status");
+        status
+            .contains("packets from the cache do not arrive")
+            .then_some(())
+    });
+}
+
 #[test]
 fn a_failed_self_test_disables_the_fast_path_and_says_why() {
     let cluster = Cluster::up_with(&[], |lab| {
-        let chain = "type filter hook forward priority 0; udp dport 8472 udp checksum 0 drop;";
-        let table = format!("table bridge t {{ chain c {{ {chain} }}; }}");
-        lab.exec("lan", &["nft", &table]).text();
+        drop_vxlan_without_checksums(lab);
         for node in ["n2", "n1"] {
-            lab.lab(&["node", "stop"], &[node, "--keep-pods"]).text();
-            lab.lab(&["node", "start"], &[node]).text();
+            restart(lab, node, &[]);
         }
     });
     for node in ["n1", "n2"] {

@@ -8,7 +8,7 @@ use socket2::Type;
 use svcnet_e2e::until;
 use svcnet_netlink::ethtool::Ethtool;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, for_pod_links};
 use crate::traffic::{Client, PORT, pattern};
 
 /// Sends data of all sizes over each kind of connection. Receivers drop packets with wrong checksums.
@@ -161,9 +161,8 @@ fn datagrams_without_replies_are_cached_but_limited_pods_are_not() {
     });
 
     // As the CNI plugin limits the bandwidth to a pod.
-    let links = "ip -o link show master svcnet0 | cut -d ' ' -f 2 | cut -d @ -f 1";
     let limit = "tc qdisc add dev $link root tbf rate 100mbit burst 64k limit 1m";
-    cluster.shell("n2", &format!("for link in $({links}); do {limit}; done"));
+    cluster.shell("n2", &for_pod_links(limit));
     until("the stream passes the limit", || {
         (passes()[1] >= 100).then_some(())
     });

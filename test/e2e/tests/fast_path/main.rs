@@ -10,5 +10,6 @@ mod changes;
 mod cluster;
 mod failures;
 mod forwarding;
+mod setups;
 mod spoofing;
 mod traffic;
