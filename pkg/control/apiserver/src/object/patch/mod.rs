@@ -126,7 +126,17 @@ pub(crate) fn apply(kind: &Kind, how: PatchKind, patch: &Value, current: &Value)
 }
 
 fn json(patch: &Value, document: &mut Value) -> Result<(), ApiError> {
-    let operations: json_patch::Patch = serde_json::from_value(patch.clone())
+    let mut patch = patch.clone();
+    for operation in patch
+        .as_array_mut()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_object_mut)
+    {
+        // kube-apiserver reads a missing value as null.
+        operation.entry("value").or_insert(Value::Null);
+    }
+    let operations: json_patch::Patch = serde_json::from_value(patch)
         .map_err(|e| ApiError::bad_request(format!("error decoding patch: {e}")))?;
     if operations.0.len() > OPERATIONS_MAX {
         let why = format!(
@@ -162,8 +172,30 @@ fn json(patch: &Value, document: &mut Value) -> Result<(), ApiError> {
                 return Err(refused());
             }
         }
+        if let Some(object) = lacking_member(document, operation) {
+            // Unlike RFC 6902, kube-apiserver (evanphx/json-patch v4) treats a missing member as null.
+            match operation {
+                PatchOperation::Replace(replace) => {
+                    let name = replace.path.back().map(|name| name.decoded().into_owned());
+                    object.insert(name.unwrap_or_default(), replace.value.clone());
+                    continue;
+                }
+                PatchOperation::Test(test) if test.value.is_null() => continue,
+                _ => {}
+            }
+        }
         // A failure discards the object. `patch`, which would undo the other operations, panics if it cannot.
         json_patch::patch_unsafe(document, std::slice::from_ref(operation)).map_err(|_| refused())?;
     }
     Ok(())
+}
+
+/// The object in which the operation names a member that does not exist.
+fn lacking_member<'a>(
+    document: &'a mut Value,
+    operation: &PatchOperation,
+) -> Option<&'a mut serde_json::Map<String, Value>> {
+    let (parent, name) = operation.path().split_back()?;
+    let object = document.pointer_mut(parent.as_str())?.as_object_mut()?;
+    (!object.contains_key(name.decoded().as_ref())).then_some(object)
 }

@@ -158,6 +158,29 @@ fn custom_resources_take_no_strategic_patches() {
 }
 
 #[test]
+fn json_patches_treat_a_missing_member_or_value_as_null() {
+    let current = json!({"spec": {"list": [1]}});
+    let operations = json!([
+        {"op": "test", "path": "/spec/a~1b", "value": null},
+        {"op": "replace", "path": "/spec/a~1b", "value": 1},
+        {"op": "replace", "path": "/spec/c"},
+    ]);
+    assert_eq!(
+        json_patch(&current, operations).unwrap(),
+        json!({"spec": {"list": [1], "a/b": 1, "c": null}})
+    );
+    for operation in [
+        json!({"op": "replace", "path": "/status/a", "value": 1}),
+        json!({"op": "replace", "path": "/spec/list/1", "value": 1}),
+        json!({"op": "test", "path": "/spec/a", "value": 1}),
+        json!({"op": "remove", "path": "/spec/a"}),
+    ] {
+        let error = json_patch(&current, json!([operation])).unwrap_err();
+        assert_eq!(error.reason, Reason::Invalid, "{operation}");
+    }
+}
+
+#[test]
 fn json_patches_fail_as_a_whole_and_say_why() {
     let current = json!({"metadata": {"labels": {"a": "1"}}});
     let good = json!([{"op": "replace", "path": "/metadata/labels/a", "value": "2"}]);
