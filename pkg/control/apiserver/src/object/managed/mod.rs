@@ -184,7 +184,15 @@ pub(crate) fn apply(
         }
         done => done,
     };
-    let mut done = done.map_err(|conflicts| conflicting(&conflicts))?;
+    let mut done = done.map_err(|mut conflicts| {
+        if writer.subresource == "scale" {
+            // kube-apiserver converts the owners to the version of the Scale (`ScaleHandler.ToSubresource`).
+            for conflict in &mut conflicts {
+                conflict.manager.api_version = "autoscaling/v1".to_string();
+            }
+        }
+        conflicting(&conflicts)
+    })?;
     strip(&mut done.owners, &manager);
     let mut new = match done.object {
         Some(object) => {
