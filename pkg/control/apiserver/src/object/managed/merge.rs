@@ -59,10 +59,14 @@ fn compare_at(both: [Option<&Value>; 2], schema: Option<Shape>, at: &mut Path, f
         (Some(old), Some(new)) if leaf && old != new => found.modified.insert(at),
         _ => {}
     }
-    if leaf {
+    // An untyped field can change from a map to a leaf, or back. The map's entries are then removed or added.
+    let is_map = [both, [old, None], [None, new]]
+        .into_iter()
+        .any(|values| shape(schema, values) == MergeType::Map);
+    if leaf && !is_map {
         return;
     }
-    if shape(schema, both) == MergeType::Map {
+    if is_map {
         let names: BTreeSet<&String> = both
             .into_iter()
             .flat_map(|v| entries(v).into_iter().flatten())

@@ -568,3 +568,15 @@ fn a_custom_kind_protects_the_owners_of_status_only_in_the_written_version() {
         assert_eq!(names, expected);
     }
 }
+
+#[test]
+fn an_untyped_field_that_becomes_a_map_has_new_entries() {
+    let (scalar, map) = (json!({"a": 1}), json!({"a": {"b": 1}}));
+    let [field, entry]: [Set; 2] =
+        [&["a"][..], &["a", "b"]].map(|names| [Path::fields(names)].into_iter().collect());
+
+    let changes = super::merge::compare(&scalar, &map, None);
+    assert_eq!((&changes.modified, &changes.added), (&field, &entry));
+    let changes = super::merge::compare(&map, &scalar, None);
+    assert_eq!((&changes.modified, &changes.removed), (&field, &entry));
+}
