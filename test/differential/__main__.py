@@ -46,8 +46,7 @@ SHORT_PARTS = [name for name in PARTS if name not in ("policy", "workloads")]
 SHORT = 1.5
 # Seconds of these for some parts. The others share the rest.
 SHORT_SECONDS = {"authorization": 6, "custom": 18, "entries": 6}
-# The one case that these parts play in a short run, whatever the machine's speed. Later cases of `custom` find open
-# differences, which docs/custom-resources.md lists.
+# The one case that these parts play in a short run, so that the result does not depend on the machine's speed.
 SHORT_CASE = {"custom": 0}
 
 

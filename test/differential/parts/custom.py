@@ -56,7 +56,15 @@ class Custom:
                 for answers in about_definition(served, step, number) if is_definition else [served.request(step)]:
                     outcome = "accepted" if answers[0].accepted else "refused"
                     counts[f"{outcome} requests for {'definitions' if is_definition else 'objects'}"] += 1
-                    yield compare(subject(step), answers, served.group)
+                    differences = compare(subject(step), answers, served.group)
+                    yield differences
+                    # Once the servers have stored different objects or owners, later differences are consequences.
+                    if any("managedFields" in each.field for each in differences) and "dryRun" not in step.target:
+                        return
+                    # kube-apiserver drops the owners of the replicas, or moves them to another version.
+                    is_scaled = " as S" in step.action and answers[0].accepted
+                    if is_scaled and len(served.versions()) > 1:
+                        return
                     if answers[0].accepted != answers[1].accepted and step.action != "attempt":
                         return
         finally:
