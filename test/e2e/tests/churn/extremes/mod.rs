@@ -28,11 +28,14 @@ use crate::count;
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
 const NAMESPACE: &str = "extremes";
 /// Cases that every sample includes, because they once hurt the cluster.
-const REGRESSIONS: [&str; 7] = [
+const REGRESSIONS: [&str; 10] = [
     "ControllerRevision data={\"spec\":1}",
     "ControllerRevision data=nested",
     "Deployment spec.strategy.rollingUpdate.maxSurge=2147483647",
     "Job spec.successPolicy.rules.0.succeededIndexes=\"0-2147483646\"",
+    "Pod spec.containers.0.startupProbe.grpc.port=2147483647",
+    "Pod spec.securityContext.supplementalGroups.0=9223372036854775807",
+    "Pod spec.volumes.0.projected.defaultMode=-2147483648",
     "Service status.conditions.0.lastTransitionTime=null",
     "StatefulSet spec.ordinals.start=2147483647",
     "StatefulSet spec.replicas=2147483647",

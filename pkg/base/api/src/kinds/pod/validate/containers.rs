@@ -28,6 +28,7 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
             errors.push(name.duplicate());
         }
         errors.extend(validate_container(&container, &volumes));
+        errors.extend(probes::validate_sleeps(&container, spec));
         errors.extend(resize::validate_policy(
             &container,
             spec.value.text("restartPolicy"),

@@ -4,11 +4,12 @@ use crate::field::FieldError;
 use crate::names;
 use crate::rules::{Field, Fields};
 
+const HOOKS: [&str; 2] = ["postStart", "preStop"];
 const PROBES: [&str; 3] = ["livenessProbe", "readinessProbe", "startupProbe"];
 
 pub(super) fn validate(container: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    for hook in ["postStart", "preStop"].map(|name| container.get("lifecycle").get(name)) {
+    for hook in HOOKS.map(|name| container.get("lifecycle").get(name)) {
         if hook.is_set() {
             errors.extend(validate_handler(
                 &hook,
@@ -42,8 +43,32 @@ pub(super) fn validate(container: &Field<'_>) -> Vec<FieldError> {
         if name != "readinessProbe" && successes.number() > 1 {
             errors.push(successes.invalid("must be 1"));
         }
+        let grace = probe.get("terminationGracePeriodSeconds");
+        if grace.is_set() && grace.number() <= 0 {
+            errors.push(grace.invalid("must be greater than 0"));
+        }
+        if grace.is_set() && name == "readinessProbe" {
+            errors.push(grace.invalid("must not be set for readinessProbes"));
+        }
     }
     errors
+}
+
+/// A hook may not sleep for longer than the pod's grace period.
+pub(super) fn validate_sleeps(container: &Field<'_>, spec: &Field<'_>) -> Vec<FieldError> {
+    let Some(grace) = spec.value["terminationGracePeriodSeconds"].as_i64() else {
+        return Vec::new();
+    };
+    // Kubernetes reads a negative grace period as one second.
+    let grace = if grace < 0 { 1 } else { grace };
+    let detail = format!("must be non-negative and less than terminationGracePeriodSeconds ({grace})");
+    let sleeps = HOOKS.map(|name| container.get("lifecycle").get(name).get("sleep"));
+    let sleeps = sleeps.into_iter().filter(Field::is_set);
+    sleeps
+        .map(|sleep| (sleep.get("seconds").number(), sleep.path))
+        .filter(|(seconds, _)| !(0..=grace).contains(seconds))
+        .map(|(seconds, path)| FieldError::invalid(path, seconds, &detail))
+        .collect()
 }
 
 /// An init container exits before it could be probed, unless it is a sidecar.
@@ -82,13 +107,31 @@ fn validate_handler(owner: &Field<'_>, kinds: &[&str]) -> Vec<FieldError> {
         "httpGet" => {
             let mut errors = validate_port(&action.get("port"));
             errors.extend(action.get("scheme").check_supported(&["HTTP", "HTTPS"]));
+            errors.extend(validate_header_names(&action.get("httpHeaders")));
             errors
         }
-        "tcpSocket" => validate_port(&action.get("port")),
+        "tcpSocket" | "grpc" => validate_port(&action.get("port")),
         _ => Vec::new(),
     };
     errors.extend(set.map(|(_, action)| action.forbidden("may not specify more than 1 handler type")));
     errors
+}
+
+fn validate_header_names(headers: &Field<'_>) -> Vec<FieldError> {
+    let detail = "a valid HTTP header must consist of alphanumeric characters or '-' (e.g. 'X-Header-Name', \
+                  regex used for validation is '[-A-Za-z0-9]+')";
+    let is_valid = |name: &str| {
+        !name.is_empty()
+            && name
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    };
+    headers
+        .items()
+        .map(|header| header.value.text("name"))
+        .filter(|name| !is_valid(name))
+        .map(|name| FieldError::invalid(headers.path.clone(), name, detail))
+        .collect()
 }
 
 /// A number, or the name of a port.

@@ -26,6 +26,22 @@ const IPC_PARAMETERS: [&str; 10] = [
 pub(super) fn validate_pod(spec: &Field<'_>) -> Vec<FieldError> {
     let context = spec.get("securityContext");
     let mut errors = validate_ids(&context, &["runAsUser", "runAsGroup", "fsGroup"]);
+    errors.extend(
+        context
+            .get("supplementalGroups")
+            .items()
+            .filter_map(|id| validate_id(&id)),
+    );
+    errors.extend(
+        context
+            .get("fsGroupChangePolicy")
+            .check_supported(&["Always", "OnRootMismatch"]),
+    );
+    errors.extend(
+        context
+            .get("supplementalGroupsPolicy")
+            .check_supported(&["Merge", "Strict"]),
+    );
     if spec.value.flag("shareProcessNamespace") && spec.value.flag("hostPID") {
         let shared = context.get("shareProcessNamespace").path;
         let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
@@ -107,11 +123,15 @@ pub(super) fn validate_container(context: &Field<'_>) -> Vec<FieldError> {
 }
 
 fn validate_ids(context: &Field<'_>, names: &[&str]) -> Vec<FieldError> {
-    let ids = names.iter().map(|name| context.get(name));
-    let wrong = ids.filter(|id| !(0..=i64::from(i32::MAX)).contains(&id.number()));
-    wrong
-        .map(|id| id.invalid("must be between 0 and 2147483647, inclusive"))
+    names
+        .iter()
+        .filter_map(|name| validate_id(&context.get(name)))
         .collect()
+}
+
+fn validate_id(id: &Field<'_>) -> Option<FieldError> {
+    let is_valid = (0..=i64::from(i32::MAX)).contains(&id.number());
+    (!is_valid).then(|| id.invalid("must be between 0 and 2147483647, inclusive"))
 }
 
 fn validate_seccomp(profile: &Field<'_>) -> Vec<FieldError> {

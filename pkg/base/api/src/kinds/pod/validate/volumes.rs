@@ -91,6 +91,7 @@ fn validate_source(volume: &Field<'_>) -> Vec<FieldError> {
             .get("sources")
             .items()
             .flat_map(|source| validate_projected(&source))
+            .chain(validate_files(&source))
             .collect(),
         _ => Vec::new(),
     });
