@@ -46,8 +46,8 @@ SHORT_PARTS = [name for name in PARTS if name not in ("policy", "workloads")]
 SHORT = 1.5
 # Seconds of these for some parts. The others share the rest.
 SHORT_SECONDS = {"authorization": 6, "custom": 18, "entries": 6}
-# The one case that these parts play in a short run, so that the result does not depend on the machine's speed.
-SHORT_CASE = {"custom": 0}
+# The cases that these parts play in a short run, so that the result does not depend on the machine's speed.
+SHORT_CASES: dict[str, list[int | None]] = {"custom": [0, 1, 2, 4]}
 
 
 def arguments() -> argparse.Namespace:
@@ -99,12 +99,13 @@ def main() -> int:
         both = Both(Programs(kubernetes, svcnet, logs), table)
         nodes.create(both)
         for name in names:
-            case = SHORT_CASE.get(name) if given.short else given.case
-            result = engine.run(PARTS[name](both), seconds(name, names, given), seed, case, table)
-            both.programs.check()
-            report.show(result, seed, table.rows)
-            sys.stdout.flush()
-            found = found or any(finding.repeats for finding in result.findings.values())
+            part = PARTS[name](both)
+            for case in SHORT_CASES.get(name, [None]) if given.short else [given.case]:
+                result = engine.run(part, seconds(name, names, given), seed, case, table)
+                both.programs.check()
+                report.show(result, seed, table.rows)
+                sys.stdout.flush()
+                found = found or any(finding.repeats for finding in result.findings.values())
     except Failure as failure:
         print(f"test/differential/run: {failure}", file=sys.stderr)
         return 2
