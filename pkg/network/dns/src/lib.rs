@@ -53,6 +53,10 @@ pub struct Dns {
     shutdown: CancellationToken,
 }
 
+// Part of the public API. `run` consumes the role, so no caller can observe it after a panic.
+impl std::panic::UnwindSafe for Dns {}
+impl std::panic::RefUnwindSafe for Dns {}
+
 impl Dns {
     /// Subscribes to Services, EndpointSlices and Namespaces, and to Pods and Nodes if the configuration
     /// needs them.
