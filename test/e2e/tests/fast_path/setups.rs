@@ -1,11 +1,13 @@
 //! Setups in which the cache takes over only part of the path.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
+use serde_json::json;
 use socket2::Type;
 use svcnet_e2e::until;
 
 use crate::cluster::{Cluster, restart};
+use crate::traffic;
 
 /// Waits until TCP and UDP pass the bridges of both nodes this often per round trip, and then sends data.
 #[track_caller]
@@ -29,6 +31,65 @@ fn a_peer_needs_no_fast_path() {
         cluster.ops("n1", "/status").contains("tested with").then_some(())
     });
     carries_data(&cluster, cluster.service("far")[0], [0, 2]);
+}
+
+/// Sets up the lab's client as flannel's backend `vxlan` does, and returns the address of an echo server in its pod
+/// range.
+fn join_as_flannel(cluster: &Cluster) -> SocketAddr {
+    // flannel's address is random, while those of svcnet's nodes derive from their names.
+    const MAC: &str = "5e:11:22:33:44:55";
+    const PREFIX: &str = "flannel.alpha.coreos.com";
+    let lab = &cluster.lab;
+    let own = "ip -4 -br address show dev eth0 | awk '{print $3}' | cut -d/ -f1";
+    let own = cluster.shell("client", own).trim().to_string();
+    let annotations = json!({
+        format!("{PREFIX}/kube-subnet-manager"): "true",
+        format!("{PREFIX}/backend-type"): "vxlan",
+        format!("{PREFIX}/backend-data"): json!({"VNI": 1, "VtepMAC": MAC}).to_string(),
+        format!("{PREFIX}/public-ip"): own,
+    });
+    let metadata = json!({"name": "flannel", "annotations": annotations});
+    lab.apply(&json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata}).to_string());
+
+    let value = |node: &str, path: &str| until(path, || lab.value(&format!("node/{node}"), path));
+    let announced = |name: &str| {
+        let prefix = PREFIX.replace('.', "\\.");
+        value("n1", &format!("{{.metadata.annotations.{prefix}/{name}}}"))
+    };
+    let data: serde_json::Value = serde_json::from_str(&announced("backend-data")).unwrap();
+    let (peer, peer_mac) = (announced("public-ip"), data["VtepMAC"].as_str().unwrap());
+    let [range, peer_range] = ["flannel", "n1"].map(|node| value(node, "{.spec.podCIDR}"));
+    let network = |range: &str| range.split('/').next().unwrap().parse::<Ipv4Addr>().unwrap();
+    let (gateway, pod) = (
+        network(&peer_range),
+        Ipv4Addr::from(u32::from(network(&range)) + 2),
+    );
+
+    let commands = format!(
+        "ip link add flannel.1 address {MAC} up type vxlan id 1 local {own} dev eth0 dstport 8472 nolearning
+         ip address add {pod}/32 dev flannel.1
+         ip neighbour add {gateway} lladdr {peer_mac} dev flannel.1 nud permanent
+         bridge fdb add {peer_mac} dev flannel.1 dst {peer} self permanent
+         ip route replace {peer_range} via {gateway} dev flannel.1 onlink"
+    );
+    cluster.shell("client", &commands);
+    traffic::serve(&cluster.netns("client"));
+    (pod, traffic::PORT).into()
+}
+
+#[test]
+fn a_peer_may_run_flannel() {
+    let cluster = Cluster::up(&[]);
+    let pod = join_as_flannel(&cluster);
+    cluster.until_tested();
+    carries_data(&cluster, pod, [0, 0]);
+
+    let client = cluster.cached(Type::STREAM, pod);
+    until("the cache encapsulates the packets itself", || {
+        let before = cluster.packets("n1", "svcnet.1");
+        (0..100).for_each(|_| client.echo(b"ping"));
+        (cluster.packets("n1", "svcnet.1") - before < 50).then_some(())
+    });
 }
 
 #[test]
