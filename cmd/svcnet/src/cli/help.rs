@@ -231,20 +231,23 @@ mod tests {
 
     /// The core build rejects a configuration file with a key that none of its commands has.
     #[test]
-    fn both_builds_know_the_settings_of_the_ingress() {
+    fn both_builds_know_the_settings_that_the_core_build_ignores() {
         let root = command();
-        let agent = root.find_subcommand("agent").unwrap();
+        let has = |role: &str, flag: &str| {
+            let mut arguments = root.find_subcommand(role).unwrap().get_arguments();
+            arguments.any(|arg| arg.get_long() == Some(flag))
+        };
         let of_ingress = root
             .find_subcommand("ingress")
             .unwrap()
             .get_arguments()
             .filter_map(Arg::get_long);
 
-        for flag in of_ingress.chain(build::MISSING_SETTINGS.iter().copied()) {
-            assert!(
-                agent.get_arguments().any(|arg| arg.get_long() == Some(flag)),
-                "{flag}"
-            );
+        for flag in of_ingress {
+            assert!(has("agent", flag), "{flag}");
+        }
+        for flag in build::MISSING_SETTINGS {
+            assert!(has("agent", flag) || has("server", flag), "{flag}");
         }
     }
 }
