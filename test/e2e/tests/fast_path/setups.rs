@@ -65,11 +65,11 @@ fn join_as_flannel(cluster: &Cluster) -> SocketAddr {
         Ipv4Addr::from(u32::from(network(&range)) + 2),
     );
 
+    // `remote` replaces flannel's forwarding entry for n1, because the test VM has no `bridge` program.
     let commands = format!(
-        "ip link add flannel.1 address {MAC} up type vxlan id 1 local {own} dev eth0 dstport 8472 nolearning
+        "ip link add flannel.1 address {MAC} up type vxlan id 1 local {own} remote {peer} dstport 8472 nolearning
          ip address add {pod}/32 dev flannel.1
          ip neighbour add {gateway} lladdr {peer_mac} dev flannel.1 nud permanent
-         bridge fdb add {peer_mac} dev flannel.1 dst {peer} self permanent
          ip route replace {peer_range} via {gateway} dev flannel.1 onlink"
     );
     cluster.shell("client", &commands);
