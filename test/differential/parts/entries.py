@@ -51,9 +51,9 @@ class Entries:
 
     def case(self, seed: str) -> Case:
         random = Random(seed)
-        steps = [Step("override", text) for text in directives(random, zone=None)]
+        steps = [Step("override", text) for text in directives(random, is_default=True)]
         for zone in random.sample(ZONES, random.randrange(3)):
-            lines = directives(random, zone) + random.choice(([], ["forward . 127.0.0.1:5300"]))
+            lines = directives(random, is_default=False) + random.choice(([], ["forward . 127.0.0.1:5300"]))
             steps.append(Step("server", "\n".join((f"{zone} {{", "errors", *lines, "}"))))
         return tuple(steps)
 
@@ -92,19 +92,17 @@ class Entries:
             time.sleep(0.2)
 
 
-def directives(random: Random, zone: str | None) -> list[str]:
-    """`zone` is None for the default block. CoreDNS allows one `hosts` in a block."""
+def directives(random: Random, *, is_default: bool) -> list[str]:
+    """CoreDNS allows one `hosts` in a block."""
     lines = [random.choice((rewrite, template))(random) for _ in range(random.randrange(4))]
-    return [*lines, hosts(random, zone)] if random.random() < 0.6 else lines
+    return [*lines, hosts(random, is_default=is_default)] if random.random() < 0.6 else lines
 
 
-def hosts(random: Random, zone: str | None) -> str:
+def hosts(random: Random, *, is_default: bool) -> str:
     addresses = ("192.168.1.1", "192.168.1.2", "fd00::1")
-    # Only svcnet uses entries outside the block's zone (docs/dns.md).
-    names = [name for name in NAMES if zone is None or name.endswith(f".{zone}")]
-    lines = [f"{address} {' '.join(random.sample(names, 3))}" for address in addresses]
+    lines = [f"{address} {' '.join(random.sample(NAMES, 3))}" for address in addresses]
     # Without it, CoreDNS's default block would no longer answer for the cluster.
-    falls_through = zone is None or random.random() < 0.5
+    falls_through = is_default or random.random() < 0.5
     return "\n".join(("hosts {", *lines, "fallthrough" if falls_through else "", "}"))
 
 

@@ -66,11 +66,16 @@ impl Hosts {
         }
 
         let own_zones = zones::parse(directive, directive.args.iter().skip(1).map(String::as_str))?;
+        let served = if own_zones.is_empty() {
+            block_zones
+        } else {
+            &own_zones
+        };
         for (address, name) in entries
             .iter()
             .flat_map(|(ip, names)| names.iter().map(move |name| (ip, name)))
         {
-            if !own_zones.is_empty() && zones::containing(&own_zones, name.wire()).is_none() {
+            if !served.is_empty() && zones::containing(served, name.wire()).is_none() {
                 continue;
             }
             let data = match address {
@@ -88,11 +93,7 @@ impl Hosts {
         }
 
         if !block_zones.is_empty() {
-            self.zones.extend_from_slice(if own_zones.is_empty() {
-                block_zones
-            } else {
-                &own_zones
-            });
+            self.zones.extend_from_slice(served);
         }
         Ok(())
     }

@@ -144,6 +144,16 @@ fn rewritten_names_are_answered_under_the_queried_name() {
 }
 
 #[test]
+fn hosts_of_a_block_serve_only_its_zones() {
+    let entries = valid(
+        "a.server",
+        "a.test {\nrewrite name x.a.test x.b.test\nhosts {\n10.0.0.1 x.b.test y.a.test\n}\nforward . 10.0.0.53\n}",
+    );
+    assert_eq!(a(&entries, "y.a.test"), "NOERROR; @ 3600 A 10.0.0.1");
+    assert_eq!(a(&entries, "x.a.test"), "x.b.test. to [10.0.0.53:53]");
+}
+
+#[test]
 fn a_block_reaches_the_cluster_zone_only_if_it_says_so() {
     for (last, expected) in [
         ("kubernetes cluster.local", WEB_ANSWER),
