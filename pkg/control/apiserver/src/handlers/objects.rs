@@ -468,6 +468,10 @@ impl Call {
             let writer = managed::Writer {
                 kind,
                 schema,
+                versions: self
+                    .custom
+                    .as_ref()
+                    .map(|custom| custom as &dyn managed::Versions),
                 subresource: &self.info.subresource,
                 manager: &options.manager,
                 now: &now,

@@ -181,6 +181,7 @@ fn track_fields(
     let writer = managed::Writer {
         kind: request.kind,
         schema: custom.map(CustomKind::schema).transpose()?,
+        versions: custom.map(|custom| custom as &dyn managed::Versions),
         subresource: &request.subresource,
         manager: &request.manager,
         now: &now,

@@ -26,6 +26,8 @@ mod walk;
 mod properties;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod version_tests;
 
 use std::collections::BTreeMap;
 
@@ -55,6 +57,7 @@ pub(crate) struct Writer<'a> {
     pub(crate) kind: &'static Kind,
     /// The schema of a custom kind.
     pub(crate) schema: Option<&'a Schema>,
+    pub(crate) versions: Option<&'a dyn Versions>,
     pub(crate) subresource: &'a str,
     /// Empty if unknown.
     pub(crate) manager: &'a str,
@@ -62,6 +65,7 @@ pub(crate) struct Writer<'a> {
     pub(crate) now: &'a str,
 }
 
+pub(crate) use self::shape::Versions;
 pub(crate) use self::walk::go_text;
 
 /// An empty object as kube-apiserver's decoder creates it, with the fields that its Go type always has. The
@@ -169,7 +173,7 @@ pub(crate) fn apply(
     }
     let manager = writer.manager(writer.manager, Operation::Apply);
     let api_version = writer.kind.api_version();
-    let updater = writer.updater(&api_version);
+    let updater = writer.updater(&api_version, &owners);
     let done = updater.apply(live, applied, owners.clone(), &manager, force);
     let done = match done {
         Err(conflicts) if writer.manager == KUBECTL => {
@@ -216,10 +220,18 @@ impl Writer<'_> {
         Manager::new(name, operation, &self.kind.api_version(), self.subresource)
     }
 
-    fn updater<'a>(&'a self, api_version: &'a str) -> Updater<'a> {
+    fn updater<'a>(&'a self, api_version: &'a str, owners: &Owners) -> Updater<'a> {
+        let versions = owners.0.values().map(|owned| &owned.api_version);
+        let others = versions
+            .filter(|other| *other != api_version)
+            .filter_map(|other| {
+                let schema = self.versions?.schema_in(other)?;
+                Some((other.clone(), Shape::root(self.kind, Some(schema))?))
+            });
         Updater {
             schema: Shape::root(self.kind, self.schema),
             api_version,
+            other_schemas: others.collect(),
             reset: reset_fields(self.kind, self.subresource),
             resets_one_version: self.kind.is_custom() && self.subresource.is_empty(),
         }
@@ -228,7 +240,7 @@ impl Writer<'_> {
     fn updated(&self, live: &Value, new: &Value, owners: Owners, name: &str, unowned: &Set) -> Owners {
         let manager = self.manager(name, Operation::Update);
         let api_version = self.kind.api_version();
-        let mut updater = self.updater(&api_version);
+        let mut updater = self.updater(&api_version, &owners);
         updater.reset = updater.reset.union(unowned);
         // The write is first attributed to a temporary manager, which shows whether it changed anything.
         let itself = Manager::new("", Operation::Update, &api_version, self.subresource);

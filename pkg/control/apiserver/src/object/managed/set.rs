@@ -150,6 +150,25 @@ impl Set {
         Self(all.collect())
     }
 
+    /// Replaces the members inside atomic maps and lists with those maps and lists. They date from before a
+    /// change of the schema (typed/reconcile_schema.go).
+    pub(crate) fn collapse_atomic(&mut self, schema: Shape) {
+        for (step, node) in self.0.iter_mut().filter(|(_, node)| !node.below.is_empty()) {
+            let inner = match step {
+                PathElement::Field(name) => schema.child(name),
+                _ => schema.items(),
+            };
+            match inner {
+                Some(inner) if inner.is_atomic() => {
+                    node.member = true;
+                    node.below = Self::default();
+                }
+                Some(inner) => node.below.collapse_atomic(inner),
+                None => {}
+            }
+        }
+    }
+
     /// All members, in order.
     pub(crate) fn paths(&self) -> Vec<Path> {
         let mut found = Vec::new();

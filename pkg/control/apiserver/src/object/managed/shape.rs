@@ -1,10 +1,18 @@
 //! The schema of a value of a built-in or custom kind, as far as field ownership depends on it.
 
+use std::fmt::Debug;
+
 use serde_json::Value;
 use svcnet_api::Kind;
 use svcnet_api::registry::by_kind;
 use svcnet_api::schema::{SchemaNode, Type};
 use svcnet_crd::schema::{Node, Schema};
+
+/// The versions of a custom kind.
+pub(crate) trait Versions: Debug {
+    /// The schema of an API version, if it exists and describes objects of this version without a conversion.
+    fn schema_in(&self, api_version: &str) -> Option<&Schema>;
+}
 
 #[derive(Clone, Copy)]
 pub(crate) enum Shape<'a> {
@@ -106,11 +114,13 @@ impl<'a> Shape<'a> {
         }
     }
 
-    pub(crate) fn atomic_map(self) -> bool {
-        match self {
-            Self::BuiltIn(node) => node.atomic_map(),
-            Self::Custom { node, .. } => node.atomic_map(),
-            Self::Unknown => false,
+    /// Whether this is a map or list that is owned as a whole.
+    pub(crate) fn is_atomic(self) -> bool {
+        match (self.type_(), self) {
+            (Type::List, _) => !matches!(self.list_type(), Some("set" | "map")),
+            (Type::Object | Type::Map, Self::BuiltIn(node)) => node.atomic_map(),
+            (Type::Object | Type::Map, Self::Custom { node, .. }) => node.atomic_map(),
+            _ => false,
         }
     }
 

@@ -40,6 +40,7 @@ impl Object {
         let writer = Writer {
             kind: self.kind,
             schema: None,
+            versions: None,
             subresource,
             manager,
             now: &now,
@@ -65,6 +66,7 @@ impl Object {
         let writer = Writer {
             kind: self.kind,
             schema: None,
+            versions: None,
             subresource: "",
             manager,
             now: &now,
@@ -555,6 +557,7 @@ fn a_custom_kind_protects_the_owners_of_status_only_in_the_written_version() {
         let updater = Updater {
             schema: None,
             api_version: "v1",
+            other_schemas: BTreeMap::new(),
             reset: [Path::fields(&["status"])].into_iter().collect(),
             resets_one_version,
         };

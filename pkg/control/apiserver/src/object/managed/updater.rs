@@ -1,5 +1,7 @@
 //! Updates the owners of an object's fields for a write (structured-merge-diff, merge/update.go).
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 use super::merge::{Comparison, compare, merge, remove};
@@ -11,6 +13,9 @@ use super::walk::fields_of;
 pub(crate) struct Updater<'a> {
     pub(crate) schema: Option<Shape<'a>>,
     pub(crate) api_version: &'a str,
+    /// The schemas of the other versions in which owners have written, by API version. A field can be atomic
+    /// in only some of them.
+    pub(crate) other_schemas: BTreeMap<String, Shape<'a>>,
     /// Fields that a write of this (sub)resource cannot change.
     pub(crate) reset: Set,
     /// Whether `reset` protects only the owners in `api_version`. Each version of a custom kind has its own
@@ -24,11 +29,15 @@ struct Changes<'a> {
     /// Without the reset fields.
     own: Comparison,
     all: Comparison,
+    /// For each of `other_schemas`.
+    others: BTreeMap<&'a str, Comparison>,
 }
 
 impl Changes<'_> {
     fn of(&self, owned: &ManagedFieldsEntry) -> &Comparison {
-        if self.updater.resets_one_version && owned.api_version != self.updater.api_version {
+        if let Some(changes) = self.others.get(owned.api_version.as_str()) {
+            changes
+        } else if self.updater.resets_one_version && owned.api_version != self.updater.api_version {
             &self.all
         } else {
             &self.own
@@ -52,6 +61,7 @@ impl Updater<'_> {
         mut owners: Owners,
         manager: &Manager,
     ) -> (Owners, Comparison) {
+        self.reconcile(&mut owners);
         let changes = self.changes(live, new);
         owners.disown(|owned| changes.of(owned).taken(), Some(manager));
         owners.disown(|owned| changes.of(owned).removed.clone(), None);
@@ -83,6 +93,7 @@ impl Updater<'_> {
         manager: &Manager,
         force: bool,
     ) -> Result<Applied, Vec<Conflict>> {
+        self.reconcile(&mut owners);
         let merged = merge(live, applied, self.schema);
         let fields = fields_of(applied, self.schema).recursive_difference(&self.reset);
         let time = owners.0.get(manager).and_then(|o| o.time.clone());
@@ -109,10 +120,29 @@ impl Updater<'_> {
 
     fn changes(&self, live: &Value, new: &Value) -> Changes<'_> {
         let all = compare(live, new, self.schema);
+        let others = self.other_schemas.iter().map(|(version, schema)| {
+            let mut changes = compare(live, new, Some(*schema));
+            if !self.resets_one_version {
+                changes = changes.excluding(&self.reset);
+            }
+            (version.as_str(), changes)
+        });
         Changes {
             updater: self,
             own: all.excluding(&self.reset),
             all,
+            others: others.collect(),
+        }
+    }
+
+    /// Adapts the owners to the current schemas. Only those of custom kinds change.
+    fn reconcile(&self, owners: &mut Owners) {
+        let Some(own @ Shape::Custom { .. }) = self.schema else {
+            return;
+        };
+        for owned in owners.0.values_mut() {
+            let schema = self.other_schemas.get(&owned.api_version).unwrap_or(&own);
+            owned.fields.collapse_atomic(*schema);
         }
     }
 

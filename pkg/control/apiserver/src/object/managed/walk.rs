@@ -27,10 +27,9 @@ pub(crate) fn shape(schema: Option<Shape>, values: [Option<&Value>; 2]) -> Merge
     let given = || values.into_iter().flatten().filter(|v| !v.is_null());
     match schema.map(Shape::type_) {
         None | Some(Type::Any) if given().next().is_some() && given().all(Value::is_object) => MergeType::Map,
-        Some(Type::Object | Type::Map) if schema.is_some_and(|s| !s.atomic_map()) => MergeType::Map,
-        Some(Type::List) if matches!(schema.and_then(Shape::list_type), Some("set" | "map")) => {
-            MergeType::List
-        }
+        _ if schema.is_some_and(Shape::is_atomic) => MergeType::Leaf,
+        Some(Type::Object | Type::Map) => MergeType::Map,
+        Some(Type::List) => MergeType::List,
         _ => MergeType::Leaf,
     }
 }

@@ -9,6 +9,7 @@ use svcnet_crd::schema::Schema;
 use svcnet_store::Entry;
 
 use super::interner::Interner;
+use crate::object::managed::Versions;
 
 /// One revision of a CustomResourceDefinition.
 #[derive(Debug)]
@@ -94,6 +95,12 @@ impl Installed {
         })
     }
 
+    fn schema(&self, index: usize) -> &Result<Schema, String> {
+        let name = &self.definition.versions[index].name;
+        let compile = || Schema::compile(&definition::schema_of(&self.entry.value, name)?);
+        self.serving.schemas[index].get_or_init(compile)
+    }
+
     /// Whether both revisions serve objects in the same way.
     pub(crate) fn is_like(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.serving, &other.serving)
@@ -126,9 +133,7 @@ impl CustomKind {
 
     /// The schema, which is compiled on first use.
     pub(crate) fn schema(&self) -> Result<&Schema, ApiError> {
-        let compile = || Schema::compile(&self.schema_source()?);
-        let compiled = self.installed.serving.schemas[self.index].get_or_init(compile);
-        compiled.as_ref().map_err(|why| {
+        self.installed.schema(self.index).as_ref().map_err(|why| {
             let name = &self.installed.definition.name;
             ApiError::internal(format!(
                 "the schema of the CustomResourceDefinition {name} is unusable: {why}"
@@ -160,5 +165,20 @@ impl CustomKind {
             .iter()
             .try_fold(&entry.value[..], |rest, part| rest.strip_prefix(part.as_bytes()));
         rest.is_some() && entry.revision > self.installed.serving.since
+    }
+}
+
+impl Versions for CustomKind {
+    fn schema_in(&self, api_version: &str) -> Option<&Schema> {
+        let definition = &self.installed.definition;
+        if definition.conversion.is_some() {
+            return None;
+        }
+        let (_, name) = api_version.split_once('/')?;
+        let index = definition
+            .versions
+            .iter()
+            .position(|version| version.name == name)?;
+        self.installed.schema(index).as_ref().ok()
     }
 }

@@ -1,0 +1,78 @@
+//! Owners of a custom resource whose schema differs between versions, or has changed.
+
+use serde_json::{Value, json};
+use svcnet_crd::schema::Schema;
+
+use super::owners::{Manager, Operation, Owners};
+use super::set::Set;
+use super::shape::Shape;
+use super::updater::Updater;
+
+/// `spec` has a map `labels` and a list `tags`.
+fn schema(is_atomic: bool) -> Schema {
+    let (map, list) = if is_atomic {
+        ("atomic", "atomic")
+    } else {
+        ("granular", "set")
+    };
+    let text = json!({"type": "string"});
+    let spec = json!({"type": "object", "properties": {
+        "labels": {"type": "object", "additionalProperties": text, "x-kubernetes-map-type": map},
+        "tags": {"type": "array", "items": text, "x-kubernetes-list-type": list},
+    }});
+    Schema::compile(&json!({"type": "object", "properties": {"spec": spec}})).unwrap()
+}
+
+fn shape(schema: &Schema) -> Shape<'_> {
+    Shape::Custom {
+        node: schema.root(),
+        is_resource: true,
+        is_open: false,
+    }
+}
+
+fn updater<'a>(api_version: &'a str, schema: &'a Schema) -> Updater<'a> {
+    Updater {
+        schema: Some(shape(schema)),
+        api_version,
+        other_schemas: [].into(),
+        reset: Set::default(),
+        resets_one_version: true,
+    }
+}
+
+/// The conflicts of a second manager that changes the label and the tags of a first one.
+fn conflicts(first: &Updater<'_>, second: &Updater<'_>) -> Vec<String> {
+    let object = |text: &str| -> Value { json!({"spec": {"labels": {"a": text}, "tags": [text]}}) };
+    let [a, b] = ["a", "b"].map(|name| Manager::new(name, Operation::Apply, "", ""));
+
+    let applied = first.apply(&json!({}), &object("x"), Owners::default(), &a, false);
+    let owners = applied.unwrap().owners;
+    let conflicts = second.apply(&object("x"), &object("y"), owners, &b, false).err();
+    let conflicts = conflicts.unwrap_or_default().into_iter();
+    conflicts.map(|conflict| conflict.path.to_string()).collect()
+}
+
+#[test]
+fn the_owner_of_an_entry_owns_a_field_that_becomes_atomic() {
+    let (before, after) = (schema(false), schema(true));
+    assert_eq!(
+        conflicts(&updater("g/v1", &before), &updater("g/v1", &after)),
+        [".spec.labels", ".spec.tags"]
+    );
+}
+
+#[test]
+fn conflicts_follow_the_schema_of_the_owners_version() {
+    for (is_atomic, expected) in [
+        (true, &[".spec.labels", ".spec.tags"][..]),
+        (false, &[".spec.labels.a"]),
+    ] {
+        let (owners, writers) = (schema(is_atomic), schema(!is_atomic));
+        let second = Updater {
+            other_schemas: [("g/v1".to_string(), shape(&owners))].into(),
+            ..updater("g/v2", &writers)
+        };
+        assert_eq!(conflicts(&updater("g/v1", &owners), &second), expected);
+    }
+}
