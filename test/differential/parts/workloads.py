@@ -119,11 +119,6 @@ def strategy(random: Random) -> dict[str, Any]:
     return {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": amount(random) if surge else 1}}
 
 
-def parallelism_max(job: dict[str, Any]) -> int:
-    """When a Job fails, its controller deletes the pods that have not failed yet. With several pods, that is a race."""
-    return 1 if job["template"]["metadata"]["labels"]["exit"] == "1" else 3
-
-
 def create(random: Random, noun: str) -> Step:
     name = f"{noun[0]}{random.randint(0, 9)}"
     spec: dict[str, Any] = {"template": template(random, name, ends=noun == "jobs")}
@@ -137,8 +132,7 @@ def create(random: Random, noun: str) -> Step:
         case "statefulsets":
             spec |= {"serviceName": name, "podManagementPolicy": random.choice(("OrderedReady", "Parallel"))}
         case "jobs":
-            parallelism = min(random.randint(1, 3), parallelism_max(spec))
-            spec |= {"parallelism": parallelism, "completions": random.randint(1, 4), "backoffLimit": 0}
+            spec |= {"parallelism": random.randint(1, 3), "completions": random.randint(1, 4), "backoffLimit": 0}
             if random.random() < 0.5:
                 spec["completionMode"] = "Indexed"
     return Step(f"create {noun}", name, {"spec": spec})
@@ -160,6 +154,5 @@ def change(random: Random, created: Step) -> Step:
             partition = {"type": "RollingUpdate", "rollingUpdate": {"partition": random.randint(0, 3)}}
             changes.append({"updateStrategy": random.choice((partition, {"type": "OnDelete", "rollingUpdate": None}))})
         case "jobs":
-            parallelism = min(random.randint(0, 3), parallelism_max(created.body["spec"]))
-            changes += [{"parallelism": parallelism}, {"suspend": random.random() < 0.5}]
+            changes += [{"parallelism": random.randint(0, 3)}, {"suspend": random.random() < 0.5}]
     return Step(f"patch {noun}", created.target, {"spec": random.choice(changes)})
