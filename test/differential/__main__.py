@@ -47,7 +47,7 @@ SHORT = 1.5
 # Seconds of these for some parts. The others share the rest.
 SHORT_SECONDS = {"authorization": 6, "custom": 18, "entries": 6}
 # The cases that these parts play in a short run, so that the result does not depend on the machine's speed.
-SHORT_CASES: dict[str, list[int | None]] = {"custom": [0, 1, 2, 4]}
+SHORT_CASES: dict[str, list[int | None]] = {"custom": [0, 1, 2, 3, 4]}
 
 
 def arguments() -> argparse.Namespace:
