@@ -144,6 +144,19 @@ fn a_stored_version_stays_until_a_status_update_removes_it() {
 }
 
 #[test]
+fn a_storage_version_with_a_repeated_name_is_not_stored() {
+    let mut definition = widgets();
+    let versions = &mut definition["spec"]["versions"];
+    versions[0]["storage"] = json!(false);
+    versions[1]["storage"] = json!(true);
+    versions[1]["name"] = json!("v1");
+    assert_eq!(
+        paths(definition, None),
+        ["spec.versions", "status.storedVersions"]
+    );
+}
+
+#[test]
 fn a_placeholder_ca_bundle_is_rejected_only_in_an_established_definition() {
     let old = established();
     let mut new = old.clone();

@@ -219,9 +219,11 @@ fn validate_stored_versions(definition: &Value, errors: &mut Vec<FieldError>) {
         return;
     }
 
-    for version in versions.iter().filter(|version| version.flag("storage")) {
+    // Of several versions with one name, only the first counts as stored.
+    let mut unmatched: BTreeSet<&str> = stored.iter().filter_map(Value::as_str).collect();
+    for version in versions {
         let name = version.text("name");
-        if !stored.iter().any(|stored| stored == name) {
+        if !unmatched.remove(name) && version.flag("storage") {
             let detail = format!("must have the storage version {name}");
             errors.push(FieldError::invalid_struct(
                 path.clone(),

@@ -49,6 +49,10 @@ impl<'a> Node<'a> {
         }
     }
 
+    pub fn has_format(self) -> bool {
+        !self.0.constraints().format_name.is_empty()
+    }
+
     /// `x-kubernetes-list-type`
     pub fn list_type(self) -> Option<&'a str> {
         self.0.list_type.map(|list_type| match list_type {

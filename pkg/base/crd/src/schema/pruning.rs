@@ -91,13 +91,13 @@ impl Pruner {
                     self.unknown_in_metadata
                         .extend(unknown.map(|path| at.field(&path).to_string()));
                 }
-            } else if child.is_some() || is_open {
-                self.value(child, value, &at.field(name), false);
+            } else if let Some(shape) = shape.filter(|_| child.is_some() || is_open) {
+                self.value(child, value, &at.member(shape, name), false);
             } else if preserve {
                 self.value(None, value, &at.field(name), true);
             } else {
                 if self.unknown.len() < UNKNOWN_FIELDS_MAX {
-                    self.unknown.push(at.field(name).to_string());
+                    self.unknown.push(at.field(name).dotted());
                 }
                 return false;
             }

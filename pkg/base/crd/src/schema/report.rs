@@ -60,6 +60,18 @@ impl<'a> Location<'a> {
     pub(super) fn child(&self, name: &str) -> FieldPath {
         self.field(name).path()
     }
+
+    /// The path as Kubernetes' pruning prints it: with the keys of maps as fields.
+    pub(super) fn dotted(&self) -> String {
+        match *self {
+            Self::Field(Self::Root, name) | Self::Key(Self::Root, name) => format!("{name:.KEY_CHARS_MAX$}"),
+            Self::Field(parent, name) | Self::Key(parent, name) => {
+                format!("{}.{name:.KEY_CHARS_MAX$}", parent.dotted())
+            }
+            Self::Index(parent, index) => format!("{}[{index}]", parent.dotted()),
+            Self::Root | Self::Schema(..) => self.to_string(),
+        }
+    }
 }
 
 impl fmt::Display for Location<'_> {

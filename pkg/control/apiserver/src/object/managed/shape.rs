@@ -93,7 +93,13 @@ impl<'a> Shape<'a> {
     pub(crate) fn type_(self) -> Type {
         match self {
             Self::BuiltIn(node) => node.type_(),
-            Self::Custom { node, .. } => node.type_(),
+            Self::Custom { node, .. } => match node.type_() {
+                // The schema has no `type`, so only validation rejects a list or map (kube-openapi, schemaconv).
+                Type::IntOrString => Type::Any,
+                // Likewise for any scalar in a string with a format other than `byte`.
+                Type::String | Type::Time if node.has_format() => Type::IntOrString,
+                other => other,
+            },
             Self::Unknown => Type::Any,
         }
     }

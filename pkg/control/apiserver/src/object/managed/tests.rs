@@ -583,3 +583,30 @@ fn an_untyped_field_that_becomes_a_map_has_new_entries() {
     let changes = super::merge::compare(&map, &scalar, None);
     assert_eq!((&changes.modified, &changes.removed), (&field, &entry));
 }
+
+#[test]
+fn some_types_of_custom_kinds_are_left_to_validation() {
+    let spec = json!({"type": "object", "properties": {
+        "port": {"x-kubernetes-int-or-string": true}, "address": {"type": "string", "format": "ipv4"},
+    }});
+    let schema = Schema::compile(&json!({"type": "object", "properties": {"spec": spec}})).unwrap();
+    let kind = Object::service().kind;
+
+    for (spec, is_left) in [
+        (json!({"port": []}), true),
+        (json!({"port": {"a": 1}}), true),
+        (json!({"address": 7}), true),
+        (json!({"address": []}), false),
+    ] {
+        assert_eq!(
+            check(kind, Some(&schema), &json!({"spec": spec})).is_ok(),
+            is_left
+        );
+    }
+    let built_in = check(
+        kind,
+        None,
+        &json!({"spec": {"ports": [{"port": 1, "targetPort": []}]}}),
+    );
+    assert!(built_in.unwrap_err().message.contains("expected any scalar"));
+}
