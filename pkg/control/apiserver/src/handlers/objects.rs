@@ -443,8 +443,11 @@ impl Call {
     ) -> Result<Response, ApiError> {
         let served = self.info.kind;
         patch::check_applied(served, patch)?;
-        // Errors name the fields of the kind that the client has applied.
-        managed::check(served, self.schema()?, patch)?;
+        // Errors name the fields of the kind that the client has applied. For a subresource, a missing object
+        // takes precedence, and the merge checks the configuration.
+        if self.info.subresource.is_empty() {
+            managed::check(served, self.schema()?, patch)?;
+        }
         let patch = served.to_stored(patch.clone());
         let (done, warnings) = self.merge_applied(&patch, strict_errors, options).await?;
         self.written(&done, warnings).await

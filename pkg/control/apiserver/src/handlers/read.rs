@@ -266,17 +266,19 @@ pub(crate) fn deleted_list(kind: &Kind, values: Vec<Bytes>, revision: u64) -> Re
     plain_list(kind, values.into_iter().map(|value| served(kind, value)), &meta)
 }
 
-/// The names of the selected objects.
-pub(crate) async fn names(
+/// The selected objects, in the requested version.
+pub(crate) async fn matching(
     registry: &Registry,
     info: &RequestInfo,
     custom: Option<&CustomKind>,
     query: &Query,
-) -> Result<Vec<String>, ApiError> {
+) -> Result<Vec<Entry>, ApiError> {
     let selection = Selection::of(info, query)?;
-    let (entries, _) = page(registry, info, custom, query, &selection).await?;
-    let name = |entry: &Entry| Ok(object::meta_text(&object::parse(entry)?, "name").to_string());
-    entries.iter().map(name).collect()
+    let (mut entries, _) = page(registry, info, custom, query, &selection).await?;
+    if !selection.reads_content() {
+        registry.serve(custom, &mut entries).await?;
+    }
+    Ok(entries)
 }
 
 /// One page of the selected objects, and the metadata of the list. Custom resources are in the requested version if

@@ -84,7 +84,7 @@ pub(crate) fn validate(object: &Value, paths: &Paths, part: Part) -> Vec<FieldEr
     errors
 }
 
-fn replicas_path(paths: Option<&Paths>) -> &str {
+pub(crate) fn replicas_path(paths: Option<&Paths>) -> &str {
     paths.map_or(".spec.replicas", |paths| &paths.spec_replicas_path)
 }
 

@@ -52,7 +52,9 @@ impl Registry {
         let given = if old.is_none() { new.clone() } else { Value::Null };
 
         // Omitting a default is not a change, and neither is a default that an earlier release did not set.
-        let mut is_edited = old.is_some_and(|old| counts(request, old, &new));
+        // A custom resource is read with its defaults, so one that only the written version has is a change.
+        let mut is_edited = custom.is_some() && request.subresource.is_empty()
+            || old.is_some_and(|old| counts(request, old, &new));
         rules::default(request.kind, custom, &mut new, old)?;
         track_fields(request, custom, old, &given, &mut new)?;
         object::check_depth(&new)?;
@@ -188,6 +190,10 @@ fn track_fields(
     };
     match old {
         _ if request.applies => {}
+        Some(old) if request.subresource == "scale" => {
+            let paths = custom.and_then(|custom| custom.version().scale.as_ref());
+            managed::rescale(writer, scale::replicas_path(paths), old, new);
+        }
         Some(old) => managed::update(writer, old, new),
         None => managed::create(writer, given, new),
     }

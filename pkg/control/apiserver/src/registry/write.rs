@@ -206,7 +206,15 @@ impl Registry {
             return Err(ApiError::forbidden(request.kind, &request.name, why).into());
         }
         let vacant = |attempt: &Attempt<'_>, name: &str| match self.store.get(&attempt.key) {
-            Some(_) => Err(ApiError::already_exists(request.kind, name)),
+            Some(entry) => {
+                let mut error = ApiError::already_exists(request.kind, name);
+                if object::parse(&entry)
+                    .is_ok_and(|old| !object::meta_text(&old, "deletionTimestamp").is_empty())
+                {
+                    error.message.insert_str(0, "object is being deleted: ");
+                }
+                Err(error)
+            }
             None => Ok(()),
         };
         let vacancy = vacant(&attempt, &request.name);
@@ -259,20 +267,24 @@ impl Registry {
         stored.object = attempt.in_requested_version(stored.object).await?;
         let wanted = change(&stored.object)?;
         let new = prepare(request, &stored, wanted)?;
-        if !delete::is_done(&new, request.kind) || request.dry_run {
-            let new = self.mutate(request, &attempt, Some(&stored), true, new).await?;
+        let is_last = delete::is_done(&new, request.kind) && !request.dry_run;
+        let mut new = self.mutate(request, &attempt, Some(&stored), true, new).await?;
+        if !is_last || !delete::is_done(&new, request.kind) {
             return self.finish(request, attempt, Some(stored), new).await;
         }
 
-        // The update removes the last finalizer, unless admission objects.
-        if attempt.chain.is_some() {
-            let new = self.mutate(request, &attempt, Some(&stored), true, new).await?;
-            if !delete::is_done(&new, request.kind) {
-                return self.finish(request, attempt, Some(stored), new).await;
-            }
-            self.review(request, &attempt, Some(&stored.object), &new).await?;
+        // The update removes the last finalizer. Built-in kinds skip validation, which needs their allocations.
+        if attempt.custom.is_some() {
+            self.check(request, &attempt, Some(&stored.object), &new).await?;
         }
-        self.remove(request, attempt, stored).await
+        self.review(request, &attempt, Some(&stored.object), &new).await?;
+        let mut done = self.remove(request, attempt, stored).await?;
+
+        // As in Kubernetes, the client gets the updated object, and watchers get the stored one.
+        let mut removed: Value = serde_json::from_slice(&done.object).map_err(ApiError::internal)?;
+        new["metadata"]["resourceVersion"] = removed["metadata"]["resourceVersion"].take();
+        done.object = new.to_string().into();
+        Ok(done)
     }
 
     /// The second half of a create or update: allocation, validation, quotas and commit.

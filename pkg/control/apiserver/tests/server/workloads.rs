@@ -60,6 +60,52 @@ async fn a_deployment_is_scaled() {
 }
 
 #[tokio::test]
+async fn scaling_to_zero_leaves_the_replicas_without_an_owner() {
+    let server = Running::start().await;
+    let template =
+        json!({"metadata": {"labels": {"app": "a"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    let web = json!({
+        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
+        "spec": {"replicas": 2, "selector": {"matchLabels": {"app": "a"}}, "template": template},
+    });
+    let apply = async || {
+        let path = format!("{DEPLOYMENTS}/web?fieldManager=chart");
+        let media = "application/apply-patch+yaml";
+        server.http(Method::PATCH, &path, media, web.to_string()).await.0
+    };
+    let scale = async |replicas: u32| {
+        let path = format!("{DEPLOYMENTS}/web/scale?fieldManager=admin");
+        let (code, _) = patch(&server, &path, &json!({"spec": {"replicas": replicas}})).await;
+        assert_eq!(code, 200);
+    };
+    assert_eq!(apply().await, 201);
+
+    scale(3).await;
+    assert_eq!(apply().await, 409);
+    scale(0).await;
+    assert_eq!(apply().await, 200);
+
+    // A count without an owner gets none.
+    scale(0).await;
+    scale(3).await;
+    assert_eq!(apply().await, 200);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_mistyped_status_of_a_missing_workload_is_not_found() {
+    let server = Running::start().await;
+    let web = json!({
+        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"}, "status": {"replicas": "x"},
+    });
+    let path = format!("{DEPLOYMENTS}/web/status?fieldManager=a");
+    let media = "application/apply-patch+yaml";
+    let (code, status) = server.http(Method::PATCH, &path, media, web.to_string()).await;
+    assert_eq!(code, 404, "{status}");
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_budget_delays_evictions() {
     let server = Running::start().await;
     let container = json!({"name": "c", "image": "i"});

@@ -39,13 +39,14 @@ impl Call {
         let (request, options) = self.deletion(body)?;
         let registry = &self.server.registry;
         let mut deleted = Vec::new();
-        for name in read::names(registry, &self.info, self.custom.as_ref(), &self.query).await? {
+        for entry in read::matching(registry, &self.info, self.custom.as_ref(), &self.query).await? {
             let request = WriteRequest {
-                name,
+                name: object::meta_text(&object::parse(&entry)?, "name").to_string(),
                 ..request.clone()
             };
             match registry.delete(request, &options).await {
-                Ok(done) => deleted.push(self.served(&done).await?),
+                // Kubernetes responds with the objects as it has listed them.
+                Ok(_) => deleted.push(entry.value),
                 // Another client deleted it first.
                 Err(error) if error.reason == Reason::NotFound => {}
                 Err(error) => return Err(error),

@@ -17,6 +17,7 @@ mod last_applied;
 mod merge;
 mod owners;
 mod path;
+mod scale;
 mod set;
 mod shape;
 mod updater;
@@ -65,6 +66,7 @@ pub(crate) struct Writer<'a> {
     pub(crate) now: &'a str,
 }
 
+pub(crate) use self::scale::rescale;
 pub(crate) use self::shape::Versions;
 pub(crate) use self::walk::go_text;
 

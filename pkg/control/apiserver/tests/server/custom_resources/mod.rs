@@ -108,6 +108,52 @@ async fn objects_are_pruned_defaulted_and_validated() {
 }
 
 #[tokio::test]
+async fn a_default_of_the_written_version_is_a_new_generation() {
+    let server = Running::start().await;
+    let mut second = version("v2", false);
+    second["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["host"]["default"] = json!("a");
+    second["selectableFields"] = json!([]);
+    let mut widgets = definition("Widget");
+    widgets["spec"]["versions"] = json!([version("v1", true), second]);
+    define(&server, widgets).await;
+    create(&server, WIDGETS, widget("a", &json!({}))).await;
+
+    for (version, generation) in [("v1", 1), ("v2", 2), ("v2", 2)] {
+        let path = format!("/apis/example.com/{version}/namespaces/default/widgets/a");
+        let (_, object) = merge(&server, &path, &json!({"spec": {}})).await;
+        assert_eq!(object["metadata"]["generation"], generation, "{object}");
+    }
+}
+
+#[tokio::test]
+async fn a_terminating_object_stays_until_a_valid_update_removes_its_finalizer() {
+    let server = server_with_widgets().await;
+    let path = format!("{WIDGETS}/a");
+    let held = json!({"metadata": {"finalizers": ["example.com/hold"]}});
+    create(&server, WIDGETS, with(widget("a", &json!({})), &held)).await;
+    let (_, listed) = server.http(Method::DELETE, WIDGETS, "application/json", "").await;
+    assert_eq!(listed["items"][0]["metadata"]["generation"], 1, "{listed}");
+    let (_, taken) = server.post(WIDGETS, &widget("a", &json!({}))).await;
+    assert_eq!(
+        message(&taken),
+        "object is being deleted: widgets.example.com \"a\" already exists"
+    );
+
+    let release = |replicas: i32| json!({"metadata": {"finalizers": null}, "spec": {"replicas": replicas}});
+    assert_eq!(merge(&server, &path, &release(-1)).await.0, 422);
+    let (code, object) = merge(&server, &path, &release(2)).await;
+    assert_eq!(
+        (
+            code,
+            &object["metadata"]["finalizers"],
+            &object["spec"]["replicas"]
+        ),
+        (200, &Value::Null, &json!(2))
+    );
+    assert_eq!(server.get(&path).await.0, 404);
+}
+
+#[tokio::test]
 async fn status_and_scale_change_only_their_own_fields() {
     let server = server_with_widgets().await;
     let path = format!("{WIDGETS}/a");

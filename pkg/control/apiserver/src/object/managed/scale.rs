@@ -1,0 +1,39 @@
+//! The owners of the replica count after an update of the subresource `scale`. Kubernetes tracks the write on the
+//! Scale, whose only owners are those of the count (`ScaleHandler`).
+
+use serde_json::Value;
+
+use super::owners::{ManagedFieldsEntry, Operation, Owners};
+use super::path::Path;
+use super::set::Set;
+use super::{Writer, forget_ancient};
+
+/// `path` locates the count, as in `.spec.replicas`.
+pub(crate) fn rescale(writer: Writer<'_>, path: &str, live: &Value, new: &mut Value) {
+    let names: Vec<&str> = path.split('.').skip(1).collect();
+    let count = |object: &Value| {
+        let value = names.iter().fold(object, |value, name| &value[*name]);
+        value.as_i64().unwrap_or_default()
+    };
+    let path = Path::fields(&names);
+    let mut owners = Owners::of(live).unwrap_or_default();
+
+    // Like any object without owners, such a Scale is not tracked.
+    if count(live) != count(new) && owners.fields().has_path(&path) {
+        let fields: Set = [path].into_iter().collect();
+        owners.disown(|_| fields.clone(), None);
+
+        // A Scale omits zero, so the write removes the field instead of taking it.
+        if count(new) != 0 {
+            let owned = ManagedFieldsEntry {
+                fields,
+                api_version: writer.kind.api_version(),
+                time: Some(writer.now.to_string()),
+            };
+            let manager = writer.manager(writer.manager, Operation::Update);
+            owners.0.insert(manager, owned);
+            forget_ancient(&mut owners);
+        }
+    }
+    owners.write(new);
+}
