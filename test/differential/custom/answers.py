@@ -13,6 +13,8 @@ from ..stored import CHOSEN
 PATCHED = re.compile(r'^(patch: .*?Invalid value: )".*"(?=: strict decoding error)', re.DOTALL)
 # Server-side apply stops at the first undeclared field, in the order of Go's maps.
 MISTYPED = re.compile(r"^(failed to create typed \w+ object \(.*?\)): .*", re.DOTALL)
+# kube-apiserver appends the current nanosecond to the name of a rule's type.
+SELF_TYPE = re.compile(r"selfType\d+")
 AGE = re.compile(r"(\d+[smhdy]){1,2}")
 
 
@@ -23,6 +25,9 @@ def compare(subject: str, answers: tuple[Answer, Answer], group: str) -> list[Di
     if kubernetes.status == 500 and svcnet.status != 500:
         # One difference, so that a row of the table can name the internal error.
         return [Difference(subject, "", "fails in Kubernetes only", str(kubernetes), str(svcnet))]
+    if kubernetes.status == 409 and svcnet.status != 409:
+        # Likewise for the conflict, without which svcnet proceeds to validation.
+        return [Difference(subject, "", "conflicts in Kubernetes only", str(kubernetes), str(svcnet))]
     if not kubernetes.accepted:
         return fields(f"{subject}, refused by both", refusal(kubernetes), refusal(svcnet))
 
@@ -43,7 +48,7 @@ def refusal(answer: Answer) -> Json:
     """Kubernetes reports errors in the order of Go's maps, and some of them twice."""
     causes = (answer.body.get("details") or {}).get("causes") or []
     texts = {f"{cause.get('field')}: {cause.get('reason')}: {cause.get('message')}" for cause in causes}
-    texts = {PATCHED.sub(r"\1(the patched object)", text) for text in texts}
+    texts = {SELF_TYPE.sub("selfType", PATCHED.sub(r"\1(the patched object)", text)) for text in texts}
     message = "" if texts else MISTYPED.sub(r"\1", answer.body.get("message", ""))
     return {"code": answer.status, "reason": answer.body.get("reason"), "message": message, "causes": sorted(texts)}
 

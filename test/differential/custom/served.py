@@ -3,10 +3,12 @@
 from collections.abc import Callable
 from copy import deepcopy
 from functools import partial
+from http.client import RemoteDisconnected
 
 from ..both import Both
 from ..case import Json, Step
 from ..client import APPLY, JSON, MERGE, Answer, Client
+from .answers import manager
 from .definitions import KIND, PLURAL
 
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
@@ -68,9 +70,16 @@ class Served:
 
     def attempt(self, spec: Json) -> Answers:
         """Creates or updates the definition in a dry run."""
-        if self.spec is None:
-            return self.both.ask("POST", f"{DEFINITIONS}?dryRun=All", self.definition(spec))
-        return self.each(partial(replace, f"{self.url}?dryRun=All", self.definition(spec)))
+
+        def request(client: Client) -> Answer:
+            try:
+                if self.spec is None:
+                    return client.ask("POST", f"{DEFINITIONS}?dryRun=All", self.definition(spec))
+                return replace(f"{self.url}?dryRun=All", self.definition(spec), client)
+            except RemoteDisconnected:
+                return Answer(500, {"message": "closes the connection"})
+
+        return self.each(request)
 
     def redefine(self, spec: Json, marker: str) -> Answers:
         """A new column shows when each server has loaded the definition."""
@@ -132,12 +141,25 @@ class Served:
             self.release()
         self.both.ask("DELETE", self.url)
 
+    def has_split_owner(self, step: Step) -> bool:
+        """Whether `ScaleHandler.ToParent` has left two entries for one manager. The next write discards one of them."""
+        managers = [manager(entry) for entry in self.scaled(step)["metadata"].get("managedFields", [])]
+        return len(set(managers)) < len(managers)
+
+    def is_scaled_to_zero(self, step: Step) -> bool:
+        return bool(self.scaled(step).get("spec", {}).get("replicas") == 0)
+
+    def scaled(self, step: Step) -> Json:
+        """kube-apiserver's object for a step that writes its scale."""
+        version, name, *_ = step.target.split("/")
+        return self.both.kubernetes.client.ask("GET", f"{self.collection(version)}/{name}").body
+
     def request(self, step: Step) -> Answers:
         """`step.target` is `VERSION[/NAME[/SUBRESOURCE]][?QUERY]`, and `step.action` may end in `as MANAGER`."""
-        action, _, manager = step.action.partition(" as ")
+        action, _, writer = step.action.partition(" as ")
         path, _, query = step.target.partition("?")
         version, *below = path.split("/")
-        query = "&".join(part for part in (query, manager and f"fieldManager={manager}") if part)
+        query = "&".join(part for part in (query, writer and f"fieldManager={writer}") if part)
         url = "/".join((self.collection(version), *([] if action == "create" else below))) + f"?{query}"
 
         if action in PATCHES:

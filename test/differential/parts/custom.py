@@ -52,6 +52,9 @@ class Custom:
             for number, step in enumerate(case):
                 if served.spec is None and step.action not in ("define", "attempt"):
                     continue
+                # kube-apiserver reports a conflict although nothing changes: its Scale omits zero.
+                if step.action == "apply as S" and step.body == {"spec": {"replicas": 0}} and served.is_scaled_to_zero(step):
+                    continue
                 is_definition = step.action in ABOUT_DEFINITION
                 for answers in about_definition(served, step, number) if is_definition else [served.request(step)]:
                     outcome = "accepted" if answers[0].accepted else "refused"
@@ -63,7 +66,7 @@ class Custom:
                         return
                     # kube-apiserver drops the owners of the replicas, or moves them to another version.
                     is_scaled = " as S" in step.action and answers[0].accepted
-                    if is_scaled and len(served.versions()) > 1:
+                    if is_scaled and (len(served.versions()) > 1 or served.has_split_owner(step)):
                         return
                     if answers[0].accepted != answers[1].accepted and step.action != "attempt":
                         return
