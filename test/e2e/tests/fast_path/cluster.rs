@@ -63,7 +63,7 @@ impl Cluster {
         let cluster = Self { lab };
         if !has_tcx() {
             // Otherwise the agents add them during a test, which can drop a datagram.
-            let add = for_pod_links("tc qdisc add dev $link clsact || tc qdisc show dev $link | grep clsact");
+            let add = for_pod_links("tc qdisc replace dev $link clsact");
             NODES.iter().for_each(|node| _ = cluster.shell(node, &add));
         }
         let services = ["near", "far"].map(|name| {

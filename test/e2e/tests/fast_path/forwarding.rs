@@ -51,10 +51,21 @@ fn every_connection_carries_data(cluster: &Cluster) {
 fn segmented_datagrams_arrive(udp: &Client) {
     let data = pattern(4500);
     setsockopt(&udp.0, sockopt::UdpGsoSegment, &1000).unwrap();
-    for _ in 0..3 {
+    let arrives_in_order = || {
         udp.0.send(&data).unwrap();
-        data.chunks(1000).for_each(|datagram| udp.expect(datagram));
-    }
+        let mut sent: Vec<&[u8]> = data.chunks(1000).collect();
+        let mut echoes: Vec<Vec<u8>> = sent.iter().map(|_| udp.receive()).collect();
+        let is_in_order = echoes == sent;
+
+        sent.sort_unstable();
+        echoes.sort_unstable();
+        assert!(echoes == sent, "{udp:?} got different datagrams");
+        is_in_order
+    };
+    // A datagram can overtake others while its flow returns to the cache. None may ever be lost or changed.
+    until("three bursts in a row arrive in order", || {
+        (0..3).all(|_| arrives_in_order()).then_some(())
+    });
     setsockopt(&udp.0, sockopt::UdpGsoSegment, &0).unwrap();
 }
 

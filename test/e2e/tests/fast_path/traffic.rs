@@ -78,6 +78,16 @@ impl Client {
         assert!(echo == message, "{self:?} got a different echo");
     }
 
+    /// The next datagram.
+    #[track_caller]
+    pub(crate) fn receive(&self) -> Vec<u8> {
+        self.0.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let mut datagram = vec![0; 1 << 16];
+        let length = (&self.0).read(&mut datagram);
+        datagram.truncate(length.unwrap_or_else(|error| panic!("{self:?} got no datagram: {error}")));
+        datagram
+    }
+
     /// Sends `?`, and returns whether its echo arrives promptly.
     pub(crate) fn is_answered(&self) -> bool {
         self.0.set_read_timeout(Some(SILENCE)).unwrap();
