@@ -1,9 +1,14 @@
 //! Checks that typed clients can read what the server has accepted. One object that they cannot read blocks
 //! every informer of its kind.
 
+use k8s_openapi::api::admissionregistration::v1::{
+    MutatingWebhookConfiguration, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
+    ValidatingWebhookConfiguration,
+};
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
     ConfigMap, Endpoints, Event, LimitRange, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod,
@@ -17,6 +22,7 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBind
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, StorageClass};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use svcnet_api::Kind;
@@ -41,8 +47,10 @@ pub(crate) fn read(kind: &Kind, object: &Value) -> Result<(), serde_json::Error>
         };
     }
     types!(
+        APIService,
         CSIDriver,
         CSINode,
+        CertificateSigningRequest,
         ClusterRole,
         ClusterRoleBinding,
         ConfigMap,
@@ -63,6 +71,7 @@ pub(crate) fn read(kind: &Kind, object: &Value) -> Result<(), serde_json::Error>
         L2Advertisement,
         Lease,
         LimitRange,
+        MutatingWebhookConfiguration,
         Namespace,
         NetworkPolicy,
         Node,
@@ -84,6 +93,9 @@ pub(crate) fn read(kind: &Kind, object: &Value) -> Result<(), serde_json::Error>
         ServiceCIDR,
         StatefulSet,
         StorageClass,
+        ValidatingAdmissionPolicy,
+        ValidatingAdmissionPolicyBinding,
+        ValidatingWebhookConfiguration,
     )
 }
 
@@ -93,6 +105,13 @@ mod tests {
     use svcnet_api::{registry, schema};
 
     use super::*;
+
+    #[test]
+    fn every_kind_has_a_type() {
+        for kind in registry::stored_kinds().filter(|kind| !kind.is_custom()) {
+            assert!(read(kind, &json!({"metadata": 1})).is_err(), "{}", kind.kind);
+        }
+    }
 
     /// Go and this server parse times differently: what is accepted must be valid for both.
     #[test]
