@@ -138,5 +138,9 @@ def tightened(random: Random, valid: Json) -> Json:
     for one in result["versions"]:
         for schema in schemas.nested(one["schema"]["openAPIV3Schema"])[1:]:
             if "type" in schema and random.random() < 0.25:
-                schema |= deepcopy(random.choice(schemas.KEYWORDS[schema["type"]]))
+                keyword = random.choice(schemas.KEYWORDS[schema["type"]])
+                # When such an object becomes atomic, only svcnet updates its owners (docs/custom-resources.md).
+                is_untyped = schema.get(PRESERVE) and "properties" not in schema
+                if not (is_untyped and "x-kubernetes-map-type" in keyword):
+                    schema |= deepcopy(keyword)
     return result
