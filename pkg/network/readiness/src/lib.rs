@@ -10,6 +10,7 @@
 //! | `view` | the other nodes, as their Node objects describe them |
 //! | `peer_selection` | chooses the next peers to probe; pure |
 //! | `failures` | failed attempts, and when they count; pure |
+//! | `round` | records the results of a round; pure |
 //! | `verdict` | from failures to faults and the node's readiness; pure |
 //! | `probes` | sends the probes |
 //! | `api_servers` | whether a failed server explains a failed probe |
@@ -27,6 +28,7 @@ mod failures;
 mod peer_selection;
 mod probes;
 mod role;
+mod round;
 mod status;
 mod target;
 mod verdict;

@@ -41,6 +41,24 @@ pub(crate) fn silent(view: &View, failures: &Failures) -> Peers {
     silent.take(PEERS_MAX).collect()
 }
 
+/// The peers of a retry: those that did not reply last time and, while the Service probe fails, the nodes with
+/// the host addresses `servers`. Their tunnel may have failed since their last regular round.
+pub(crate) fn retried(view: &View, failures: &Failures, servers: &[IpAddr]) -> Peers {
+    let mut peers = silent(view, failures);
+    if failures
+        .targets()
+        .any(|target| matches!(target, ProbeTarget::Service { .. }))
+    {
+        for (name, peer) in view.peers() {
+            let is_server = peer.host.is_some_and(|host| servers.contains(&host));
+            if is_server && !peers.iter().any(|(known, _)| known == name) {
+                peers.push((name.clone(), peer.addresses.clone()));
+            }
+        }
+    }
+    peers
+}
+
 /// Whether a peer with one of these host addresses did not reply last time. False if none of several peers
 /// replied, which suggests a problem on this host.
 pub(crate) fn is_any_silent(view: &View, failures: &Failures, hosts: &[IpAddr]) -> bool {
@@ -56,35 +74,15 @@ pub(crate) fn is_any_silent(view: &View, failures: &Failures, hosts: &[IpAddr]) 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-    use std::sync::Arc;
 
-    use k8s_openapi::api::core::v1::Node;
-    use serde_json::json;
-    use svcnet_runtime::Change;
     use tokio::time::Instant;
 
     use super::*;
-
-    fn view(count: usize) -> View {
-        let nodes = (0..count).map(|n| {
-            let node = json!({
-                "metadata": { "name": format!("n{n:04}") },
-                "spec": { "podCIDR": format!("10.{}.{}.0/24", n / 256, n % 256) },
-                "status": {
-                    "conditions": [{ "type": "Ready", "status": "True" }],
-                    "addresses": [{ "type": "InternalIP", "address": format!("172.16.{}.{}", n / 256, n % 256) }],
-                },
-            });
-            Arc::new(serde_json::from_value::<Node>(node).unwrap())
-        });
-        let mut view = View::new("n0000");
-        view.take(Change::Reset(nodes.collect()));
-        view
-    }
+    use crate::view::tests::numbered;
 
     #[test]
     fn rounds_are_bounded_and_reach_all_peers() {
-        let (view, failures, mut cursor) = (view(1001), Failures::default(), String::new());
+        let (view, failures, mut cursor) = (numbered(1001), Failures::default(), String::new());
         let mut asked = BTreeSet::new();
         for _ in 0..10 {
             let round = next(&view, &failures, &mut cursor);
@@ -96,7 +94,7 @@ mod tests {
 
     #[test]
     fn silent_peers_are_also_probed_at_their_bridge() {
-        let (view, mut failures, mut cursor) = (view(3), Failures::default(), String::new());
+        let (view, mut failures, mut cursor) = (numbered(3), Failures::default(), String::new());
         let peer = ProbeTarget::Peer {
             node: "n0002".to_string(),
         };
@@ -109,7 +107,7 @@ mod tests {
 
     #[test]
     fn a_silent_server_is_the_cause_unless_all_peers_are_silent() {
-        let (view, mut failures) = (view(4), Failures::default());
+        let (view, mut failures) = (numbered(4), Failures::default());
         let mut fail = |node: &str| {
             let peer = ProbeTarget::Peer { node: node.into() };
             failures.record(peer, Err("no answer".to_string()), Instant::now());
@@ -122,7 +120,24 @@ mod tests {
     }
 
     #[test]
+    fn servers_are_pinged_with_each_retry_of_the_service_probe() {
+        let (view, mut failures) = (numbered(4), Failures::default());
+        let mut fail = |target: ProbeTarget| -> Vec<String> {
+            failures.record(target, Err("no answer".to_string()), Instant::now());
+            let peers = retried(&view, &failures, &[[172, 16, 0, 2].into()]);
+            peers.into_iter().map(|(name, _)| name).collect()
+        };
+        let address = "10.96.0.1:443".parse().unwrap();
+        assert_eq!(fail(ProbeTarget::Peer { node: "n0001".into() }), ["n0001"]);
+        assert_eq!(fail(ProbeTarget::Service { address }), ["n0001", "n0002"]);
+        assert_eq!(
+            fail(ProbeTarget::Peer { node: "n0002".into() }),
+            ["n0001", "n0002"]
+        );
+    }
+
+    #[test]
     fn a_single_node_probes_no_peers() {
-        assert!(next(&view(1), &Failures::default(), &mut String::new()).is_empty());
+        assert!(next(&numbered(1), &Failures::default(), &mut String::new()).is_empty());
     }
 }

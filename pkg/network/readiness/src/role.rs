@@ -27,7 +27,7 @@ use crate::status::{Facts, Fault};
 use crate::target::{Peers, ProbeTarget};
 use crate::verdict::{NodeReadiness, faults, verdict};
 use crate::view::View;
-use crate::{Config, api_servers, probes};
+use crate::{Config, api_servers, probes, round};
 
 /// The interval while all probes succeed.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -88,7 +88,7 @@ enum ProbeSelection {
     /// Only the probes that this host answers itself, with this timeout: other nodes may still be starting,
     /// and the first packets on a new link may be lost.
     Local(Duration),
-    /// Only the probes that have failed.
+    /// Only the probes that have failed, and the pings that may explain them.
     Failed,
     Regular,
 }
@@ -257,7 +257,9 @@ impl State {
         let peers = match selection {
             _ if !self.config.peers => Peers::new(),
             ProbeSelection::Local(_) => Peers::new(),
-            ProbeSelection::Failed => peer_selection::silent(&lock(&self.view), &self.failures),
+            ProbeSelection::Failed => {
+                peer_selection::retried(&lock(&self.view), &self.failures, &self.servers)
+            }
             ProbeSelection::Regular => {
                 peer_selection::next(&lock(&self.view), &self.failures, &mut self.cursor)
             }
@@ -297,7 +299,11 @@ impl State {
         let (connected, resolved, answered) =
             tokio::join!(connect, resolve, probes::ping(&probe_source, &peers));
         if matches!(connected, Some((_, Err(_)))) {
-            self.servers = api_servers::addresses(&self.client).await;
+            let servers = api_servers::addresses(&self.client).await;
+            // If the API does not respond, the last known addresses are the best estimate.
+            if !servers.is_empty() {
+                self.servers = servers;
+            }
         }
         let pinged = peers.into_iter().map(|(node, _)| {
             let result = if answered.contains(&node) {
@@ -307,14 +313,25 @@ impl State {
             };
             (ProbeTarget::Peer { node }, result)
         });
-        let now = Instant::now();
-        for (target, result) in connected.into_iter().chain(resolved).chain(pinged) {
-            if let Err(how) = &result {
+        self.record(connected.into_iter().chain(resolved).chain(pinged).collect());
+        self.evaluate().await;
+    }
+
+    fn record(&mut self, results: round::Results) {
+        for (target, result) in &results {
+            if let Err(how) = result {
                 tracing::debug!(probe = %target, how, "a probe failed");
             }
-            self.failures.record(target, result, now);
         }
-        self.evaluate().await;
+        let (view, now) = (lock(&self.view), Instant::now());
+        round::record(
+            &mut self.failures,
+            results,
+            &view,
+            &self.servers,
+            &self.causes,
+            now,
+        );
     }
 
     /// Forgets the failures of targets that are no longer probed.

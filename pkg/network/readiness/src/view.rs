@@ -120,7 +120,7 @@ fn peer(node: &Node, range: Option<&CidrList>) -> Option<Peer> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::sync::Arc;
 
     use serde_json::json;
@@ -128,6 +128,24 @@ mod tests {
     use svcnet_api::types::MacAddr;
 
     use super::*;
+
+    /// The view of n0000 on `count` ready nodes. Node N has the host address 172.16.0.0 + N.
+    pub(crate) fn numbered(count: usize) -> View {
+        let nodes = (0..count).map(|n| {
+            let node = json!({
+                "metadata": { "name": format!("n{n:04}") },
+                "spec": { "podCIDR": format!("10.{}.{}.0/24", n / 256, n % 256) },
+                "status": {
+                    "conditions": [{ "type": "Ready", "status": "True" }],
+                    "addresses": [{ "type": "InternalIP", "address": format!("172.16.{}.{}", n / 256, n % 256) }],
+                },
+            });
+            Arc::new(serde_json::from_value::<Node>(node).unwrap())
+        });
+        let mut view = View::new("n0000");
+        view.take(Change::Reset(nodes.collect()));
+        view
+    }
 
     fn node(name: &str, conditions: serde_json::Value) -> Arc<Node> {
         let node = json!({

@@ -1,0 +1,101 @@
+//! Records the results of one round of probes.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use tokio::time::Instant;
+
+use crate::cause::Cause;
+use crate::failures::Failures;
+use crate::peer_selection::is_any_silent;
+use crate::target::ProbeTarget;
+use crate::view::View;
+
+pub(crate) type Results = Vec<(ProbeTarget, Result<(), String>)>;
+
+/// Records `results`. `servers` are the host addresses of the API servers.
+///
+/// The Service probe crosses the tunnel to a server's node. When that tunnel recovers, the failures that it
+/// explained are discarded: in that round, the ping may succeed although the Service probe still fails.
+pub(crate) fn record(
+    failures: &mut Failures,
+    results: Results,
+    view: &View,
+    servers: &[IpAddr],
+    causes: &BTreeMap<ProbeTarget, Cause>,
+    now: Instant,
+) {
+    let is_recovered_server = |target: &ProbeTarget| {
+        let ProbeTarget::Peer { node } = target else {
+            return false;
+        };
+        let host = view.peer(node).and_then(|peer| peer.host);
+        host.is_some_and(|host| servers.contains(&host) && is_any_silent(view, failures, &[host]))
+    };
+    let mut succeeded = results.iter().filter(|(_, result)| result.is_ok());
+    if succeeded.any(|(target, _)| is_recovered_server(target)) {
+        failures
+            .retain(|target| !matches!(target, ProbeTarget::Service { .. }) || causes.contains_key(target));
+    }
+    for (target, result) in results {
+        failures.record(target, result, now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::view::tests::numbered;
+
+    const SERVER: &str = "n0001";
+    const OTHER: &str = "n0002";
+
+    /// Whether the Service's failure counts after each round. Its probe always fails, and each round lists the
+    /// peers that do not reply.
+    fn service_counts(rounds: &[&[&str]], cause: Option<Cause>) -> Vec<bool> {
+        let service = ProbeTarget::Service {
+            address: "10.96.0.1:443".parse().unwrap(),
+        };
+        let causes = cause.map(|cause| (service.clone(), cause)).into_iter().collect();
+        let (view, servers) = (numbered(3), [IpAddr::from([172, 16, 0, 1])]);
+        let (mut failures, mut now) = (Failures::default(), Instant::now());
+        let failed = || Err("no answer".to_string());
+
+        let run = |silent: &&[&str]| {
+            let mut results = vec![(service.clone(), failed())];
+            for node in [SERVER, OTHER] {
+                let result = if silent.contains(&node) { failed() } else { Ok(()) };
+                results.push((ProbeTarget::Peer { node: node.into() }, result));
+            }
+            now += Duration::from_secs(1);
+            record(&mut failures, results, &view, &servers, &causes, now);
+            failures.failed(now).any(|(target, _)| *target == service)
+        };
+        rounds.iter().map(run).collect()
+    }
+
+    #[test]
+    fn service_failures_count_from_the_recovery_of_the_servers_tunnel() {
+        let counts = service_counts(&[&[SERVER], &[SERVER], &[SERVER], &[], &[], &[]], None);
+        assert_eq!(counts, [false, false, true, false, false, true]);
+    }
+
+    #[test]
+    fn service_failures_that_the_server_does_not_explain_keep_counting() {
+        let here = Cause::Route {
+            link: "cni0".to_string(),
+            network: "10.244.1.0/24".parse().unwrap(),
+        };
+        let cases: [(&[&str], _); 3] = [
+            (&[OTHER], None),
+            (&[SERVER, OTHER], None),
+            (&[SERVER], Some(here)),
+        ];
+        for (silent, cause) in cases {
+            let counts = service_counts(&[silent, silent, silent, &[]], cause);
+            assert_eq!(counts, [false, false, true, true], "{silent:?}");
+        }
+    }
+}
