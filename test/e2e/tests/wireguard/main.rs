@@ -5,6 +5,7 @@
 mod ipv6_only;
 mod one_network;
 mod other_programs;
+mod server_tunnel;
 mod sites;
 mod stream;
 mod switching;

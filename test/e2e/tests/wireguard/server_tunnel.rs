@@ -1,0 +1,58 @@
+//! With WireGuard, the probe of the Service `kubernetes` crosses the tunnel to a server. A failure at the
+//! server's end does not make the probing node unready.
+
+use svcnet_e2e::{Lab, until};
+
+use crate::{WIREGUARD, svcnet_on};
+
+const CHAIN: &str = "ip broken incoming";
+
+/// Runs the commands on the server in one transaction, and returns their output.
+fn nft(lab: &Lab, commands: &[&str]) -> String {
+    let ran = lab.exec("n1", &["nft", &commands.join("; ")]);
+    assert!(ran.ok, "{ran:?}");
+    ran.out
+}
+
+#[test]
+fn a_node_stays_ready_when_pings_recover_before_the_service() {
+    let lab = Lab::up(&WIREGUARD);
+    until("n2 is healthy", || {
+        svcnet_on(&lab, "n2", &["status"]).ok.then_some(())
+    });
+    let pods = lab.value("node/n2", "{.spec.podCIDR}").unwrap();
+    let start = lab.lab(&["logs"], &["n2"]).out.len();
+    let logs = |text: &str| {
+        until(&format!("n2 logs {text:?}"), || {
+            let log = lab.lab(&["logs"], &["n2"]).out.split_off(start);
+            log.contains(text).then_some(log)
+        })
+    };
+    let from_n2 = format!("add rule {CHAIN} ip saddr {pods}");
+
+    nft(
+        &lab,
+        &[
+            "add table ip broken",
+            &format!("add chain {CHAIN} {{ type filter hook prerouting priority raw; }}"),
+            &format!("{from_n2} icmp type echo-request drop"),
+            &format!("{from_n2} tcp dport 6443 drop"),
+        ],
+    );
+    logs("n1 does not answer pings from the pod network");
+
+    // Pings pass again, but the next Service probe loses its SYN and the retransmission.
+    nft(
+        &lab,
+        &[
+            &format!("flush chain {CHAIN}"),
+            &format!("{from_n2} tcp dport 6443 numgen inc mod 1000000 < 2 counter drop"),
+        ],
+    );
+    until("a Service probe is dropped", || {
+        (!nft(&lab, &[&format!("list chain {CHAIN}")]).contains("packets 0")).then_some(())
+    });
+
+    let log = logs("the pod network recovered");
+    assert!(!log.contains("cannot reach Services"), "{log}");
+}
