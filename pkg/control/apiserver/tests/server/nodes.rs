@@ -125,6 +125,46 @@ async fn a_node_changes_neither_scheduled_pods_nor_its_own_taints() {
     server.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn node_restriction_applies_to_removing_the_last_finalizer() {
+    let server = Running::start().await;
+    let (node, pods) = (Actor::node(&server, "n1"), format!("{DEFAULT}/pods"));
+    let held = json!({"metadata": {"finalizers": ["example.com/hold"]}});
+    create(&server, &pods, pod("other", "n2", held)).await;
+    grant(
+        &server,
+        "all",
+        "system:node:n1",
+        json!([rule(&["*"], "*", &["*"])]),
+    )
+    .await;
+    let other = format!("{pods}/other");
+    let at_once = json!({"gracePeriodSeconds": 0}).to_string();
+    assert_eq!(
+        server
+            .http(Method::DELETE, &other, "application/json", at_once)
+            .await
+            .0,
+        200
+    );
+
+    let released = json!({"metadata": {"finalizers": null}});
+    for path in [other.clone(), format!("{other}/status")] {
+        assert_eq!(node.patch(&path, &released).await.0, 403, "{path}");
+    }
+
+    let media = "application/merge-patch+json";
+    assert_eq!(
+        server
+            .http(Method::PATCH, &other, media, released.to_string())
+            .await
+            .0,
+        200
+    );
+    assert_eq!(server.get(&other).await.0, 404);
+    server.stop().await;
+}
+
 /// A pod on n1 with an inline CSI volume, a ConfigMap, and a claim that a CSI volume is bound to.
 async fn create_pod_with_volumes(server: &Running) {
     let storage = json!({"storage": "1Gi"});

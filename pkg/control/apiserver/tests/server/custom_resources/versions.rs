@@ -1,5 +1,6 @@
 //! Several versions of a custom kind, with and without a conversion webhook.
 
+use http::Method;
 use serde_json::{Value, json};
 
 use super::{DEFINITION, WIDGETS, define, definition, merge, server_with_widgets, version, widget};
@@ -62,6 +63,37 @@ async fn a_broken_webhook_fails_only_the_requests_that_need_it() {
         );
         assert_eq!(server.get(WIDGETS).await.0, 200, "{path}");
     }
+}
+
+#[tokio::test]
+async fn a_collection_that_cannot_be_converted_is_not_deleted() {
+    let mock = Mock::start().await;
+    let server = server_with_converter(&mock).await;
+    create(&server, WIDGETS, widget("a", &json!({"host": "one"}))).await;
+    let delete = async || {
+        server
+            .http(Method::DELETE, WIDGETS_V2, "application/json", String::new())
+            .await
+    };
+
+    assert_eq!(
+        merge(&server, DEFINITION, &conversion(&mock, "/broken")).await.0,
+        200
+    );
+    let (code, status) = delete().await;
+    assert!(
+        code == 500 && message(&status).contains("conversion webhook for"),
+        "{status}"
+    );
+    assert_eq!(server.get(&format!("{WIDGETS}/a")).await.0, 200);
+
+    assert_eq!(
+        merge(&server, DEFINITION, &conversion(&mock, "/convert")).await.0,
+        200
+    );
+    let (_, deleted) = delete().await;
+    assert_eq!(deleted["items"][0]["spec"]["hostname"], "one", "{deleted}");
+    assert_eq!(server.get(&format!("{WIDGETS}/a")).await.0, 404);
 }
 
 #[tokio::test]
