@@ -148,6 +148,8 @@ async fn node_restriction_applies_to_removing_the_last_finalizer() {
         200
     );
 
+    // The binding is in effect, so only admission can refuse the patches.
+    assert_eq!(node.get(&format!("{DEFAULT}/secrets")).await, 200);
     let released = json!({"metadata": {"finalizers": null}});
     for path in [other.clone(), format!("{other}/status")] {
         assert_eq!(node.patch(&path, &released).await.0, 403, "{path}");
