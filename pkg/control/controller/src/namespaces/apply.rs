@@ -5,15 +5,17 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
-use kube::api::{DeleteParams, DynamicObject, ListParams, PostParams, Preconditions};
+use kube::api::{DeleteParams, DynamicObject, ListParams, ObjectList, PostParams, Preconditions};
 use kube::core::{ApiResource, Status};
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
+use svcnet_runtime::reason;
 
 use super::conditions::RemainingContent;
 use super::discovery::{Discovered, is_pod};
 use super::{FINALIZER, Plan};
 use crate::requests::{ignore_not_found, merge_status};
+use crate::versioned_index::Version;
 
 /// Objects in one page of a list.
 const PAGE: u32 = 500;
@@ -27,7 +29,8 @@ pub(super) async fn apply(client: &Client, plan: &Plan) -> Result<(), kube::Erro
     for kind in discovered.kinds {
         if let Err(error) = empty(client, &plan.namespace, &kind, &mut remaining).await {
             // Continue with the other kinds.
-            remaining.failures.push(format!("{}: {error}", resource(&kind)));
+            let failure = format!("{}: {}", resource(&kind), message(&error));
+            remaining.failures.push(failure);
         }
         if is_pod(&kind) && remaining.has_content() {
             break;
@@ -47,7 +50,9 @@ pub(super) async fn apply(client: &Client, plan: &Plan) -> Result<(), kube::Erro
     let status = namespace.status.unwrap_or_default();
     let present = status.conditions.unwrap_or_default();
     if let Some(conditions) = remaining.conditions(&present, Timestamp::now()) {
-        let patch = json!({"metadata": {"uid": plan.uid}, "status": {"conditions": conditions}});
+        // The patch replaces the whole list, which may have conditions of other controllers.
+        let metadata = Version::of(&namespace.metadata).precondition();
+        let patch = json!({"metadata": metadata, "status": {"conditions": conditions}});
         merge_status(&namespaces, &plan.namespace, patch).await?;
     }
     // Return an error so that the queue retries: the remaining objects have finalizers.
@@ -65,6 +70,13 @@ fn resource(kind: &ApiResource) -> String {
     format!("{}.{}", kind.plural, kind.group)
 }
 
+fn message(error: &kube::Error) -> String {
+    match error {
+        kube::Error::Api(status) => status.message.clone(),
+        other => reason(other),
+    }
+}
+
 async fn discover(client: &Client) -> Result<Discovered, kube::Error> {
     let core = client.list_core_api_versions_aggregated().await?;
     let others = client.list_api_groups_aggregated().await?;
@@ -79,7 +91,7 @@ async fn discover(client: &Client) -> Result<Discovered, kube::Error> {
     Ok(Discovered::new(core.items.into_iter().chain(others.items)))
 }
 
-/// Deletes all objects of a kind, and counts those that finalizers block.
+/// Deletes all objects of a kind, and counts those that finalizers or grace periods keep.
 async fn empty(
     client: &Client,
     namespace: &str,
@@ -87,40 +99,56 @@ async fn empty(
     remaining: &mut RemainingContent,
 ) -> Result<(), kube::Error> {
     let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, kind);
-    let mut page = ListParams::default().limit(PAGE);
-    loop {
-        let list = api.list(&page).await?;
-        for object in list.items {
-            let params = DeleteParams::default().preconditions(Preconditions {
+    let mut was_empty = true;
+    let mut next = Some(ListParams::default().limit(PAGE));
+    while let Some(page) = next_page(&api, &mut next).await? {
+        for object in page.items {
+            was_empty = false;
+            let params = DeleteParams::background().preconditions(Preconditions {
                 uid: object.uid(),
                 resource_version: None,
             });
-            match api.delete(&object.name_any(), &params).await {
-                Ok(answer) => {
-                    if let Some(held) = answer.left().filter(is_held) {
-                        *remaining.objects.entry(resource(kind)).or_default() += 1;
-                        for finalizer in held.finalizers() {
-                            *remaining.finalizers.entry(finalizer.clone()).or_default() += 1;
-                        }
-                    }
-                }
-                Err(kube::Error::Api(status)) if status.code == 404 => {}
-                Err(error) => return Err(error),
-            }
-        }
-        match list.metadata.continue_.filter(|token| !token.is_empty()) {
-            Some(token) => page = page.continue_token(&token),
-            None => return Ok(()),
+            ignore_not_found(api.delete(&object.name_any(), &params).await)?;
         }
     }
+    if was_empty {
+        return Ok(());
+    }
+
+    // The response of an extension API server to a deletion need not say whether the object is gone.
+    let mut next = Some(ListParams::default().limit(PAGE));
+    while let Some(page) = next_page(&api, &mut next).await? {
+        for object in page.items {
+            *remaining.objects.entry(resource(kind)).or_default() += 1;
+            for finalizer in object.finalizers() {
+                *remaining.finalizers.entry(finalizer.clone()).or_default() += 1;
+            }
+        }
+    }
+    Ok(())
 }
 
-/// Whether a deleted object still exists: because of its finalizers, or for the grace period of a running
-/// pod.
-fn is_held(object: &DynamicObject) -> bool {
-    let metadata = &object.metadata;
-    let has_grace_period = metadata.deletion_grace_period_seconds.unwrap_or_default() > 0;
-    metadata.deletion_timestamp.is_some() && (has_grace_period || !object.finalizers().is_empty())
+/// Requests the page that `next` describes, and advances `next`. Returns `None` after the last page.
+async fn next_page(
+    api: &Api<DynamicObject>,
+    next: &mut Option<ListParams>,
+) -> Result<Option<ObjectList<DynamicObject>>, kube::Error> {
+    let Some(params) = next.take() else {
+        return Ok(None);
+    };
+    let page = match api.list(&params).await {
+        Ok(page) => page,
+        // The kind was removed after discovery, or its backend cannot list it. Kubernetes skips both.
+        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 405) => return Ok(None),
+        Err(error) => return Err(error),
+    };
+
+    if let Some(token) = &page.metadata.continue_
+        && !token.is_empty()
+    {
+        *next = Some(params.continue_token(token));
+    }
+    Ok(Some(page))
 }
 
 async fn finalize(namespaces: &Api<Namespace>, mut namespace: Namespace) -> Result<(), kube::Error> {

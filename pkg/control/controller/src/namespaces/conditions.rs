@@ -47,32 +47,39 @@ impl RemainingContent {
         ("DiscoveryFailed", message)
     }
 
-    /// The conditions of the namespace, if they differ from the current ones.
+    /// The conditions of the namespace, if they differ from the current ones. Those of other types are kept.
     pub(super) fn conditions(
         &self,
         present: &[NamespaceCondition],
         now: Timestamp,
     ) -> Option<Vec<NamespaceCondition>> {
-        let desired = self.states().map(|(type_, problem, (reason, message))| {
-            let status = if problem { "True" } else { "False" };
+        let mut desired = present.to_vec();
+        for (type_, is_problem, (reason, message)) in self.states() {
+            let status = if is_problem { "True" } else { "False" };
             let before = present.iter().find(|c| c.type_ == type_ && c.status == status);
             let since = before.and_then(|before| before.last_transition_time.clone());
-            NamespaceCondition {
+            let condition = NamespaceCondition {
                 type_: type_.to_string(),
                 status: status.to_string(),
                 reason: Some(reason.to_string()),
                 message: Some(message),
                 last_transition_time: Some(since.unwrap_or(Time(now))),
+            };
+            match desired.iter_mut().find(|known| known.type_ == type_) {
+                Some(known) => *known = condition,
+                None => desired.push(condition),
             }
-        });
-        (present != desired).then(|| desired.to_vec())
+        }
+
+        if desired == present { None } else { Some(desired) }
     }
 
     /// Type, whether there is a problem, and reason and message of each condition.
     fn states(&self) -> [(&'static str, bool, (&'static str, String)); 5] {
         let has_objects = !self.objects.is_empty();
         let has_finalizers = !self.finalizers.is_empty();
-        let removed = || ("ContentRemoved", "All content successfully removed".to_string());
+        let removed = "All content successfully removed".to_string();
+        let finished = "All content-preserving finalizers finished".to_string();
         let parsed = "All legacy kube types successfully parsed".to_string();
         let content = match self.failures.len() {
             0 => {
@@ -113,12 +120,12 @@ impl RemainingContent {
             (
                 "NamespaceContentRemaining",
                 has_objects,
-                objects.unwrap_or_else(removed),
+                objects.unwrap_or(("ContentRemoved", removed)),
             ),
             (
                 "NamespaceFinalizersRemaining",
                 has_finalizers,
-                finalizers.unwrap_or_else(removed),
+                finalizers.unwrap_or(("ContentHasNoFinalizers", finished)),
             ),
         ]
     }
@@ -147,6 +154,28 @@ mod tests {
         assert!(!remaining.is_empty() && !remaining.has_content());
         assert_eq!(condition.status, "True");
         assert!(condition.message.as_ref().unwrap().contains("1 failing"));
+    }
+
+    #[test]
+    fn the_conditions_of_other_controllers_are_kept() {
+        let foreign = NamespaceCondition {
+            type_: "example.com/BackedUp".to_string(),
+            status: "True".to_string(),
+            ..NamespaceCondition::default()
+        };
+        let remaining = RemainingContent::default();
+
+        let written = remaining
+            .conditions(std::slice::from_ref(&foreign), Timestamp::UNIX_EPOCH)
+            .unwrap();
+
+        assert_eq!(written[0], foreign);
+        let reasons: Vec<&str> = written.iter().filter_map(|c| c.reason.as_deref()).collect();
+        assert_eq!(
+            reasons.join(" "),
+            "ResourcesDiscovered ParsedGroupVersions ContentDeleted ContentRemoved ContentHasNoFinalizers"
+        );
+        assert_eq!(remaining.conditions(&written, Timestamp::MAX), None);
     }
 
     #[test]

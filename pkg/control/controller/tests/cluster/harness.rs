@@ -158,6 +158,16 @@ impl Cluster {
         }
     }
 
+    /// Applies a JSON merge patch to an object.
+    pub(crate) async fn merge(&self, object: &Value, patch: Value) {
+        let metadata = &object["metadata"];
+        let api = self.dynamic(object, metadata["namespace"].as_str().unwrap_or("default"));
+        let name = metadata["name"].as_str().unwrap();
+        api.patch(name, &PatchParams::default(), &Patch::Merge(patch))
+            .await
+            .unwrap();
+    }
+
     fn dynamic(&self, object: &Value, namespace: &str) -> Api<DynamicObject> {
         let (group, version) = {
             let text = object["apiVersion"].as_str().unwrap();
@@ -169,6 +179,7 @@ impl Cluster {
             "Node" | "Namespace" | "ServiceCIDR" | "IPAddress" | "PersistentVolume" | "StorageClass" => {
                 Api::all_with(self.client.clone(), &resource)
             }
+            "APIService" | "CustomResourceDefinition" => Api::all_with(self.client.clone(), &resource),
             _ => Api::namespaced_with(self.client.clone(), namespace, &resource),
         }
     }

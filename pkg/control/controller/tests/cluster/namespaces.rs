@@ -1,7 +1,7 @@
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod};
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::harness::{Cluster, becomes, eventually};
 
@@ -100,5 +100,109 @@ async fn the_other_objects_of_a_namespace_outlive_its_pods() {
     let pods: Api<Pod> = Api::namespaced(cluster.client.clone(), "shop");
     let free = Patch::Merge(json!({"metadata": {"finalizers": null}}));
     pods.patch("a", &PatchParams::default(), &free).await.unwrap();
+    becomes(true, async || cluster.reload(&namespace).await.is_null()).await;
+}
+
+/// Defines the kind Note, which is stored as `v1` and preferred as `v2`.
+async fn define_notes(cluster: &Cluster) -> Value {
+    let schema = json!({"openAPIV3Schema": {"type": "object"}});
+    let definition = json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": "notes.example.com"},
+        "spec": {
+            "group": "example.com", "scope": "Namespaced", "names": {"kind": "Note", "plural": "notes"},
+            "versions": [
+                {"name": "v1", "served": true, "storage": true, "schema": schema},
+                {"name": "v2", "served": true, "storage": false, "schema": schema},
+            ],
+        },
+    });
+    cluster.create(definition.clone()).await;
+    eventually("notes are served", async || {
+        cluster.client.list_api_group_resources("example.com/v2").await.ok()
+    })
+    .await;
+    definition
+}
+
+async fn create_namespace(cluster: &Cluster, name: &str) -> Value {
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
+    cluster.create(namespace).await
+}
+
+async fn delete_namespace(cluster: &Cluster, name: &str) {
+    let namespaces: Api<Namespace> = Api::all(cluster.client.clone());
+    namespaces.delete(name, &DeleteParams::default()).await.unwrap();
+}
+
+/// Waits for a true condition with this reason, and returns its message.
+async fn reported(cluster: &Cluster, namespace: &Value, reason: &str) -> String {
+    eventually(reason, async || {
+        let namespace = cluster.reload(namespace).await;
+        let mut conditions = namespace["status"]["conditions"].as_array()?.iter();
+        let found = conditions.find(|c| c["status"] == "True" && c["reason"] == reason)?;
+        found["message"].as_str().map(str::to_string)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn custom_resources_are_deleted_and_a_broken_conversion_holds_only_their_namespace() {
+    let cluster = Cluster::start().await;
+    let definition = define_notes(&cluster).await;
+    let empty = create_namespace(&cluster, "empty").await;
+    let used = create_namespace(&cluster, "used").await;
+    let metadata = json!({"name": "a", "namespace": "used", "finalizers": ["example.com/hold"]});
+    let note = json!({"apiVersion": "example.com/v1", "kind": "Note", "metadata": metadata});
+    let note = cluster.create(note).await;
+    let role = json!({
+        "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": {"name": "a", "namespace": "used"},
+    });
+    let role = cluster.create(role).await;
+    let client = json!({"service": {"namespace": "default", "name": "missing"}});
+    let webhook = json!({"clientConfig": client, "conversionReviewVersions": ["v1"]});
+    let conversion = json!({"strategy": "Webhook", "webhook": webhook});
+    cluster.merge(&definition, json!({"spec": {"conversion": conversion}})).await;
+
+    delete_namespace(&cluster, "empty").await;
+    delete_namespace(&cluster, "used").await;
+    becomes(true, async || cluster.reload(&empty).await.is_null()).await;
+    let message = reported(&cluster, &used, "ContentDeletionFailed").await;
+    let expected = "Failed to delete all resource types, 1 remaining: notes.example.com: conversion webhook for";
+    assert!(message.starts_with(expected) && !message.contains("Status {"), "{message}");
+    assert!(cluster.reload(&role).await.is_null(), "other kinds are deleted");
+
+    let conversion = json!({"strategy": "None", "webhook": null});
+    cluster.merge(&definition, json!({"spec": {"conversion": conversion}})).await;
+    assert_eq!(
+        reported(&cluster, &used, "SomeResourcesRemain").await,
+        "Some resources are remaining: notes.example.com has 1 resource instances"
+    );
+
+    cluster.merge(&note, json!({"metadata": {"finalizers": null}})).await;
+    becomes(true, async || cluster.reload(&used).await.is_null()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unavailable_api_holds_an_emptied_namespace() {
+    let cluster = Cluster::start().await;
+    let api_service = json!({
+        "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService", "metadata": {"name": "v1.fish.example.com"},
+        "spec": {
+            "group": "fish.example.com", "version": "v1", "groupPriorityMinimum": 100, "versionPriority": 10,
+            "service": {"namespace": "default", "name": "missing"},
+        },
+    });
+    cluster.create(api_service.clone()).await;
+    let namespace = create_namespace(&cluster, "shop").await;
+    let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "namespace": "shop"}});
+    let map = cluster.create(map).await;
+
+    delete_namespace(&cluster, "shop").await;
+    let message = reported(&cluster, &namespace, "DiscoveryFailed").await;
+    assert!(message.contains("fish.example.com/v1: stale GroupVersion discovery"), "{message}");
+    assert!(cluster.reload(&map).await.is_null());
+
+    cluster.merge(&api_service, json!({"spec": {"service": null}})).await;
     becomes(true, async || cluster.reload(&namespace).await.is_null()).await;
 }

@@ -1,5 +1,6 @@
 //! The rules that groups have without a stored binding. They are compiled in, so that neither a deleted
 //! binding nor a full disk locks out the cluster's own components. `defaults` publishes them as ClusterRoles.
+//! `extensions` adds the permissions for custom and aggregated resources.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;

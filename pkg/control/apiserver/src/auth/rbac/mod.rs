@@ -5,6 +5,7 @@ pub(crate) mod aggregation;
 mod built_in;
 pub(crate) mod defaults;
 mod escalation;
+mod extensions;
 mod rule;
 
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use svcnet_store::Store;
 
 pub(super) use self::built_in::{for_kinds, reviewer};
 pub(super) use self::defaults::READ;
+use self::extensions::Extensions;
 pub(crate) use self::rule::PolicyRule;
 use super::attributes::Attributes;
 use super::identity::{User, account_user};
@@ -32,6 +34,7 @@ pub(super) struct Rbac {
     /// Roles, indexed by `NAMESPACE/NAME`.
     roles: Index<Arc<[PolicyRule]>>,
     cluster_roles: Index<Arc<[PolicyRule]>>,
+    extensions: Extensions,
 }
 
 /// The role that a binding grants.
@@ -50,11 +53,13 @@ impl Rbac {
             cluster_bindings: Index::new(store, &resource("clusterrolebindings"), by_subject),
             roles: Index::new(store, &resource("roles"), by_name),
             cluster_roles: Index::new(store, &resource("clusterroles"), by_name),
+            extensions: Extensions::new(store),
         }
     }
 
     pub(super) fn allows(&self, user: &User, wanted: &Attributes<'_>) -> bool {
         self.any_rule(user, wanted.namespace, &mut |rule| rule.allows(wanted))
+            || self.extensions.allows(user, wanted)
     }
 
     pub(super) fn allows_path(&self, user: &User, path: &str, verb: &str) -> bool {
@@ -68,6 +73,7 @@ impl Rbac {
             rules.push(rule.clone());
             false
         });
+        rules.extend(self.extensions.rules(user));
         rules
     }
 
