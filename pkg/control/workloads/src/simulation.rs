@@ -380,17 +380,17 @@ fn merge(object: &mut Value, patch: &Value) {
                 list.retain(|entry| !removed.contains(entry));
             }
         } else if name == "ownerReferences" && value.is_array() {
-            let deletes = |owner: &Value| owner["$patch"] == "delete";
-            let kept = value
-                .as_array()
-                .unwrap()
-                .iter()
-                .filter(|owner| owner["$patch"].is_null());
-            let kept: Vec<Value> = kept.cloned().collect();
-            object[name] = if value.as_array().unwrap().iter().any(deletes) {
+            let mut owners = object[name].as_array().cloned().unwrap_or_default();
+            for change in value.as_array().unwrap() {
+                owners.retain(|owner| owner["uid"] != change["uid"]);
+                if change["$patch"] != "delete" {
+                    owners.push(change.clone());
+                }
+            }
+            object[name] = if owners.is_empty() {
                 Value::Null
             } else {
-                json!(kept)
+                json!(owners)
             };
         } else if value.is_null() {
             object.as_object_mut().unwrap().remove(name);

@@ -67,9 +67,24 @@ fn object(view: &View, key: Key, old_owner: Option<Owner>, mark: &mut dyn FnMut(
             }
         }
     }
+    if key.kind == Kind::PersistentVolumeClaim {
+        mark_sets_of_claim(view, &key.object, mark);
+    }
     volumes::mark_affected(view, &key, mark);
     if key.kind != Kind::ControllerRevision {
         mark(key);
+    }
+}
+
+/// The claims of a StatefulSet are named `TEMPLATE-SET-ORDINAL`.
+fn mark_sets_of_claim(view: &View, claim: &ObjectKey, mark: &mut dyn FnMut(Key)) {
+    let Some((prefix, _)) = claim.name.rsplit_once('-') else {
+        return;
+    };
+    for set in view.stateful_sets.in_namespace(&claim.namespace) {
+        if prefix.ends_with(&set.meta.name) {
+            mark(key_of(Kind::StatefulSet, &set.meta));
+        }
     }
 }
 

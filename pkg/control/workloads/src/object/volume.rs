@@ -1,6 +1,7 @@
 //! PersistentVolumeClaims, PersistentVolumes and StorageClasses.
 
 use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use svcnet_api::read::volume as read;
 use svcnet_runtime::WholeObject;
 
@@ -11,6 +12,8 @@ use super::{Entry, FromObject};
 pub(crate) struct Claim {
     pub(crate) meta: Meta,
     pub(crate) spec: read::Claim,
+    /// All owners, of which `meta` has only the controller.
+    pub(crate) owners: Vec<OwnerReference>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -35,8 +38,11 @@ impl Entry for Claim {
 
 impl FromObject for Claim {
     fn of(meta: Meta, object: &WholeObject) -> Self {
-        let spec = read::Claim::of(&object.metadata, &object.fields);
-        Self { meta, spec }
+        Self {
+            meta,
+            spec: read::Claim::of(&object.metadata, &object.fields),
+            owners: object.metadata.owner_references.clone().unwrap_or_default(),
+        }
     }
 }
 

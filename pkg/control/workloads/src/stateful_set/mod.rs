@@ -2,6 +2,7 @@
 
 mod plan;
 mod pods;
+mod retention;
 #[cfg(test)]
 mod tests;
 pub(crate) use plan::plan;

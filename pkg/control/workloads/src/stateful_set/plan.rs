@@ -124,7 +124,7 @@ impl Rollout<'_> {
                     match self.view.pod_failures.retry_at(&self.set.meta, &pod.meta.name) {
                         _ if pod.meta.is_terminating => {}
                         Some(at) if at > self.now => outcome.again_at(at),
-                        _ => pods::delete(self.view, self.set, &pod.meta, false, outcome),
+                        _ => pods::delete(self.set, &pod.meta, outcome),
                     }
                     false
                 }
@@ -132,8 +132,7 @@ impl Rollout<'_> {
                     if pod.phase == Phase::Pending {
                         pods::create_claims(self.view, self.set, ordinal, outcome);
                     }
-                    let owner = pods::owner_of_claims(self.set);
-                    pods::own_claims(self.view, self.set, ordinal, owner, outcome);
+                    pods::own_claims(self.view, self.set, ordinal, &pod.meta, outcome);
                     !pod.meta.is_terminating && self.is_available(pod)
                 }
             };
@@ -176,6 +175,10 @@ impl Rollout<'_> {
             .iter()
             .filter(|(ordinal, _)| !wanted.contains(ordinal))
             .collect();
+        for (ordinal, pod) in &surplus {
+            pods::own_claims(self.view, self.set, **ordinal, &pod.meta, outcome);
+        }
+
         let first_broken = surplus
             .iter()
             .find(|(_, pod)| !self.is_available(pod))
@@ -191,7 +194,7 @@ impl Rollout<'_> {
             if !is_parallel && !self.is_available(pod) && first_broken != Some(**ordinal) {
                 return false;
             }
-            pods::delete(self.view, self.set, &pod.meta, true, outcome);
+            pods::delete(self.set, &pod.meta, outcome);
             if !is_parallel {
                 return false;
             }
@@ -222,7 +225,7 @@ impl Rollout<'_> {
             }
             let is_old = revision_of(pod) != Some(&self.update.meta.name);
             if is_old && !pod.meta.is_terminating {
-                pods::delete(self.view, self.set, &pod.meta, false, outcome);
+                pods::delete(self.set, &pod.meta, outcome);
                 unavailable += 1;
             } else if most == 1 && is_broken(pod) {
                 return;

@@ -5,10 +5,12 @@ use std::collections::HashSet;
 use serde_json::{Value, json};
 use svcnet_api::types::ObjectKey;
 
+use super::retention;
 use crate::kind::Kind;
-use crate::object::meta::{Meta, controller_reference};
+use crate::object::meta::Meta;
 use crate::object::revision::Revision;
 use crate::object::stateful_set::StatefulSet;
+use crate::object::volume::Claim;
 use crate::operation::{Operation, Outcome};
 use crate::view::View;
 
@@ -22,6 +24,17 @@ pub(super) fn create(
     outcome: &mut Outcome,
 ) {
     let (name, of) = (format!("{}-{ordinal}", set.meta.name), &set.meta.name);
+    let existing = existing_claims(view, set, ordinal);
+    if existing
+        .iter()
+        .any(|claim| retention::is_condemned(set, &name, claim))
+    {
+        return;
+    }
+    for claim in existing {
+        retention::report_conflict(set, &name, claim, outcome);
+    }
+
     create_claims(view, set, ordinal, outcome);
     let mut pod = revision
         .template()
@@ -46,16 +59,7 @@ pub(super) fn create(
     ));
 }
 
-pub(super) fn delete(view: &View, set: &StatefulSet, pod: &Meta, is_surplus: bool, outcome: &mut Outcome) {
-    let deletes_claims = set.spec.persistent_volume_claim_retention_policy.when_scaled == "Delete";
-    if is_surplus
-        && deletes_claims
-        && let Some(ordinal) = set.ordinal(&pod.name)
-    {
-        // The garbage collector deletes the claims with the pod.
-        let owner = controller_reference("v1", "Pod", pod);
-        own_claims(view, set, ordinal, Some((&pod.uid, owner)), outcome);
-    }
+pub(super) fn delete(set: &StatefulSet, pod: &Meta, outcome: &mut Outcome) {
     outcome.add(Operation::Delete {
         resource: crate::kind::POD,
         key: ObjectKey::new(&pod.namespace, &pod.name),
@@ -111,41 +115,23 @@ pub(super) fn create_claims(view: &View, set: &StatefulSet, ordinal: i32, outcom
         for (label, value) in &set.spec.match_labels {
             claim["metadata"]["labels"][label] = json!(value);
         }
-        if let Some((_, owner)) = owner_of_claims(set) {
+        if let Some(owner) = retention::set_reference(set) {
             claim["metadata"]["ownerReferences"] = json!([owner]);
         }
         outcome.add(Operation::create(Kind::PersistentVolumeClaim, claim));
     }
 }
 
-/// The set owns its claims if they are to be deleted with it.
-pub(super) fn owner_of_claims(set: &StatefulSet) -> Option<(&str, Value)> {
-    let is_owner = set.spec.persistent_volume_claim_retention_policy.when_deleted == "Delete";
-    is_owner.then(|| (set.meta.uid.as_str(), set.controller().reference()))
+/// The claims of a pod that exist.
+fn existing_claims<'a>(view: &'a View, set: &StatefulSet, ordinal: i32) -> Vec<&'a Claim> {
+    let keys = claims(set, ordinal).map(|(_, _, name)| ObjectKey::new(&set.meta.namespace, name));
+    keys.filter_map(|key| view.claims.get(&key)).collect()
 }
 
-/// Makes `owner` the only owner of the claims of a pod.
-pub(super) fn own_claims(
-    view: &View,
-    set: &StatefulSet,
-    ordinal: i32,
-    owner: Option<(&str, Value)>,
-    outcome: &mut Outcome,
-) {
-    for (_, _, name) in claims(set, ordinal) {
-        let Some(claim) = view.claims.get(&ObjectKey::new(&set.meta.namespace, &name)) else {
-            continue;
-        };
-        let known = claim.meta.owner.as_ref().map(|owner| owner.uid.as_str());
-        if known != owner.as_ref().map(|(uid, _)| *uid) {
-            let mut owners = vec![json!({"$patch": "replace"})];
-            owners.extend(owner.as_ref().map(|(_, owner)| owner.clone()));
-            let patch = json!({"metadata": {"ownerReferences": owners}});
-            outcome.add(Operation::patch(
-                Kind::PersistentVolumeClaim.resource(),
-                &claim.meta,
-                patch,
-            ));
-        }
+/// Applies the retention policy to the claims of a pod.
+pub(super) fn own_claims(view: &View, set: &StatefulSet, ordinal: i32, pod: &Meta, outcome: &mut Outcome) {
+    let is_surplus = !set.spec.ordinals().contains(&ordinal);
+    for claim in existing_claims(view, set, ordinal) {
+        retention::plan(set, pod, is_surplus, claim, outcome);
     }
 }
