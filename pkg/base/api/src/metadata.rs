@@ -19,11 +19,7 @@ pub(crate) fn validate(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<Fie
     errors.extend(metadata.get("labels").check_labels());
     errors.extend(validate_annotations(&metadata.get("annotations")));
     errors.extend(validate_owners(&metadata.get("ownerReferences")));
-    errors.extend(validate_finalizers(
-        &metadata.get("finalizers"),
-        old,
-        kind.is_custom(),
-    ));
+    errors.extend(validate_finalizers(kind, &metadata.get("finalizers"), old));
     let Some(old) = old else { return errors };
     // The server fills in missing fields from the stored object. Only a different value is an error.
     let fixed = [
@@ -102,9 +98,22 @@ fn validate_owners(owners: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// Errors are reported at the path of the list, except for unqualified names. Custom resources only get a
-/// warning about those.
-fn validate_finalizers(finalizers: &Field<'_>, old: Option<&Value>, is_custom: bool) -> Vec<FieldError> {
+/// Whether a kind accepts finalizers without a `/`, such as `customresourcecleanup.apiextensions.k8s.io`. Only
+/// the kinds that Kubernetes validates with `ValidateObjectMeta` of its core API refuse them.
+fn accepts_unqualified_finalizers(kind: &Kind) -> bool {
+    const GROUPS: [&str; 6] = [
+        "admissionregistration.k8s.io",
+        "apiextensions.k8s.io",
+        "apiregistration.k8s.io",
+        "coordination.k8s.io",
+        "node.k8s.io",
+        "policy",
+    ];
+    kind.is_custom() || GROUPS.contains(&kind.group)
+}
+
+/// Errors are reported at the path of the list, except for unqualified names.
+fn validate_finalizers(kind: &Kind, finalizers: &Field<'_>, old: Option<&Value>) -> Vec<FieldError> {
     const STANDARD: [&str; 3] = ["kubernetes", "orphan", "foregroundDeletion"];
     let names: Vec<&str> = finalizers.items().map(|finalizer| finalizer.text()).collect();
     let checked = names
@@ -114,7 +123,7 @@ fn validate_finalizers(finalizers: &Field<'_>, old: Option<&Value>, is_custom: b
     if names.contains(&"orphan") && names.contains(&"foregroundDeletion") {
         errors.push(finalizers.invalid("finalizer orphan and foregroundDeletion cannot be both set"));
     }
-    if !is_custom {
+    if !accepts_unqualified_finalizers(kind) {
         let bare = finalizers
             .items()
             .filter(|finalizer| !finalizer.text().contains('/') && !STANDARD.contains(&finalizer.text()));
@@ -197,6 +206,22 @@ mod tests {
             found[3],
             "metadata.ownerReferences[0].uid: Invalid value: \"\": must not be empty"
         );
+    }
+
+    #[test]
+    fn only_some_kinds_require_qualified_finalizers() {
+        for (api_version, name, expected) in [
+            ("v1", "ConfigMap", 1),
+            ("apps/v1", "Deployment", 1),
+            ("apiextensions.k8s.io/v1", "CustomResourceDefinition", 0),
+            ("apiregistration.k8s.io/v1", "APIService", 0),
+            ("coordination.k8s.io/v1", "Lease", 0),
+        ] {
+            let metadata = json!({"finalizers": ["cleanup.example.com"]});
+            let finalizers = Field::of(&metadata, "finalizers");
+            let errors = validate_finalizers(by_kind(api_version, name).unwrap(), &finalizers, None);
+            assert_eq!(errors.len(), expected, "{name}");
+        }
     }
 
     #[test]

@@ -140,3 +140,29 @@ async fn a_quota_counts_custom_resources_under_their_group_only() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_terminating_definition_reports_it_and_accepts_updates() {
+    const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
+    let server = Running::start().await;
+    let hold = json!({"metadata": {"finalizers": ["example.com/hold"]}});
+    define(&server, with(definition("Widget"), &hold)).await;
+    create(&server, WIDGETS, with(widget("held", &json!({})), &hold)).await;
+
+    assert_eq!(server.delete(DEFINITION).await.0, 200);
+    until("the definition reports its deletion", async || {
+        let (_, definition) = server.get(DEFINITION).await;
+        let mut conditions = definition["status"]["conditions"].as_array().unwrap().iter();
+        conditions.any(|c| {
+            c["type"] == "Terminating" && c["status"] == "True" && c["reason"] == "InstanceDeletionInProgress"
+        })
+    })
+    .await;
+    let update = json!({"metadata": {"labels": {"seen": "yes"}, "finalizers": [CLEANUP]}});
+    let (code, updated) = merge(&server, DEFINITION, &update).await;
+    assert_eq!(code, 200, "{updated}");
+
+    let release = json!({"metadata": {"finalizers": null}});
+    merge(&server, &format!("{WIDGETS}/held"), &release).await;
+    until_gone(&server, DEFINITION).await;
+}
