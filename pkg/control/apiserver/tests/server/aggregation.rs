@@ -499,3 +499,26 @@ async fn failed_webhooks_are_reported_to_those_who_may_list_webhooks() {
         200
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn viewers_and_controllers_reach_aggregated_objects_but_open_no_sessions() {
+    let server = Running::start().await;
+    let backend = Backend::start(&server).await;
+    backend.register(&server, GROUP).await;
+    create(&server, API_SERVICES, backend.api_service("apps")).await;
+    let viewer = Actor::user(&server, "alice").in_group("svcnet:viewers");
+    let controller = Actor::user(&server, "controller").in_group("system:controller");
+
+    for actor in [&viewer, &controller] {
+        assert_eq!(actor.get(FISH).await, 200);
+        assert_eq!(actor.get(&format!("{FISH}/cod/status")).await, 200);
+        for subresource in ["console", "exec", "kubeconfig", "proxy"] {
+            assert_eq!(actor.get(&format!("{FISH}/cod/{subresource}")).await, 403);
+        }
+        assert!(!actor.can("get", "apps", "fish").await, "a built-in group");
+        assert!(!actor.can("get", "", "nodes/proxy").await);
+    }
+    assert!(!viewer.can("get", "", "secrets").await);
+    assert_eq!(viewer.delete(&format!("{FISH}/cod")).await, 403);
+    assert_eq!(controller.delete(&format!("{FISH}/cod")).await, 200);
+}

@@ -8,9 +8,9 @@ use svcnet_api::{Fields as _, registry};
 use svcnet_store::{Key, Range, Store};
 
 use super::PolicyRule;
-use super::defaults::READ_WRITE;
+use super::defaults::{READ, READ_WRITE};
 use crate::auth::attributes::Attributes;
-use crate::auth::identity::{GROUP_CONTROLLERS, User};
+use crate::auth::identity::{GROUP_CONTROLLERS, GROUP_VIEWERS, User};
 use crate::auth::index::Index;
 
 const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
@@ -74,6 +74,8 @@ impl Extensions {
 fn verbs(user: &User) -> Option<&'static str> {
     if user.is_in(GROUP_CONTROLLERS) {
         Some(READ_WRITE)
+    } else if user.is_in(GROUP_VIEWERS) {
+        Some(READ)
     } else {
         None
     }

@@ -280,3 +280,21 @@ async fn a_kind_named_like_a_built_in_one_shares_neither_rules_nor_permissions()
         assert_eq!(names(&server, &path).await, [""; 0]);
     }
 }
+
+#[tokio::test]
+async fn viewers_read_custom_resources() {
+    let server = server_with_widgets().await;
+    create(&server, WIDGETS, widget("a", &json!({"replicas": 1}))).await;
+    let viewer = Actor::user(&server, "alice").in_group("svcnet:viewers");
+
+    for path in ["", "/a", "/a/status", "/a/scale"] {
+        assert_eq!(viewer.get(&format!("{WIDGETS}{path}")).await, 200, "{path}");
+    }
+    assert_eq!(viewer.delete(&format!("{WIDGETS}/a")).await, 403);
+    assert!(!viewer.can("get", "example.com", "gadgets").await);
+    assert_eq!(Actor::user(&server, "alice").get(WIDGETS).await, 403);
+
+    let reviews = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
+    let (_, review) = viewer.post(reviews, &json!({"spec": {"namespace": "default"}})).await;
+    assert!(review["status"].to_string().contains("widgets/scale"), "{review}");
+}
