@@ -6,11 +6,13 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
+use kube::api::{DeleteParams, GetParams, Preconditions};
 use kube::core::Request;
 use svcnet_api::read::volume::{Phase, Volume};
 use svcnet_api::wellknown::CLAIMS_DIR;
 use svcnet_runtime::WholeObject;
 
+const VOLUMES: &str = "/api/v1/persistentvolumes";
 /// The mode that a kubelet gives a new directory (`hostPath` with `DirectoryOrCreate`).
 const MODE_NEW: u32 = 0o755;
 /// A world-writable mode, because containers may run as any user.
@@ -47,28 +49,32 @@ fn can_delete(volume: &WholeObject, node: &str, path: &Path) -> bool {
         && volume.path.is_some_and(|own| Path::new(&own) == path)
 }
 
-/// Deletes the directories whose claims were deleted.
+/// Deletes the directories whose claims were deleted, and then their volumes.
 pub(crate) async fn delete_released(client: kube::Client, node: String) {
     for path in directories(Path::new(CLAIMS_DIR)) {
-        let name = path
-            .file_name()
-            .and_then(|name| name.to_str())
-            .unwrap_or_default();
-        let Some((volume, _)) = name.split_once('_') else {
+        let name = path.file_name().and_then(|name| name.to_str());
+        let Some((name, _)) = name.unwrap_or_default().split_once('_') else {
             continue;
         };
-        let request = Request::new("/api/v1/persistentvolumes").get(volume, &kube::api::GetParams::default());
-        let Ok(request) = request else { continue };
-        let is_released = client
-            .request::<WholeObject>(request)
-            .await
-            .is_ok_and(|volume| can_delete(&volume, &node, &path));
-        if !is_released {
+        let Ok(request) = Request::new(VOLUMES).get(name, &GetParams::default()) else {
+            continue;
+        };
+        let Ok(volume) = client.request::<WholeObject>(request).await else {
+            continue;
+        };
+        if !can_delete(&volume, &node, &path) {
             continue;
         }
+
         let shown = path.display().to_string();
         match svcnet_runtime::task::spawn_blocking(move || fs::remove_dir_all(path)).await {
-            Ok(Ok(())) => tracing::info!(path = shown, "deleted the directory of a deleted claim"),
+            Ok(Ok(())) => {
+                tracing::info!(path = shown, "deleted the directory of a deleted claim");
+                // An older server refuses this, and deletes the volume itself after a delay.
+                if let Err(error) = delete_volume(&client, volume).await {
+                    tracing::debug!(path = shown, %error, "cannot delete the volume of a deleted directory");
+                }
+            }
             Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {}
             Ok(Err(error)) => {
                 tracing::warn!(path = shown, %error, "cannot delete the directory of a deleted claim")
@@ -76,6 +82,18 @@ pub(crate) async fn delete_released(client: kube::Client, node: String) {
             Err(_) => return,
         }
     }
+}
+
+async fn delete_volume(client: &kube::Client, volume: WholeObject) -> Result<(), kube::Error> {
+    let params = DeleteParams::default().preconditions(Preconditions {
+        uid: volume.metadata.uid,
+        resource_version: None,
+    });
+    let request = Request::new(VOLUMES).delete(&volume.metadata.name.unwrap_or_default(), &params);
+    client
+        .request_text(request.map_err(kube::Error::BuildRequest)?)
+        .await
+        .map(drop)
 }
 
 #[cfg(test)]

@@ -463,3 +463,30 @@ async fn a_certificate_from_the_future_is_revoked_too() {
     assert_eq!(shed.get("/api/v1/services").await, 401);
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_deletes_only_the_released_volumes_of_its_directories() {
+    const BUILT_IN: &str = "svcnet.io/local-path";
+    let server = Running::start().await;
+    for (name, provisioner, node, policy, phase, expected) in [
+        ("released", BUILT_IN, "n1", "Delete", "Released", 200),
+        ("bound", BUILT_IN, "n1", "Delete", "Bound", 403),
+        ("retained", BUILT_IN, "n1", "Retain", "Released", 403),
+        ("elsewhere", BUILT_IN, "n2", "Delete", "Released", 403),
+        ("external", "example.com/disk", "n1", "Delete", "Released", 403),
+    ] {
+        let annotations = json!({"pv.kubernetes.io/provisioned-by": provisioner, "volume.kubernetes.io/selected-node": node});
+        let spec = json!({
+            "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "persistentVolumeReclaimPolicy": policy,
+            "hostPath": {"path": format!("/var/lib/svcnet-volumes/{name}")},
+        });
+        let volume = json!({"metadata": {"name": name, "annotations": annotations}, "spec": spec});
+        let mut volume = create(&server, "/api/v1/persistentvolumes", volume).await;
+        let path = format!("/api/v1/persistentvolumes/{name}");
+        volume["status"] = json!({"phase": phase});
+        assert_eq!(server.put(&format!("{path}/status"), &volume).await.0, 200);
+
+        assert_eq!(Actor::node(&server, "n1").delete(&path).await, expected, "{name}");
+    }
+    server.stop().await;
+}

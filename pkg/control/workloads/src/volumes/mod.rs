@@ -18,8 +18,8 @@ use crate::object::volume::{Claim, Volume};
 use crate::operation::{Operation, Outcome};
 use crate::view::View;
 
-/// How long a volume is kept after its claim is deleted, so that its node can see that the directory is no
-/// longer needed.
+/// How long a released volume waits for its node, which deletes the directory and then the volume. The node
+/// may be down, have no such directory, or run a release that leaves the volume.
 const RELEASED_RETENTION: SignedDuration = SignedDuration::from_mins(5);
 
 /// How often to check whether pods still use the volume of a deleted claim.

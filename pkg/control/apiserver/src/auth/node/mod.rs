@@ -133,6 +133,10 @@ impl NodeAuthorizer {
                 is_used(wanted.resource)
             }
             ("", "persistentvolumes", "") if verb == "get" => self.needs_volume(node, name),
+            ("", "persistentvolumes", "") if verb == "delete" => {
+                let volume = self.object("persistentvolumes", "", name);
+                volume.is_some_and(|volume| restriction::is_released_on(&volume, node))
+            }
             ("", "serviceaccounts", "") if verb == "get" => is_used(wanted.resource),
             ("", "serviceaccounts", TOKEN) if verb == "create" => is_used(wanted.resource),
             (LEASES, "leases", "") => return decide_lease(node, wanted),

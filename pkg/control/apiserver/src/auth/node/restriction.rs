@@ -2,7 +2,8 @@
 //! are those of kube-apiserver (plugin/pkg/admission/noderestriction).
 
 use serde_json::Value;
-use svcnet_api::wellknown::{LABEL_L2_STATUS_NODE, NAMESPACE_NODE_LEASE};
+use svcnet_api::read::volume::{ANNOTATION_PROVISIONED_BY, BUILT_IN_PROVISIONER};
+use svcnet_api::wellknown::{ANNOTATION_SELECTED_NODE, LABEL_L2_STATUS_NODE, NAMESPACE_NODE_LEASE};
 use svcnet_api::{Fields as _, metallb};
 
 use super::{LEASES, NodeAuthorizer, STORAGE, node_object, pod};
@@ -42,6 +43,9 @@ pub(in crate::auth) fn restrict(
     let why = match (wanted.group, wanted.resource) {
         ("", "pods") => return restrict_pod(nodes, node, wanted.subresource, old, new),
         ("", "persistentvolumeclaims") => return restrict_claim(node, wanted.subresource, old, new),
+        ("", "persistentvolumes") if verb == "delete" && !all(is_released_on) => {
+            format!("node \"{node}\" can only delete the released volumes of its own directories")
+        }
         ("", "nodes") if name == node => return node_object::refusal(node, old, new).map_or(Ok(()), Err),
         ("", "nodes") => format!("node \"{node}\" is not allowed to modify node \"{name}\""),
         (STORAGE, "csinodes") if name != node => OWN_CSI_NODE.to_string(),
@@ -56,6 +60,15 @@ pub(in crate::auth) fn restrict(
         _ => return Ok(()),
     };
     Err(why)
+}
+
+/// Whether a volume of the built-in provisioner only waits for a node to delete its directory.
+pub(super) fn is_released_on(volume: &Value, node: &str) -> bool {
+    let annotations = &volume["metadata"]["annotations"];
+    annotations[ANNOTATION_PROVISIONED_BY] == BUILT_IN_PROVISIONER
+        && annotations[ANNOTATION_SELECTED_NODE] == node
+        && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
+        && volume["status"]["phase"] == "Released"
 }
 
 fn restrict_pod(
