@@ -4,7 +4,7 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Resource;
 use kube::api::{ApiResource, DeleteParams, GetParams, Patch, PatchParams, PostParams, Preconditions};
-use kube::core::{Request, Status};
+use kube::core::Request;
 use serde_json::{Value, json};
 use svcnet_api::types::{ObjectKey, Pod};
 use svcnet_runtime::controller::Writer;
@@ -12,6 +12,7 @@ use svcnet_runtime::{ResourceName, WholeObject, lenient};
 
 use crate::kind::{Key, Kind, api_version};
 use crate::operation::{Operation, Plan};
+use crate::scale::{self, message};
 use crate::view::Event;
 
 /// Maximum concurrent requests for one object. Batches start at 1 and grow while they succeed (slow start),
@@ -166,6 +167,10 @@ async fn execute(client: &kube::Client, operation: &Operation) -> Result<Option<
                 Err(error) => Err(error),
             }
         }
+        Operation::Scale(target, desired) => {
+            let stored = scale::write(client, target, desired).await?;
+            Ok(Some(Event::Scale(target.clone(), Ok(stored))))
+        }
         // These write nothing: `apply` confirms first, and `report` records Events.
         Operation::Confirm | Operation::Event { .. } => Ok(None),
     }
@@ -239,12 +244,5 @@ fn about(key: &Key, uid: &str) -> ObjectReference {
         name: Some(name),
         uid: Some(uid.to_string()),
         ..ObjectReference::default()
-    }
-}
-
-fn message(error: &kube::Error) -> String {
-    match error {
-        kube::Error::Api(status) => Status::clone(status).message,
-        other => other.to_string(),
     }
 }

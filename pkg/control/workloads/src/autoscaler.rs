@@ -11,6 +11,7 @@ use crate::object::autoscaler::{Autoscaler, Status, Target};
 use crate::object::meta::Meta;
 use crate::object::status::{self, Condition, difference};
 use crate::operation::{Operation, Outcome};
+use crate::scale::{self, Scale};
 use crate::view::View;
 
 /// The minimum time between rescales (`--horizontal-pod-autoscaler-sync-period`). Another controller may undo
@@ -18,22 +19,60 @@ use crate::view::View;
 const RESCALE_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
 const NO_METRICS: &str =
     "svcnet does not scale by metrics: the number of pods stays between minReplicas and maxReplicas";
-const UNSUPPORTED_TARGET: &str =
-    "svcnet only scales Deployments, ReplicaSets, StatefulSets and ReplicationControllers";
 
 pub(crate) fn plan(view: &View, autoscaler: &Autoscaler, now: Timestamp) -> Outcome {
     let mut outcome = Outcome::default();
+    let reference = &autoscaler.spec.scale_target_ref;
+    if let Some(kind) = scalable_kind(reference) {
+        if let Some((meta, size)) = target(view, autoscaler, kind) {
+            let resize =
+                |replicas| Operation::patch(kind.resource(), meta, json!({"spec": {"replicas": replicas}}));
+            enforce_limits(autoscaler, size, resize, now, &mut outcome);
+        }
+        return outcome;
+    }
+
+    let target = scale::Target {
+        namespace: autoscaler.meta.namespace.clone(),
+        api_version: reference.api_version.clone(),
+        kind: reference.kind.clone(),
+        name: reference.name.clone(),
+    };
+    match view.scales.get(&target) {
+        Some(Ok(scale)) => {
+            let resize = |replicas| {
+                Operation::Scale(
+                    target.clone(),
+                    Scale {
+                        replicas,
+                        ..scale.clone()
+                    },
+                )
+            };
+            enforce_limits(autoscaler, scale.replicas, resize, now, &mut outcome);
+        }
+        Some(Err(why)) => {
+            let message = format!("the HPA controller was unable to get the target's current scale: {why}");
+            let mut status = autoscaler.status.clone();
+            let condition = Condition::new("AbleToScale", false, "FailedGetScale", message, now);
+            status::set(&mut status.conditions, condition);
+            update_status(autoscaler, &status, &mut outcome);
+        }
+        None => {}
+    }
+    outcome.scales.insert(target);
+    outcome
+}
+
+/// `resize` returns the operation that gives the target another size.
+fn enforce_limits(
+    autoscaler: &Autoscaler,
+    size: i32,
+    resize: impl FnOnce(i32) -> Operation,
+    now: Timestamp,
+    outcome: &mut Outcome,
+) {
     let spec = &autoscaler.spec;
-    let Some(kind) = scalable_kind(&spec.scale_target_ref) else {
-        let mut status = autoscaler.status.clone();
-        let condition = Condition::new("AbleToScale", false, "FailedGetScale", UNSUPPORTED_TARGET, now);
-        status::set(&mut status.conditions, condition);
-        update_status(autoscaler, &status, &mut outcome);
-        return outcome;
-    };
-    let Some((meta, size)) = target(view, autoscaler, kind) else {
-        return outcome;
-    };
     let (wanted, reason) = match size {
         // A user has scaled the workload to zero, which disables autoscaling.
         0 => (0, None),
@@ -51,8 +90,7 @@ pub(crate) fn plan(view: &View, autoscaler: &Autoscaler, now: Timestamp) -> Outc
     if let Some(earliest) = earliest.filter(|at| reason.is_some() && *at > now) {
         outcome.again_at(earliest);
     } else if let Some(reason) = reason {
-        let patch = json!({"spec": {"replicas": wanted}});
-        outcome.add(Operation::patch(kind.resource(), meta, patch));
+        outcome.add(resize(wanted));
         let message = format!("New size: {wanted}; reason: Current number of replicas {reason}");
         outcome.add(Operation::normal("SuccessfulRescale", message));
         status.last_scale_time = Some(Time(now));
@@ -60,8 +98,7 @@ pub(crate) fn plan(view: &View, autoscaler: &Autoscaler, now: Timestamp) -> Outc
     let condition = Condition::new("ScalingActive", false, "NoMetrics", NO_METRICS, now);
     status::set(&mut status.conditions, condition);
     status::remove(&mut status.conditions, "AbleToScale");
-    update_status(autoscaler, &status, &mut outcome);
-    outcome
+    update_status(autoscaler, &status, outcome);
 }
 
 fn update_status(autoscaler: &Autoscaler, status: &Status, outcome: &mut Outcome) {
@@ -74,15 +111,14 @@ fn update_status(autoscaler: &Autoscaler, status: &Status, outcome: &mut Outcome
     }
 }
 
-/// `None` for a custom kind, which may have the same name as a built-in one.
+/// The kind of a target that the controllers watch.
 fn scalable_kind(target: &Target) -> Option<Kind> {
-    let group = target.api_version.split_once('/').map_or("", |(group, _)| group);
-    let kind = Kind::named(&target.kind)?;
-    let has_scale = matches!(
-        kind,
-        Kind::Deployment | Kind::ReplicaSet | Kind::ReplicationController | Kind::StatefulSet
-    );
-    (has_scale && matches!(group, "" | "apps" | "extensions")).then_some(kind)
+    Kind::referenced(&target.api_version, &target.kind).filter(|kind| {
+        matches!(
+            kind,
+            Kind::Deployment | Kind::ReplicaSet | Kind::ReplicationController | Kind::StatefulSet
+        )
+    })
 }
 
 /// The workload to scale, and its current size.

@@ -10,13 +10,22 @@ use svcnet_api::types::ObjectKey;
 use crate::kind::Kind;
 use crate::object::budget::{Budget, BudgetCondition, Status};
 use crate::object::count::{IntOrPercent, Rounding, sum};
+use crate::object::meta::Owner;
 use crate::object::pod::PodView;
 use crate::object::status::difference;
 use crate::operation::{Operation, Outcome};
+use crate::scale::Target;
 use crate::view::View;
 
 /// How long an evicted pod counts as disrupted if it is not deleted (`DeletionTimeout`).
 const EVICTION_MAX: SignedDuration = SignedDuration::from_mins(2);
+
+/// Why the number of expected pods is unknown. A failure takes precedence.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum UnknownScale {
+    NotReadYet,
+    Failed(String),
+}
 
 pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
     let mut outcome = Outcome::default();
@@ -29,9 +38,10 @@ pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
         !pod.meta.is_terminating && !disrupted_pods.contains_key(&pod.meta.name) && pod.is_ready()
     });
     let current_healthy = count(healthy.count());
-    let (expected_pods, desired_healthy, failure) = match expected(view, budget, &pods) {
+    let (expected_pods, desired_healthy, failure) = match expected(view, budget, &pods, &mut outcome) {
         Ok((expected, desired)) => (expected, desired, None),
-        Err(unknown) => (0, 0, Some(format!("found no controllers for pod \"{unknown}\""))),
+        Err(UnknownScale::NotReadYet) => return outcome,
+        Err(UnknownScale::Failed(why)) => (0, 0, Some(why)),
     };
     let surplus = if expected_pods > 0 {
         current_healthy.saturating_sub(desired_healthy).max(0)
@@ -45,7 +55,7 @@ pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
         expected_pods,
         observed_generation: budget.meta.generation,
         disrupted_pods,
-        conditions: vec![condition(budget, surplus > 0, failure, now)],
+        conditions: conditions(budget, surplus > 0, failure.clone(), now),
     };
     if let Some(patch) = difference(&budget.status, &status) {
         // Evictions change the same status, so a plan based on a stale one must not undo them.
@@ -54,6 +64,10 @@ pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
             &budget.meta,
             patch,
         ));
+        if let Some(why) = failure {
+            let message = format!("Failed to calculate the number of expected pods: {why}");
+            outcome.add(Operation::warning("CalculateExpectedPodCountFailed", message));
+        }
     }
     outcome
 }
@@ -85,18 +99,22 @@ fn disrupted(
     disrupted
 }
 
-/// The expected and the desired healthy pod counts. Fails with the name of a pod whose controller has no
-/// scale.
-fn expected(view: &View, budget: &Budget, pods: &[&PodView]) -> Result<(i32, i32), String> {
+/// The expected and the desired healthy pod counts.
+fn expected(
+    view: &View,
+    budget: &Budget,
+    pods: &[&PodView],
+    outcome: &mut Outcome,
+) -> Result<(i32, i32), UnknownScale> {
     let spec = &budget.spec;
     if let Some(most) = &spec.max_unavailable {
-        let scale = scale(view, pods)?;
+        let scale = scale(view, pods, outcome)?;
         return Ok((scale, (scale - most.of(scale, Rounding::Up)).max(0)));
     }
     match &spec.min_available {
         Some(IntOrPercent::Int(least)) => Ok((count(pods.len()), *least)),
         Some(least) => {
-            let scale = scale(view, pods)?;
+            let scale = scale(view, pods, outcome)?;
             Ok((scale, least.of(scale, Rounding::Up)))
         }
         None => Ok((0, 0)),
@@ -104,62 +122,114 @@ fn expected(view: &View, budget: &Budget, pods: &[&PodView]) -> Result<(i32, i32
 }
 
 /// The total scale of the controllers of these pods.
-fn scale(view: &View, pods: &[&PodView]) -> Result<i32, String> {
+fn scale(view: &View, pods: &[&PodView], outcome: &mut Outcome) -> Result<i32, UnknownScale> {
     let mut sizes: BTreeMap<&str, i32> = BTreeMap::new();
+    let mut unknown = None;
     for pod in pods {
         // Pods without a controller do not count.
         let Some(owner) = &pod.meta.owner else { continue };
-        let key = ObjectKey::new(&pod.meta.namespace, &owner.name);
-        let found = match Kind::named(&owner.kind) {
-            Some(Kind::ReplicaSet) => view.replica_sets.get(&key).map(|set| {
-                let deployment = set.meta.owner.as_ref().and_then(|owner| {
-                    let key = ObjectKey::new(&pod.meta.namespace, &owner.name);
-                    view.deployments
-                        .get(&key)
-                        .filter(|deployment| deployment.meta.uid == owner.uid)
-                });
-                match deployment {
-                    Some(deployment) => (&deployment.meta, deployment.spec.replicas),
-                    None => (&set.meta, set.spec.replicas),
-                }
-            }),
-            Some(Kind::ReplicationController) => {
-                let found = view.replication_controllers.get(&key);
-                found.map(|controller| (&controller.meta, controller.spec.replicas))
-            }
-            Some(Kind::StatefulSet) => view
-                .stateful_sets
-                .get(&key)
-                .map(|set| (&set.meta, set.spec.replicas)),
-            _ => None,
-        };
-        let found = found.filter(|(controller, _)| controller.undecodable.is_none());
-        let (controller, size) = found.ok_or_else(|| pod.meta.name.clone())?;
-        sizes.insert(&controller.uid, size);
+        match controller_scale(view, pod, owner, outcome) {
+            Ok((uid, size)) => _ = sizes.insert(uid, size),
+            // The loop continues, so that all scales are requested at once.
+            Err(why) => unknown = unknown.max(Some(why)),
+        }
     }
-    Ok(sum(sizes.into_values()))
+
+    match unknown {
+        Some(why) => Err(why),
+        None => Ok(sum(sizes.into_values())),
+    }
 }
 
-fn condition(budget: &Budget, is_allowed: bool, failure: Option<String>, now: Timestamp) -> BudgetCondition {
-    let status = if is_allowed { "True" } else { "False" };
+/// The uid and the scale of the workload that a pod belongs to.
+fn controller_scale<'a>(
+    view: &'a View,
+    pod: &PodView,
+    owner: &Owner,
+    outcome: &mut Outcome,
+) -> Result<(&'a str, i32), UnknownScale> {
+    let not_found = || UnknownScale::Failed(format!("found no controllers for pod {:?}", pod.meta.name));
+    let key = ObjectKey::new(&pod.meta.namespace, &owner.name);
+    let found = match owner.built_in_kind() {
+        Some(Kind::ReplicaSet) => view
+            .replica_sets
+            .get(&key)
+            .map(|set| (&set.meta, set.spec.replicas)),
+        Some(Kind::ReplicationController) => {
+            let found = view.replication_controllers.get(&key);
+            found.map(|controller| (&controller.meta, controller.spec.replicas))
+        }
+        Some(Kind::StatefulSet) => view
+            .stateful_sets
+            .get(&key)
+            .map(|set| (&set.meta, set.spec.replicas)),
+        _ => {
+            let target = Target {
+                namespace: key.namespace,
+                api_version: owner.api_version.clone(),
+                kind: owner.kind.clone(),
+                name: key.name,
+            };
+            let reading = view.scales.get(&target);
+            outcome.scales.insert(target);
+            return match reading {
+                Some(Ok(scale)) if scale.uid == owner.uid => Ok((&scale.uid, scale.replicas)),
+                Some(Ok(_)) => Err(not_found()),
+                Some(Err(why)) => Err(UnknownScale::Failed(why.clone())),
+                None => Err(UnknownScale::NotReadYet),
+            };
+        }
+    };
+
+    let found = found.filter(|(controller, _)| controller.uid == owner.uid);
+    let (mut controller, mut size) = found.ok_or_else(not_found)?;
+    if let Some(parent) = &controller.owner
+        && let Some(deployment) = view
+            .deployments
+            .get(&ObjectKey::new(&controller.namespace, &parent.name))
+        && deployment.meta.uid == parent.uid
+    {
+        controller = &deployment.meta;
+        size = deployment.spec.replicas;
+    }
+    if controller.undecodable.is_some() {
+        return Err(not_found());
+    }
+    Ok((&controller.uid, size))
+}
+
+/// The budget's conditions with the current `DisruptionAllowed`. Those of other controllers are kept.
+fn conditions(
+    budget: &Budget,
+    is_allowed: bool,
+    failure: Option<String>,
+    now: Timestamp,
+) -> Vec<BudgetCondition> {
     let reason = match failure {
         Some(_) => "SyncFailed",
         None if is_allowed => "SufficientPods",
         None => "InsufficientPods",
     };
-    let known = budget
-        .status
-        .conditions
-        .iter()
-        .find(|known| known.status == status);
-    BudgetCondition {
+    let mut new = BudgetCondition {
         type_: "DisruptionAllowed".to_string(),
-        status: status.to_string(),
+        status: if is_allowed { "True" } else { "False" }.to_string(),
         observed_generation: budget.meta.generation,
-        last_transition_time: known.map_or(Time(now), |known| known.last_transition_time.clone()),
+        last_transition_time: Time(now),
         reason: reason.to_string(),
         message: failure.unwrap_or_default(),
+    };
+
+    let mut conditions = budget.status.conditions.clone();
+    match conditions.iter_mut().find(|known| known.type_ == new.type_) {
+        Some(known) => {
+            if known.status == new.status {
+                new.last_transition_time = known.last_transition_time.clone();
+            }
+            *known = new;
+        }
+        None => conditions.push(new),
     }
+    conditions
 }
 
 #[cfg(test)]

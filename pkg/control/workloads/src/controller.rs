@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use futures::channel::mpsc::UnboundedSender;
 use jiff::Timestamp;
 use svcnet_runtime::controller::{Controller, Deadlines, Events, Mark, Writer, changes};
 use svcnet_runtime::{Informers, Scope};
@@ -11,36 +12,58 @@ use tokio::time::Instant;
 use crate::kind::{Key, Kind};
 use crate::object::Entry;
 use crate::operation::{Operation, Outcome, Plan};
+use crate::scale::Target;
 use crate::view::{Event, View};
 use crate::{
     apply, autoscaler, budget, cron_job, daemon_set, deployment, job, replica_set, stateful_set, triggers,
     volumes,
 };
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct WorkloadController {
     pub(crate) view: View,
     /// When to requeue objects even if nothing changes.
     due: Deadlines<Key, Timestamp>,
     /// The reported errors of undecodable objects.
     reported: HashMap<Key, String>,
+    /// The scales to read. It holds each target at most once.
+    scale_reads: UnboundedSender<Target>,
 }
 
 impl WorkloadController {
+    pub(crate) fn new(scale_reads: UnboundedSender<Target>) -> Self {
+        Self {
+            view: View::default(),
+            due: Deadlines::default(),
+            reported: HashMap::new(),
+            scale_reads,
+        }
+    }
+
     /// Plans an object. `None` if there is nothing to do.
     pub(crate) fn plan_at(&mut self, key: &Key, now: Timestamp) -> Option<Plan> {
         self.due.set(key, None);
         let meta = self.view.meta(key);
-        let (uid, outcome) = match meta.and_then(|meta| Some((meta.uid.clone(), meta.undecodable.clone()?))) {
-            Some((uid, error)) => (uid, self.report_undecodable(key, error)),
-            None => {
-                if meta.is_none() {
-                    self.view.refusals.remove(key);
+        let (uid, mut outcome) =
+            match meta.and_then(|meta| Some((meta.uid.clone(), meta.undecodable.clone()?))) {
+                Some((uid, error)) => (uid, self.report_undecodable(key, error)),
+                None => {
+                    if meta.is_none() {
+                        self.view.refusals.remove(key);
+                    }
+                    self.reported.remove(key);
+                    outcome(&self.view, key, now)?
                 }
-                self.reported.remove(key);
-                outcome(&self.view, key, now)?
+            };
+
+        for target in std::mem::take(&mut outcome.scales) {
+            let refresh = self.view.scales.refresh(&target, now);
+            outcome.again_at(refresh.again_at);
+            if refresh.reads_now {
+                // The reader stops only at shutdown.
+                _ = self.scale_reads.unbounded_send(target);
             }
-        };
+        }
 
         // A time that has passed would produce the same plan again, in a busy loop.
         self.due.set(key, outcome.again_at.filter(|at| *at > now));

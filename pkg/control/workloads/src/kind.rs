@@ -70,7 +70,18 @@ impl Kind {
         }
     }
 
-    /// Looks up the `kind` of an owner reference.
+    /// The kind that a reference names. `None` for a custom kind, which may have the name of a built-in one.
+    pub(crate) fn referenced(api_version: &str, name: &str) -> Option<Self> {
+        let kind = Self::named(name)?;
+        let group = api_version.split_once('/').map_or("", |(group, _)| group);
+        // Older charts name the workloads' former group.
+        if ["", "extensions", kind.resource().group].contains(&group) {
+            Some(kind)
+        } else {
+            None
+        }
+    }
+
     pub(crate) fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.resource().kind == name)
     }

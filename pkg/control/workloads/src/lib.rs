@@ -23,6 +23,7 @@ mod kind;
 mod object;
 mod operation;
 mod replica_set;
+mod scale;
 #[cfg(test)]
 mod simulation;
 mod stateful_set;
@@ -30,6 +31,7 @@ mod triggers;
 mod view;
 mod volumes;
 
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use svcnet_runtime::Context;
 use svcnet_runtime::controller::{Controller, run};
@@ -37,6 +39,7 @@ use svcnet_runtime::events::Recorder;
 use tokio::sync::mpsc;
 
 use crate::controller::WorkloadController;
+use crate::view::Event;
 
 /// The source of the Events.
 const COMPONENT: &str = "svcnet-workloads";
@@ -44,7 +47,14 @@ const COMPONENT: &str = "svcnet-workloads";
 /// Subscribes to the controllers' watches, and returns a future that runs them until shutdown. While the
 /// server is down, they wait for it.
 pub fn start(context: &Context) -> BoxFuture<'static, ()> {
-    let events = WorkloadController::watch(&context.informers);
+    let mut events = WorkloadController::watch(&context.informers);
+    let (scale_reads, targets) = futures::channel::mpsc::unbounded();
+    let readings = scale::readings(context.client.clone(), targets);
+    events.push(
+        readings
+            .map(|(target, reading)| Event::Scale(target, reading))
+            .boxed(),
+    );
     let (client, shutdown, health) = (
         context.client.clone(),
         context.shutdown.clone(),
@@ -59,7 +69,7 @@ pub fn start(context: &Context) -> BoxFuture<'static, ()> {
             .run_until_cancelled_owned(notices.write(client.clone(), None));
         let (synced, mut is_synced) = mpsc::channel(1);
         let work = run(
-            WorkloadController::default(),
+            WorkloadController::new(scale_reads),
             events,
             (client.clone(), recorder),
             synced,

@@ -1,5 +1,6 @@
 //! What a controller writes, as data.
 
+use std::collections::HashSet;
 use std::fmt;
 
 use jiff::Timestamp;
@@ -9,6 +10,7 @@ use svcnet_runtime::ResourceName;
 
 use crate::kind::{Key, Kind, POD};
 use crate::object::meta::Meta;
+use crate::scale::{Scale, Target};
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Operation {
@@ -33,6 +35,8 @@ pub(crate) enum Operation {
         uid: String,
         event: &'static str,
     },
+    /// Writes the `scale` subresource of a kind that is not watched.
+    Scale(Target, Scale),
     /// Verifies that the owner is not being deleted, and otherwise aborts the plan. Deleting an object with
     /// the orphan policy leaves orphans, and their watch may be ahead of the owner's.
     Confirm,
@@ -91,13 +95,18 @@ impl Operation {
         }
     }
 
-    /// An unconditional status write, for a status that only one controller writes.
+    /// A write of the status fields that only one controller writes. It is conditional only if it replaces the
+    /// conditions, to which any controller may have added one.
     pub(crate) fn status(kind: Kind, meta: &Meta, status: Value) -> Self {
+        let mut metadata = json!({"uid": meta.uid});
+        if status.get("conditions").is_some() {
+            metadata["resourceVersion"] = json!(meta.revision);
+        }
         Self::Patch {
             resource: kind.resource(),
             key: ObjectKey::new(&meta.namespace, &meta.name),
             is_status: true,
-            patch: json!({"metadata": {"uid": meta.uid}, "status": status}),
+            patch: json!({"metadata": metadata, "status": status}),
         }
     }
 
@@ -152,6 +161,9 @@ impl fmt::Display for Operation {
                 write!(f, "patch {} {}{status} {patch}", resource.kind, key.name)
             }
             Self::Delete { resource, key, .. } => write!(f, "delete {} {}", resource.kind, key.name),
+            Self::Scale(target, scale) => {
+                write!(f, "scale {} {} to {}", target.kind, target.name, scale.replicas)
+            }
             Self::Confirm => write!(f, "confirm"),
             Self::Event { reason, message, .. } => write!(f, "event {reason}: {message}"),
         }
@@ -164,6 +176,8 @@ pub(crate) struct Outcome {
     pub(crate) operations: Vec<Operation>,
     /// When to requeue the object even if nothing changes.
     pub(crate) again_at: Option<Timestamp>,
+    /// The scales that the plan depends on, which no watch reports.
+    pub(crate) scales: HashSet<Target>,
 }
 
 impl Outcome {

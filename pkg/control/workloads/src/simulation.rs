@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use futures::channel::mpsc::{UnboundedReceiver, unbounded};
+use futures::{FutureExt as _, StreamExt as _};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
@@ -13,6 +15,7 @@ use svcnet_runtime::{Change, ResourceName};
 use crate::controller::WorkloadController;
 use crate::kind::{Key, Kind, POD};
 use crate::operation::Operation;
+use crate::scale::Target;
 use crate::view::Event;
 
 /// More steps than this mean that a controller does not converge.
@@ -25,6 +28,7 @@ pub(crate) struct Simulation {
     objects: BTreeMap<(&'static str, ObjectKey), Value>,
     marked: BTreeSet<Key>,
     watch: VecDeque<Event>,
+    scale_reads: UnboundedReceiver<Target>,
     revision: u64,
     pub(crate) now: Timestamp,
     /// What the controllers wrote.
@@ -39,8 +43,10 @@ fn path(resource: ResourceName, key: &ObjectKey) -> (&'static str, ObjectKey) {
 
 impl Simulation {
     pub(crate) fn new() -> Self {
+        let (sender, scale_reads) = unbounded();
         let mut simulation = Self {
-            controller: WorkloadController::default(),
+            controller: WorkloadController::new(sender),
+            scale_reads,
             objects: BTreeMap::new(),
             marked: BTreeSet::new(),
             watch: VecDeque::new(),
@@ -192,6 +198,13 @@ impl Simulation {
 
     /// Plans and applies one object. False if none is queued.
     pub(crate) fn step(&mut self) -> bool {
+        while let Some(Some(target)) = self.scale_reads.next().now_or_never() {
+            self.observe(Event::Scale(
+                target,
+                Err("this API has no custom kinds".to_string()),
+            ));
+        }
+
         let (marked, now) = (&mut self.marked, self.now);
         self.controller.tick_at(now, &mut |key| _ = marked.insert(key));
         let Some(key) = self.marked.pop_first() else {
@@ -277,6 +290,7 @@ impl Simulation {
                 let known = self.objects.get(&path(owner.kind.resource(), &owner.object));
                 return known.is_some_and(|known| known["metadata"]["deletionTimestamp"].is_null());
             }
+            Operation::Scale(..) => return false,
             Operation::Event { .. } => {}
         }
         true

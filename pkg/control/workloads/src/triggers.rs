@@ -20,6 +20,9 @@ pub(crate) fn affected(view: &View, changed: ObjectChange, mark: &mut dyn FnMut(
                 changed_pod(view, pod, mark);
             }
         }
+        ObjectChange::Scale(target) => {
+            mark_users_of_scale(view, &target.namespace, &target.kind, &target.name, mark)
+        }
         ObjectChange::Nodes => {
             volumes::mark_unbound_claims(view, mark);
             for (object, _) in view.daemon_sets.iter() {
@@ -57,15 +60,7 @@ fn object(view: &View, key: Key, old_owner: Option<Owner>, mark: &mut dyn FnMut(
         key.kind,
         Kind::Deployment | Kind::ReplicaSet | Kind::ReplicationController | Kind::StatefulSet
     ) {
-        for budget in view.budgets.in_namespace(namespace) {
-            mark(key_of(Kind::PodDisruptionBudget, &budget.meta));
-        }
-        for autoscaler in view.autoscalers.in_namespace(namespace) {
-            let target = &autoscaler.spec.scale_target_ref;
-            if target.name == key.object.name && target.kind == key.kind.resource().kind {
-                mark(key_of(Kind::HorizontalPodAutoscaler, &autoscaler.meta));
-            }
-        }
+        mark_users_of_scale(view, namespace, key.kind.resource().kind, &key.object.name, mark);
     }
     if key.kind == Kind::PersistentVolumeClaim {
         mark_sets_of_claim(view, &key.object, mark);
@@ -73,6 +68,18 @@ fn object(view: &View, key: Key, old_owner: Option<Owner>, mark: &mut dyn FnMut(
     volumes::mark_affected(view, &key, mark);
     if key.kind != Kind::ControllerRevision {
         mark(key);
+    }
+}
+
+fn mark_users_of_scale(view: &View, namespace: &str, kind: &str, name: &str, mark: &mut dyn FnMut(Key)) {
+    for budget in view.budgets.in_namespace(namespace) {
+        mark(key_of(Kind::PodDisruptionBudget, &budget.meta));
+    }
+    for autoscaler in view.autoscalers.in_namespace(namespace) {
+        let target = &autoscaler.spec.scale_target_ref;
+        if target.name == name && target.kind == kind {
+            mark(key_of(Kind::HorizontalPodAutoscaler, &autoscaler.meta));
+        }
     }
 }
 
@@ -95,7 +102,7 @@ fn changed_pod(view: &View, pod: &PodView, mark: &mut dyn FnMut(Key)) {
             mark_owner(namespace, owner, mark);
             // A Deployment that recreates its pods waits until the old ones are gone.
             let set = view.replica_sets.get(&ObjectKey::new(namespace, &owner.name));
-            if owner.kind == "ReplicaSet"
+            if owner.built_in_kind() == Some(Kind::ReplicaSet)
                 && let Some(deployment) = set.and_then(|set| set.meta.owner.as_ref())
             {
                 mark_owner(namespace, deployment, mark);
@@ -137,7 +144,7 @@ fn mark_abandoned_pods(namespace: &str, mark: &mut dyn FnMut(Key)) {
 }
 
 fn mark_owner(namespace: &str, owner: &Owner, mark: &mut dyn FnMut(Key)) {
-    if let Some(kind) = Kind::named(&owner.kind) {
+    if let Some(kind) = owner.built_in_kind() {
         mark(Key {
             kind,
             object: ObjectKey::new(namespace, &owner.name),

@@ -397,3 +397,142 @@ async fn a_quota_that_is_used_up_shows_at_the_controller() {
         .await;
     assert_eq!(used["hard"], json!({"pods": "2"}));
 }
+
+/// Defines a kind in the group `example.com`.
+async fn define(cluster: &Cluster, kind: &str, subresources: Value) {
+    let plural = format!("{}s", kind.to_lowercase());
+    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    let version = json!({"name": "v1", "served": true, "storage": true, "schema": schema, "subresources": subresources});
+    let definition = json!({
+        "metadata": {"name": format!("{plural}.example.com")},
+        "spec": {"group": "example.com", "scope": "Namespaced", "names": {"kind": kind, "plural": plural}, "versions": [version]},
+    });
+    let gvk = GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
+    let definitions: Api<DynamicObject> = Api::all_with(cluster.client.clone(), &ApiResource::from_gvk(&gvk));
+    let definition = serde_json::from_value(definition).unwrap();
+    definitions
+        .create(&PostParams::default(), &definition)
+        .await
+        .unwrap();
+
+    let objects = cluster.api("example.com", kind);
+    let is_served = async || objects.list(&ListParams::default()).await.ok();
+    cluster.until("the kind is served", &ready(), is_served).await;
+}
+
+/// Creates a custom workload with three pods, and a budget for them.
+async fn create_custom_workload(cluster: &Cluster, kind: &str, name: &str) {
+    let workload = json!({"metadata": {"name": name}, "spec": {"size": 3}});
+    cluster.create("example.com", kind, workload).await;
+    let uid = cluster.get("example.com", kind, name).await["metadata"]["uid"].take();
+
+    let labels = json!({"app": name});
+    let owner =
+        json!({"apiVersion": "example.com/v1", "kind": kind, "name": name, "uid": uid, "controller": true});
+    for index in 0..3 {
+        let metadata =
+            json!({"name": format!("{name}-{index}"), "labels": labels, "ownerReferences": [owner]});
+        let spec = json!({"containers": [{"name": "c", "image": "i"}]});
+        cluster
+            .create("", "Pod", json!({"metadata": metadata, "spec": spec}))
+            .await;
+    }
+    let spec = json!({"selector": {"matchLabels": labels}, "maxUnavailable": 1});
+    let budget = json!({"metadata": {"name": name}, "spec": spec});
+    cluster.create("policy", "PodDisruptionBudget", budget).await;
+}
+
+async fn until_budget(cluster: &Cluster, name: &str, field: &str, expected: Value) -> Value {
+    let check = async || {
+        let status = cluster.get("policy", "PodDisruptionBudget", name).await["status"].take();
+        Some(status).filter(|status| status.pointer(field) == Some(&expected))
+    };
+    cluster.until(field, &ready(), check).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn budgets_and_autoscalers_use_the_scale_of_a_custom_kind() {
+    let cluster = Cluster::start().await;
+    let scale = json!({"specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size"});
+    // The name of a built-in kind, as in OpenKruise.
+    define(&cluster, "StatefulSet", json!({"scale": scale})).await;
+    define(&cluster, "Fleet", json!({})).await;
+    create_custom_workload(&cluster, "StatefulSet", "db").await;
+    create_custom_workload(&cluster, "Fleet", "unscaled").await;
+
+    let status = until_budget(&cluster, "db", "/disruptionsAllowed", json!(1)).await;
+    assert_eq!(status["expectedPods"], 3);
+    let failure = json!("fleets.example.com does not implement the scale subresource");
+    let failed = until_budget(&cluster, "unscaled", "/conditions/0/message", failure).await;
+    assert_eq!(failed["disruptionsAllowed"], 0);
+
+    let mut foreign = status["conditions"][0].clone();
+    foreign["type"] = json!("example.com/Reviewed");
+    let patch = Patch::Strategic(json!({"status": {"conditions": [foreign]}}));
+    let budgets = cluster.api("policy", "PodDisruptionBudget");
+    budgets
+        .patch_status("db", &PatchParams::default(), &patch)
+        .await
+        .unwrap();
+    // The version of the reference is not served.
+    let target = json!({"apiVersion": "example.com/v1beta1", "kind": "StatefulSet", "name": "db"});
+    let spec = json!({"scaleTargetRef": target, "minReplicas": 5, "maxReplicas": 9});
+    let autoscaler = json!({"metadata": {"name": "db"}, "spec": spec});
+    cluster
+        .create("autoscaling", "HorizontalPodAutoscaler", autoscaler)
+        .await;
+
+    let status = until_budget(&cluster, "db", "/expectedPods", json!(5)).await;
+    assert_eq!(status["disruptionsAllowed"], 0);
+    assert!(
+        status["conditions"].as_array().unwrap().contains(&foreign),
+        "{status}"
+    );
+    assert_eq!(
+        cluster.get("example.com", "StatefulSet", "db").await["spec"]["size"],
+        5
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stateful_set_adds_and_removes_only_its_own_reference() {
+    let cluster = Cluster::start().await;
+    let keeper = json!({"apiVersion": "example.com/v1", "kind": "Backup", "name": "keeper", "uid": "k"});
+    let storage = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let claim = json!({"metadata": {"name": "data-db-0", "ownerReferences": [keeper]}, "spec": storage});
+    cluster.create("", "PersistentVolumeClaim", claim).await;
+    let labels = json!({"app": "db"});
+    let spec = json!({
+        "selector": {"matchLabels": labels}, "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": storage}],
+        "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete", "whenDeleted": "Delete"},
+        "template": {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "i"}]}},
+    });
+    cluster
+        .create(
+            "apps",
+            "StatefulSet",
+            json!({"metadata": {"name": "db"}, "spec": spec}),
+        )
+        .await;
+
+    // After the pod's deletion, the garbage collector removes the reference to it.
+    for (replicas, count) in [(1, 2), (0, 1)] {
+        cluster
+            .patch(
+                "apps",
+                "StatefulSet",
+                "db",
+                json!({"spec": {"replicas": replicas}}),
+            )
+            .await;
+        let check = async || {
+            let claim = cluster.get("", "PersistentVolumeClaim", "data-db-0").await;
+            claim["metadata"]["ownerReferences"]
+                .as_array()
+                .filter(|all| all.len() == count)
+                .cloned()
+        };
+        let owners = cluster.until("the claim has its owners", &ready(), check).await;
+        assert!(owners.contains(&keeper), "{owners:?}");
+    }
+}

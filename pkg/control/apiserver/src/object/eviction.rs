@@ -66,6 +66,16 @@ pub(crate) fn take_one(budget: &Value, pod: &Value) -> Result<Value, ApiError> {
     }
     let allowed = count("disruptionsAllowed");
     if allowed <= 0 {
+        // The counts mean nothing then.
+        let mut conditions = status["conditions"].as_array().into_iter().flatten();
+        if let Some(failed) =
+            conditions.find(|c| c["type"] == "DisruptionAllowed" && c["reason"] == "SyncFailed")
+        {
+            return Err(refusal(format!(
+                "The disruption budget {name} does not allow evicting pods currently because it failed sync: {}",
+                text(failed, "/message")
+            )));
+        }
         let (needs, has) = (count("desiredHealthy"), count("currentHealthy"));
         return Err(refusal(format!(
             "The disruption budget {name} needs {needs} healthy pods and has {has} currently"

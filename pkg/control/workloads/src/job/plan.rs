@@ -42,7 +42,7 @@ pub(crate) fn release_orphans(view: &View, namespace: &str) -> Outcome {
         .filter(|pod| is_abandoned(view, pod));
     Outcome {
         operations: orphans.map(remove_finalizer).collect(),
-        again_at: None,
+        ..Outcome::default()
     }
 }
 

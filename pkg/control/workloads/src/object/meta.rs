@@ -7,6 +7,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use serde_json::{Value, json};
 use svcnet_runtime::undecodable::is_placeholder;
 
+use crate::kind::Kind;
+
 pub(crate) type Labels = BTreeMap<String, String>;
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -31,6 +33,7 @@ pub(crate) struct Meta {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Owner {
+    pub(crate) api_version: String,
     pub(crate) kind: String,
     pub(crate) name: String,
     pub(crate) uid: String,
@@ -75,10 +78,15 @@ impl Meta {
 impl Owner {
     pub(crate) fn of(reference: &OwnerReference) -> Self {
         Self {
+            api_version: reference.api_version.clone(),
             kind: reference.kind.clone(),
             name: reference.name.clone(),
             uid: reference.uid.clone(),
         }
+    }
+
+    pub(crate) fn built_in_kind(&self) -> Option<Kind> {
+        Kind::referenced(&self.api_version, &self.kind)
     }
 }
 

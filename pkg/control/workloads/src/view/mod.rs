@@ -28,6 +28,7 @@ use crate::object::revision::Revision;
 use crate::object::stateful_set::StatefulSet;
 use crate::object::volume::{Claim, Class, Volume};
 use crate::object::{Entry, FromObject};
+use crate::scale::{Reading, Scales, Target};
 
 #[derive(Debug)]
 pub(crate) enum Event {
@@ -41,6 +42,7 @@ pub(crate) enum Event {
     Gone(ResourceName, ObjectKey, String),
     /// Why the last pod creation for an object failed, if it did.
     Refused(Key, Option<String>),
+    Scale(Target, Reading),
 }
 
 impl Event {
@@ -69,6 +71,7 @@ pub(crate) enum ObjectChange {
     /// A changed pod, with its previous state.
     Pod(ObjectKey, Option<Box<PodView>>),
     Nodes,
+    Scale(Target),
 }
 
 #[derive(Debug, Default)]
@@ -88,6 +91,7 @@ pub(crate) struct View {
     pub(crate) revisions: Objects<Revision>,
     pub(crate) stateful_sets: Objects<StatefulSet>,
     pub(crate) volumes: Objects<Volume>,
+    pub(crate) scales: Scales,
     pub(crate) pod_failures: PodFailures,
     /// Why pods of these objects could not be created.
     pub(crate) refusals: HashMap<Key, String>,
@@ -161,6 +165,7 @@ impl View {
                         .collect()
                 }
             },
+            Event::Scale(target, reading) => self.take_scale(target, reading),
             Event::Refused(key, refusal) => {
                 // Compare only the presence, because each message contains a different generated name.
                 let differs = match refusal {
@@ -172,6 +177,14 @@ impl View {
                     .into_iter()
                     .collect()
             }
+        }
+    }
+
+    fn take_scale(&mut self, target: Target, reading: Reading) -> Vec<ObjectChange> {
+        if self.scales.store(target.clone(), reading) {
+            vec![ObjectChange::Scale(target)]
+        } else {
+            Vec::new()
         }
     }
 
@@ -193,7 +206,7 @@ impl View {
         };
 
         let name = ObjectKey::new(&key.namespace, &owner.name);
-        let (controller, slot) = match Kind::named(&owner.kind) {
+        let (controller, slot) = match owner.built_in_kind() {
             Some(Kind::DaemonSet) => (self.daemon_sets.get(&name).map(Entry::meta), pod.node.as_str()),
             Some(Kind::StatefulSet) => (self.stateful_sets.get(&name).map(Entry::meta), key.name.as_str()),
             Some(Kind::ReplicaSet) => (self.replica_sets.get(&name).map(Entry::meta), ""),
@@ -216,6 +229,7 @@ impl View {
     /// Removes created objects that the watch never reported.
     pub(crate) fn expire(&mut self, now: Timestamp) -> Vec<ObjectChange> {
         self.pod_failures.expire(now);
+        self.scales.expire(now);
 
         let mut all = Vec::new();
         for kind in Kind::ALL {
