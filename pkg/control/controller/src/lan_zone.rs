@@ -19,7 +19,7 @@ use svcnet_api::wellknown::{
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::{Change, Index, Informers, Scope, create};
 
-use crate::requests::{ignore_not_found, merge};
+use crate::requests::{ignore_not_found, patch};
 
 const SERVICE: &str = "lan-dns";
 const FAMILIES: [&str; 2] = ["IPv4", "IPv6"];
@@ -176,7 +176,7 @@ impl Controller for LanZoneController {
             Plan::WriteSlice(slice, true) => {
                 let slices: Api<EndpointSlice> = Api::namespaced(writer.client.clone(), NAMESPACE_SYSTEM);
                 let name = slice["metadata"]["name"].as_str().unwrap_or_default().to_string();
-                ignore_not_found(merge(&slices, &name, slice).await)
+                ignore_not_found(patch(&slices, &name, slice).await)
             }
         };
         match created {

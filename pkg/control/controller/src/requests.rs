@@ -38,6 +38,11 @@ pub(crate) async fn merge<K: Watched>(api: &Api<K>, name: &str, patch: Value) ->
     send_patch(api, name, None, Patch::Merge(patch)).await
 }
 
+/// Merges the elements of lists such as `ownerReferences`, where [`merge`] replaces them.
+pub(crate) async fn patch<K: Watched>(api: &Api<K>, name: &str, patch: Value) -> Result<K, kube::Error> {
+    send_patch(api, name, None, Patch::Strategic(patch)).await
+}
+
 /// The response also has the fields that other clients wrote, so it is decoded as the watch does.
 async fn send_patch<K: Watched>(
     api: &Api<K>,

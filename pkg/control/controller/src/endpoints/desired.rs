@@ -10,8 +10,8 @@ use svcnet_sort::CompactSort as _;
 
 use super::model::{
     ANNOTATION_LEADER, ANNOTATION_OVER_CAPACITY, Address, Distribution, ENDPOINTS_MANAGER, Endpoint,
-    Endpoints, Family, Hints, LABEL_ENDPOINTS_MANAGED_BY, LABEL_HEADLESS, LABEL_SKIP_MIRROR, Labels,
-    MANAGER_MIRRORED, MANAGER_SELECTED, Pod, Port, Service, Subset,
+    Endpoints, Family, ForeignMetadata, Hints, LABEL_ENDPOINTS_MANAGED_BY, LABEL_HEADLESS, LABEL_SKIP_MIRROR,
+    Labels, MANAGER_MIRRORED, MANAGER_SELECTED, Pod, Port, Service, Subset,
 };
 use super::subsets::{self, SubsetEntry};
 use super::topology::NoHints;
@@ -111,6 +111,7 @@ pub(super) fn selected<'a>(
             subsets,
             labels: endpoints_labels,
             annotations: Labels::new(),
+            foreign: ForeignMetadata::default(),
         },
         over_capacity,
         newest: times.max(),

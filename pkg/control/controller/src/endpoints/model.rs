@@ -180,6 +180,16 @@ pub(super) struct Slice {
     /// The annotations, except the trigger time, which alone does not justify a write.
     pub(super) annotations: Labels,
     pub(super) owner: Option<OwnerReference>,
+    pub(super) foreign: ForeignMetadata,
+}
+
+/// The metadata that other clients wrote, and that an update must keep.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct ForeignMetadata {
+    pub(super) owners: Vec<OwnerReference>,
+    pub(super) finalizers: Vec<String>,
+    /// The annotation of `kubectl apply`, which is not mirrored like the others.
+    pub(super) last_applied: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -199,11 +209,12 @@ pub(super) struct Subset {
 }
 
 /// An Endpoints object without its name and version.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) struct Endpoints {
     pub(super) subsets: Vec<Subset>,
     pub(super) labels: Labels,
     pub(super) annotations: Labels,
+    pub(super) foreign: ForeignMetadata,
 }
 
 impl Service {

@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use svcnet_api::types::ObjectKey;
 
 use super::desired::{Desired, Group, sorted};
-use super::model::{ANNOTATION_OVER_CAPACITY, Endpoint, Endpoints, Family, Labels, Slice};
+use super::model::{ANNOTATION_OVER_CAPACITY, Endpoint, Endpoints, Family, ForeignMetadata, Labels, Slice};
 use super::model::{MANAGER_MIRRORED, MANAGER_SELECTED};
 use super::pack::pack;
 use crate::versioned_index::Version;
@@ -165,6 +165,7 @@ fn endpoints_op(desired: &Desired, observed: &Observed<'_>) -> Option<Operation>
     let mut endpoints = endpoints.clone();
     if let Some((_, present)) = observed.endpoints {
         endpoints.annotations.clone_from(&present.annotations);
+        endpoints.foreign.clone_from(&present.foreign);
     }
     if *over_capacity {
         endpoints
@@ -258,6 +259,7 @@ impl<'a> Slices<'a> {
                     labels: labels.clone(),
                     annotations: annotations.cloned().unwrap_or_default(),
                     owner: Some(owner.clone()),
+                    foreign: ForeignMetadata::default(),
                 };
                 match name {
                     Some(name) => self.write(&name, slice, annotations.is_none()),
@@ -278,6 +280,7 @@ impl<'a> Slices<'a> {
         if keeps_annotations {
             slice.annotations.clone_from(&present.annotations);
         }
+        slice.foreign.clone_from(&present.foreign);
         let mut same = present.clone();
         if sorted(&slice.ports) == sorted(&present.ports) {
             same.ports.clone_from(&slice.ports);

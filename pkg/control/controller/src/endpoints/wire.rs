@@ -2,12 +2,12 @@
 
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use svcnet_api::types::{Protocol, legacy};
 use svcnet_api::wellknown::{LABEL_MANAGED_BY, LABEL_SERVICE_NAME};
 
 use super::model::{
-    ANNOTATION_TRIGGER_TIME, Address, ENDPOINTS_MANAGER, Endpoint, Endpoints, Family, Hints,
+    ANNOTATION_TRIGGER_TIME, Address, ENDPOINTS_MANAGER, Endpoint, Endpoints, Family, ForeignMetadata, Hints,
     LABEL_ENDPOINTS_MANAGED_BY, Labels, MANAGER_MIRRORED, MANAGER_SELECTED, Port, Slice, Subset, Target,
 };
 
@@ -22,7 +22,9 @@ impl Slice {
             return None;
         }
         let service = labels.get(LABEL_SERVICE_NAME)?.clone();
-        let mut owners = object.metadata.owner_references.iter().flatten();
+        let mut foreign = ForeignMetadata::of(&object.metadata);
+        let own = foreign.owners.extract_if(.., |owner| is_source(owner, &service));
+        let own: Vec<OwnerReference> = own.collect();
         let slice = Self {
             family: Family::parse(&object.address_type)?,
             ports: object.ports.iter().flatten().map(Port::from_slice).collect(),
@@ -34,7 +36,8 @@ impl Slice {
                 .collect(),
             labels,
             annotations: annotations_of(&object.metadata),
-            owner: owners.next().cloned(),
+            owner: own.into_iter().next(),
+            foreign,
         };
         Some((service, slice))
     }
@@ -49,6 +52,7 @@ impl Slice {
     pub(super) fn to_object(&self, metadata: ObjectMeta) -> discovery::EndpointSlice {
         let mut metadata = with_labels(metadata, &self.labels, &self.annotations);
         metadata.owner_references = self.owner.clone().map(|owner| vec![owner]);
+        self.foreign.add_to(&mut metadata);
         discovery::EndpointSlice {
             metadata,
             address_type: self.family.as_str().to_string(),
@@ -212,11 +216,13 @@ impl Endpoints {
             subsets: object.subsets.iter().flatten().map(subset).collect(),
             labels: object.metadata.labels.clone().unwrap_or_default(),
             annotations: annotations_of(&object.metadata),
+            foreign: ForeignMetadata::of(&object.metadata),
         }
     }
 
     pub(super) fn to_object(&self, metadata: ObjectMeta) -> core::Endpoints {
-        let metadata = with_labels(metadata, &self.labels, &self.annotations);
+        let mut metadata = with_labels(metadata, &self.labels, &self.annotations);
+        self.foreign.add_to(&mut metadata);
         let addresses =
             |list: &[Address]| (!list.is_empty()).then(|| list.iter().map(Address::to_object).collect());
         let subset = |subset: &Subset| core::EndpointSubset {
@@ -237,6 +243,42 @@ impl Endpoints {
             .get(LABEL_ENDPOINTS_MANAGED_BY)
             .is_some_and(|manager| manager == ENDPOINTS_MANAGER)
     }
+}
+
+impl ForeignMetadata {
+    fn of(metadata: &ObjectMeta) -> Self {
+        let annotations = metadata.annotations.as_ref();
+        Self {
+            owners: metadata.owner_references.clone().unwrap_or_default(),
+            finalizers: metadata.finalizers.clone().unwrap_or_default(),
+            last_applied: annotations.and_then(|all| all.get(ANNOTATION_LAST_APPLIED).cloned()),
+        }
+    }
+
+    fn add_to(&self, metadata: &mut ObjectMeta) {
+        for owner in &self.owners {
+            metadata
+                .owner_references
+                .get_or_insert_default()
+                .push(owner.clone());
+        }
+        for finalizer in &self.finalizers {
+            metadata
+                .finalizers
+                .get_or_insert_default()
+                .push(finalizer.clone());
+        }
+        if let Some(applied) = &self.last_applied {
+            let annotations = metadata.annotations.get_or_insert_default();
+            annotations.insert(ANNOTATION_LAST_APPLIED.to_string(), applied.clone());
+        }
+    }
+}
+
+/// Whether a slice's reference is the one that this controller writes. A slice can have only one controller.
+fn is_source(owner: &OwnerReference, service: &str) -> bool {
+    let is_of_service = matches!(owner.kind.as_str(), "Service" | "Endpoints") && owner.name == service;
+    owner.controller == Some(true) || owner.api_version == "v1" && is_of_service
 }
 
 fn with_labels(mut metadata: ObjectMeta, labels: &Labels, annotations: &Labels) -> ObjectMeta {

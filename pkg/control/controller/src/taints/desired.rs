@@ -124,7 +124,8 @@ pub(super) fn is_evictable(pod: &Pod) -> bool {
     let is_description = is_annotated(ANNOTATION_MIRROR)
         || is_annotated(ANNOTATION_NOT_FOR_KUBELETS)
         || creator.is_some_and(|creator| creator == "cni")
-        || owners.any(|owner| owner.controller == Some(true) && owner.kind == "Node");
+        || owners
+            .any(|owner| owner.controller == Some(true) && owner.api_version == "v1" && owner.kind == "Node");
     meta.deletion_timestamp.is_none() && !is_description
 }
 

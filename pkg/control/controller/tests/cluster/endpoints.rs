@@ -288,3 +288,51 @@ async fn changes_by_other_clients_are_repaired() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn updates_keep_the_owners_and_finalizers_of_others() {
+    let cluster = Cluster::start().await;
+    let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80}]});
+    cluster.create(service("web", spec)).await;
+    cluster.pod("a", "web", "n1", "10.244.0.2").await;
+    becomes(1, async || slices(&cluster, "web").await.len()).await;
+    eventually("the Endpoints exist", async || endpoints(&cluster, "web").await).await;
+    let selector = ListParams::default().labels("kubernetes.io/service-name=web");
+    let slice = cluster
+        .api::<EndpointSlice>()
+        .list(&selector)
+        .await
+        .unwrap()
+        .items
+        .remove(0);
+    let name = slice.metadata.name.unwrap();
+
+    let owner = json!({"apiVersion": "example.com/v1", "kind": "Mesh", "name": "m", "uid": "m"});
+    let patch = Patch::Strategic(
+        json!({"metadata": {"ownerReferences": [owner], "finalizers": ["example.com/hold"]}}),
+    );
+    let params = PatchParams::default();
+    let slice = cluster
+        .api::<EndpointSlice>()
+        .patch(&name, &params, &patch)
+        .await
+        .unwrap();
+    let legacy = cluster
+        .api::<Endpoints>()
+        .patch("web", &params, &patch)
+        .await
+        .unwrap();
+    cluster.pod("b", "web", "n1", "10.244.0.3").await;
+    becomes(2, async || slices(&cluster, "web").await.len()).await;
+    becomes(2, async || endpoints(&cluster, "web").await.unwrap().0.len()).await;
+
+    for (object, owners) in [(json!(slice), 2), (json!(legacy), 1)] {
+        let metadata = cluster.reload(&object).await["metadata"].take();
+        let references = metadata["ownerReferences"].as_array().unwrap();
+        assert!(
+            references.len() == owners && references.contains(&owner),
+            "{metadata}"
+        );
+        assert_eq!(metadata["finalizers"], json!(["example.com/hold"]));
+    }
+}
