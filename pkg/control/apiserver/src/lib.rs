@@ -227,6 +227,11 @@ impl ApiServer {
             spawn(bootstrap::run(server.clone(), port)),
             spawn(self.kubeconfigs.clone().run(server.clone())),
             spawn(garbage_collector::run(registry.clone(), stopping.clone())),
+            spawn(aggregation::objects::run(
+                registry.clone(),
+                server.aggregator.clone(),
+                stopping.clone(),
+            )),
             spawn(namespace_objects::run(server.clone())),
             spawn(account_secrets::run(server.clone())),
             spawn(built_in_definitions::run(server.clone())),

@@ -5,6 +5,7 @@
 //! | [`local`] | the APIServices of the group versions that this server provides itself |
 //! | [`remote`] | an extension API server, and how requests are sent to it |
 //! | [`availability`] | one task per remote APIService: probes it and maintains the condition `Available` |
+//! | [`objects`] | watches the objects of extension API servers, for garbage collection and quotas |
 //! | [`priority`] | the order of groups and versions |
 //! | [`resource`] | the entries of discovery documents |
 //!
@@ -15,6 +16,7 @@ mod availability;
 mod changes;
 mod condition;
 mod local;
+pub(crate) mod objects;
 mod priority;
 mod remote;
 mod resource;

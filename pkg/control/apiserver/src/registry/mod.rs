@@ -67,6 +67,7 @@ pub(crate) struct Registry {
     pub(crate) catalog: catalog::Catalog,
     pub(crate) interceptors: interception::Interceptors,
     pub(crate) outbound: Outbound,
+    pub(crate) aggregated: garbage_collector::AggregatedObjects,
     allocations: SharedAllocations,
     collections: HashMap<(&'static str, &'static str), Collection>,
     /// The collections of custom resources.
@@ -124,6 +125,7 @@ impl Registry {
             store,
             locks: (0..LOCKS).map(|_| Mutex::new(())).collect(),
             quotas: quota::Quotas::default(),
+            aggregated: garbage_collector::AggregatedObjects::default(),
             oldest_listable: AtomicU64::new(0),
             hasher: RandomState::new(),
         }

@@ -54,7 +54,8 @@ impl Extensions {
         for (path, _) in &definitions.entries {
             if let Some((plural, group)) = path.trim_start_matches('/').split_once('.') {
                 let mut rule = PolicyRule::new(verbs, group, plural);
-                rule.resources.extend(PARTS.map(|part| format!("{plural}/{part}")));
+                rule.resources
+                    .extend(PARTS.map(|part| format!("{plural}/{part}")));
                 rules.push(rule);
             }
         }

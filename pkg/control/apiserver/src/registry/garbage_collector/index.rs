@@ -1,25 +1,51 @@
 //! The index of owners and dependents.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
 
-use serde::Deserialize;
 use svcnet_api::Kind;
 use svcnet_api::types::ObjectKey;
-use svcnet_store::Event;
 
-use super::{FOREGROUND, ORPHAN};
-use crate::registry::Registry;
+use super::aggregated::AggregatedKind;
+use super::meta::{FOREGROUND, Meta, ORPHAN};
+
+/// The kind of an object, by where it is stored.
+#[derive(Debug, Clone)]
+pub(super) enum Resource {
+    Stored(&'static Kind),
+    Aggregated(Arc<AggregatedKind>),
+}
 
 /// An object of the index. Equal and ordered by resource and key.
 #[derive(Debug, Clone)]
 pub(super) struct Id {
-    pub(super) kind: &'static Kind,
+    pub(super) resource: Resource,
     pub(super) key: ObjectKey,
 }
 
+impl Resource {
+    pub(super) fn kind(&self) -> &str {
+        match self {
+            Self::Stored(kind) => kind.kind,
+            Self::Aggregated(kind) => &kind.kind,
+        }
+    }
+
+    /// `PLURAL.GROUP`.
+    pub(super) fn name(&self) -> String {
+        match self {
+            Self::Stored(kind) => kind.resource(),
+            Self::Aggregated(kind) => kind.resource(),
+        }
+    }
+}
+
 impl Id {
-    fn order(&self) -> (&'static str, &'static str, &ObjectKey) {
-        (self.kind.group, self.kind.plural, &self.key)
+    fn order(&self) -> (bool, &str, &str, &ObjectKey) {
+        match &self.resource {
+            Resource::Stored(kind) => (false, kind.group, kind.plural, &self.key),
+            Resource::Aggregated(kind) => (true, &kind.group, &kind.plural, &self.key),
+        }
     }
 }
 
@@ -43,95 +69,6 @@ impl Ord for Id {
     }
 }
 
-/// One of `metadata.ownerReferences`.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Reference {
-    api_version: String,
-    kind: String,
-    name: String,
-    pub(super) uid: String,
-    #[serde(default)]
-    pub(super) block_owner_deletion: bool,
-}
-
-/// The metadata of an object that garbage collection depends on.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Meta {
-    key: ObjectKey,
-    pub(super) uid: String,
-    pub(super) revision: String,
-    pub(super) terminating: bool,
-    finalizers: Vec<String>,
-    pub(super) owners: Vec<Reference>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Object {
-    metadata: Metadata,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Metadata {
-    namespace: String,
-    name: String,
-    uid: String,
-    resource_version: String,
-    deletion_timestamp: Option<String>,
-    finalizers: Option<Vec<String>>,
-    owner_references: Option<Vec<Reference>>,
-}
-
-impl Meta {
-    /// `None` for damaged objects, which other code reports.
-    pub(super) fn parse(value: &[u8]) -> Option<Self> {
-        let Object { metadata } = serde_json::from_slice(value).ok()?;
-        Some(Self {
-            key: ObjectKey::new(metadata.namespace, metadata.name),
-            uid: metadata.uid,
-            revision: metadata.resource_version,
-            terminating: metadata.deletion_timestamp.is_some(),
-            finalizers: metadata.finalizers.unwrap_or_default(),
-            owners: metadata.owner_references.unwrap_or_default(),
-        })
-    }
-
-    /// Whether the object is being deleted and has this finalizer.
-    pub(super) fn is_held_by(&self, finalizer: &str) -> bool {
-        self.terminating && self.finalizers.iter().any(|f| f == finalizer)
-    }
-
-    /// The uids of the owners whose foreground deletion waits for this object.
-    pub(super) fn blocked_owners(&self) -> impl Iterator<Item = &str> {
-        let blocked = self.owners.iter().filter(|owner| owner.block_owner_deletion);
-        blocked.map(|owner| owner.uid.as_str())
-    }
-
-    /// Whether the object is relevant to garbage collection.
-    fn is_relevant(&self) -> bool {
-        !self.owners.is_empty() || self.is_held()
-    }
-
-    /// Whether a finalizer of the garbage collector holds the object.
-    fn is_held(&self) -> bool {
-        self.is_held_by(FOREGROUND) || self.is_held_by(ORPHAN)
-    }
-
-    fn id(&self, kind: &'static Kind) -> Id {
-        let key = self.key.clone();
-        Id { kind, key }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Owner {
-    Present,
-    /// The owner is in foreground deletion, waiting for its dependents.
-    Terminating,
-    Gone,
-}
-
 /// Dependents by the uid of their owner, and the owners that each of them refers to.
 #[derive(Debug, Default)]
 pub(super) struct Index {
@@ -144,49 +81,48 @@ pub(super) struct Index {
 #[derive(Debug)]
 struct Held {
     id: Id,
+    is_orphaning: bool,
     /// For an object in foreground deletion: the uids of the owners that it blocks in turn.
     blocks: Option<Vec<String>>,
 }
 
 impl Index {
-    /// Replaces all objects of the kinds that `is_replaced` selects.
+    /// Replaces all objects of the resources that `is_replaced` selects.
     pub(super) fn replace(
         &mut self,
-        is_replaced: impl Fn(&Kind) -> bool,
-        all: impl Iterator<Item = (&'static Kind, Meta)>,
+        is_replaced: impl Fn(&Resource) -> bool,
+        all: impl Iterator<Item = (Resource, Meta)>,
     ) {
-        let is_of = |id: &Id| is_replaced(id.kind);
+        let is_of = |id: &Id| is_replaced(&id.resource);
         let before: Vec<Id> = self.named.keys().filter(|id| is_of(id)).cloned().collect();
         for id in before {
             self.forget(&id);
         }
         self.held.retain(|_, held| !is_of(&held.id));
-        for (kind, meta) in all.filter(|(_, meta)| meta.is_relevant()) {
-            self.put(kind, &meta);
+        for (resource, meta) in all.filter(|(_, meta)| meta.is_relevant()) {
+            let key = meta.key.clone();
+            self.put(Id { resource, key }, &meta);
         }
     }
 
     /// Applies a change, and returns the objects to check.
-    pub(super) fn change(&mut self, kind: &'static Kind, event: &Event) -> Vec<Id> {
-        let Some(meta) = Meta::parse(&event.value) else {
-            return Vec::new();
-        };
-        let at = meta.id(kind);
+    pub(super) fn change(&mut self, resource: Resource, meta: &Meta, is_deleted: bool) -> Vec<Id> {
+        let key = meta.key.clone();
+        let at = Id { resource, key };
         let mut touched: Vec<Id> = Vec::new();
         // Owners may have waited for this object.
         let before = self.named.get(&at).into_iter().flatten();
         touched.extend(before.filter_map(|uid| Some(self.held.get(uid)?.id.clone())));
         self.forget(&at);
 
-        let was_foreground = self
-            .held
-            .remove(&meta.uid)
-            .is_some_and(|held| held.blocks.is_some());
-        if event.deleted || meta.is_held_by(FOREGROUND) && !was_foreground {
+        let was = self.held.remove(&meta.uid);
+        let was = was.map(|held| (held.is_orphaning, held.blocks.is_some()));
+        let is = (meta.is_held_by(ORPHAN), meta.is_held_by(FOREGROUND));
+        if is_deleted || meta.is_held() && was != Some(is) {
             touched.extend(self.dependents(&meta.uid).cloned());
         }
-        if !event.deleted && meta.is_relevant() {
-            self.put(kind, &meta);
+        if !is_deleted && meta.is_relevant() {
+            self.put(at.clone(), meta);
             touched.push(at);
         }
         touched
@@ -200,6 +136,11 @@ impl Index {
 
     pub(super) fn dependents(&self, uid: &str) -> impl Iterator<Item = &Id> {
         self.dependents.get(uid).into_iter().flatten()
+    }
+
+    /// Whether an object is being deleted with the policy `Orphan`.
+    pub(super) fn is_orphaning(&self, uid: &str) -> bool {
+        self.held.get(uid).is_some_and(|held| held.is_orphaning)
     }
 
     /// The uids of the objects whose foreground deletion waits for this one, directly or through others.
@@ -217,8 +158,7 @@ impl Index {
         waiting
     }
 
-    fn put(&mut self, kind: &'static Kind, meta: &Meta) {
-        let at = meta.id(kind);
+    fn put(&mut self, at: Id, meta: &Meta) {
         let uids: Vec<String> = meta.owners.iter().map(|o| o.uid.clone()).collect();
         for uid in &uids {
             self.dependents.entry(uid.clone()).or_default().insert(at.clone());
@@ -231,6 +171,7 @@ impl Index {
                 meta.uid.clone(),
                 Held {
                     id: at.clone(),
+                    is_orphaning: meta.is_held_by(ORPHAN),
                     blocks,
                 },
             );
@@ -252,34 +193,14 @@ impl Index {
     }
 }
 
-/// The state of an owner. Owners of unknown kinds, or in a namespace where they cannot be, count as present.
-pub(super) fn owner(registry: &Registry, of: &Id, owner: &Reference) -> Owner {
-    let Some(kind) = registry.catalog.owner_kind(&owner.api_version, &owner.kind) else {
-        return Owner::Present;
-    };
-    let namespace = match (kind.namespaced, of.key.namespace.as_str()) {
-        (true, "") => return Owner::Present,
-        (true, namespace) => namespace,
-        (false, _) => "",
-    };
-    let found = registry.get(kind, namespace, &owner.name);
-    let found = found.and_then(|entry| Meta::parse(&entry.value));
-    match found.filter(|meta| meta.uid == owner.uid) {
-        None => Owner::Gone,
-        Some(meta) if meta.is_held_by(FOREGROUND) => Owner::Terminating,
-        Some(_) => Owner::Present,
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use serde_json::{Value, json};
 
     use super::*;
 
-    fn maps() -> &'static Kind {
-        svcnet_api::registry::by_resource("", "v1", "configmaps").unwrap()
+    fn maps() -> Resource {
+        Resource::Stored(svcnet_api::registry::by_resource("", "v1", "configmaps").unwrap())
     }
 
     fn map(name: &str, owners: &[&str]) -> Value {
@@ -288,14 +209,8 @@ mod tests {
         json!({"metadata": {"name": name, "namespace": "default", "uid": name, "ownerReferences": owners}})
     }
 
-    fn event(object: &Value, deleted: bool) -> Event {
-        Event {
-            revision: 1,
-            path: "default/x".into(),
-            value: Bytes::from(object.to_string()),
-            deleted,
-            previous: None,
-        }
+    fn meta(object: &Value) -> Meta {
+        Meta::of(object).unwrap()
     }
 
     fn names(ids: &[Id]) -> Vec<&str> {
@@ -306,17 +221,17 @@ mod tests {
     fn a_deletion_touches_only_dependents() {
         let mut index = Index::default();
         for (name, owners) in [("a", &[][..]), ("b", &["a"]), ("c", &["a", "b"])] {
-            index.change(maps(), &event(&map(name, owners), false));
+            index.change(maps(), &meta(&map(name, owners)), false);
         }
         assert_eq!(
-            names(&index.change(maps(), &event(&map("a", &[]), true))),
+            names(&index.change(maps(), &meta(&map("a", &[])), true)),
             ["b", "c"]
         );
         // It no longer names this owner.
-        index.change(maps(), &event(&map("c", &["b"]), false));
-        assert_eq!(names(&index.change(maps(), &event(&map("a", &[]), true))), ["b"]);
-        index.change(maps(), &event(&map("b", &["a"]), true));
-        index.change(maps(), &event(&map("c", &[]), false));
+        index.change(maps(), &meta(&map("c", &["b"])), false);
+        assert_eq!(names(&index.change(maps(), &meta(&map("a", &[])), true)), ["b"]);
+        index.change(maps(), &meta(&map("b", &["a"])), true);
+        index.change(maps(), &meta(&map("c", &[])), false);
         assert!(
             index.dependents.is_empty() && index.named.is_empty(),
             "nothing is left behind: {index:?}"
@@ -329,10 +244,10 @@ mod tests {
         let mut owner = map("a", &[]);
         owner["metadata"]["finalizers"] = json!([FOREGROUND]);
         owner["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
-        index.change(maps(), &event(&map("b", &["a"]), false));
-        assert_eq!(names(&index.change(maps(), &event(&owner, false))), ["b", "a"]);
+        index.change(maps(), &meta(&map("b", &["a"])), false);
+        assert_eq!(names(&index.change(maps(), &meta(&owner), false)), ["b", "a"]);
         assert_eq!(
-            names(&index.change(maps(), &event(&map("b", &["a"]), true))),
+            names(&index.change(maps(), &meta(&map("b", &["a"])), true)),
             ["a"]
         );
     }
@@ -340,7 +255,7 @@ mod tests {
     #[test]
     fn a_new_list_replaces_the_old_one() {
         let mut index = Index::default();
-        index.change(maps(), &event(&map("b", &["a"]), false));
+        index.change(maps(), &meta(&map("b", &["a"])), false);
         let meta = Meta::parse(map("c", &["a"]).to_string().as_bytes()).unwrap();
         index.replace(|_| true, [(maps(), meta)].into_iter());
         assert_eq!(names(&index.dependents("a").cloned().collect::<Vec<_>>()), ["c"]);

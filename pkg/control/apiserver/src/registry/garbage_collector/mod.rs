@@ -1,86 +1,47 @@
 //! Garbage collection by `metadata.ownerReferences`, as in kube-controller-manager: dependents are deleted
 //! after their owners.
 //!
-//! An index of owners and dependents follows the store's watches. An object whose owners are all gone is
-//! deleted; if some remain, it loses the references to the others. Owners of kinds that svcnet does not serve
-//! count as present. A deletion's `propagationPolicy` becomes a finalizer: `foregroundDeletion` holds an
-//! owner until the dependents that block it are gone, `orphan` until no object names it any more. A dependent
-//! that itself waits for the owner does not block it, so a cycle of owners is deleted too. Failed operations
-//! are retried with back-off.
+//! An index of owners and dependents follows the watches of the store and of extension API servers. An object
+//! whose owners are all gone is deleted; if some remain, it loses the references to the others. Owners of
+//! kinds that are not served count as present. A deletion's `propagationPolicy` becomes a finalizer:
+//! `foregroundDeletion` holds an owner until the dependents that block it are gone, `orphan` until no object
+//! refers to it any more. A dependent that itself waits for the owner does not block it, so a cycle of owners
+//! is deleted too. Failed operations are retried with back-off.
+//!
+//! Each resource has one operation in flight, so a webhook or backend that hangs delays no other resource.
 
+mod aggregated;
+mod apply;
 mod index;
+mod meta;
+mod plan;
+mod propagation;
 mod queue;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use svcnet_api::registry::stored_kinds;
-use svcnet_api::{ApiError, FieldError, FieldPath, Kind, Reason};
+use svcnet_api::types::ObjectKey;
+use svcnet_api::{ApiError, Kind, Reason};
 use svcnet_store::{Collection, Entry, Event, Range, WatchError};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use self::index::{Id, Index, Meta, Owner};
+use self::aggregated::Change;
+pub(crate) use self::aggregated::{AggregatedKind, AggregatedObjects, Backend};
+use self::index::{Id, Index, Resource};
+pub(crate) use self::meta::Meta;
+pub(crate) use self::propagation::Propagation;
 use self::queue::Queue;
-use super::delete::DeleteOptions;
-use super::{Registry, WriteRequest, place};
-use crate::object;
+use super::{Registry, place};
 
-/// metav1.FinalizerDeleteDependents.
-const FOREGROUND: &str = "foregroundDeletion";
-/// metav1.FinalizerOrphanDependents.
-const ORPHAN: &str = "orphan";
 /// Queued changes. More wait in the store's history.
 const QUEUE_MAX: usize = 1024;
-
-/// What a deletion does to the object's dependents.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Propagation {
-    #[default]
-    Background,
-    Foreground,
-    Orphan,
-}
-
-impl Propagation {
-    /// Reads the policy out of `metav1.DeleteOptions`.
-    pub(crate) fn of(options: &Value) -> Result<Self, ApiError> {
-        let orphans = options["orphanDependents"].as_bool();
-        let policy = options["propagationPolicy"].as_str();
-        match (policy, orphans) {
-            (Some(policy), Some(_)) => {
-                let detail = "orphanDependents and deletionPropagation cannot be both set";
-                let error = FieldError::invalid(FieldPath::new("propagationPolicy"), policy, detail);
-                Err(object::invalid_options("DeleteOptions", &[error]))
-            }
-            (None, Some(true)) | (Some("Orphan"), _) => Ok(Self::Orphan),
-            (None, _) | (Some("Background"), _) => Ok(Self::Background),
-            (Some("Foreground"), _) => Ok(Self::Foreground),
-            (Some(other), _) => {
-                let supported = ["Foreground", "Background", "Orphan", "nil"];
-                let path = FieldPath::new("propagationPolicy");
-                let error = FieldError::not_supported(path, other, &supported);
-                Err(object::invalid_options("DeleteOptions", &[error]))
-            }
-        }
-    }
-
-    /// Adds the policy's finalizer to an object that is about to be deleted.
-    pub(crate) fn mark(self, object: &mut Value) {
-        let finalizer = match self {
-            Self::Background => return,
-            Self::Foreground => FOREGROUND,
-            Self::Orphan => ORPHAN,
-        };
-        let list = &mut object["metadata"]["finalizers"];
-        match list.as_array_mut() {
-            Some(list) if list.iter().any(|f| f == finalizer) => {}
-            Some(list) => list.push(finalizer.into()),
-            None => *list = json!([finalizer]),
-        }
-    }
-}
 
 /// A collection of the store.
 #[derive(Clone, Copy)]
@@ -124,11 +85,16 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
     }
     drop(sender);
 
+    let Some(mut changes) = registry.aggregated.take_changes() else {
+        return;
+    };
     let mut collector = Collector {
         registry,
         index: Index::default(),
         queue: Queue::default(),
         unlisted: followers.len(),
+        active: FuturesUnordered::new(),
+        waiting: HashMap::new(),
     };
     while !shutdown.is_cancelled() {
         // Updates come first, so that checks see a recent index, and many changes of one object cause one
@@ -138,18 +104,27 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
                 collector.update(update);
             }
         }
-        if let Some(id) = collector.queue.pop(Instant::now()) {
-            collector.check(&id).await;
-            // A check that writes nothing does not yield.
-            tokio::task::consume_budget().await;
-            continue;
+        for _ in 0..changes.len() {
+            if let Ok(change) = changes.try_recv() {
+                collector.update_aggregated(change);
+            }
+        }
+        let next = collector.queue.pop(Instant::now());
+        let has_work = next.is_some();
+        if let Some(id) = next {
+            collector.check(id);
         }
 
         tokio::select! {
+            biased;
+            // An operation may hold the lock of its object, so all of them are polled between checks.
+            Some(done) = collector.active.next() => collector.complete(done),
+            () = tokio::task::consume_budget(), if has_work => {}
             update = updates.recv() => match update {
                 Some(update) => collector.update(update),
                 None => return,
             },
+            Some(change) = changes.recv() => collector.update_aggregated(change),
             () = svcnet_runtime::if_any(collector.queue.next_retry().map(sleep_until)) => {}
             () = shutdown.cancelled() => {}
         }
@@ -188,51 +163,119 @@ struct Collector {
     /// Number of collections that are not listed yet. Nothing is checked before, because the index would lack
     /// dependents.
     unlisted: usize,
+    active: FuturesUnordered<BoxFuture<'static, Done>>,
+    /// For each resource with an operation in flight, the objects that wait for it.
+    waiting: HashMap<String, Queue>,
+}
+
+/// The result of an operation.
+struct Done {
+    /// The key in [`Collector::waiting`].
+    resource: String,
+    id: Id,
+    result: Result<(), ApiError>,
 }
 
 impl Collector {
     fn update(&mut self, update: Update) {
+        let registry = &self.registry;
         let touched = match update {
             Update::All(source, entries) => {
-                let (registry, collection) = (&self.registry, source.collection(&self.registry));
+                let collection = source.collection(registry);
                 let objects = entries.iter().filter_map(|(path, entry)| {
-                    Some((source.kind(registry, path)?, Meta::parse(&entry.value)?))
+                    let kind = source.kind(registry, path)?;
+                    Some((Resource::Stored(kind), Meta::parse(&entry.value)?))
                 });
-                self.index
-                    .replace(|kind| registry.collection(kind) == collection, objects);
+                self.index.replace(
+                    |resource| matches!(resource, Resource::Stored(kind) if registry.collection(kind) == collection),
+                    objects,
+                );
                 self.unlisted = self.unlisted.saturating_sub(1);
                 if self.unlisted > 0 {
                     return;
                 }
                 self.index.ids()
             }
-            Update::Change(source, event) => match source.kind(&self.registry, &event.path) {
-                Some(kind) => self.index.change(kind, &event),
-                None => return,
-            },
+            Update::Change(source, event) => {
+                let (Some(kind), Some(meta)) =
+                    (source.kind(registry, &event.path), Meta::parse(&event.value))
+                else {
+                    return;
+                };
+                self.index.change(Resource::Stored(kind), &meta, event.deleted)
+            }
         };
+        self.enqueue(touched);
+    }
 
+    fn update_aggregated(&mut self, change: Change) {
+        let touched = match change {
+            Change::Listed(kind) => {
+                let name = kind.resource();
+                let objects = self.registry.aggregated.all(&kind).into_iter();
+                self.index.replace(
+                    |resource| matches!(resource, Resource::Aggregated(other) if other.resource() == name),
+                    objects.map(|meta| (Resource::Aggregated(kind.clone()), meta)),
+                );
+                self.index.ids()
+            }
+            Change::Object {
+                kind,
+                meta,
+                is_deleted,
+            } => self.index.change(Resource::Aggregated(kind), &meta, is_deleted),
+            Change::Loaded => self.index.ids(),
+        };
+        self.enqueue(touched);
+    }
+
+    fn enqueue(&mut self, ids: Vec<Id>) {
         if self.unlisted == 0 {
-            touched.into_iter().for_each(|id| self.queue.push(id));
+            ids.into_iter().for_each(|id| self.queue.push(id));
         }
     }
 
-    fn meta(&self, id: &Id) -> Option<Meta> {
-        let entry = self.registry.get(id.kind, &id.key.namespace, &id.key.name)?;
-        Meta::parse(&entry.value)
+    /// Starts the operation that an object needs, or lets the object wait for the one in flight.
+    fn check(&mut self, id: Id) {
+        let Some(plan) = plan::plan(&self.registry, &self.index, &id) else {
+            return self.report(&id, Ok(()));
+        };
+        // The backend of an owner must not delay the resource of its dependents.
+        let resource = match plan.missing.first() {
+            Some(owner) => format!("{} of {}", id.resource.name(), owner.kind.resource()),
+            None => id.resource.name(),
+        };
+        if let Some(waiting) = self.waiting.get_mut(&resource) {
+            return waiting.push(id);
+        }
+
+        self.waiting.insert(resource.clone(), Queue::default());
+        let registry = self.registry.clone();
+        self.active.push(Box::pin(async move {
+            let result = apply::apply(&registry, &id, &plan).await;
+            Done { resource, id, result }
+        }));
     }
 
-    /// Performs the pending actions for an object, and schedules a retry if they fail.
-    async fn check(&mut self, id: &Id) {
-        let done = match self.meta(id) {
-            None => Ok(()),
-            Some(meta) if meta.is_held_by(ORPHAN) => self.orphan(id, &meta).await,
-            Some(meta) if meta.is_held_by(FOREGROUND) => self.foreground(id, &meta).await,
-            Some(meta) => self.dependent(id, &meta).await,
-        };
+    /// Records the result of an operation, and starts the next one of its resource.
+    fn complete(&mut self, done: Done) {
+        self.report(&done.id, done.result);
 
-        let (kind, namespace, name) = (id.kind.kind, &id.key.namespace, &id.key.name);
-        match done {
+        let mut waiting = self.waiting.remove(&done.resource).unwrap_or_default();
+        while let Some(id) = waiting.pop(Instant::now()) {
+            self.check(id);
+            if let Some(empty) = self.waiting.get_mut(&done.resource) {
+                *empty = waiting;
+                return;
+            }
+        }
+    }
+
+    /// Schedules a retry after a failure.
+    fn report(&mut self, id: &Id, result: Result<(), ApiError>) {
+        let kind = id.resource.kind();
+        let ObjectKey { namespace, name } = &id.key;
+        match result {
             // A conflict means that the object has changed, which queues it again.
             Err(error) if !matches!(error.reason, Reason::NotFound | Reason::Conflict) => {
                 if self.queue.retry(id, Instant::now()) {
@@ -253,122 +296,5 @@ impl Collector {
                 }
             }
         }
-    }
-
-    /// Deletes an object whose owners are all gone or being deleted, or removes the references to those that
-    /// are.
-    async fn dependent(&self, id: &Id, meta: &Meta) -> Result<(), ApiError> {
-        if meta.owners.is_empty() || meta.terminating {
-            return Ok(());
-        }
-        let owners = meta.owners.iter().map(|owner| {
-            let state = index::owner(&self.registry, id, owner);
-            (owner.uid.as_str(), state)
-        });
-        let (present, leaving): (Vec<_>, Vec<_>) = owners.partition(|(_, state)| *state == Owner::Present);
-        if leaving.is_empty() {
-            return Ok(());
-        }
-        if !present.is_empty() {
-            let is_gone = |uid: &str| leaving.iter().any(|(gone, _)| *gone == uid);
-            return self.remove_references(id, is_gone).await;
-        }
-
-        let foreground = leaving.iter().any(|(_, state)| *state == Owner::Terminating)
-            && self.index.dependents(&meta.uid).next().is_some();
-        let options = DeleteOptions {
-            propagation: if foreground {
-                Propagation::Foreground
-            } else {
-                Propagation::Background
-            },
-            uid: meta.uid.clone(),
-            // The object may have been orphaned or adopted since it was read.
-            revision: meta.revision.clone(),
-            ..DeleteOptions::default()
-        };
-        tracing::debug!(
-            object.kind = id.kind.kind,
-            object.ns = id.key.namespace,
-            object.name = id.key.name,
-            "deleting a dependent object"
-        );
-        let deleted = self.registry.delete(self.request(id, "delete"), &options).await;
-        deleted.map(|_| ())
-    }
-
-    /// Releases an owner in foreground deletion once no dependent blocks it. The index has queued the
-    /// dependents themselves.
-    async fn foreground(&self, id: &Id, meta: &Meta) -> Result<(), ApiError> {
-        let waiting = self.index.waiting_for(&meta.uid);
-        let is_blocked = self
-            .index
-            .dependents(&meta.uid)
-            .filter_map(|id| self.meta(id))
-            .any(|dependent| {
-                dependent.blocked_owners().any(|uid| uid == meta.uid)
-                    && !waiting.contains(dependent.uid.as_str())
-            });
-        if is_blocked {
-            return Ok(());
-        }
-        self.remove_finalizer(id, FOREGROUND).await
-    }
-
-    /// Removes all references to an owner, and then releases the owner.
-    async fn orphan(&self, id: &Id, meta: &Meta) -> Result<(), ApiError> {
-        let mut failure = None;
-        for dependent in self.index.dependents(&meta.uid) {
-            let removed = self.remove_references(dependent, |uid| uid == meta.uid).await;
-            failure = failure.or(removed.err().filter(|error| error.reason != Reason::NotFound));
-        }
-
-        match failure {
-            Some(error) => Err(error),
-            None => self.remove_finalizer(id, ORPHAN).await,
-        }
-    }
-
-    async fn remove_references(&self, id: &Id, is_gone: impl Fn(&str) -> bool) -> Result<(), ApiError> {
-        let change = |old: &Value| {
-            let mut new = old.clone();
-            if let Some(owners) = new["metadata"]["ownerReferences"].as_array_mut() {
-                owners.retain(|o| !o.get("uid").and_then(Value::as_str).is_some_and(&is_gone));
-                if owners.is_empty() {
-                    object::metadata(&mut new).remove("ownerReferences");
-                }
-            }
-            Ok(new)
-        };
-        self.patch(id, change).await
-    }
-
-    async fn remove_finalizer(&self, id: &Id, finalizer: &str) -> Result<(), ApiError> {
-        let change = |old: &Value| {
-            let mut new = old.clone();
-            if let Some(list) = new["metadata"]["finalizers"].as_array_mut() {
-                list.retain(|f| f != finalizer);
-            }
-            Ok(new)
-        };
-        self.patch(id, change).await
-    }
-
-    async fn patch(
-        &self,
-        id: &Id,
-        change: impl Fn(&Value) -> Result<Value, ApiError>,
-    ) -> Result<(), ApiError> {
-        let patched = self.registry.modify(self.request(id, "patch"), change).await;
-        patched.map(|_| ())
-    }
-
-    fn request(&self, id: &Id, verb: &'static str) -> WriteRequest {
-        // The storage version of a custom kind may have changed since the object was indexed.
-        let custom = id
-            .kind
-            .defined
-            .and_then(|_| self.registry.catalog.last_stored(&id.kind.resource()));
-        WriteRequest::internal(verb, custom.unwrap_or(id.kind), &id.key.namespace, &id.key.name)
     }
 }

@@ -68,12 +68,13 @@ mod tests {
     use svcnet_api::registry::by_kind;
     use svcnet_api::types::ObjectKey;
 
+    use super::super::index::Resource;
     use super::*;
 
     #[test]
     fn a_failing_object_backs_off_with_one_deadline() {
         let id = Id {
-            kind: by_kind("v1", "ConfigMap").unwrap(),
+            resource: Resource::Stored(by_kind("v1", "ConfigMap").unwrap()),
             key: ObjectKey::new("default", "a"),
         };
         let (mut queue, now) = (Queue::default(), Instant::now());

@@ -97,6 +97,14 @@ fn corrected_status(registry: &Registry, quota: &Value) -> Option<Value> {
         used.extend(registry.quotas.index.used(registry, quota, kind, now));
     }
 
+    for (name, _) in quota["spec"].entries("hard") {
+        if let Some(resource) = name.strip_prefix("count/")
+            && let Some(count) = registry.aggregated.count(resource, meta_text(quota, "namespace"))
+        {
+            used.insert(name.clone(), Total::of(&count.to_string()));
+        }
+    }
+
     let (spec, status) = (&quota["spec"], &quota["status"]);
     let mut is_correct = status.entries("used").count() == spec.entries("hard").count()
         && status.entries("hard").count() == spec.entries("hard").count();

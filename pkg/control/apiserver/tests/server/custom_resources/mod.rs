@@ -1,5 +1,7 @@
 //! Custom resources: the verbs, subresources and schemas. Submodules cover versions and the lifecycle.
 
+mod extension;
+mod garbage;
 mod lifecycle;
 mod versions;
 
@@ -295,6 +297,8 @@ async fn viewers_read_custom_resources() {
     assert_eq!(Actor::user(&server, "alice").get(WIDGETS).await, 403);
 
     let reviews = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
-    let (_, review) = viewer.post(reviews, &json!({"spec": {"namespace": "default"}})).await;
+    let (_, review) = viewer
+        .post(reviews, &json!({"spec": {"namespace": "default"}}))
+        .await;
     assert!(review["status"].to_string().contains("widgets/scale"), "{review}");
 }

@@ -1,0 +1,317 @@
+//! Lists and watches the metadata of the objects that extension API servers store.
+//!
+//! As in kube-controller-manager, this covers the resources with the verbs `list`, `watch` and `delete`, which
+//! leaves out metrics. While a backend is unavailable, its objects stay as they were last seen.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use http::header::{ACCEPT, CONTENT_TYPE};
+use http::{Method, Request};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+use svcnet_api::{ApiError, Fields as _, Reason};
+use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::task::spawn;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::changes::next_change;
+use super::remote::{Remote, set_identity};
+use super::resource::Resource;
+use super::{Aggregator, RETRY, local};
+use crate::auth::User;
+use crate::object::meta_text;
+use crate::registry::Registry;
+use crate::registry::garbage_collector::{AggregatedKind, Backend, Meta};
+
+/// How long a start waits for the first lists. kube-controller-manager waits as long for its caches.
+const LOADING_TIMEOUT: Duration = Duration::from_secs(30);
+/// The delay after a change of an APIService, in which it is loaded and probed.
+const CHANGE_DELAY: Duration = Duration::from_millis(250);
+/// How often the resources that the probes have found are compared with the watched ones.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(300);
+/// Objects in one page of a list.
+const PAGE: usize = 500;
+/// Limit on a response, or on one event of a watch.
+const DOCUMENT_BYTES_MAX: usize = 64 << 20;
+
+const JSON: &str = "application/json";
+const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
+const METADATA_LIST: &str =
+    "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
+
+/// One watched resource.
+#[derive(Clone)]
+struct Watched {
+    remote: Arc<Remote>,
+    kind: Arc<AggregatedKind>,
+}
+
+/// Runs a watch for each aggregated resource until shutdown.
+pub(crate) async fn run(registry: Arc<Registry>, aggregator: Arc<Aggregator>, shutdown: CancellationToken) {
+    let deadline = Instant::now() + LOADING_TIMEOUT;
+    let mut running: BTreeMap<String, (Watched, JoinHandle<Option<()>>)> = BTreeMap::new();
+    let supervising = async {
+        loop {
+            let changed = next_change(&registry, &[local::api_services()]);
+            let remotes = aggregator.remotes();
+            let is_probed = remotes
+                .iter()
+                .map(|remote| remote.observed())
+                .all(|it| it.is_current || !it.is_available);
+
+            let mut desired = desired(&aggregator);
+            for (resource, (watched, task)) in std::mem::take(&mut running) {
+                if desired
+                    .get(&resource)
+                    .is_some_and(|new| Arc::ptr_eq(&new.remote, &watched.remote))
+                {
+                    desired.remove(&resource);
+                    running.insert(resource, (watched, task));
+                } else {
+                    task.abort();
+                    _ = task.await;
+                    registry.aggregated.remove(&watched.kind).await;
+                }
+            }
+            for (resource, watched) in desired {
+                let following = watched.clone().follow(registry.clone());
+                let task = spawn(shutdown.clone().run_until_cancelled_owned(following));
+                running.insert(resource, (watched, task));
+            }
+
+            if registry.aggregated.is_loading() {
+                let is_listed = running
+                    .values()
+                    .all(|(it, _)| registry.aggregated.is_listed(&it.kind));
+                if !(is_probed && is_listed) && Instant::now() < deadline {
+                    sleep(CHANGE_DELAY).await;
+                    continue;
+                }
+                registry.aggregated.finish_loading().await;
+            }
+
+            if remotes.is_empty() {
+                changed.await;
+            } else {
+                _ = timeout(DISCOVERY_INTERVAL, changed).await;
+            }
+            sleep(CHANGE_DELAY).await;
+        }
+    };
+    shutdown.run_until_cancelled(supervising).await;
+}
+
+/// The resources to watch by `PLURAL.GROUP`, each in the most preferred version that has it.
+fn desired(aggregator: &Aggregator) -> BTreeMap<String, Watched> {
+    let mut desired = BTreeMap::new();
+    for api in aggregator.apis(&[]) {
+        let Some(remote) = aggregator.remote(&api.group, &api.version) else {
+            continue;
+        };
+        for resource in remote.observed().resources.iter().filter(|it| is_collectable(it)) {
+            let kind = Arc::new(AggregatedKind {
+                group: api.group.clone(),
+                version: api.version.clone(),
+                plural: resource.name.clone(),
+                kind: resource.kind.clone(),
+                namespaced: resource.namespaced,
+                backend: remote.clone(),
+            });
+            let remote = remote.clone();
+            desired.entry(kind.resource()).or_insert(Watched { remote, kind });
+        }
+    }
+    desired
+}
+
+fn is_collectable(resource: &Resource) -> bool {
+    let mut needed = ["delete", "list", "watch"].into_iter();
+    !resource.name.contains('/') && needed.all(|verb| resource.verbs.iter().any(|own| own == verb))
+}
+
+impl Watched {
+    async fn follow(self, registry: Arc<Registry>) {
+        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+        let message = format!(
+            "cannot watch {} for garbage collection, retrying",
+            self.kind.resource()
+        );
+        loop {
+            let mut reached = self.list(&registry).await.map(Some);
+            while let Ok(Some(revision)) = reached {
+                reached = self.watch(&registry, revision).await;
+                if matches!(reached, Ok(Some(_))) {
+                    backoff.reset();
+                    // Bounds the requests to a backend that closes each watch at once.
+                    sleep(RETRY.0).await;
+                }
+            }
+
+            let delay = match reached {
+                Ok(_) => backoff.next_delay(),
+                Err(error) => backoff.failed(&message, &error.message),
+            };
+            sleep(delay).await;
+        }
+    }
+
+    fn path(&self) -> String {
+        format!("/{}/{}", self.remote.api.path(), self.kind.plural)
+    }
+
+    /// Replaces the known objects, and returns the revision of the list.
+    async fn list(&self, registry: &Registry) -> Result<String, ApiError> {
+        let mut objects = Vec::new();
+        let mut path = format!("{}?limit={PAGE}", self.path());
+        loop {
+            let request = Request::get(&path)
+                .header(ACCEPT, METADATA_LIST)
+                .body(Body::empty());
+            let page = exchange(&self.remote, registry, request.map_err(ApiError::internal)?).await?;
+            objects.extend(page.list("items").iter().filter_map(Meta::of));
+
+            let token = meta_text(&page, "continue");
+            if token.is_empty() {
+                registry.aggregated.replace(&self.kind, objects).await;
+                return Ok(meta_text(&page, "resourceVersion").to_string());
+            }
+            let token = utf8_percent_encode(token, NON_ALPHANUMERIC);
+            path = format!("{}?limit={PAGE}&continue={token}", self.path());
+        }
+    }
+
+    /// Applies changes until the backend closes the watch. Returns the revision to continue from, or `None` if
+    /// that has expired.
+    async fn watch(&self, registry: &Registry, mut revision: String) -> Result<Option<String>, ApiError> {
+        let path = format!(
+            "{}?watch=true&allowWatchBookmarks=true&timeoutSeconds={}&resourceVersion={}",
+            self.path(),
+            WATCH_TIMEOUT.as_secs(),
+            utf8_percent_encode(&revision, NON_ALPHANUMERIC)
+        );
+        let request = Request::get(&path).header(ACCEPT, METADATA).body(Body::empty());
+        let opening = open(&self.remote, registry, request.map_err(ApiError::internal)?);
+        let body = timeout(REQUEST_TIMEOUT, opening)
+            .await
+            .map_err(|_| timed_out())??;
+
+        let mut chunks = body.into_data_stream();
+        let mut line = Vec::new();
+        while let Ok(Some(chunk)) = timeout(WATCH_TIMEOUT + REQUEST_TIMEOUT, chunks.next()).await {
+            let chunk = chunk.map_err(failed)?;
+            for part in chunk.split_inclusive(|byte| *byte == b'\n') {
+                line.extend_from_slice(part);
+                if line.len() > DOCUMENT_BYTES_MAX {
+                    return Err(failed("an event of the watch is too large"));
+                }
+                if !line.ends_with(b"\n") {
+                    continue;
+                }
+
+                let event: Value = serde_json::from_slice(&std::mem::take(&mut line)).map_err(failed)?;
+                let object = &event["object"];
+                match (event.text("type"), Meta::of(object)) {
+                    ("ERROR", _) if object["code"] == 410 => return Ok(None),
+                    ("ERROR", _) => return Err(failed(object.text("message"))),
+                    ("ADDED" | "MODIFIED", Some(meta)) => {
+                        registry.aggregated.change(&self.kind, meta, false).await
+                    }
+                    ("DELETED", Some(meta)) => registry.aggregated.change(&self.kind, meta, true).await,
+                    _ => {}
+                }
+                revision = meta_text(object, "resourceVersion").to_string();
+            }
+        }
+        Ok(Some(revision))
+    }
+}
+
+impl Backend for Remote {
+    fn request<'a>(
+        &'a self,
+        registry: &'a Registry,
+        method: Method,
+        path: &'a str,
+        body: Option<Value>,
+    ) -> BoxFuture<'a, Result<Value, ApiError>> {
+        let media = if method == Method::PATCH {
+            "application/merge-patch+json"
+        } else {
+            JSON
+        };
+        let request = Request::builder().method(method).uri(path);
+        let request = request.header(ACCEPT, JSON).header(CONTENT_TYPE, media);
+        let request = request.body(body.map_or_else(Body::empty, |body| body.to_string().into()));
+        Box::pin(async move { exchange(self, registry, request.map_err(ApiError::internal)?).await })
+    }
+}
+
+/// Sends a request whose response is a JSON object.
+async fn exchange(remote: &Remote, registry: &Registry, request: Request<Body>) -> Result<Value, ApiError> {
+    let exchanging = async { document(open(remote, registry, request).await?).await };
+    timeout(REQUEST_TIMEOUT, exchanging)
+        .await
+        .map_err(|_| timed_out())?
+}
+
+/// Sends a request as this server, and returns the body of a successful response.
+async fn open(remote: &Remote, registry: &Registry, mut request: Request<Body>) -> Result<Body, ApiError> {
+    if !remote.observed().is_available {
+        return Err(failed(format!(
+            "the APIService {} is unavailable",
+            remote.api.name()
+        )));
+    }
+    let user = User::apiserver();
+    set_identity(
+        request.headers_mut(),
+        &json!({"username": user.name, "groups": user.groups}),
+    )?;
+
+    let response = remote.send(registry, request).await.map_err(failed)?;
+    let code = response.status();
+    let body = Body::new(response.into_body());
+    if code.is_success() {
+        return Ok(body);
+    }
+
+    // Only a Status says that an object is gone. Any other 404 may come from a backend that is starting.
+    let status = document(body).await.unwrap_or_default();
+    let reason = match status.text("reason") {
+        "NotFound" => Reason::NotFound,
+        "Conflict" => Reason::Conflict,
+        _ => Reason::ServiceUnavailable,
+    };
+    let message = format!(
+        "{} responded with {code}: {}",
+        remote.api.name(),
+        status.text("message")
+    );
+    Err(ApiError::new(reason, message))
+}
+
+async fn document(body: Body) -> Result<Value, ApiError> {
+    let bytes = to_bytes(body, DOCUMENT_BYTES_MAX).await.map_err(failed)?;
+    let document: Value = serde_json::from_slice(&bytes).map_err(failed)?;
+    if !document["metadata"].is_object() && document["kind"] != "Status" {
+        return Err(failed("the response is not an API object"));
+    }
+    Ok(document)
+}
+
+fn failed(why: impl ToString) -> ApiError {
+    ApiError::new(Reason::ServiceUnavailable, why.to_string())
+}
+
+fn timed_out() -> ApiError {
+    failed(format!("no response within {} s", REQUEST_TIMEOUT.as_secs()))
+}

@@ -1,0 +1,172 @@
+//! Decides what the garbage collector does with one object.
+
+use std::sync::Arc;
+
+use svcnet_api::types::ObjectKey;
+
+use super::aggregated::AggregatedKind;
+use super::index::{Id, Index, Resource};
+use super::meta::{FOREGROUND, Meta, ORPHAN, Reference};
+use crate::registry::Registry;
+
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) operation: Operation,
+    /// The operation applies only once their backends have confirmed that these owners are gone.
+    pub(super) missing: Vec<MissingOwner>,
+}
+
+#[derive(Debug)]
+pub(super) enum Operation {
+    /// Deletes the object, unless it was orphaned or adopted since it had this revision.
+    Delete {
+        uid: String,
+        revision: String,
+        in_foreground: bool,
+    },
+    /// Removes the references to the owners with these uids.
+    RemoveOwners(Vec<String>),
+    RemoveFinalizer(&'static str),
+}
+
+/// An aggregated owner that its watch has not reported, possibly because the watch is behind.
+#[derive(Debug)]
+pub(super) struct MissingOwner {
+    pub(super) kind: Arc<AggregatedKind>,
+    pub(super) key: ObjectKey,
+    pub(super) uid: String,
+}
+
+#[derive(Debug)]
+enum Owner {
+    Present,
+    /// The owner is in foreground deletion, waiting for its dependents.
+    Terminating,
+    Gone,
+    Missing(MissingOwner),
+}
+
+/// Returns `None` if the object needs nothing.
+pub(super) fn plan(registry: &Registry, index: &Index, id: &Id) -> Option<Plan> {
+    let meta = read(registry, id)?;
+    let owners = meta.owners.iter().map(|owner| &owner.uid);
+    let orphaning: Vec<String> = owners.filter(|uid| index.is_orphaning(uid)).cloned().collect();
+
+    let operation = if !orphaning.is_empty() {
+        Operation::RemoveOwners(orphaning)
+    } else if meta.is_held_by(ORPHAN) {
+        // A dependent that is found only after the owner's removal would be deleted.
+        if registry.aggregated.is_loading() || has_dependents(registry, index, &meta.uid) {
+            return None;
+        }
+        Operation::RemoveFinalizer(ORPHAN)
+    } else if meta.is_held_by(FOREGROUND) {
+        if is_blocked(registry, index, &meta.uid) {
+            return None;
+        }
+        Operation::RemoveFinalizer(FOREGROUND)
+    } else {
+        return plan_dependent(registry, index, meta);
+    };
+    Some(Plan {
+        operation,
+        missing: Vec::new(),
+    })
+}
+
+/// Deletes an object whose owners are all gone or being deleted, or removes the references to those that are.
+fn plan_dependent(registry: &Registry, index: &Index, meta: Meta) -> Option<Plan> {
+    if meta.terminating {
+        return None;
+    }
+
+    let mut leaving = Vec::new();
+    let mut missing = Vec::new();
+    let mut is_awaited = false;
+    for reference in &meta.owners {
+        match owner(registry, &meta.key.namespace, reference) {
+            Owner::Present => continue,
+            Owner::Terminating => is_awaited = true,
+            Owner::Gone => {}
+            Owner::Missing(owner) => missing.push(owner),
+        }
+        leaving.push(reference.uid.clone());
+    }
+    if leaving.is_empty() {
+        return None;
+    }
+
+    let operation = if leaving.len() < meta.owners.len() {
+        Operation::RemoveOwners(leaving)
+    } else {
+        let in_foreground = is_awaited && index.dependents(&meta.uid).next().is_some();
+        Operation::Delete {
+            uid: meta.uid,
+            revision: meta.revision,
+            in_foreground,
+        }
+    };
+    Some(Plan { operation, missing })
+}
+
+fn has_dependents(registry: &Registry, index: &Index, uid: &str) -> bool {
+    let mut dependents = index.dependents(uid).filter_map(|id| read(registry, id));
+    dependents.any(|dependent| dependent.owners.iter().any(|owner| owner.uid == uid))
+}
+
+/// Whether a dependent blocks the foreground deletion of an owner, without waiting for that owner itself.
+fn is_blocked(registry: &Registry, index: &Index, uid: &str) -> bool {
+    let waiting = index.waiting_for(uid);
+    let mut dependents = index.dependents(uid).filter_map(|id| read(registry, id));
+    dependents.any(|dependent| {
+        dependent.blocked_owners().any(|owner| owner == uid) && !waiting.contains(dependent.uid.as_str())
+    })
+}
+
+fn read(registry: &Registry, id: &Id) -> Option<Meta> {
+    match &id.resource {
+        Resource::Stored(kind) => Meta::parse(&registry.get(kind, &id.key.namespace, &id.key.name)?.value),
+        Resource::Aggregated(kind) => registry.aggregated.get(kind, &id.key),
+    }
+}
+
+/// The state of an owner. Owners of unknown kinds, or in a namespace where they cannot be, count as present.
+fn owner(registry: &Registry, namespace: &str, reference: &Reference) -> Owner {
+    let group = reference
+        .api_version
+        .split_once('/')
+        .map_or("", |(group, _)| group);
+    let stored = registry
+        .catalog
+        .owner_kind(&reference.api_version, &reference.kind);
+    let stored = stored.map(|kind| (kind.namespaced, Resource::Stored(kind)));
+    let aggregated = registry.aggregated.kind(group, &reference.kind);
+    let aggregated = aggregated.map(|kind| (kind.namespaced, Resource::Aggregated(kind)));
+
+    // A definition and an extension API server may serve different versions of one kind.
+    let mut state = Owner::Present;
+    for (is_namespaced, resource) in stored.into_iter().chain(aggregated) {
+        if is_namespaced && namespace.is_empty() {
+            return Owner::Present;
+        }
+        let key = ObjectKey::new(if is_namespaced { namespace } else { "" }, &reference.name);
+        let id = Id { resource, key };
+
+        if let Some(found) = read(registry, &id).filter(|found| found.uid == reference.uid) {
+            return if found.is_held_by(FOREGROUND) {
+                Owner::Terminating
+            } else {
+                Owner::Present
+            };
+        }
+        state = match id.resource {
+            Resource::Stored(_) => Owner::Gone,
+            Resource::Aggregated(kind) => Owner::Missing(MissingOwner {
+                kind,
+                key: id.key,
+                uid: reference.uid.clone(),
+            }),
+        };
+    }
+    state
+}
