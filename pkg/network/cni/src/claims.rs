@@ -4,7 +4,7 @@
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kube::api::{DeleteParams, GetParams, Preconditions};
 use kube::core::Request;
@@ -13,6 +13,8 @@ use svcnet_api::wellknown::CLAIMS_DIR;
 use svcnet_runtime::WholeObject;
 
 const VOLUMES: &str = "/api/v1/persistentvolumes";
+/// The root of a lab node's file system, below its data directory.
+const LAB_ROOT: &str = "node-files";
 /// The mode that a kubelet gives a new directory (`hostPath` with `DirectoryOrCreate`).
 const MODE_NEW: u32 = 0o755;
 /// A world-writable mode, because containers may run as any user.
@@ -31,7 +33,7 @@ pub(crate) fn open_new(dir: &Path) {
     }
 }
 
-fn directories(dir: &Path) -> Vec<std::path::PathBuf> {
+fn directories(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let directories = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
     directories.map(|entry| entry.path()).collect()
@@ -49,11 +51,21 @@ fn can_delete(volume: &WholeObject, node: &str, path: &Path) -> bool {
         && volume.path.is_some_and(|own| Path::new(&own) == path)
 }
 
+/// Where this host keeps the directories that volumes name below `CLAIMS_DIR`.
+fn location(data_dir: &Path) -> PathBuf {
+    let lab_root = data_dir.join(LAB_ROOT);
+    if lab_root.is_dir() {
+        lab_root.join(CLAIMS_DIR.trim_start_matches('/'))
+    } else {
+        PathBuf::from(CLAIMS_DIR)
+    }
+}
+
 /// Deletes the directories whose claims were deleted, and then their volumes.
-pub(crate) async fn delete_released(client: kube::Client, node: String) {
-    for path in directories(Path::new(CLAIMS_DIR)) {
-        let name = path.file_name().and_then(|name| name.to_str());
-        let Some((name, _)) = name.unwrap_or_default().split_once('_') else {
+pub(crate) async fn delete_released(client: kube::Client, node: String, data_dir: PathBuf) {
+    for path in directories(&location(&data_dir)) {
+        let directory = path.file_name().unwrap_or_default();
+        let Some((name, _)) = directory.to_str().unwrap_or_default().split_once('_') else {
             continue;
         };
         let Ok(request) = Request::new(VOLUMES).get(name, &GetParams::default()) else {
@@ -62,7 +74,7 @@ pub(crate) async fn delete_released(client: kube::Client, node: String) {
         let Ok(volume) = client.request::<WholeObject>(request).await else {
             continue;
         };
-        if !can_delete(&volume, &node, &path) {
+        if !can_delete(&volume, &node, &Path::new(CLAIMS_DIR).join(directory)) {
             continue;
         }
 
@@ -123,6 +135,18 @@ mod tests {
             (opened, 0o700, 0o755)
         );
         open_new(&dir.path().join("missing"));
+    }
+
+    #[test]
+    fn a_lab_node_has_its_own_directories() {
+        let data = tempfile::tempdir().unwrap();
+        assert_eq!(location(data.path()), Path::new(CLAIMS_DIR));
+
+        fs::create_dir(data.path().join(LAB_ROOT)).unwrap();
+        assert_eq!(
+            location(data.path()),
+            data.path().join("node-files/var/lib/svcnet-volumes")
+        );
     }
 
     #[test]

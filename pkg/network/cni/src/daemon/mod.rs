@@ -195,7 +195,9 @@ impl CniDaemon {
             repairs.check_all();
         }
         let node = self.maintainer.node_name.clone();
-        svcnet_runtime::task::spawn(claims::delete_released(self.server.client.clone(), node));
+        let client = self.server.client.clone();
+        let data_dir = self.maintainer.data_dir.clone();
+        svcnet_runtime::task::spawn(claims::delete_released(client, node, data_dir));
     }
 
     /// Reports the attached containers to the policy role and to the API.
