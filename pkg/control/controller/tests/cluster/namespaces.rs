@@ -119,7 +119,11 @@ async fn define_notes(cluster: &Cluster) -> Value {
     });
     cluster.create(definition.clone()).await;
     eventually("notes are served", async || {
-        cluster.client.list_api_group_resources("example.com/v2").await.ok()
+        cluster
+            .client
+            .list_api_group_resources("example.com/v2")
+            .await
+            .ok()
     })
     .await;
     definition
@@ -162,24 +166,34 @@ async fn custom_resources_are_deleted_and_a_broken_conversion_holds_only_their_n
     let client = json!({"service": {"namespace": "default", "name": "missing"}});
     let webhook = json!({"clientConfig": client, "conversionReviewVersions": ["v1"]});
     let conversion = json!({"strategy": "Webhook", "webhook": webhook});
-    cluster.merge(&definition, json!({"spec": {"conversion": conversion}})).await;
+    cluster
+        .merge(&definition, json!({"spec": {"conversion": conversion}}))
+        .await;
 
     delete_namespace(&cluster, "empty").await;
     delete_namespace(&cluster, "used").await;
     becomes(true, async || cluster.reload(&empty).await.is_null()).await;
     let message = reported(&cluster, &used, "ContentDeletionFailed").await;
-    let expected = "Failed to delete all resource types, 1 remaining: notes.example.com: conversion webhook for";
-    assert!(message.starts_with(expected) && !message.contains("Status {"), "{message}");
+    let expected =
+        "Failed to delete all resource types, 1 remaining: notes.example.com: conversion webhook for";
+    assert!(
+        message.starts_with(expected) && !message.contains("Status {"),
+        "{message}"
+    );
     assert!(cluster.reload(&role).await.is_null(), "other kinds are deleted");
 
     let conversion = json!({"strategy": "None", "webhook": null});
-    cluster.merge(&definition, json!({"spec": {"conversion": conversion}})).await;
+    cluster
+        .merge(&definition, json!({"spec": {"conversion": conversion}}))
+        .await;
     assert_eq!(
         reported(&cluster, &used, "SomeResourcesRemain").await,
         "Some resources are remaining: notes.example.com has 1 resource instances"
     );
 
-    cluster.merge(&note, json!({"metadata": {"finalizers": null}})).await;
+    cluster
+        .merge(&note, json!({"metadata": {"finalizers": null}}))
+        .await;
     becomes(true, async || cluster.reload(&used).await.is_null()).await;
 }
 
@@ -195,14 +209,20 @@ async fn an_unavailable_api_holds_an_emptied_namespace() {
     });
     cluster.create(api_service.clone()).await;
     let namespace = create_namespace(&cluster, "shop").await;
-    let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "namespace": "shop"}});
+    let map =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "namespace": "shop"}});
     let map = cluster.create(map).await;
 
     delete_namespace(&cluster, "shop").await;
     let message = reported(&cluster, &namespace, "DiscoveryFailed").await;
-    assert!(message.contains("fish.example.com/v1: stale GroupVersion discovery"), "{message}");
+    assert!(
+        message.contains("fish.example.com/v1: stale GroupVersion discovery"),
+        "{message}"
+    );
     assert!(cluster.reload(&map).await.is_null());
 
-    cluster.merge(&api_service, json!({"spec": {"service": null}})).await;
+    cluster
+        .merge(&api_service, json!({"spec": {"service": null}}))
+        .await;
     becomes(true, async || cluster.reload(&namespace).await.is_null()).await;
 }
