@@ -133,10 +133,7 @@ impl NodeAuthorizer {
                 is_used(wanted.resource)
             }
             ("", "persistentvolumes", "") if verb == "get" => self.needs_volume(node, name),
-            ("", "persistentvolumes", "") if verb == "delete" => {
-                let volume = self.object("persistentvolumes", "", name);
-                volume.is_some_and(|volume| restriction::is_released_on(&volume, node))
-            }
+            ("", "persistentvolumes", "") if verb == "delete" && self.has_released(node, name) => true,
             ("", "serviceaccounts", "") if verb == "get" => is_used(wanted.resource),
             ("", "serviceaccounts", TOKEN) if verb == "create" => is_used(wanted.resource),
             (LEASES, "leases", "") => return decide_lease(node, wanted),
@@ -245,6 +242,11 @@ impl NodeAuthorizer {
                 claim.text("namespace"),
                 claim.text("name"),
             )
+    }
+
+    fn has_released(&self, node: &str, volume: &str) -> bool {
+        let volume = self.object("persistentvolumes", "", volume);
+        volume.is_some_and(|volume| restriction::is_released_on(&volume, node))
     }
 
     /// `resource` is the name of a collection.
