@@ -40,6 +40,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(300);
 /// Objects in one page of a list.
 const PAGE: usize = 500;
+/// Limit on the pages of a list, which bounds the memory if a backend never sends the last one.
+const PAGES_MAX: usize = 1000;
 /// Limit on a response, or on one event of a watch.
 const DOCUMENT_BYTES_MAX: usize = 64 << 20;
 
@@ -70,15 +72,21 @@ pub(crate) async fn run(registry: Arc<Registry>, aggregator: Arc<Aggregator>, sh
 
             let mut desired = desired(&aggregator);
             for (resource, (watched, task)) in std::mem::take(&mut running) {
-                if desired
-                    .get(&resource)
-                    .is_some_and(|new| Arc::ptr_eq(&new.remote, &watched.remote))
-                {
+                let is_kept = match desired.get(&resource) {
+                    Some(new) => new.is_same(&watched),
+                    None => is_undiscovered(&aggregator, &watched.kind),
+                };
+                if is_kept {
                     desired.remove(&resource);
                     running.insert(resource, (watched, task));
-                } else {
-                    task.abort();
-                    _ = task.await;
+                    continue;
+                }
+
+                task.abort();
+                _ = task.await;
+                // Otherwise the objects stay until the new list replaces them: a dependent that is unknown
+                // while its owner is deleted with the policy `Orphan` would be deleted later.
+                if !desired.contains_key(&resource) {
                     registry.aggregated.remove(&watched.kind).await;
                 }
             }
@@ -133,12 +141,24 @@ fn desired(aggregator: &Aggregator) -> BTreeMap<String, Watched> {
     desired
 }
 
+/// Whether the APIService of a kind exists, but has not said which resources it serves now.
+fn is_undiscovered(aggregator: &Aggregator, kind: &AggregatedKind) -> bool {
+    let remote = aggregator.remote(&kind.group, &kind.version);
+    remote.is_some_and(|remote| !remote.observed().is_current)
+}
+
 fn is_collectable(resource: &Resource) -> bool {
     let mut needed = ["delete", "list", "watch"].into_iter();
     !resource.name.contains('/') && needed.all(|verb| resource.verbs.iter().any(|own| own == verb))
 }
 
 impl Watched {
+    fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.remote, &other.remote)
+            && self.kind.kind == other.kind.kind
+            && self.kind.namespaced == other.kind.namespaced
+    }
+
     async fn follow(self, registry: Arc<Registry>) {
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         let message = format!(
@@ -172,11 +192,14 @@ impl Watched {
     async fn list(&self, registry: &Registry) -> Result<String, ApiError> {
         let mut objects = Vec::new();
         let mut path = format!("{}?limit={PAGE}", self.path());
-        loop {
+        for _ in 0..PAGES_MAX {
             let request = Request::get(&path)
                 .header(ACCEPT, METADATA_LIST)
                 .body(Body::empty());
             let page = exchange(&self.remote, registry, request.map_err(ApiError::internal)?).await?;
+            if page.get("items").is_none() {
+                return Err(failed("the response is not a list"));
+            }
             objects.extend(page.list("items").iter().filter_map(Meta::of));
 
             let token = meta_text(&page, "continue");
@@ -185,8 +208,13 @@ impl Watched {
                 return Ok(meta_text(&page, "resourceVersion").to_string());
             }
             let token = utf8_percent_encode(token, NON_ALPHANUMERIC);
-            path = format!("{}?limit={PAGE}&continue={token}", self.path());
+            let next = format!("{}?limit={PAGE}&continue={token}", self.path());
+            if next == path {
+                return Err(failed("the list repeats a page"));
+            }
+            path = next;
         }
+        Err(failed(format!("the list has more than {PAGES_MAX} pages")))
     }
 
     /// Applies changes until the backend closes the watch. Returns the revision to continue from, or `None` if
@@ -265,7 +293,7 @@ async fn exchange(remote: &Remote, registry: &Registry, request: Request<Body>) 
 
 /// Sends a request as this server, and returns the body of a successful response.
 async fn open(remote: &Remote, registry: &Registry, mut request: Request<Body>) -> Result<Body, ApiError> {
-    if !remote.observed().is_available {
+    if remote.retired.is_cancelled() || !remote.observed().is_available {
         return Err(failed(format!(
             "the APIService {} is unavailable",
             remote.api.name()

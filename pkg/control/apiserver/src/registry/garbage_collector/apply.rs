@@ -41,6 +41,10 @@ async fn exists(registry: &Registry, owner: &MissingOwner) -> Result<bool, ApiEr
         .request(registry, Method::GET, &path, None)
         .await
     {
+        Ok(object) if meta_text(&object, "uid").is_empty() => Err(ApiError::new(
+            Reason::ServiceUnavailable,
+            format!("the response for the owner {path} has no metadata.uid"),
+        )),
         Ok(object) => Ok(meta_text(&object, "uid") == owner.uid),
         Err(error) if error.reason == Reason::NotFound => Ok(false),
         Err(error) => Err(error),
@@ -88,6 +92,11 @@ async fn apply_aggregated(
     key: &ObjectKey,
     operation: &Operation,
 ) -> Result<(), ApiError> {
+    // The APIService may have changed since the object was queued.
+    let Some(kind) = registry.aggregated.kind(&kind.group, &kind.kind) else {
+        return Ok(());
+    };
+
     let path = kind.path(key);
     if let Operation::Delete {
         uid,

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use svcnet_api::registry::by_resource;
 use svcnet_api::types::ObjectKey;
 
 use super::aggregated::AggregatedKind;
 use super::index::{Id, Index, Resource};
 use super::meta::{FOREGROUND, Meta, ORPHAN, Reference};
+use crate::object;
 use crate::registry::Registry;
 
 #[derive(Debug)]
@@ -160,6 +162,10 @@ fn owner(registry: &Registry, namespace: &str, reference: &Reference) -> Owner {
             };
         }
         state = match id.resource {
+            // The definition may be deleted or overridden, and the backend may be down or not watchable.
+            Resource::Stored(kind) if kind.defined.is_some() && is_delegated(registry, reference) => {
+                Owner::Present
+            }
             Resource::Stored(_) => Owner::Gone,
             Resource::Aggregated(kind) => Owner::Missing(MissingOwner {
                 kind,
@@ -169,4 +175,16 @@ fn owner(registry: &Registry, namespace: &str, reference: &Reference) -> Owner {
         };
     }
     state
+}
+
+/// Whether an APIService delegates the group version of an owner to an extension API server.
+fn is_delegated(registry: &Registry, reference: &Reference) -> bool {
+    let Some((group, version)) = reference.api_version.split_once('/') else {
+        return false;
+    };
+    let kind = by_resource("apiregistration.k8s.io", "v1", "apiservices");
+    let Some(entry) = kind.and_then(|kind| registry.get(kind, "", &format!("{version}.{group}"))) else {
+        return false;
+    };
+    object::parse(&entry).is_ok_and(|api_service| !api_service["spec"]["service"].is_null())
 }

@@ -124,6 +124,7 @@ impl Storage {
                 body["metadata"]["uid"] = json!(format!("uid-{revision}"));
                 (201, self.store(body, "ADDED"))
             }
+            ("GET", "garbled", _) => (200, json!({"kind": "Status", "metadata": {}})),
             ("GET", _, Some(object)) => (200, object),
             (_, _, Some(object)) if is_outdated(&body, &object) => {
                 (409, json!({"kind": "Status", "reason": "Conflict"}))

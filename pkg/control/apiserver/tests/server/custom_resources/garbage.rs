@@ -1,9 +1,12 @@
 //! Garbage collection and quotas with custom and aggregated kinds, and with extensions that are broken.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
 use super::{WIDGETS, extension, merge, server_with_widgets};
 use crate::actor::create;
+use crate::aggregation::API_SERVICES;
 use crate::collect::until;
 use crate::harness::Running;
 use crate::webhooks::mock::Mock;
@@ -100,6 +103,94 @@ async fn every_policy_works_with_aggregated_resources() {
     extension::start(&server).await;
 
     check_policies(&server).await;
+}
+
+/// Checks that a dependent of the first widget stays, while one of the second is deleted. Each widget is given as
+/// its `apiVersion` and name.
+async fn check_unknown_owner(server: &Running, unknown: (&str, &str), absent: (&str, &str)) {
+    // The collector checks them in this order.
+    for (name, (api_version, owner)) in [("a", unknown), ("b", absent)] {
+        let reference = json!({"apiVersion": api_version, "kind": "Widget", "name": owner, "uid": name});
+        add(
+            server,
+            CONFIG_MAPS,
+            json!({"name": name, "ownerReferences": [reference]}),
+        )
+        .await;
+    }
+
+    until_gone(server, &format!("{CONFIG_MAPS}/b")).await;
+    assert_eq!(server.get(&format!("{CONFIG_MAPS}/a")).await.0, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_garbled_response_does_not_mean_that_an_owner_is_gone() {
+    let server = Running::start().await;
+    extension::start(&server).await;
+
+    check_unknown_owner(
+        &server,
+        ("example.com/v1", "garbled"),
+        ("example.com/v1", "absent"),
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_definition_says_nothing_about_the_owners_of_an_unavailable_backend() {
+    let server = server_with_widgets().await;
+    let api_service = json!({"metadata": {"name": "v2.example.com"}, "spec": {
+        "group": "example.com", "version": "v2", "groupPriorityMinimum": 2000, "versionPriority": 10,
+        "service": {"namespace": "default", "name": "missing", "port": 443}, "insecureSkipTLSVerify": true,
+    }});
+    create(&server, API_SERVICES, api_service).await;
+
+    check_unknown_owner(&server, ("example.com/v2", "owner"), ("example.com/v1", "owner")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dependents_are_orphaned_after_their_api_service_is_repaired() {
+    let server = Running::start().await;
+    extension::start(&server).await;
+    let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"count/widgets.example.com": "9"}}});
+    create(&server, QUOTAS, quota).await;
+    let reference = add(&server, CONFIG_MAPS, json!({"name": "owner"})).await;
+    add(
+        &server,
+        WIDGETS,
+        json!({"name": "dependent", "ownerReferences": [reference]}),
+    )
+    .await;
+    until_counted(&server, "1").await;
+
+    let api_service = format!("{API_SERVICES}/v1.example.com");
+    merge(
+        &server,
+        &api_service,
+        &json!({"spec": {"service": {"name": "missing"}}}),
+    )
+    .await;
+    until("the API is unavailable", async || {
+        server.get(WIDGETS).await.0 == 503
+    })
+    .await;
+    // Nothing shows that the watches have followed the change.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let owner = format!("{CONFIG_MAPS}/owner");
+    server.delete(&format!("{owner}?propagationPolicy=Orphan")).await;
+    merge(
+        &server,
+        &api_service,
+        &json!({"spec": {"service": {"name": "backend"}}}),
+    )
+    .await;
+
+    until_gone(&server, &owner).await;
+    let (code, kept) = server.get(&format!("{WIDGETS}/dependent")).await;
+    assert!(
+        code == 200 && kept["metadata"]["ownerReferences"].is_null(),
+        "{kept}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
