@@ -58,8 +58,10 @@ pub(super) fn plan(set: &StatefulSet, pod: &Meta, is_surplus: bool, claim: &Clai
             changes.push(json!({"$patch": "delete", "uid": owner.uid}));
         }
     }
-    if !is_present {
-        changes.extend(desired);
+    if !is_present && let Some(desired) = desired {
+        // The reference may be missing because the set is being deleted with the policy `Orphan`.
+        outcome.add(Operation::Confirm);
+        changes.push(desired);
     }
     if changes.is_empty() {
         return;
@@ -188,6 +190,23 @@ mod tests {
 
         let claim = cluster.get(Kind::PersistentVolumeClaim, CLAIM);
         assert_eq!(claim["metadata"]["ownerReferences"], json!([earlier]));
+    }
+
+    #[test]
+    fn an_orphaned_claim_is_not_adopted_while_the_watch_of_its_set_is_behind() {
+        let mut cluster = running("Retain", "Delete");
+        cluster.edit(Kind::PersistentVolumeClaim.resource(), CLAIM, |claim| {
+            claim["metadata"]["ownerReferences"] = json!([]);
+        });
+        cluster.delete(Kind::StatefulSet.resource(), "db");
+
+        cluster.deliver(1);
+        for _ in 0..10 {
+            cluster.step();
+        }
+
+        assert_eq!(owners(&cluster), "");
+        assert!(cluster.log.contains(&Operation::Confirm.to_string()));
     }
 
     #[test]
