@@ -36,6 +36,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The timeout of a request. Probes and measurements take seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(45);
 const BUFFER: usize = 64 << 10;
+/// No Node can have this name.
+const NO_NODE: &str = "-";
 
 /// Why a query to an agent failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -53,7 +55,8 @@ pub enum AskError {
          release"
     )]
     TooOld { node: String },
-    #[error("the agent of {node} reports: {why}")]
+    /// The agent or the API server has returned an error, which says nothing about the agent's health.
+    #[error("the query to the agent of {node} failed: {why}")]
     Failed { node: String, why: String },
 }
 
@@ -63,6 +66,25 @@ impl AskError {
             node: node.to_string(),
             why: why.to_string(),
         }
+    }
+
+    fn failed(node: &str, why: String) -> Self {
+        Self::Failed {
+            node: node.to_string(),
+            why,
+        }
+    }
+
+    /// Classifies an error response of the API server. `is_through_kubelet` is whether the agent has a Pod.
+    fn of_response(node: &str, status: StatusCode, body: &[u8], is_through_kubelet: bool) -> Self {
+        let refusal: Value = serde_json::from_slice(body).unwrap_or_default();
+        let why = refusal["message"].as_str().unwrap_or(status.as_str());
+
+        // Kubernetes reports a failed webhook as an InternalError, and an unreachable kubelet without a reason.
+        if is_through_kubelet && status.is_server_error() && refusal["reason"] != "InternalError" {
+            return Self::silent(node, why);
+        }
+        Self::failed(node, format!("the API server rejected it: {why}"))
     }
 }
 
@@ -116,6 +138,15 @@ impl Agents {
         parse(node, &self.ask(node, &Question { path, body }).await?)
     }
 
+    /// Whether the API server handles requests for agents within `limit`. If it does not, for example because
+    /// an admission webhook hangs, a query that has timed out says nothing about its agent.
+    pub async fn is_forwarding(&self, limit: Duration) -> bool {
+        match timeout(limit, self.open(NO_NODE)).await {
+            Err(_) | Ok(Err(AskError::Failed { .. })) => false,
+            Ok(_) => true,
+        }
+    }
+
     async fn ask(&self, node: &str, question: &Question<'_>) -> Result<Bytes, AskError> {
         // Try the API server first: the kubeconfig may belong to another cluster with a node of the same
         // name.
@@ -140,6 +171,7 @@ impl Agents {
             return Err(no_agent());
         }
         let pod = self.pod_on(node).await;
+        let is_through_kubelet = pod.is_some();
         let pod = pod.unwrap_or_else(|| format!("{AGENT_PREFIX}{node}"));
         let path = format!("/api/v1/namespaces/{NAMESPACE}/pods/{pod}/portforward?ports={POD_PORT}");
         let request = Request::get(path).body(Body::empty());
@@ -147,7 +179,7 @@ impl Agents {
         *request.headers_mut() = svcnet_websocket::request_headers(port_forward::PROTOCOL);
         let response = self.client.send(request).await;
         let unreachable = |error| format!("cannot reach the API server: {}", reason(&error));
-        let response = response.map_err(|error: kube::Error| AskError::silent(node, unreachable(error)))?;
+        let response = response.map_err(|error: kube::Error| AskError::failed(node, unreachable(error)))?;
         match response.status() {
             StatusCode::SWITCHING_PROTOCOLS => {
                 let upgraded = hyper::upgrade::on(response).await;
@@ -157,9 +189,7 @@ impl Agents {
             StatusCode::NOT_FOUND => Err(no_agent()),
             status => {
                 let body = response.into_body().collect_bytes().await.unwrap_or_default();
-                let refusal: Value = serde_json::from_slice(&body).unwrap_or_default();
-                let why = refusal["message"].as_str().unwrap_or(status.as_str());
-                Err(AskError::silent(node, why))
+                Err(AskError::of_response(node, status, &body, is_through_kubelet))
             }
         }
     }
@@ -248,4 +278,41 @@ fn parse<T: DeserializeOwned>(node: &str, body: &[u8]) -> Result<T, AskError> {
     let why =
         |error| format!("its response has an unexpected format, probably from another release: {error}");
     serde_json::from_slice(body).map_err(|error| AskError::silent(node, why(error)))
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::Router;
+
+    use super::*;
+
+    const WEBHOOK: &str = r#"{"reason": "InternalError", "message": "failed calling webhook"}"#;
+
+    fn agents(server: Router) -> Agents {
+        Agents::new(kube::Client::new(server, "default"))
+    }
+
+    #[test]
+    fn only_an_unreachable_kubelet_makes_an_agent_silent() {
+        let is_silent = |body: &str, is_through_kubelet| {
+            let status = StatusCode::INTERNAL_SERVER_ERROR;
+            let error = AskError::of_response("n1", status, body.as_bytes(), is_through_kubelet);
+            matches!(error, AskError::Silent { .. })
+        };
+        assert!(is_silent(r#"{"message": "error dialing backend"}"#, true));
+        assert!(!is_silent(WEBHOOK, true));
+        assert!(!is_silent(WEBHOOK, false));
+    }
+
+    #[tokio::test]
+    async fn a_server_that_rejects_or_hangs_is_not_forwarding() {
+        let patient = Duration::from_secs(60);
+        assert!(agents(Router::new()).is_forwarding(patient).await);
+
+        let rejecting = Router::new().fallback(async || (StatusCode::INTERNAL_SERVER_ERROR, WEBHOOK));
+        assert!(!agents(rejecting).is_forwarding(patient).await);
+
+        let hanging = Router::new().fallback(std::future::pending::<()>);
+        assert!(!agents(hanging).is_forwarding(Duration::from_millis(50)).await);
+    }
 }

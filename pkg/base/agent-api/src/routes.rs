@@ -227,7 +227,7 @@ mod tests {
         };
         assert_eq!(ask("/inspect/half", 8).await, Ok(json!(4)));
         let odd = ask("/inspect/half", 7).await.unwrap_err();
-        assert_eq!(odd.to_string(), "the agent of n1 reports: 7 is odd");
+        assert_eq!(odd.to_string(), "the query to the agent of n1 failed: 7 is odd");
         assert!(matches!(
             ask("/inspect/third", 9).await,
             Err(AskError::TooOld { .. })
