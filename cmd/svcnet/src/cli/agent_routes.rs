@@ -5,8 +5,9 @@ use svcnet_agent_api::NoParameters;
 use svcnet_proxy::inspect::{Inspector, answers};
 use svcnet_runtime::Context;
 use svcnet_status::{NodeReport, REPORT};
+use svcnet_why::gather::lan_query::{LAN_NAME, LanQuery};
 use svcnet_why::gather::observer::{OBSERVE, Observer, WATCH};
-use svcnet_why::gather::{FETCH, Fetch, LocalNode, Question};
+use svcnet_why::gather::{ADDRESSES, FETCH, Fetch, LocalNode, Question, own_addresses};
 use svcnet_why::walk::{Leg, WALK};
 
 use crate::process::Process;
@@ -52,6 +53,8 @@ pub(super) fn serve(process: &Process, ctx: &Context, cluster_cidrs: Vec<IpNet>,
     routes.add(WALK, move |leg: Leg| Ok(leg.walk(&data_dir)));
     let data_dir = ctx.data_dir.clone();
     routes.add_for_administrators(FETCH, move |fetch: Fetch| fetch.send(&data_dir));
+    routes.add(ADDRESSES, |NoParameters {}| own_addresses());
+    routes.add(LAN_NAME, |query: LanQuery| query.send());
     routes.add(WATCH, move |question: Question| {
         node.observer(&node.here()).watch(&question)
     });

@@ -24,6 +24,8 @@ use crate::workload::{Controller, Workload};
 const LEASE_GRACE_SECONDS: i64 = 10;
 /// The default duration of a Lease.
 const LEASE_SECONDS: i32 = 40;
+/// The maximum length of a chain of owners, which may be a cycle.
+const OWNERS_MAX: usize = 8;
 
 #[derive(Debug, Clone)]
 pub struct Cluster {
@@ -161,13 +163,16 @@ impl Cluster {
 
     /// The object that a user created to run a pod, such as the Deployment of its ReplicaSet.
     pub(crate) fn creator(&self, pod: &Pod) -> Option<Controller> {
-        let direct = Controller::of(&pod.metadata)?;
-        let parent = self.workload(namespace(&pod.metadata), &direct);
-        Some(
-            parent
-                .and_then(|parent| parent.controller.clone())
-                .unwrap_or(direct),
-        )
+        self.owners(namespace(&pod.metadata), Controller::of(&pod.metadata))
+            .pop()
+    }
+
+    /// An object's controller, the controller of that, and so on, as far as they were read.
+    pub(crate) fn owners(&self, of_namespace: &str, direct: Option<Controller>) -> Vec<Controller> {
+        let chain = std::iter::successors(direct, |owner| {
+            self.workload(of_namespace, owner)?.controller.clone()
+        });
+        chain.take(OWNERS_MAX).collect()
     }
 
     pub(crate) fn workload(&self, of_namespace: &str, named: &Controller) -> Option<&Workload> {
@@ -276,6 +281,15 @@ impl Cluster {
 
 fn contains(nets: &[IpNet], address: IpAddr) -> bool {
     nets.iter().any(|net| net.contains(&address))
+}
+
+/// The addresses in the status of a LoadBalancer Service, whether they come from a pool or belong to nodes.
+pub fn published_addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
+    let entries = match service::is_load_balancer(service) {
+        true => service::load_balancer_ingress(service),
+        false => &[],
+    };
+    entries.iter().filter_map(|entry| entry.ip.as_ref()?.parse().ok())
 }
 
 /// Whether a Service belongs to an upstream component that runs no pods, because svcnet replaces it.

@@ -1,16 +1,22 @@
 //! Collects the state of the API and, through the agents, of the nodes: kernel, DNS server and pods.
 
 mod agents;
+mod alternatives;
 mod api;
 pub mod balancing;
+mod custom_workloads;
 mod dns;
 mod fetch;
 mod follow;
+mod host_addresses;
 #[cfg_attr(not(feature = "ingress"), path = "gather/without_ingress.rs")]
 mod ingress;
 mod inquiry;
 mod itineraries;
 mod kernel;
+pub mod lan_query;
+mod lookup;
+mod next_hops;
 pub mod observer;
 mod pods;
 mod policies;
@@ -40,6 +46,7 @@ pub use agents::{ObservationSources, answer};
 pub use api::{Lists, Objects, Settings, cluster, objects};
 pub use dns::ask as query_dns;
 pub use fetch::{FETCH, Fetch};
+pub use host_addresses::{ADDRESSES, own_addresses};
 pub use policies::{PolicyObjects, policy_objects, tracked_connections};
 pub use query::{ClientHost, Query, report};
 pub use question::Question;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use svcnet_announcer::inspect::State;
+use svcnet_announcer::inspect::{BGP_ADVERTISED, State};
 
 use crate::reason::Reason;
 use crate::walk::Packet;
@@ -71,6 +71,15 @@ impl Announcers {
         let links =
             states.filter_map(move |(node, state)| Some((node, &state.addresses.get(&address)?.links)));
         links.filter(|(_, links)| !links.is_empty())
+    }
+
+    /// The nodes that advertise the address with BGP, with their routers.
+    pub(crate) fn advertisers(&self, address: IpAddr) -> impl Iterator<Item = (&String, Vec<IpAddr>)> {
+        self.states.iter().filter_map(move |(node, state)| {
+            let cause = state.addresses.get(&address)?.not_announced.as_ref()?;
+            let routers = cause.text.split(", ").filter_map(|router| router.parse().ok());
+            (cause.name == BGP_ADVERTISED).then(|| (node, routers.collect()))
+        })
     }
 }
 

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Service;
 
 use crate::cluster::{Cluster, key, name, namespace};
 use crate::reason::{Reason, labels_text, reason};
-use crate::workload::{NoPodsReason, Workload};
+use crate::workload::{Controller, NoPodsReason, Workload, is_built_in};
 
 type Labels = BTreeMap<String, String>;
 
@@ -21,25 +21,44 @@ pub(crate) fn missing_pods(
 ) -> Option<Reason> {
     let of_namespace = namespace(&service.metadata);
     let workloads = cluster.workloads.iter();
-    // A ReplicaSet of a Deployment that was replaced has no pods either.
+    // A ReplicaSet of a Deployment that was replaced has no pods either. A custom owner may not show the labels
+    // of its pods, and then its workloads represent it.
     let is_own = |workload: &&Workload| {
         let controller = workload.controller.as_ref();
+        let owner = controller.and_then(|controller| cluster.workload(of_namespace, controller));
         workload.namespace == of_namespace
-            && controller.is_none_or(|controller| cluster.workload(of_namespace, controller).is_none())
+            && !workload.labels.is_empty()
+            && owner.is_none_or(|owner| owner.labels.is_empty())
     };
     let workloads: Vec<&Workload> = workloads.filter(is_own).collect();
     let has_labels = |workload: &&&Workload| {
         let mut selector = selector.iter();
         selector.all(|(label, value)| workload.labels.get(label) == Some(value))
     };
-    match workloads.iter().find(has_labels) {
+    let matching = workloads.iter().filter(has_labels);
+    match matching.min_by_key(|workload| workload.idle.is_some()) {
         Some(workload) => {
+            let workload = scaled_owner(cluster, workload).unwrap_or(workload);
             let reason = no_pods_of(cluster, service, selector, workload);
             reason.or_else(|| is_empty.then(|| no_pods_yet(service, selector, workload)))
         }
         None if is_empty => other_labels(service, selector, &workloads),
         None => None,
     }
+}
+
+/// The topmost owner of a workload, if it has a custom kind. Its operator reverts changes to the workload.
+fn custom_owner(cluster: &Cluster, workload: &Workload) -> Option<Controller> {
+    let owner = cluster
+        .owners(&workload.namespace, workload.controller.clone())
+        .pop()?;
+    (!is_built_in(&owner.kind)).then_some(owner)
+}
+
+/// The custom owner of a workload, if it is scaled to 0.
+fn scaled_owner<'a>(cluster: &'a Cluster, workload: &Workload) -> Option<&'a Workload> {
+    let owner = cluster.workload(&workload.namespace, &custom_owner(cluster, workload)?)?;
+    (owner.idle == Some(NoPodsReason::ScaledToZero)).then_some(owner)
 }
 
 fn no_pods_of(
@@ -76,19 +95,35 @@ fn no_pods_of(
             let hint = if why.contains("quota") {
                 format!("raise the quota, or delete other pods: kubectl -n {of_namespace} describe quota")
             } else {
+                let resource = custom_owner(cluster, workload).map_or(resource, |owner| owner.resource());
                 format!("correct the pod template: kubectl -n {of_namespace} edit {resource}")
             };
             let why = format!("the API server rejects the pods of its {kind} {called}: {why}");
             ("PodsRefused", why, hint)
         }
     };
-    Some(no_endpoints(service, selector, workload, cause, &why).hint(hint))
+
+    let reason = no_endpoints(service, selector, workload, cause, &why);
+    Some(match custom_owner(cluster, workload) {
+        Some(owner) if workload.idle.is_some() => reason.hint(format!(
+            "change its owner, the {} {}: kubectl -n {of_namespace} edit {}",
+            owner.kind,
+            owner.name,
+            owner.resource()
+        )),
+        _ => reason.hint(hint),
+    })
 }
 
 fn no_pods_yet(service: &Service, selector: &Labels, workload: &Workload) -> Reason {
     let why = format!("its {} {} has created no pods yet", workload.kind, workload.name);
+    let controller = if is_built_in(workload.kind) {
+        "svcnet server (or kube-controller-manager)"
+    } else {
+        "its operator"
+    };
     no_endpoints(service, selector, workload, "NoPodsYet", &why)
-        .hint("if this persists, check that svcnet server (or kube-controller-manager) is running")
+        .hint(format!("if this persists, check that {controller} is running"))
 }
 
 fn no_endpoints(service: &Service, selector: &Labels, workload: &Workload, cause: &str, why: &str) -> Reason {
@@ -105,8 +140,25 @@ fn no_endpoints(service: &Service, selector: &Labels, workload: &Workload, cause
 fn refusal<'a>(cluster: &'a Cluster, workload: &'a Workload) -> Option<&'a str> {
     let mut events = cluster.events(workload.kind, &workload.namespace, &workload.name);
     let reported = events.find_map(|(reported, message)| (reported == "FailedCreate").then_some(message));
-    let told = workload.refusal.as_deref().or(reported)?;
+    let told = workload.refusal.as_deref().or(reported);
+    let told = told.or_else(|| refusal_of_owned(cluster, workload))?;
     Some(told.split_once("is forbidden: ").map_or(told, |(_, why)| why))
+}
+
+/// Unlike a Deployment, a custom owner may not copy the failure of its ReplicaSet.
+fn refusal_of_owned<'a>(cluster: &'a Cluster, owner: &Workload) -> Option<&'a str> {
+    let mut workloads = cluster.workloads.iter();
+    workloads.find_map(|workload| {
+        let controller = workload.controller.as_ref()?;
+        let is_owned = workload.namespace == owner.namespace
+            && controller.kind == owner.kind
+            && controller.name == owner.name;
+        if is_owned && workload.idle.is_none() {
+            workload.refusal.as_deref()
+        } else {
+            None
+        }
+    })
 }
 
 /// The workload that a Service is probably meant to select, if its pods have other labels.

@@ -7,6 +7,7 @@ use svcnet_api::types::pod::{ContainerStatus, Terminated, Waiting};
 
 use crate::cluster::{Cluster, key, name, namespace};
 use crate::reason::{Reason, reason};
+use crate::workload::is_built_in;
 
 /// Why a Service should not send connections to a pod. `called` is the subject of the text, as in `its
 /// Deployment web`.
@@ -199,9 +200,11 @@ impl<'a> PodCheck<'a> {
         let full_message = reported.or(waiting.message.as_deref()).unwrap_or_default();
         let why = pull_error(full_message);
         let node = pod::node_name(self.pod).unwrap_or("its node");
-        let target = match self.cluster.creator(self.pod) {
-            Some(creator) => format!("{}/{}", creator.kind.to_lowercase(), creator.name),
-            None => format!("pod/{}", self.name()),
+        let correction = match self.cluster.creator(self.pod) {
+            // `kubectl set image` only knows the built-in kinds.
+            Some(creator) if !is_built_in(&creator.kind) => format!("edit {}", creator.resource()),
+            Some(creator) => format!("set image {} {}=IMAGE", creator.resource(), container.name),
+            None => format!("set image pod/{} {}=IMAGE", self.name(), container.name),
         };
         let is_unknown = [
             "not found",
@@ -217,10 +220,7 @@ impl<'a> PodCheck<'a> {
             } else {
                 ""
             };
-            format!(
-                "correct its name: kubectl -n {namespace} set image {target} {}=IMAGE{login}",
-                container.name
-            )
+            format!("correct its name: kubectl -n {namespace} {correction}{login}")
         } else {
             format!("check that {node} reaches the registry")
         };

@@ -9,6 +9,7 @@ mod target;
 
 use std::net::{IpAddr, SocketAddr};
 
+use k8s_openapi::api::core::v1::Node;
 use serde::{Deserialize, Serialize};
 use svcnet_proxy::{Frontend, Masquerade, Protocol};
 
@@ -188,6 +189,26 @@ pub(crate) fn plan(cluster: &Cluster, source: &SourceArg, target: &TargetArg) ->
     Tracer::new(cluster, true).plan(source, target)
 }
 
+/// Like [`plan`], for a target address that the node `holder` has although its Node does not list it.
+pub(crate) fn plan_with_holder(
+    cluster: &Cluster,
+    source: &SourceArg,
+    target: &TargetArg,
+    holder: Option<&str>,
+) -> Plan {
+    let tracer = Tracer {
+        holder: holder.and_then(|holder| cluster.node(holder)),
+        ..Tracer::new(cluster, true)
+    };
+    tracer.plan(source, target)
+}
+
+/// Whether the source is nothing that the cluster's objects show.
+pub(crate) fn is_unknown_source(cluster: &Cluster, source: &SourceArg) -> bool {
+    let origin = Tracer::new(cluster, true).origin(source);
+    origin.is_err_and(|reason| reason.kind == "UnknownSource")
+}
+
 /// A [`Trace`], and what is needed to verify it.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
@@ -209,6 +230,8 @@ pub(crate) struct PlanFacts {
     /// Whether the client is a VPN client. It is treated as a pod on its relay, which routes and filters it
     /// like one.
     pub(crate) is_vpn: bool,
+    /// The source port that makes the client's kernel select one of several next hops.
+    pub(crate) client_port: Option<u16>,
 }
 
 #[derive(Debug, Clone)]
@@ -239,6 +262,8 @@ struct Tracer<'a> {
     cluster: &'a Cluster,
     /// Whether endpoints with a fault in the API stay on the path as suspects.
     is_lenient: bool,
+    /// See [`plan_with_holder`].
+    holder: Option<&'a Node>,
     checks: Vec<Check>,
     dns: Option<DnsExpected>,
     facts: PlanFacts,
@@ -249,6 +274,7 @@ impl<'a> Tracer<'a> {
         Self {
             cluster,
             is_lenient,
+            holder: None,
             checks: Vec::new(),
             dns: None,
             facts: PlanFacts::default(),

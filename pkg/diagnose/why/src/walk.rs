@@ -116,6 +116,9 @@ pub(crate) struct Arrival {
     pub(crate) mac: Option<Mac>,
     /// The links on which the node announces the destination, if that is a LoadBalancer address.
     pub(crate) candidates: Vec<String>,
+    /// The routers to which the node advertises the destination with BGP.
+    #[serde(default)]
+    pub(crate) routers: Vec<IpAddr>,
     /// The inner packet, if this is VXLAN.
     pub(crate) inner: Option<(Packet, Mac)>,
 }

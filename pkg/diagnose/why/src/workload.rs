@@ -9,6 +9,19 @@ use svcnet_runtime::WholeObject;
 
 type Labels = BTreeMap<String, String>;
 
+/// The built-in kinds that create pods, with the short names that kubectl has for them.
+pub(crate) const BUILT_IN_KINDS: [(&str, &str); 7] = [
+    ("Deployment", "deploy"),
+    ("StatefulSet", "sts"),
+    ("DaemonSet", "ds"),
+    ("ReplicaSet", "rs"),
+    ("ReplicationController", "rc"),
+    ("Job", "job"),
+    ("CronJob", "cj"),
+];
+/// The API groups of these kinds.
+pub(crate) const BUILT_IN_GROUPS: [&str; 3] = ["", "apps", "batch"];
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Workload {
     /// The kind, such as `Deployment`.
@@ -49,10 +62,29 @@ impl Controller {
     pub fn of(metadata: &ObjectMeta) -> Option<Self> {
         let mut owners = metadata.owner_references.iter().flatten();
         let owner = owners.find(|owner| owner.controller == Some(true))?;
+        let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
         Some(Self {
-            kind: owner.kind.clone(),
+            kind: qualified_kind(group, &owner.kind),
             name: owner.name.clone(),
         })
+    }
+
+    /// The object as kubectl takes it, such as `deployment/web`.
+    pub(crate) fn resource(&self) -> String {
+        format!("{}/{}", self.kind.to_lowercase(), self.name)
+    }
+}
+
+pub(crate) fn is_built_in(kind: &str) -> bool {
+    BUILT_IN_KINDS.iter().any(|(known, _)| *known == kind)
+}
+
+/// A kind, with its group if it has the name of a built-in one, as in `StatefulSet.apps.kruise.io`.
+pub(crate) fn qualified_kind(group: &str, kind: &str) -> String {
+    if is_built_in(kind) && !BUILT_IN_GROUPS.contains(&group) {
+        format!("{kind}.{group}")
+    } else {
+        kind.to_string()
     }
 }
 

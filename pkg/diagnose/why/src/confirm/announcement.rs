@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use svcnet_announcer::inspect::{AddressState, BGP_ADVERTISED, Cause};
+use svcnet_announcer::inspect::{AddressState, Cause};
 
 use super::Confirmer;
 use crate::check::{Check, Stage};
@@ -138,14 +138,10 @@ fn states(address: IpAddr, announcers: &Announcers) -> impl Iterator<Item = (&St
 
 /// Each node that advertises the address, with its routers.
 fn bgp_routes(address: IpAddr, announcers: &Announcers) -> Vec<String> {
-    let routes = states(address, announcers).filter_map(|(node, state)| {
-        let cause = state
-            .not_announced
-            .as_ref()
-            .filter(|cause| cause.name == BGP_ADVERTISED)?;
-        Some(format!("{node} (to {})", cause.text))
-    });
-    routes.collect()
+    let advertisers = announcers.advertisers(address);
+    advertisers
+        .map(|(node, routers)| format!("{node} (to {})", list(&routers)))
+        .collect()
 }
 
 fn address_in_use(address: IpAddr, announcers: &Announcers) -> Option<Reason> {

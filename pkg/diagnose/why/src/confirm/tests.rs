@@ -12,7 +12,7 @@ use super::assess;
 use crate::journey::{Announcers, Interruption, Journey, Journeys};
 use crate::observations::{AgentState, FrontendState, Observations};
 use crate::reason::Reason;
-use crate::trace::{TraceResult, plan};
+use crate::trace::{TraceResult, plan, plan_with_holder};
 use crate::{Cluster, Report, Verdict};
 
 const ENDPOINT: &str = "10.244.2.2:80";
@@ -281,4 +281,33 @@ fn ports_of_nodes_and_gateways_are_targets() {
     assert_eq!(server("n1:9100"), "192.0.2.1:9100".parse().ok());
     assert_eq!(server("n2:9100/udp"), "192.0.2.2:9100".parse().ok());
     assert_eq!(server("gateway/web:80"), None);
+}
+
+#[test]
+fn a_further_address_of_a_node_has_its_ports() {
+    let mut cluster = cluster();
+    let annotations = cluster.nodes[0].metadata.annotations.as_mut().unwrap();
+    annotations.insert(
+        svcnet_api::node_addresses::ANNOTATION_PORTS.to_string(),
+        json!({"default/web": {"ports": ["80/TCP"]}}).to_string(),
+    );
+    let server = |target: &str, holder| -> Option<SocketAddr> {
+        let plan = plan_with_holder(
+            &cluster,
+            &"outside".parse().unwrap(),
+            &target.parse().unwrap(),
+            holder,
+        );
+        match plan.trace.end {
+            TraceResult::Path(connection) => Some(connection.endpoints[0].at),
+            _ => None,
+        }
+    };
+
+    assert_eq!(server("100.64.0.1:80", None), None);
+    assert_eq!(server("100.64.0.1:80", Some("n1")), ENDPOINT.parse().ok());
+    assert_eq!(
+        server("100.64.0.1:6443", Some("n1")),
+        "100.64.0.1:6443".parse().ok()
+    );
 }

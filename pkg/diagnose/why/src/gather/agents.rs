@@ -22,7 +22,7 @@ use crate::explain::Explanation;
 use crate::journey::{Announcers, Journeys};
 use crate::observations::{AgentState, DnsAnswer, Observations, ProbeResult};
 use crate::report::Report;
-use crate::trace::{Attempt, Origin, Plan, Trace, TraceResult, plan};
+use crate::trace::{Attempt, Origin, Plan, Trace, TraceResult};
 use crate::{SourceArg, TargetArg};
 
 /// The maximum number of nodes to query for the proxy's settings.
@@ -75,6 +75,13 @@ pub(super) struct Answer {
     pub(super) journeys: Journeys,
 }
 
+/// A connection, with what the announcers report about its address.
+pub(super) struct Asked<'a> {
+    source: &'a SourceArg,
+    target: &'a TargetArg,
+    announcers: Option<Announcers>,
+}
+
 impl Inquiry<'_> {
     pub(super) async fn connection(
         &self,
@@ -83,18 +90,41 @@ impl Inquiry<'_> {
         target: &TargetArg,
         probe: bool,
     ) -> Answer {
-        let living = cluster.nodes.iter().map(|node| name(&node.metadata).to_string());
-        let living: Vec<String> = living.filter(|node| cluster.node_down(node).is_none()).collect();
-        let draft = plan(cluster, source, target);
+        let living = living_nodes(cluster);
+        let draft = self.plan(cluster, source, target).await;
         let first = forwarding_node(&draft.trace).filter(|node| living.contains(node));
         for node in first.iter().chain(&living).take(SETTINGS_ATTEMPTS) {
             if self.adopt_settings(cluster, node).await {
                 break;
             }
         }
-        let announcers = self.adopt_announcer(cluster, &draft).await;
 
-        let (cluster, plan) = (&*cluster, plan(cluster, source, target));
+        let asked = Asked {
+            source,
+            target,
+            announcers: self.adopt_announcer(cluster, &draft).await,
+        };
+        let mut answer = match self.next_hops(cluster, &draft, asked.announcers.as_ref()).await {
+            Some(hops) => self.through_each(cluster, &asked, hops, probe).await,
+            None => self.one_path(cluster, &asked, None, probe).await,
+        };
+        self.describe_api_address(cluster, target, &mut answer.report)
+            .await;
+        answer
+    }
+
+    /// Explains the connection for the announcing node that `cluster` has.
+    pub(super) async fn one_path(
+        &self,
+        cluster: &Cluster,
+        asked: &Asked<'_>,
+        client_port: Option<u16>,
+        probe: bool,
+    ) -> Answer {
+        let mut plan = self.plan(cluster, asked.source, asked.target).await;
+        plan.facts.client_port = client_port;
+        let announcers = asked.announcers.clone();
+        let living = living_nodes(cluster);
         let any_node = living.first().map_or("", String::as_str);
         let observations = async {
             match &plan.trace.end {
@@ -227,6 +257,11 @@ impl Inquiry<'_> {
         let (found, _) = tokio::join!(join_all(watches), again);
         found.into_iter().flatten().next()
     }
+}
+
+fn living_nodes(cluster: &Cluster) -> Vec<String> {
+    let nodes = cluster.nodes.iter().map(|node| name(&node.metadata).to_string());
+    nodes.filter(|node| cluster.node_down(node).is_none()).collect()
 }
 
 fn forwarding_node(trace: &Trace) -> Option<String> {

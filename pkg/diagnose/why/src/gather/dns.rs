@@ -16,13 +16,13 @@ pub(super) const PORT: u16 = 53;
 const TIMEOUT: Duration = Duration::from_secs(1);
 const ATTEMPTS: usize = 2;
 /// The maximum size of a UDP response without EDNS.
-const ANSWER_MAX: usize = 1232;
+pub(super) const ANSWER_MAX: usize = 1232;
 
 /// Queries the addresses of both families, from the network namespace of the calling thread.
 pub fn ask(server: IpAddr, expected: &DnsExpected) -> DnsAnswer {
     let mut found = Vec::new();
     for kind in [RecordType::A, RecordType::AAAA] {
-        match addresses(server, &expected.name, kind) {
+        match addresses(SocketAddr::new(server, PORT), &expected.name, kind) {
             Ok(addresses) => found.extend(addresses),
             Err(error) => {
                 let why = match error.kind() {
@@ -39,20 +39,17 @@ pub fn ask(server: IpAddr, expected: &DnsExpected) -> DnsAnswer {
     DnsAnswer::Answered(found)
 }
 
-fn addresses(server: IpAddr, name: &str, kind: RecordType) -> io::Result<Vec<IpAddr>> {
+/// An error of the kind `Unsupported` means that the server refuses the name.
+pub(super) fn addresses(server: SocketAddr, name: &str, kind: RecordType) -> io::Result<Vec<IpAddr>> {
     let any: IpAddr = if server.is_ipv4() {
         [0; 4].into()
     } else {
         [0; 16].into()
     };
     let socket = UdpSocket::bind(SocketAddr::new(any, 0))?;
-    socket.connect(SocketAddr::new(server, PORT))?;
+    socket.connect(server)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
-    let name = Name::from_ascii(format!("{name}.")).map_err(io::Error::other)?;
-    // The socket receives one response, so the ID does not matter.
-    let mut question = Message::new(1, MessageType::Query, OpCode::Query);
-    question.add_query(Query::query(name, kind));
-    let question = question.to_vec().map_err(io::Error::other)?;
+    let question = encode_query(name, kind)?;
     let mut answer = [0; ANSWER_MAX];
     for attempt in 1..=ATTEMPTS {
         socket.send(&question)?;
@@ -65,10 +62,25 @@ fn addresses(server: IpAddr, name: &str, kind: RecordType) -> io::Result<Vec<IpA
     Ok(Vec::new())
 }
 
-fn read(bytes: &[u8]) -> io::Result<Vec<IpAddr>> {
+pub(super) fn encode_query(name: &str, kind: RecordType) -> io::Result<Vec<u8>> {
+    let name = Name::from_ascii(format!("{name}.")).map_err(io::Error::other)?;
+    // Each socket is used for one name, so the ID does not matter.
+    let mut question = Message::new(1, MessageType::Query, OpCode::Query);
+    question.metadata.recursion_desired = true;
+    question.add_query(Query::query(name, kind));
+    question.to_vec().map_err(io::Error::other)
+}
+
+pub(super) fn read(bytes: &[u8]) -> io::Result<Vec<IpAddr>> {
     let answer = Message::from_vec(bytes).map_err(io::Error::other)?;
     match answer.metadata.response_code {
         ResponseCode::NoError | ResponseCode::NXDomain => {}
+        code @ ResponseCode::Refused => {
+            return Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                format!("it returned {code}"),
+            ));
+        }
         code => return Err(io::Error::other(format!("it returned {code}"))),
     }
     let addresses = answer.answers.iter().filter_map(|record| match &record.data {

@@ -42,6 +42,8 @@ pub(super) struct Itinerary {
     pub(super) options: Options,
     /// The node that announces the destination address, if that is not a node address.
     pub(super) entry: Option<String>,
+    /// The routers to which that node advertises the address with BGP.
+    pub(super) routers: Vec<IpAddr>,
     /// The socket that the request should reach.
     pub(super) server: Option<SocketAddr>,
 }
@@ -346,6 +348,18 @@ impl Follower<'_> {
             return Err(self.interruption(true, detour.clone().suspected()));
         }
         self.trip.is_inferred = true;
+        if *from == Place::Client {
+            arrival.routers.clone_from(&self.itinerary.routers);
+        }
+        if !self.is_in_reply && self.cluster.node_at(to).is_none() && self.inquiry.holder(to, None).is_some()
+        {
+            let text = format!(
+                "{to} is not a registered address of its node, and the router may have no route to it"
+            );
+            self.trip
+                .doubts
+                .push(Reason::not_checked(text).hint("--probe tries a real connection"));
+        }
         Ok(Some((place, arrival)))
     }
 
@@ -360,6 +374,9 @@ impl Follower<'_> {
             .is_some_and(|client| client.addresses.contains(&address))
         {
             return Some(Place::Client);
+        }
+        if let Some(node) = self.inquiry.holder(address, None) {
+            return Some(Place::Node(node.to_string()));
         }
         let is_target = *from == Place::Client && address == self.itinerary.packet.to.ip();
         self.itinerary

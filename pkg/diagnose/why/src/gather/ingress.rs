@@ -1,6 +1,8 @@
 //! Explains a URL: the connection to the ingress, its routing, and its connections to the backend.
 
 mod backends;
+mod certificate;
+mod destination;
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -13,19 +15,20 @@ use svcnet_ingress::routing::Reason as Refusal;
 use svcnet_ingress::table::Unavailable;
 use svcnet_ingress::view::PortRef;
 
+use self::destination::Destination;
 use super::agents::Answer;
 use super::fetch::{FETCH, Fetch};
 use super::inquiry::Inquiry;
-use super::query::{Query, target, unknown_host};
+use super::query::{Query, unknown_host};
 use super::url::{Policies, is_url, read_objects};
 use crate::args::{SourceArg, TargetArg};
 use crate::check::{Check, Stage};
-use crate::cluster::{Cluster, name};
+use crate::cluster::Cluster;
 use crate::diagnose;
 use crate::explain::Outcome;
 use crate::reason::{Reason, reason};
 use crate::report::Report;
-use crate::trace::{Origin, Plan, TraceResult, plan};
+use crate::trace::{Origin, Plan};
 
 const API_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -90,16 +93,12 @@ impl Inquiry<'_> {
             .trim_matches(['[', ']'])
             .to_string();
 
-        // A URL may also refer directly to a Service or a pod, without an ingress.
-        let direct = target(&host, port);
-        let is_direct = query.via.is_none()
-            && !resolution.knows_host
-            && bypasses_ingress(&plan(cluster, &query.source, &direct), &resolution);
-        let entry = if is_direct {
-            direct
-        } else {
-            entry(cluster, query, &host, port, &resolution)
-        };
+        let Destination {
+            entry,
+            is_direct,
+            lookup,
+            doubt,
+        } = self.destination(cluster, query, &host, port, &resolution).await;
         let Answer {
             mut report,
             plan,
@@ -123,8 +122,18 @@ impl Inquiry<'_> {
             });
             match routing(cluster, &resolution, &mut report.checks) {
                 Some(refusal) => report.outcome = Outcome::NotReached(refusal),
-                None => self.backends(cluster, &resolution, &mut report).await,
+                None => {
+                    let fault = self.certificate(&host, &resolution, &mut report).await;
+                    self.backends(cluster, &resolution, &mut report).await;
+                    if let Some(fault) = fault {
+                        report.outcome = Outcome::NotReached(fault);
+                    }
+                }
             }
+        }
+        report.checks.extend(doubt);
+        if let Some(lookup) = lookup {
+            lookup.add_to(&mut report);
         }
         report.sentences = Some(if is_direct {
             report.checks.iter().map(|check| check.text.clone()).collect()
@@ -191,40 +200,6 @@ impl Inquiry<'_> {
             _ => {}
         }
     }
-}
-
-/// Whether the host of a URL is a Service other than the ingress's, a pod, or a host port.
-fn bypasses_ingress(plan: &Plan, resolution: &Resolution) -> bool {
-    match (&plan.facts.service, &plan.trace.end) {
-        (Some(service), _) => *service != resolution.entry.to_string(),
-        (None, TraceResult::Path(connection)) => {
-            connection.endpoints.iter().any(|endpoint| endpoint.pod.is_some())
-        }
-        (None, _) => false,
-    }
-}
-
-/// Where the client connects. Names outside the cluster are assumed to resolve to the address of the ingress.
-fn entry(cluster: &Cluster, query: &Query, host: &str, port: u16, resolution: &Resolution) -> TargetArg {
-    let is_explicit = host.parse::<IpAddr>().is_ok() || cluster.node(host).is_some();
-    if let Some(given) = query.via.as_deref().or(is_explicit.then_some(host)) {
-        return target(given, port);
-    }
-
-    let is_ipv6 = matches!(query.source, SourceArg::Address(IpAddr::V6(_)));
-    let service = cluster.service(&resolution.entry.namespace, &resolution.entry.name);
-    let addresses = service.into_iter().flat_map(service::load_balancer_ips);
-    let addresses = addresses.chain(resolution.addresses.iter().copied());
-    if let Some(address) = addresses.min_by_key(|address| address.is_ipv6() != is_ipv6) {
-        return target(&address.to_string(), port);
-    }
-    let nodes = cluster.nodes.iter().map(|node| name(&node.metadata));
-    let node = nodes.min_by_key(|node| cluster.node_down(node).is_some());
-    let address = node.and_then(|node| svcnet_api::read::node::addresses(cluster.node(node)?).next());
-    target(
-        &address.map_or_else(|| host.to_string(), |address| address.to_string()),
-        port,
-    )
 }
 
 /// Adds the ingress's steps, and returns why the request stops there.

@@ -2,6 +2,7 @@
 //! needed.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,11 +27,17 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum number of announcers to query if the one in the API does not announce the address.
 const ANNOUNCERS_MAX: usize = 64;
+/// The maximum number of nodes to query for something that any of them may have.
+const SEARCHED_MAX: usize = 64;
+/// The component of an agent that has BGP sessions.
+const BGP_COMPONENT: &str = "bgp";
 
 pub(super) struct Inquiry<'a> {
     pub(super) agents: &'a Agents,
     pub(super) here: Option<&'a LocalNode>,
     pub(super) client: Option<Arc<ClientHost>>,
+    /// The nodes that have each address, once they were queried.
+    pub(super) host_addresses: OnceCell<BTreeMap<IpAddr, Vec<String>>>,
     statuses: BTreeMap<String, OnceCell<Result<Status, AskError>>>,
 }
 
@@ -45,6 +52,7 @@ impl<'a> Inquiry<'a> {
             agents: sources.agents,
             here: sources.here,
             client,
+            host_addresses: OnceCell::new(),
             statuses: nodes.map(|node| (node, OnceCell::new())).collect(),
         }
     }
@@ -59,6 +67,21 @@ impl<'a> Inquiry<'a> {
         status.get_or_init(ask).await.as_ref().map_err(Clone::clone)
     }
 
+    /// The status of the agents that respond. Nodes that are down are not queried.
+    pub(super) async fn living_agents<'s>(&'s self, cluster: &Cluster) -> Vec<(&'s str, &'s Status)> {
+        let nodes = self
+            .statuses
+            .keys()
+            .filter(|node| cluster.node_down(node).is_none());
+        let nodes: Vec<&str> = nodes.take(SEARCHED_MAX).map(String::as_str).collect();
+        let requests: Vec<_> = nodes.iter().map(|node| self.status(node)).collect();
+
+        let answers = nodes.into_iter().zip(join_all(requests).await);
+        answers
+            .filter_map(|(node, status)| Some((node, status.ok()?)))
+            .collect()
+    }
+
     pub(super) async fn post<T: DeserializeOwned>(
         &self,
         node: &str,
@@ -70,17 +93,14 @@ impl<'a> Inquiry<'a> {
     }
 
     /// Queries the node that announces the address according to the API, and the other nodes unless it
-    /// confirms.
-    pub(super) async fn announcers(
-        &self,
-        address: std::net::IpAddr,
-        expected: Option<&String>,
-    ) -> Announcers {
+    /// confirms. With BGP, any number of nodes may advertise the address too.
+    pub(super) async fn announcers(&self, address: IpAddr, expected: Option<&String>) -> Announcers {
         let question = inspect::Question {
             addresses: vec![address],
         };
         let others = self.statuses.keys().filter(|node| Some(*node) != expected);
         let mut announcers = Announcers::default();
+        let mut has_bgp = false;
         for nodes in [Vec::from_iter(expected), others.take(ANNOUNCERS_MAX).collect()] {
             let answers = join_all(
                 nodes
@@ -89,17 +109,18 @@ impl<'a> Inquiry<'a> {
             )
             .await;
             for (node, answer) in nodes.into_iter().cloned().zip(answers) {
-                let has_role = self
-                    .status(&node)
-                    .await
-                    .map(|roles| roles.contains_key("announcer"));
+                let status = self.status(&node).await;
+                has_bgp |= status
+                    .as_ref()
+                    .is_ok_and(|roles| roles.contains_key(BGP_COMPONENT));
+                let has_role = status.map(|roles| roles.contains_key("announcer"));
                 match answer {
                     Ok(state) => _ = announcers.states.insert(node, state),
                     Err(_) if has_role == Ok(false) => {}
                     Err(error) => _ = announcers.unasked.insert(node.clone(), unasked(&node, &error)),
                 }
             }
-            if announcers.holders(address).next().is_some() {
+            if announcers.holders(address).next().is_some() && !has_bgp {
                 return announcers;
             }
         }

@@ -78,6 +78,10 @@ impl Inquiry<'_> {
         let (origin, to) = (plan.trace.origin.as_ref()?, attempt.to);
         let any = unspecified(to.ip());
         let own = origin.address(to.is_ipv6());
+        let mut advertisers = announcers.into_iter().flat_map(|all| all.advertisers(to.ip()));
+        let advertiser = advertisers.find(|(node, _)| Some(*node) == attempt.node.as_ref());
+        let routers = advertiser.map(|(_, routers)| routers).unwrap_or_default();
+
         let (place, start, from) = match origin {
             Origin::Pod { node, .. } if plan.facts.is_vpn => {
                 let arrival = Arrival {
@@ -99,6 +103,7 @@ impl Inquiry<'_> {
                     .map(|(_, links)| links.clone());
                 let arrival = Arrival {
                     candidates: links.unwrap_or_default(),
+                    routers: routers.clone(),
                     ..Arrival::default()
                 };
                 let from = if address.is_some() { own? } else { any };
@@ -110,10 +115,15 @@ impl Inquiry<'_> {
             assumed_client: matches!(start, Start::Wire(_)).then_some(from),
             ..Options::default()
         };
+        let mut packet = first_packet(from, to, attempt.protocol);
+        packet
+            .from
+            .set_port(plan.facts.client_port.unwrap_or(CLIENT_PORT));
         Some(Itinerary {
             place,
             start,
-            packet: first_packet(from, to, attempt.protocol),
+            packet,
+            routers,
             options,
             entry: attempt.node.clone(),
             server: None,
@@ -226,6 +236,7 @@ pub(super) fn relayed(cluster: &Cluster, from: &str, endpoint: &Endpoint, protoc
             ..Options::default()
         },
         entry: None,
+        routers: Vec::new(),
         server: Some(to),
     }
 }

@@ -9,12 +9,15 @@ use svcnet_netlink::netns::NetNs;
 use svcnet_proxy::Protocol;
 
 use super::inquiry::Inquiry;
-use super::{ObservationSources, Settings, cluster};
+use super::lookup::Lookup;
+use super::{ObservationSources, Settings, cluster, custom_workloads, workloads};
 use crate::SourceArg;
 use crate::args::{Destination, Host, PortArg, TargetArg};
+use crate::check::Stage;
 use crate::cluster::Cluster;
+use crate::explain::Outcome;
 use crate::report::Report;
-use crate::trace::{TraceResult, plan};
+use crate::trace::{Plan, TraceResult, is_unknown_source, plan};
 
 #[derive(Debug, Clone)]
 #[non_exhaustive]
@@ -88,6 +91,11 @@ impl ObservationSources<'_> {
     /// Runs the query. The settings in `cluster` are used only if no agent reports its own.
     pub async fn report(self, mut cluster: Cluster, query: &Query) -> anyhow::Result<Report> {
         let inquiry = Inquiry::new(self, &cluster, query.client.clone());
+        let mut query = query.clone();
+        if let Some(source) = inquiry.custom_workload(&mut cluster, &query.source).await {
+            query.source = source;
+        }
+
         let url = match &query.target {
             Destination::Url(url) => Some(url.clone()),
             Destination::Connection(target) => inquiry.as_url(&cluster, &query.source, target).await,
@@ -98,17 +106,88 @@ impl ObservationSources<'_> {
                     query.via.is_none(),
                     "--via applies to URLs and hosts of Ingresses, and {target} is neither"
                 );
-                inquiry
-                    .connection(&mut cluster, &query.source, target, query.probe)
-                    .await
-                    .report
+                inquiry.named_connection(&mut cluster, &query, target).await
             }
-            (url, _) => inquiry.url(&mut cluster, query, &url.unwrap_or_default()).await?,
+            (url, _) => {
+                inquiry
+                    .url(&mut cluster, &query, &url.unwrap_or_default())
+                    .await?
+            }
         };
         if let Some(client) = &query.client {
             report.from = format!("{} ({}), outside the cluster", client.name, query.source);
         }
         Ok(report)
+    }
+}
+
+impl Inquiry<'_> {
+    /// Explains a connection whose name may be a custom DNS entry or a LAN name.
+    pub(super) async fn named_connection(
+        &self,
+        cluster: &mut Cluster,
+        query: &Query,
+        target: &TargetArg,
+    ) -> Report {
+        let lookup = self.look_up(cluster, &query.source, target).await;
+        let mut resolved = target.clone();
+        if let Some(address) = lookup.as_ref().and_then(Lookup::address) {
+            resolved.host = Host::Address(address);
+        }
+
+        let mut report = self
+            .connection(cluster, &query.source, &resolved, query.probe)
+            .await
+            .report;
+        report.to = target.to_string();
+        if let Some(lookup) = lookup {
+            if lookup.address().is_none() {
+                // The trace has looked for the name among the cluster's objects.
+                report.checks.retain(|check| check.stage == Stage::Source);
+                report.outcome = Outcome::Leads(target.to_string());
+            }
+            lookup.add_to(&mut report);
+        }
+        report
+    }
+
+    /// If the source is `[NAMESPACE/]KIND/NAME` with a custom kind, reads the workloads of its namespace, and
+    /// returns it with the kind's proper name.
+    async fn custom_workload(&self, cluster: &mut Cluster, source: &SourceArg) -> Option<SourceArg> {
+        let SourceArg::Named {
+            namespace: Some(first),
+            name: rest,
+        } = source
+        else {
+            return None;
+        };
+        if !is_unknown_source(cluster, source) {
+            return None;
+        }
+        let (namespace, word, name) = match rest.split_once('/') {
+            Some((word, name)) => (first.as_str(), word, name),
+            None => ("default", first.as_str(), rest.as_str()),
+        };
+
+        let client = self.agents.client();
+        let kinds = custom_workloads::kinds(client).await;
+        let kind = kinds
+            .iter()
+            .find(|kind| kind.aliases.contains(&word.to_lowercase()))?;
+        workloads::read_with(client, cluster, Some(namespace)).await;
+        Some(SourceArg::Named {
+            namespace: Some(namespace.to_string()),
+            name: format!("{}/{name}", kind.name),
+        })
+    }
+}
+
+/// Whether no object of the cluster has the target's name.
+pub(super) fn is_unknown_name(draft: &Plan) -> bool {
+    match &draft.trace.end {
+        TraceResult::Stop(reason) => matches!(reason.kind, "UnknownName" | "NotInZone"),
+        TraceResult::Leads(_) => draft.facts.service.is_none(),
+        TraceResult::Path(_) => false,
     }
 }
 
@@ -122,12 +201,7 @@ pub(super) fn unknown_host(cluster: &Cluster, source: &SourceArg, target: &Targe
     else {
         return None;
     };
-    let draft = plan(cluster, source, target);
-    let is_unknown = match &draft.trace.end {
-        TraceResult::Stop(reason) => matches!(reason.kind, "UnknownName" | "NotInZone"),
-        TraceResult::Leads(_) => draft.facts.service.is_none(),
-        TraceResult::Path(_) => false,
-    };
+    let is_unknown = is_unknown_name(&plan(cluster, source, target));
     match (&target.port, target.protocol) {
         (None, None) if is_unknown => Some(name.clone()),
         (Some(PortArg::Number(port)), None | Some(Protocol::Tcp)) if is_unknown => {

@@ -95,9 +95,7 @@ impl Inquiry<'_> {
                 sentences: None,
             }
         } else {
-            self.connection(cluster, &query.source, &entry, query.probe)
-                .await
-                .report
+            self.named_connection(cluster, query, &entry).await
         };
 
         let reason = Reason::not_checked("the core build of svcnet cannot check Ingresses and routes")

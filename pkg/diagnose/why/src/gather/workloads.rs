@@ -13,6 +13,7 @@ use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::{ResourceName, WholeObject};
 use svcnet_sort::CompactSort as _;
 
+use super::custom_workloads;
 use crate::cluster::{Cluster, namespace};
 use crate::workload::Workload;
 
@@ -38,11 +39,17 @@ const fn resource(group: &'static str, kind: &'static str, plural: &'static str)
 /// Adds these objects to the cluster, for the namespaces that have such Services. Objects that this user may
 /// not read stay unknown.
 pub async fn read(client: &kube::Client, cluster: &mut Cluster) {
+    read_with(client, cluster, None).await;
+}
+
+/// Like [`read`], for one further namespace.
+pub(super) async fn read_with(client: &kube::Client, cluster: &mut Cluster, further: Option<&str>) {
     let without = cluster.without_endpoints().into_iter();
-    let namespaces: BTreeSet<&str> = without.map(|service| namespace(&service.metadata)).collect();
+    let namespaces = without.map(|service| namespace(&service.metadata)).chain(further);
+    let namespaces: BTreeSet<String> = namespaces.map(str::to_string).collect();
     let only = match namespaces.iter().collect::<Vec<_>>()[..] {
         [] => return,
-        [only] => Some((*only).to_string()),
+        [only] => Some(only.clone()),
         _ => None,
     };
     let only = only.as_deref();
@@ -65,6 +72,7 @@ pub async fn read(client: &kube::Client, cluster: &mut Cluster) {
             objects.map(|object| Workload::of(resource.kind, &object))
         })
         .collect();
+    custom_workloads::read(client, cluster, &namespaces).await;
     cluster.claims = claims.map(|claims| {
         let claims = claims.iter().map(|claim| {
             let phase = claim

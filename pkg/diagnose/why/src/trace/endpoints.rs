@@ -7,8 +7,8 @@ use k8s_openapi::api::core::v1::Service;
 use svcnet_api::forwarded_port::APP_PROTOCOL;
 use svcnet_api::ingress_names::LABEL_GATEWAY;
 use svcnet_api::read::endpoint_slice::{self, Target};
-use svcnet_api::read::pod;
 use svcnet_api::read::service::{self, ServicePort};
+use svcnet_api::read::{node, pod};
 use svcnet_proxy::{Action, Frontend, FrontendKey, Protocol, Scheduler, inspect};
 use svcnet_sort::CompactSort as _;
 
@@ -54,8 +54,7 @@ impl Tracer<'_> {
             cluster.services.clone(),
             cluster.slices.clone(),
         );
-        let found = all.into_iter().find(|frontend| frontend.key == wanted);
-        let frontend = match found {
+        let frontend = match self.find_frontend(all, wanted) {
             Some(frontend) if is_of(&frontend, &shown) => frontend,
             Some(other) => {
                 let reason = reason!(
@@ -98,6 +97,24 @@ impl Tracer<'_> {
             frontend: Some(frontend),
         };
         self.path(origin, connection)
+    }
+
+    /// The Node does not list all of its addresses. The others have the frontends of those that it lists.
+    fn find_frontend(&self, mut all: Vec<Frontend>, wanted: FrontendKey) -> Option<Frontend> {
+        if let Some(index) = all.iter().position(|frontend| frontend.key == wanted) {
+            return Some(all.swap_remove(index));
+        }
+        let FrontendKey::Address { protocol, port, .. } = wanted else {
+            return None;
+        };
+
+        let listed = node::addresses(self.holder?).map(|ip| FrontendKey::Address { ip, protocol, port });
+        let listed: Vec<FrontendKey> = listed.filter(|key| key.family() == wanted.family()).collect();
+        let frontend = all.into_iter().find(|frontend| listed.contains(&frontend.key))?;
+        Some(Frontend {
+            key: wanted,
+            ..frontend
+        })
     }
 
     /// Applies the state of nodes and NetworkPolicies to the endpoints.

@@ -14,18 +14,7 @@ use crate::cluster::{self, Cluster};
 use crate::names;
 use crate::pod_problem::pod_problem;
 use crate::reason::{Reason, count, reason, suggest};
-use crate::workload::Controller;
-
-/// Kinds that create pods, with the short names that kubectl has for them.
-const WORKLOADS: [(&str, &str); 7] = [
-    ("Deployment", "deploy"),
-    ("StatefulSet", "sts"),
-    ("DaemonSet", "ds"),
-    ("ReplicaSet", "rs"),
-    ("ReplicationController", "rc"),
-    ("Job", "job"),
-    ("CronJob", "cj"),
-];
+use crate::workload::{BUILT_IN_KINDS, Controller};
 
 /// An origin and its description.
 type Found = Result<(Origin, String), Reason>;
@@ -85,6 +74,9 @@ impl Tracer<'_> {
         if let Some(kind) = workload_kind(kind) {
             return self.workload_origin(namespace, kind, name);
         }
+        if let Some(kind) = custom_kind(cluster, namespace, kind) {
+            return self.workload_origin(namespace, &kind, name);
+        }
 
         let near = names::sources_like(cluster, first.unwrap_or(NAMESPACE_DEFAULT), rest);
         let (name, what, otherwise) = match first {
@@ -105,7 +97,9 @@ impl Tracer<'_> {
         let pods = self.cluster.pods.iter();
         let pods =
             pods.filter(|pod| cluster::namespace(&pod.metadata) == namespace && !pod::has_finished(pod));
-        let pods: Vec<&Pod> = pods.filter(|pod| belongs_to(pod, kind, name)).collect();
+        let pods: Vec<&Pod> = pods
+            .filter(|pod| belongs_to(self.cluster, pod, kind, name))
+            .collect();
         let best = pods.iter().min_by_key(|pod| {
             let is_leaving = pod.metadata.deletion_timestamp.is_some();
             (
@@ -161,14 +155,30 @@ impl Tracer<'_> {
 
 fn workload_kind(word: &str) -> Option<&'static str> {
     let singular = word.strip_suffix('s').unwrap_or(word);
-    let mut kinds = WORKLOADS.into_iter();
+    let mut kinds = BUILT_IN_KINDS.into_iter();
     let found = kinds.find(|(kind, short)| *short == word || kind.eq_ignore_ascii_case(singular));
     found.map(|(kind, _)| kind)
 }
 
-/// Deployments and CronJobs own pods through objects that they name after themselves, with a hash or a time
-/// as suffix.
-fn belongs_to(pod: &Pod, kind: &str, name: &str) -> bool {
+/// The kind with this name, if an object of it controls a pod or a workload in the namespace.
+fn custom_kind(cluster: &Cluster, namespace: &str, word: &str) -> Option<String> {
+    let pods = cluster.pods.iter().map(|pod| &pod.metadata);
+    let pods = pods.filter(|pod| cluster::namespace(pod) == namespace);
+    let workloads = cluster.workloads.iter();
+    let workloads = workloads.filter(|workload| workload.namespace == namespace);
+
+    let owners = pods
+        .filter_map(Controller::of)
+        .chain(workloads.filter_map(|workload| workload.controller.clone()));
+    // A Node owns mirror Pods, but is a source of its own.
+    owners
+        .map(|owner| owner.kind)
+        .find(|kind| kind.eq_ignore_ascii_case(word) && kind != "Node")
+}
+
+/// Workloads are not always read. Deployments and CronJobs own pods through objects that they name after
+/// themselves, with a hash or a time as suffix.
+fn belongs_to(cluster: &Cluster, pod: &Pod, kind: &str, name: &str) -> bool {
     let Some(owner) = Controller::of(&pod.metadata) else {
         return false;
     };
@@ -181,7 +191,12 @@ fn belongs_to(pod: &Pod, kind: &str, name: &str) -> bool {
     match (kind, &*owner.kind) {
         ("Deployment", "ReplicaSet") => suffix.is_some() && suffix == hash.map(String::as_str),
         ("CronJob", "Job") => suffix.is_some_and(|minutes| minutes.parse::<u64>().is_ok()),
-        (kind, of_owner) => kind == of_owner && owner.name == name,
+        _ => {
+            let owners = cluster.owners(cluster::namespace(&pod.metadata), Some(owner.clone()));
+            owners
+                .iter()
+                .any(|owner| owner.kind == kind && owner.name == name)
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use svcnet_api::read::{endpoint_slice, pod, service};
 use super::service::AddressedBy;
 use super::{Origin, Stopped, TraceResult, Tracer};
 use crate::args::{Host, PortArg, TargetArg};
-use crate::check::Stage;
+use crate::check::{Check, Stage};
 use crate::cluster::{key, name, namespace as namespace_of};
 use crate::names;
 use crate::reason::{Reason, reason, suggest};
@@ -72,6 +72,14 @@ impl Tracer<'_> {
                 Stage::Name,
                 Reason::unknown_address(address, of_services, of_pods),
             ));
+        }
+        if let Some(node) = self.holder {
+            let text = format!(
+                "{address} is a further address of the node {}",
+                name(&node.metadata)
+            );
+            self.checks.push(Check::ok(Stage::Name, text));
+            return self.node_port(origin, ask, node, Some(address));
         }
         self.ok(
             Stage::Name,

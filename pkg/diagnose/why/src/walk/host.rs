@@ -76,6 +76,9 @@ impl<'a> Host<'a> {
         arrival: &Arrival,
     ) -> anyhow::Result<Exit> {
         let mut links = self.routing.arrival_links(&packet, &arrival.candidates)?;
+        if !arrival.routers.is_empty() {
+            links = self.routing.links_towards(&arrival.routers)?;
+        }
         let all = &self.routing.links;
         if let Some(name) = &arrival.link {
             let named = all.iter().find(|link| link.name == *name);

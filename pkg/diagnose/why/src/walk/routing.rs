@@ -82,6 +82,16 @@ impl Routing {
         Ok(found)
     }
 
+    /// The links through which this host reaches these addresses.
+    pub(super) fn links_towards(&mut self, addresses: &[IpAddr]) -> Result<Vec<Link>, rt::Error> {
+        let mut indexes = Vec::new();
+        for address in addresses {
+            indexes.extend(self.route_to(*address)?.map(|hop| hop.link));
+        }
+        let links = self.links.iter().filter(|link| indexes.contains(&link.index));
+        Ok(links.cloned().collect())
+    }
+
     /// An address that a host on the link could have: the one before the last of its network.
     pub(super) fn example_neighbour(&self, link: u32, like: IpAddr) -> Option<IpAddr> {
         let networks = self.addresses.iter().filter(|own| own.link == link);

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use svcnet_why::findings;
-use svcnet_why::workload::Workload;
+use svcnet_why::workload::{Controller, Workload};
 
 use crate::end;
 use crate::world::World;
@@ -355,5 +355,70 @@ fn ports_that_no_container_declares_are_named() {
              hint: set the Service's targetPort to 80, or make the process listen on 8080\n"
         ),
         "{text}"
+    );
+}
+
+impl World {
+    /// Makes the Rollout `web` the controller of the workloads of a kind.
+    fn in_rollout(mut self, kind: &str) -> Self {
+        for workload in self
+            .cluster
+            .workloads
+            .iter_mut()
+            .filter(|workload| workload.kind == kind)
+        {
+            workload.controller = Some(Controller {
+                kind: "Rollout".to_string(),
+                name: "web".to_string(),
+            });
+        }
+        self
+    }
+}
+
+#[test]
+fn the_remedy_for_a_workload_with_a_custom_owner_changes_the_owner() {
+    let app = json!({"app": "nginx"});
+    let idle = json!({"replicas": 0});
+    let old = || world().workload("ReplicaSet", "web-0", None, &app, &idle, &json!({}));
+
+    let unread = old().in_rollout("ReplicaSet").reason();
+    assert!(
+        unread.ends_with("kubectl -n default edit rollout/web"),
+        "{unread}"
+    );
+
+    let scaled = old().workload("Rollout", "web", None, &json!({}), &idle, &json!({}));
+    assert_eq!(
+        scaled.in_rollout("ReplicaSet").reason(),
+        "has no endpoints: its Rollout web is scaled to 0; kubectl -n default scale rollout/web --replicas=1"
+    );
+
+    let failure =
+        json!({"conditions": [{"type": "ReplicaFailure", "status": "True", "message": "no such class"}]});
+    let refused = || {
+        old().workload(
+            "ReplicaSet",
+            "web-1",
+            None,
+            &app,
+            &json!({"replicas": 1}),
+            &failure,
+        )
+    };
+    let with_template = refused().workload("Rollout", "web", None, &app, &json!({"replicas": 1}), &json!({}));
+    for world in [refused(), with_template] {
+        let reason = world.in_rollout("ReplicaSet").reason();
+        assert!(
+            reason.contains("no such class") && reason.ends_with("edit rollout/web"),
+            "{reason}"
+        );
+    }
+
+    let misspelled = world().replica("web-1-a", &on("n2"), &waiting("ErrImagePull", "not found"));
+    let reason = misspelled.in_rollout("Deployment").reason();
+    assert!(
+        reason.contains("its Rollout web cannot") && reason.ends_with("edit rollout/web"),
+        "{reason}"
     );
 }

@@ -31,7 +31,7 @@ use crate::role::restart::{Restart, WITHDRAW_DELAY, WITHDRAW_TIMEOUT};
 use crate::routing::certificate::Certificate;
 use crate::routing::table::Table;
 use crate::status::built_in::lacks_namespace;
-use crate::status::certificate_status::{certificate_problems, unavailable_hosts};
+use crate::status::certificate_status::{certificate_problems, default_certificate, unavailable_hosts};
 use crate::status::node_condition::NodeCondition;
 use crate::status::pod::{LABELS, name};
 use crate::status::registration::Registration;
@@ -307,6 +307,7 @@ impl Reconciler for IngressRole {
         self.component.tell(serde_json::json!({
             "ingresses": served,
             "certificateProblems": certificate_problems(&self.desired, &self.feed),
+            "defaultCertificate": default_certificate(&self.feed),
             "log": self.log_socket,
             "ports": ports.iter().map(|(_, port)| port).collect::<Vec<_>>(),
         }));

@@ -23,6 +23,16 @@ pub(crate) fn unavailable_hosts(feed: &Feed) -> HashSet<String> {
     unavailable
 }
 
+/// The names and the expiry of `--default-ssl-certificate`, for `svcnet why`. Null if the self-signed
+/// certificate is in use.
+pub(crate) fn default_certificate(feed: &Feed) -> serde_json::Value {
+    let key = feed.view.default_certificate.as_ref();
+    match key.and_then(|key| feed.view.secrets.get(key)?.certificate.as_ref().ok()) {
+        Some(certificate) => serde_json::json!({"names": certificate.names, "expires": certificate.expires}),
+        None => serde_json::Value::Null,
+    }
+}
+
 /// Certificates that are missing, invalid, forbidden or expired, for `svcnet status`.
 pub(crate) fn certificate_problems(desired: &Desired, feed: &Feed) -> Vec<String> {
     let mut texts = Vec::new();

@@ -14,6 +14,7 @@ use crate::check::{Check, Stage};
 use crate::cluster::{Cluster, key, name};
 use crate::confirm::journey_checks;
 use crate::explain::{BrokenEndpoint, Endpoint, Outcome};
+use crate::gather::alternatives::{Alternative, add_new, combine};
 use crate::gather::inquiry::{Inquiry, unasked};
 use crate::gather::itineraries::{ENDPOINTS_MAX, relayed};
 use crate::gather::url::Policies;
@@ -23,6 +24,16 @@ use crate::report::Report;
 
 /// The maximum number of working paths to list.
 const LISTED_MAX: usize = 3;
+/// The maximum number of canaries and weighted backends to check besides the main backend.
+const OTHER_BACKENDS_MAX: usize = 8;
+
+/// What the connections to all backends of a route have in common.
+struct Paths<'a> {
+    cluster: &'a Cluster,
+    /// The nodes whose ingress the client reaches.
+    nodes: &'a BTreeSet<&'a str>,
+    policies: Option<&'a Policies>,
+}
 
 impl Inquiry<'_> {
     /// Continues a report whose endpoints are the ingresses of nodes.
@@ -40,52 +51,104 @@ impl Inquiry<'_> {
             .filter_map(|ingress| ingress.node.as_deref())
             .collect();
         let policies = Policies::of(&cluster.namespaces, &cluster.pods, &cluster.policies);
-        let is_allowed = |at: &&SocketAddr| {
-            policies
-                .as_ref()
-                .and_then(|policies| policies.denied(**at))
-                .is_none()
+        let paths = Paths {
+            cluster,
+            nodes: &nodes,
+            policies: policies.as_ref(),
         };
-        let endpoints = resolution.endpoints.iter().filter(is_allowed);
-        let endpoints: Vec<Endpoint> = endpoints.map(|at| endpoint(cluster, *at)).collect();
+
+        let mut outcome = self
+            .backend(&paths, &resolution.endpoints, broken, &mut report.checks)
+            .await;
+        let mut alternatives = Vec::new();
+        let mut refusal = None;
+        for other in resolution.other_backends.iter().take(OTHER_BACKENDS_MAX) {
+            match &other.endpoints {
+                Ok(addresses) => {
+                    let outcome = self
+                        .backend(&paths, addresses, Vec::new(), &mut report.checks)
+                        .await;
+                    alternatives.extend(alternative(cluster, addresses, outcome));
+                }
+                Err(why) => {
+                    let reason = unavailable(&other.name, why);
+                    report.checks.push(Check::no(Stage::Ingress, &reason).inferred());
+                    refusal.get_or_insert(reason);
+                }
+            }
+        }
+        if let Some(more @ 1..) = resolution.other_backends.len().checked_sub(OTHER_BACKENDS_MAX) {
+            let text = format!("no packet was simulated to {}", count(more, "more backend"));
+            report.checks.push(Check::unseen(Stage::Backend, text));
+        }
+        report.checks.extend(self.traffic(&nodes, resolution).await);
+
+        if !alternatives.is_empty() {
+            alternatives.splice(..0, alternative(cluster, &resolution.endpoints, outcome.clone()));
+            outcome = combine(alternatives).unwrap_or(outcome);
+        }
+        report.outcome = refusal.map_or(outcome, Outcome::NotReached);
+    }
+
+    /// Simulates the connections from each ingress to the endpoints of one backend. `broken` holds the
+    /// ingresses that the client does not reach.
+    async fn backend(
+        &self,
+        paths: &Paths<'_>,
+        addresses: &[SocketAddr],
+        broken: Vec<BrokenEndpoint>,
+        checks: &mut Vec<Check>,
+    ) -> Outcome {
+        let Paths { cluster, nodes, .. } = *paths;
+        let mut endpoints = Vec::new();
+        let mut denial = None;
+        for at in addresses {
+            match paths.policies.and_then(|policies| policies.denied(*at)) {
+                Some(why) => denial = Some(reason!("DeniedByNetworkPolicy", {endpoint: at}, "{at}: {why}")),
+                None => endpoints.push(endpoint(cluster, *at)),
+            }
+        }
+        // The ingress skips denied endpoints as long as it has others.
+        if endpoints.is_empty()
+            && let Some(denial) = denial
+        {
+            checks.push(Check::no(Stage::Backend, &denial).inferred());
+            return Outcome::NotReached(denial);
+        }
 
         let pairs = nodes
             .iter()
             .flat_map(|node| endpoints.iter().map(move |endpoint| (*node, endpoint)));
         let pairs: Vec<(&str, &Endpoint)> = pairs.take(ENDPOINTS_MAX).collect();
-        let journeys = join_all(
-            pairs
-                .iter()
-                .map(|(node, endpoint)| self.to_backend(cluster, node, endpoint)),
-        );
-        let (journeys, traffic) = tokio::join!(journeys, self.traffic(&nodes, resolution));
+        let journeys = pairs
+            .iter()
+            .map(|(node, endpoint)| self.to_backend(cluster, node, endpoint));
+        let journeys = join_all(journeys).await;
 
         let mut lost = Vec::new();
         for (index, ((node, endpoint), journey)) in pairs.iter().zip(&journeys).enumerate() {
-            let mut checks =
-                journey_checks(journey, &endpoint.to_string(), [Stage::Backend, Stage::Response]);
-            let is_plain = journey.end.is_none() && checks.iter().all(|check| check.doubt.is_none());
-            checks.retain(|check| (index < LISTED_MAX || !is_plain) && !report.checks.contains(check));
-            report.checks.append(&mut checks);
+            let steps = journey_checks(journey, &endpoint.to_string(), [Stage::Backend, Stage::Response]);
+            let is_plain = journey.end.is_none() && steps.iter().all(|check| check.doubt.is_none());
+            if index < LISTED_MAX || !is_plain {
+                add_new(checks, steps);
+            }
             lost.extend(journey.loss().map(|reason| (*node, *endpoint, reason)));
         }
+
         let unchecked = match nodes.len() * endpoints.len() - pairs.len() {
             _ if nodes.is_empty() => Some("the address does not route to the ingress of a node".to_string()),
             _ if endpoints.is_empty() => Some("the path to an ExternalName is not simulated".to_string()),
-            0 => resolution
-                .has_other_backends
-                .then(|| "the route's other backends are not checked".to_string()),
+            0 => None,
             more => Some(format!(
                 "no packet was simulated along {}",
                 count(more, "more path")
             )),
         };
-        report
-            .checks
-            .extend(unchecked.map(|text| Check::unseen(Stage::Backend, text)));
-        report.checks.extend(traffic);
-
-        report.outcome = outcome(resolution, nodes.len(), &endpoints, &lost, broken);
+        add_new(
+            checks,
+            Vec::from_iter(unchecked.map(|text| Check::unseen(Stage::Backend, text))),
+        );
+        outcome(nodes.len(), &endpoints, &lost, broken)
     }
 
     async fn to_backend(&self, cluster: &Cluster, node: &str, endpoint: &Endpoint) -> Journey {
@@ -146,10 +209,27 @@ impl Inquiry<'_> {
     }
 }
 
+/// `None` for an ExternalName, whose path is unchecked.
+fn alternative(cluster: &Cluster, addresses: &[SocketAddr], outcome: Outcome) -> Option<Alternative> {
+    Some(Alternative {
+        entry: endpoint(cluster, *addresses.first()?),
+        outcome,
+    })
+}
+
+/// A weighted backend whose share of the requests gets an error.
+fn unavailable(backend: &str, why: &str) -> Reason {
+    let which = match backend {
+        "" => "one backend".to_string(),
+        name => format!("the backend {name}"),
+    };
+    reason!("IngressBackendUnavailable", {backend, why}, "the share of {which} gets an error: {why}")
+        .hint("repair the backend, or set its weight to 0")
+}
+
 /// `lost` has the failed paths from the ingresses of `nodes` nodes to the endpoints, and `broken` the
 /// ingresses that the client does not reach.
 fn outcome(
-    resolution: &Resolution,
     nodes: usize,
     endpoints: &[Endpoint],
     lost: &[(&str, &Endpoint, &Reason)],
@@ -160,7 +240,7 @@ fn outcome(
         let certain = lost
             .iter()
             .filter(|(from, _, reason)| *from == node && !reason.is_suspected());
-        certain.count() == endpoints.len() && !resolution.has_other_backends
+        certain.count() == endpoints.len()
     };
     for (node, endpoint, reason) in lost {
         let reason = (*reason).clone();

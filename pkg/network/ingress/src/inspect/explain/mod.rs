@@ -17,7 +17,7 @@ use crate::routing::table::{Backend, Endpoints, Name, Table, Unavailable};
 use crate::routing::{Answer, Reason, RouteMatch};
 use crate::view::assumed_secrets::assume_valid;
 use crate::view::{ClassName, View};
-pub use resolution::Resolution;
+pub use resolution::{OtherBackend, Resolution, ServedCertificate};
 
 #[derive(Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Explanation {

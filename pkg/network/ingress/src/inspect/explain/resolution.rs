@@ -7,8 +7,8 @@ use svcnet_api::types::ObjectKey;
 
 use super::Explanation;
 use crate::gateway::{EntryPoint, ports};
-use crate::routing::request::Request;
-use crate::routing::table::{Backend, Endpoints, Table};
+use crate::routing::request::{Request, Scheme};
+use crate::routing::table::{Backend, Endpoints, Route, Table};
 use crate::routing::{Answer, Reason};
 use crate::view::{PortRef, View};
 use crate::{CONTROLLER, NAMESPACE};
@@ -34,6 +34,31 @@ pub struct Resolution {
     pub refusal: Option<Reason>,
     /// Whether the result depends on Secrets that the user may not read.
     pub assumes_secrets: bool,
+    /// The canaries and weighted backends that get requests besides `backend`.
+    pub other_backends: Vec<OtherBackend>,
+    /// `None` unless the ingress terminates TLS.
+    pub certificate: Option<ServedCertificate>,
+}
+
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct OtherBackend {
+    /// The Service and port; empty for an invalid reference.
+    pub name: String,
+    /// The endpoints, or why the backend's requests fail. The list is empty for an ExternalName.
+    pub endpoints: Result<Vec<SocketAddr>, String>,
+}
+
+/// What a client gets in the TLS handshake.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ServedCertificate {
+    ForHost,
+    /// A Gateway's listener uses its certificate regardless of these names.
+    ForOtherHosts(Vec<String>),
+    /// Each node has its own default certificate.
+    Default,
+    HandshakeRejected,
 }
 
 impl Resolution {
@@ -82,8 +107,68 @@ impl Resolution {
                 || route.is_some_and(|route| !route.canaries.is_empty()),
             refusal: outcome.err().map(|answer| answer.reason),
             assumes_secrets: false,
+            other_backends: route.map_or_else(Vec::new, |route| other_backends(route, backend)),
+            certificate: served_certificate(table, request),
         }
     }
+}
+
+impl OtherBackend {
+    fn of(backend: &Backend) -> Self {
+        let endpoints = match &backend.endpoints {
+            Ok(Endpoints::Addresses(addresses)) => Ok(addresses.clone()),
+            Ok(Endpoints::Name { .. }) => Ok(Vec::new()),
+            Err(why) => Err(why.to_string()),
+        };
+        Self {
+            name: backend.to_string(),
+            endpoints,
+        }
+    }
+}
+
+fn other_backends(route: &Route, chosen: Option<&Backend>) -> Vec<OtherBackend> {
+    let mut others = Vec::new();
+    for canary in &route.canaries {
+        let rules = &canary.settings.canary;
+        let is_selectable = rules.weight > 0 || rules.header.is_some() || rules.cookie.is_some();
+        // The main backend serves the share of a canary without endpoints.
+        if is_selectable && canary.backend.endpoints.is_ok() {
+            others.push(OtherBackend::of(&canary.backend));
+        }
+    }
+
+    let shares = route.gateway.iter().flat_map(|entry| entry.backends());
+    for share in shares.filter(|share| share.weight > 0) {
+        match &share.backend {
+            Ok(backend) if chosen.is_some_and(|chosen| std::ptr::eq(chosen, &**backend)) => {}
+            Ok(backend) => others.push(OtherBackend::of(backend)),
+            Err(why) => others.push(OtherBackend {
+                name: String::new(),
+                endpoints: Err(why.clone()),
+            }),
+        }
+    }
+    others
+}
+
+fn served_certificate(table: &Table, request: &Request<'_>) -> Option<ServedCertificate> {
+    let host = request.host_name();
+    let passed = match request.entrance {
+        EntryPoint::Ingress => table.pass_through(&host, 1.0),
+        EntryPoint::Gateway(port) => table.ports.get(&port)?.pass_through(&host, 1.0),
+    };
+    if request.scheme != Scheme::Https || passed.is_some() {
+        return None;
+    }
+
+    let choice = table.tls(request.entrance, Some(&host));
+    Some(match choice.map(|choice| choice.certificate) {
+        None => ServedCertificate::HandshakeRejected,
+        Some(None) => ServedCertificate::Default,
+        Some(Some(certificate)) if certificate.covers(&host) => ServedCertificate::ForHost,
+        Some(Some(certificate)) => ServedCertificate::ForOtherHosts(certificate.names.clone()),
+    })
 }
 
 fn entry_service(view: &View, request: &Request<'_>, gateway: Option<&ObjectKey>) -> ObjectKey {

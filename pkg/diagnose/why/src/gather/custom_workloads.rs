@@ -1,0 +1,190 @@
+//! Reads the workloads of custom and aggregated kinds: those with a `scale` subresource, and those that
+//! control pods or other workloads.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use futures::future::join_all;
+use kube::Api;
+use kube::api::{ApiResource, GroupVersionKind, ListParams};
+use serde_json::Value;
+use svcnet_api::Fields as _;
+use svcnet_runtime::WholeObject;
+use svcnet_runtime::lenient::Lenient as _;
+use tokio::time::{Instant, timeout_at};
+
+use crate::cluster::{Cluster, namespace};
+use crate::workload::{BUILT_IN_GROUPS, Controller, NoPodsReason, Workload, qualified_kind};
+
+const AGGREGATED_DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+/// The timeout for all requests together. An APIService or a conversion webhook may hang, and then only its
+/// own objects are missing.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Each round reads the owners of the objects of the previous one.
+const ROUNDS: usize = 3;
+const KINDS_PER_ROUND_MAX: usize = 16;
+const SCALES_PER_KIND_MAX: usize = 32;
+const INTERNED_KINDS_MAX: usize = 1024;
+
+pub(super) struct CustomKind {
+    /// The kind as a [`Controller`] has it.
+    pub(super) name: String,
+    /// The names that kubectl accepts, in lower case.
+    pub(super) aliases: Vec<String>,
+    resource: ApiResource,
+    is_namespaced: bool,
+    has_scale: bool,
+}
+
+/// Adds the workloads of these namespaces. Those that cannot be read stay unknown.
+pub(super) async fn read(client: &kube::Client, cluster: &mut Cluster, namespaces: &BTreeSet<String>) {
+    let deadline = Instant::now() + TIMEOUT;
+    let mut unread = kinds(client).await;
+    unread.retain(|kind| kind.is_namespaced);
+
+    for _ in 0..ROUNDS {
+        let owners = owner_kinds(cluster, namespaces);
+        let wanted = unread.extract_if(.., |kind| kind.has_scale || owners.contains(&kind.name));
+        let wanted: Vec<CustomKind> = wanted.take(KINDS_PER_ROUND_MAX).collect();
+
+        let lists = wanted
+            .iter()
+            .map(|kind| timeout_at(deadline, kind.workloads(client, namespaces)));
+        let lists = join_all(lists.collect::<Vec<_>>()).await;
+        cluster
+            .workloads
+            .extend(lists.into_iter().flatten().flatten().flatten());
+    }
+}
+
+/// The kinds outside the groups of the built-in workloads, each in its preferred version. Empty if discovery
+/// fails.
+pub(super) async fn kinds(client: &kube::Client) -> Vec<CustomKind> {
+    let request = http::Request::get("/apis").header(http::header::ACCEPT, AGGREGATED_DISCOVERY);
+    let discovery = tokio::time::timeout(TIMEOUT, get(client, request)).await;
+    kinds_of(&discovery.ok().flatten().unwrap_or_default())
+}
+
+fn kinds_of(discovery: &Value) -> Vec<CustomKind> {
+    let mut kinds = BTreeMap::new();
+    for item in discovery.list("items") {
+        let group = item["metadata"].text("name");
+        if BUILT_IN_GROUPS.contains(&group) {
+            continue;
+        }
+        // A stale version belongs to an APIService that is down.
+        let versions = item.list("versions").iter();
+        for version in versions.filter(|version| version["freshness"] != "Stale") {
+            for resource in version.list("resources") {
+                kinds
+                    .entry((group, resource.text("resource")))
+                    .or_insert_with(|| CustomKind::of(group, version.text("version"), resource));
+            }
+        }
+    }
+    kinds.into_values().collect()
+}
+
+fn owner_kinds(cluster: &Cluster, namespaces: &BTreeSet<String>) -> BTreeSet<String> {
+    let pods = cluster.pods.iter().map(|pod| &pod.metadata);
+    let pods = pods.filter(|pod| namespaces.contains(namespace(pod)));
+    let workloads = cluster.workloads.iter();
+    let workloads = workloads.filter(|workload| namespaces.contains(&workload.namespace));
+
+    let owners = pods
+        .filter_map(Controller::of)
+        .chain(workloads.filter_map(|workload| workload.controller.clone()));
+    owners.map(|owner| owner.kind).collect()
+}
+
+impl CustomKind {
+    fn of(group: &str, version: &str, resource: &Value) -> Self {
+        let kind = resource["responseKind"].text("kind");
+        let plural = resource.text("resource");
+
+        let mut aliases = vec![kind.to_lowercase(), plural.to_string()];
+        let short_names = resource.list("shortNames").iter().filter_map(Value::as_str);
+        aliases.extend(short_names.map(str::to_string));
+        let with_group: Vec<String> = aliases.iter().map(|alias| format!("{alias}.{group}")).collect();
+        aliases.extend(with_group);
+
+        let mut subresources = resource.list("subresources").iter();
+        Self {
+            name: qualified_kind(group, kind),
+            aliases,
+            resource: ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), plural),
+            is_namespaced: resource["scope"] == "Namespaced",
+            has_scale: subresources.any(|one| one["subresource"] == "scale"),
+        }
+    }
+
+    async fn workloads(&self, client: &kube::Client, namespaces: &BTreeSet<String>) -> Option<Vec<Workload>> {
+        let api = match namespaces.first() {
+            Some(only) if namespaces.len() == 1 => {
+                Api::<WholeObject>::namespaced_with(client.clone(), only, &self.resource)
+            }
+            _ => Api::<WholeObject>::all_with(client.clone(), &self.resource),
+        };
+        let mut objects = api.list_leniently(&ListParams::default()).await.ok()?.items;
+        objects.retain(|object| namespaces.contains(namespace(&object.metadata)));
+
+        let kind = interned(&self.name)?;
+        let mut workloads: Vec<Workload> = objects.iter().map(|object| Workload::of(kind, object)).collect();
+        // Only the subresource knows which field has the replicas.
+        workloads.iter_mut().for_each(|workload| workload.idle = None);
+        if self.has_scale {
+            let some = workloads.iter_mut().take(SCALES_PER_KIND_MAX);
+            let scales: Vec<_> = some.map(|workload| self.add_scale(client, workload)).collect();
+            join_all(scales).await;
+        }
+        Some(workloads)
+    }
+
+    async fn add_scale(&self, client: &kube::Client, workload: &mut Workload) {
+        let path = format!(
+            "/apis/{}/namespaces/{}/{}/{}/scale",
+            self.resource.api_version, workload.namespace, self.resource.plural, workload.name
+        );
+        let Some(scale) = get(client, http::Request::get(path)).await else {
+            return;
+        };
+
+        if scale["spec"].number("replicas") == 0 {
+            workload.idle = Some(NoPodsReason::ScaledToZero);
+        }
+        if workload.labels.is_empty() {
+            workload.labels = required_labels(scale["status"].text("selector"));
+        }
+    }
+}
+
+/// The labels that a selector such as `app=web,tier!=db` requires.
+fn required_labels(selector: &str) -> BTreeMap<String, String> {
+    let terms = selector.split(',').filter_map(|term| term.split_once('='));
+    terms
+        .filter(|(label, _)| !label.ends_with('!'))
+        .map(|(label, value)| {
+            (
+                label.trim().to_string(),
+                value.trim_start_matches('=').trim().to_string(),
+            )
+        })
+        .collect()
+}
+
+async fn get(client: &kube::Client, request: http::request::Builder) -> Option<Value> {
+    let text = client.request_text(request.body(Vec::new()).ok()?).await.ok()?;
+    serde_json::from_str(&text).ok()
+}
+
+/// [`Workload::kind`] is a static string, so each name is kept once for the life of the process.
+fn interned(kind: &str) -> Option<&'static str> {
+    static KINDS: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
+
+    let mut kinds = KINDS.lock().unwrap_or_else(PoisonError::into_inner);
+    if !kinds.contains(kind) && kinds.len() < INTERNED_KINDS_MAX {
+        kinds.insert(kind.to_string().leak());
+    }
+    kinds.get(kind).copied()
+}

@@ -1,0 +1,145 @@
+//! The addresses that nodes have besides those in their Node: on a second network, a VPN, or the API's virtual
+//! address.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use futures::future::join_all;
+use svcnet_agent_api::NoParameters;
+use svcnet_api::wellknown::OWN_LINKS;
+use svcnet_netlink::Rtnl;
+use svcnet_netlink::addr::Address;
+use svcnet_runtime::feature::Feature;
+
+use super::inquiry::Inquiry;
+use crate::args::{Host, SourceArg, TargetArg};
+use crate::check::{Check, Stage};
+use crate::cluster::Cluster;
+use crate::explain::Outcome;
+use crate::reason::reason;
+use crate::report::Report;
+use crate::trace::{Plan, TraceResult, plan, plan_with_holder};
+
+/// The path of the agent's handler for [`own_addresses`].
+pub const ADDRESSES: &str = "/inspect/why/addresses";
+/// The component of a server that takes part in the election for `--api-address`.
+const API_ADDRESS_COMPONENT: &str = "api-address";
+
+/// The addresses of this host that other hosts may connect to.
+pub fn own_addresses() -> anyhow::Result<Vec<IpAddr>> {
+    let addresses = uplink_addresses()?.into_iter().map(|address| address.net.addr());
+    Ok(addresses.filter(|address| !is_link_local(*address)).collect())
+}
+
+/// The addresses of the links that are up and do not belong to svcnet.
+pub(super) fn uplink_addresses() -> anyhow::Result<Vec<Address>> {
+    let mut rtnl = Rtnl::open()?;
+    let mut links = rtnl.links()?;
+    links.retain(|link| link.up && !OWN_LINKS.contains(&link.name.as_str()));
+
+    let mut addresses = rtnl.addresses(None)?;
+    addresses.retain(|address| {
+        !address.net.addr().is_loopback() && links.iter().any(|link| link.index == address.link)
+    });
+    Ok(addresses)
+}
+
+fn is_link_local(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V6(address) if address.is_unicast_link_local())
+}
+
+impl Inquiry<'_> {
+    /// Plans a connection. If no object has the target address, the agents are queried for it.
+    pub(super) async fn plan(&self, cluster: &Cluster, source: &SourceArg, target: &TargetArg) -> Plan {
+        let draft = plan(cluster, source, target);
+        let (Host::Address(address), TraceResult::Leads(_)) = (&target.host, &draft.trace.end) else {
+            return draft;
+        };
+        if cluster.is_of_services(*address) {
+            return draft;
+        }
+
+        self.read_host_addresses(cluster).await;
+        let client_node = draft.trace.origin.as_ref().and_then(|origin| origin.node());
+        plan_with_holder(cluster, source, target, self.holder(*address, client_node))
+    }
+
+    pub(super) async fn read_host_addresses(&self, cluster: &Cluster) {
+        self.host_addresses
+            .get_or_init(|| self.query_addresses(cluster))
+            .await;
+    }
+
+    async fn query_addresses(&self, cluster: &Cluster) -> BTreeMap<IpAddr, Vec<String>> {
+        let agents = self.living_agents(cluster).await;
+        let mut requests = Vec::new();
+        for (node, _) in &agents {
+            requests.push(self.post::<Vec<IpAddr>>(node, ADDRESSES, &NoParameters {}));
+        }
+
+        let mut holders: BTreeMap<IpAddr, Vec<String>> = BTreeMap::new();
+        for ((node, _), addresses) in agents.iter().zip(join_all(requests).await) {
+            for address in addresses.unwrap_or_default() {
+                holders.entry(address).or_default().push(node.to_string());
+            }
+        }
+        holders
+    }
+
+    /// The node that has an address, if the agents were queried. An address that several nodes have, such as
+    /// that of a container bridge, is only reached from each of them.
+    pub(super) fn holder(&self, address: IpAddr, client_node: Option<&str>) -> Option<&str> {
+        let holders = self.host_addresses.get()?.get(&address)?;
+        if holders.iter().all(|holder| *holder == holders[0]) {
+            return holders.first().map(String::as_str);
+        }
+        let mut holders = holders.iter().map(String::as_str);
+        holders.find(|holder| Some(*holder) == client_node)
+    }
+
+    /// Adds what the servers report about the target, if it is the API's virtual address.
+    pub(super) async fn describe_api_address(
+        &self,
+        cluster: &Cluster,
+        target: &TargetArg,
+        report: &mut Report,
+    ) {
+        let (Host::Address(address), Some(_)) = (&target.host, self.host_addresses.get()) else {
+            return;
+        };
+
+        let mut checks = Vec::new();
+        for (node, status) in self.living_agents(cluster).await {
+            let Some((_, feature)) = Feature::all(status).find(|(name, _)| *name == API_ADDRESS_COMPONENT)
+            else {
+                continue;
+            };
+            let states = feature.states.iter().filter(|state| mentions(state, *address));
+            checks.extend(states.map(|state| Check::ok(Stage::Announce, state)));
+
+            for problem in feature
+                .problems
+                .iter()
+                .filter(|problem| mentions(&problem.cause, *address))
+            {
+                // Another server, or the other device, may still answer.
+                let reason = reason!("ApiAddressUnavailable", {address, node}, "{}", problem.cause);
+                let reason = reason.hint(&problem.remedy).suspected();
+                checks.push(Check::no(Stage::Announce, &reason));
+                if report.outcome.is_well() {
+                    report.outcome = Outcome::NotReached(reason);
+                }
+            }
+        }
+
+        let name = report.checks.iter().rposition(|check| check.stage == Stage::Name);
+        let at = name.map_or(0, |name| name + 1);
+        report.checks.splice(at..at, checks);
+    }
+}
+
+fn mentions(text: &str, address: IpAddr) -> bool {
+    let address = address.to_string();
+    let mut words = text.split(' ');
+    words.any(|word| matches!(word.strip_prefix(&address), Some("" | "," | ":")))
+}

@@ -1,0 +1,125 @@
+//! Determines where the client of a URL connects.
+
+use std::net::IpAddr;
+
+use svcnet_api::read::{node, service};
+use svcnet_ingress::explain::Resolution;
+
+use crate::args::{SourceArg, TargetArg};
+use crate::check::{Check, Stage};
+use crate::cluster::{Cluster, name};
+use crate::gather::inquiry::Inquiry;
+use crate::gather::lookup::Lookup;
+use crate::gather::query::{Query, target};
+use crate::reason::reason;
+use crate::trace::{Plan, TraceResult, plan};
+
+pub(super) struct Destination {
+    pub(super) entry: TargetArg,
+    /// Whether the connection goes to a Service, a pod or another host, without an ingress.
+    pub(super) is_direct: bool,
+    pub(super) lookup: Option<Lookup>,
+    /// An assumption that the entry rests on.
+    pub(super) doubt: Option<Check>,
+}
+
+impl Inquiry<'_> {
+    pub(super) async fn destination(
+        &self,
+        cluster: &Cluster,
+        query: &Query,
+        host: &str,
+        port: u16,
+        resolution: &Resolution,
+    ) -> Destination {
+        let mut destination = Destination {
+            entry: assumed_entry(cluster, query, host, port, resolution),
+            is_direct: false,
+            lookup: None,
+            doubt: None,
+        };
+        if query.via.is_some() {
+            return destination;
+        }
+
+        let named = target(host, port);
+        let lookup = self.look_up(cluster, &query.source, &named).await;
+        let Some(address) = lookup.as_ref().and_then(Lookup::address) else {
+            let draft = plan(cluster, &query.source, &named);
+            if !resolution.knows_host && bypasses_ingress(&draft, resolution) {
+                destination.entry = named;
+                destination.is_direct = true;
+            }
+            // Pods often reach the host of an Ingress without DNS, by its `Host` header.
+            if !resolution.knows_host || is_outside(&draft) {
+                destination.lookup = lookup;
+            }
+            return destination;
+        };
+
+        destination.lookup = lookup;
+        let resolved = target(&address.to_string(), port);
+        let draft = self.plan(cluster, &query.source, &resolved).await;
+        let is_foreign = matches!(draft.trace.end, TraceResult::Leads(_));
+        let is_direct = is_foreign || bypasses_ingress(&draft, resolution);
+
+        if resolution.knows_host && is_direct && is_outside(&draft) {
+            let text = format!("{host} resolves to {address}, where the ingress does not serve it");
+            let reason = reason!("NameTaken", {name: host, address}, "{text}");
+            let reason = reason.hint("another host or object has the name: svcnet status shows which");
+            destination.lookup = Some(Lookup::Missing(reason));
+        } else if resolution.knows_host && is_foreign {
+            let text = format!("{address} is outside the cluster, and is assumed to forward to the ingress");
+            destination.doubt = Some(Check::unseen(Stage::Name, text));
+        } else {
+            destination.entry = resolved;
+            destination.is_direct = is_direct;
+        }
+        destination
+    }
+}
+
+fn is_outside(plan: &Plan) -> bool {
+    let origin = plan.trace.origin.as_ref();
+    origin.is_some_and(|origin| origin.node().is_none())
+}
+
+/// Whether the target is a Service other than the ingress's, a pod, or a host port.
+fn bypasses_ingress(plan: &Plan, resolution: &Resolution) -> bool {
+    match (&plan.facts.service, &plan.trace.end) {
+        (Some(service), _) => *service != resolution.entry.to_string(),
+        (None, TraceResult::Path(connection)) => {
+            connection.endpoints.iter().any(|endpoint| endpoint.pod.is_some())
+        }
+        (None, _) => false,
+    }
+}
+
+/// Names that svcnet does not serve are assumed to resolve to the address of the ingress.
+fn assumed_entry(
+    cluster: &Cluster,
+    query: &Query,
+    host: &str,
+    port: u16,
+    resolution: &Resolution,
+) -> TargetArg {
+    let is_explicit = host.parse::<IpAddr>().is_ok() || cluster.node(host).is_some();
+    if let Some(given) = query.via.as_deref().or(is_explicit.then_some(host)) {
+        return target(given, port);
+    }
+
+    let is_ipv6 = matches!(query.source, SourceArg::Address(IpAddr::V6(_)));
+    let service = cluster.service(&resolution.entry.namespace, &resolution.entry.name);
+    let addresses = service.into_iter().flat_map(service::load_balancer_ips);
+    let addresses = addresses.chain(resolution.addresses.iter().copied());
+    if let Some(address) = addresses.min_by_key(|address| address.is_ipv6() != is_ipv6) {
+        return target(&address.to_string(), port);
+    }
+    let nodes = cluster.nodes.iter().map(|node| name(&node.metadata));
+    let node = nodes.min_by_key(|node| cluster.node_down(node).is_some());
+    let address = node.and_then(|node| node::addresses(cluster.node(node)?).next());
+    target(
+        &address.map_or_else(|| host.to_string(), |address| address.to_string()),
+        port,
+    )
+}

@@ -1,0 +1,202 @@
+//! Resolves the names that the API's objects do not determine: custom DNS entries for clients in the cluster,
+//! and LAN names for clients outside it. The roles that serve them get a real query.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+
+use futures::future::join_all;
+use svcnet_proxy::Protocol;
+
+use super::dns;
+use super::inquiry::Inquiry;
+use super::lan_query::{LAN_NAME, LanQuery};
+use super::observer::OBSERVE;
+use super::query::is_unknown_name;
+use super::question::Question;
+use crate::args::{Host, SourceArg, TargetArg};
+use crate::check::{Check, Stage};
+use crate::cluster::Cluster;
+use crate::explain::Outcome;
+use crate::observations::{DnsAnswer, Observations};
+use crate::reason::{Reason, list, reason};
+use crate::report::{Report, Verdict};
+use crate::trace::{DnsExpected, Origin, Plan, TraceResult, plan};
+
+/// The components of an agent that has custom DNS entries, publishes names by mDNS, or serves the LAN zone.
+const ENTRIES_COMPONENT: &str = "dns-entries";
+const MDNS_COMPONENT: &str = "mdns";
+const ZONE_COMPONENT: &str = "lan-zone";
+/// The maximum number of nodes that send a query for a LAN name.
+const QUERIERS_MAX: usize = 8;
+
+pub(super) enum Lookup {
+    Found {
+        /// The address that the client is assumed to use.
+        address: IpAddr,
+        text: String,
+    },
+    /// The name does not lead to its target. Without an address that is only a suspicion, because the client
+    /// may have other sources.
+    Missing(Reason),
+}
+
+impl Lookup {
+    fn found(name: &str, addresses: &[IpAddr], origin: &Origin, resolver: &str) -> Option<Self> {
+        let is_unusable = |address: &&IpAddr| origin.address(address.is_ipv6()).is_none();
+        let address = *addresses.iter().min_by_key(is_unusable)?;
+
+        let mut text = format!("{name} is {}, according to {resolver}", list(addresses));
+        if addresses.len() > 1 {
+            text += &format!("; the result is for {address}");
+        }
+        Some(Self::Found { address, text })
+    }
+
+    pub(super) fn address(&self) -> Option<IpAddr> {
+        match self {
+            Self::Found { address, .. } => Some(*address),
+            Self::Missing(_) => None,
+        }
+    }
+
+    /// Adds the step to the report of the connection. A suspicion does not replace a certain fault.
+    pub(super) fn add_to(self, report: &mut Report) {
+        let after_source = report
+            .checks
+            .iter()
+            .position(|check| check.stage != Stage::Source);
+        let check = match self {
+            Self::Found { text, .. } => Check::ok(Stage::Name, text),
+            Self::Missing(reason) => {
+                let check = Check::no(Stage::Name, &reason);
+                if !reason.is_suspected() || report.verdict() != Verdict::Fails {
+                    report.outcome = Outcome::NotReached(reason);
+                }
+                check
+            }
+        };
+        report
+            .checks
+            .insert(after_source.unwrap_or(report.checks.len()), check);
+    }
+}
+
+impl Inquiry<'_> {
+    /// Returns `None` if neither feature has a say in the name.
+    pub(super) async fn look_up(
+        &self,
+        cluster: &Cluster,
+        source: &SourceArg,
+        target: &TargetArg,
+    ) -> Option<Lookup> {
+        let Host::Named { namespace, name } = &target.host else {
+            return None;
+        };
+        let draft = plan(cluster, source, target);
+        let origin = draft.trace.origin.as_ref()?;
+        let name = name.trim_end_matches('.').to_ascii_lowercase();
+        let is_unknown = namespace.is_none() && is_unknown_name(&draft);
+
+        match (origin.node(), &draft.trace.dns) {
+            (Some(node), Some(expected)) => self.overridden(node, origin, expected).await,
+            (Some(node), None) if is_unknown => self.by_entries(node, origin, &name, &draft).await,
+            (None, _)
+                if is_unknown && name.contains('.') && !name.ends_with(&format!(".{}", cluster.domain)) =>
+            {
+                self.on_lan(cluster, origin, LanQuery { name }).await
+            }
+            _ => None,
+        }
+    }
+
+    /// An entry may redirect the name of a Service.
+    async fn overridden(&self, node: &str, origin: &Origin, expected: &DnsExpected) -> Option<Lookup> {
+        let DnsAnswer::Answered(addresses) = self.query_entries(node, origin, &expected.name).await? else {
+            return None;
+        };
+        if expected.addresses.is_empty()
+            || addresses
+                .iter()
+                .any(|address| expected.addresses.contains(address))
+        {
+            return None;
+        }
+        Lookup::found(&expected.name, &addresses, origin, &with_entries(node))
+    }
+
+    async fn by_entries(&self, node: &str, origin: &Origin, name: &str, draft: &Plan) -> Option<Lookup> {
+        let answer = self.query_entries(node, origin, name).await?;
+        let resolver = with_entries(node);
+        let why = match answer {
+            DnsAnswer::Answered(addresses) if !addresses.is_empty() => {
+                return Lookup::found(name, &addresses, origin, &resolver);
+            }
+            // The name resembles one of the cluster, and the trace has a suggestion.
+            _ if matches!(draft.trace.end, TraceResult::Stop(_)) => return None,
+            DnsAnswer::Answered(_) => "it has no such address".to_string(),
+            DnsAnswer::Silent { why, .. } => why,
+        };
+
+        let reason = reason!("NameNotResolved", {name, node}, "{resolver} does not resolve {name}: {why}");
+        let hint = "check the entries and their servers: kubectl -n kube-system get configmap coredns-custom -o yaml";
+        Some(Lookup::Missing(reason.hint(hint).suspected()))
+    }
+
+    /// Queries the DNS server of the client's node, if it has custom entries.
+    async fn query_entries(&self, node: &str, origin: &Origin, name: &str) -> Option<DnsAnswer> {
+        if !self.status(node).await.ok()?.contains_key(ENTRIES_COMPONENT) {
+            return None;
+        }
+        // Without a forwarding node and endpoints, the agent only resolves the name.
+        let question = Question {
+            origin: Some(origin.clone()),
+            node: String::new(),
+            arrives: false,
+            to: (Ipv4Addr::UNSPECIFIED, dns::PORT).into(),
+            protocol: Protocol::Udp,
+            frontend: None,
+            endpoints: Vec::new(),
+            dns: Some(DnsExpected {
+                name: name.to_string(),
+                addresses: Vec::new(),
+            }),
+            probe: false,
+        };
+        self.post::<Observations>(node, OBSERVE, &question)
+            .await
+            .ok()?
+            .dns
+    }
+
+    async fn on_lan(&self, cluster: &Cluster, origin: &Origin, query: LanQuery) -> Option<Lookup> {
+        let (component, resolver) = match query.is_multicast() {
+            true => (MDNS_COMPONENT, "mDNS"),
+            false => (ZONE_COMPONENT, "the LAN zone"),
+        };
+        let mut requests = Vec::new();
+        for (node, status) in self.living_agents(cluster).await {
+            if status.contains_key(component) && requests.len() < QUERIERS_MAX {
+                requests.push(self.post::<Option<BTreeSet<IpAddr>>>(node, LAN_NAME, &query));
+            }
+        }
+        let answers = join_all(requests).await.into_iter().flatten().flatten();
+        let addresses = answers.reduce(|all, more| &all | &more)?;
+
+        let name = &query.name;
+        if addresses.is_empty() {
+            let reason = reason!(
+                "NameNotResolved",
+                { name },
+                "{resolver} has no address for {name}"
+            );
+            let hint = "a name needs an Ingress, a Gateway or an annotated Service with an address; \
+                 svcnet status shows conflicts";
+            return Some(Lookup::Missing(reason.hint(hint).suspected()));
+        }
+        Lookup::found(name, &Vec::from_iter(addresses), origin, resolver)
+    }
+}
+
+fn with_entries(node: &str) -> String {
+    format!("the DNS server of {node} with its custom entries")
+}

@@ -1,0 +1,300 @@
+//! Follows a connection through each node to which a router may send it, as with BGP and equal-cost
+//! multipath (ECMP) routes.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use svcnet_netlink::Rtnl;
+use svcnet_netlink::fib::{Flow, Lookup};
+
+use super::agents::{Answer, Asked};
+use super::alternatives::{Alternative, add_new, combine};
+use super::inquiry::Inquiry;
+use crate::check::{Check, Stage};
+use crate::cluster::{Cluster, name};
+use crate::explain::{Endpoint, Mark, Outcome};
+use crate::journey::Announcers;
+use crate::reason::{Reason, count};
+use crate::report::Report;
+use crate::trace::{Attempt, Plan};
+use crate::walk::CLIENT_PORT;
+
+const NEXT_HOPS_MAX: usize = 16;
+/// The number of next hops whose passed steps are listed.
+const LISTED_MAX: usize = 3;
+/// The number of source ports for which the client's route is looked up. The chance of missing one of 16 next
+/// hops is about one in a million.
+const PORTS_SAMPLED: u16 = 256;
+
+/// The nodes that receive the connections to one address of a Service.
+pub(super) struct NextHops {
+    service: String,
+    to: SocketAddr,
+    /// Each node, with a source port whose connections reach it if the client's routes were read.
+    nodes: BTreeMap<String, Option<u16>>,
+    /// Why there may be more.
+    doubts: Vec<Reason>,
+}
+
+impl Inquiry<'_> {
+    /// Returns `None` if the address is not routed to nodes, as in layer 2 mode.
+    pub(super) async fn next_hops(
+        &self,
+        cluster: &Cluster,
+        draft: &Plan,
+        announcers: Option<&Announcers>,
+    ) -> Option<NextHops> {
+        let announcers = announcers?;
+        let attempt = draft.facts.attempt.as_ref()?;
+        let address = attempt.to.ip();
+        let mut hops = NextHops {
+            service: draft.facts.service.clone()?,
+            to: attempt.to,
+            nodes: BTreeMap::new(),
+            doubts: Vec::new(),
+        };
+
+        let gateways = self.client_gateways(attempt).await;
+        if let Some(nodes) = self.nodes_at(cluster, gateways.iter().flatten()).await {
+            hops.nodes = nodes;
+            return Some(hops);
+        }
+        let is_on_link = gateways.is_some_and(|gateways| gateways.is_empty());
+        if is_on_link || announcers.advertisers(address).next().is_none() {
+            return None;
+        }
+
+        let advertisers = announcers.advertisers(address).map(|(node, _)| node);
+        let holders = announcers.holders(address).map(|(node, _)| node);
+        hops.nodes = advertisers
+            .chain(holders)
+            .map(|node| (node.clone(), None))
+            .collect();
+        for (node, why) in &announcers.unasked {
+            // Routers withdraw the routes of a node that is down.
+            if cluster.node(node).is_none() || cluster.node_down(node).is_none() {
+                hops.doubts
+                    .push(why.clone().about("other nodes may advertise the address:"));
+            }
+        }
+        Some(hops)
+    }
+
+    /// The gateways that the client's kernel selects, each with a source port that selects it. `None` if the
+    /// client cannot be inspected.
+    async fn client_gateways(&self, attempt: &Attempt) -> Option<BTreeMap<IpAddr, u16>> {
+        let client = Arc::clone(self.client.as_ref()?);
+        let attempt = attempt.clone();
+        let sampling =
+            svcnet_runtime::task::spawn_blocking(move || client.netns.run(|| sample_gateways(&attempt)));
+        sampling.await.ok()?.ok()?.ok()
+    }
+
+    /// Returns `None` unless there are gateways, and all of them are nodes.
+    async fn nodes_at(
+        &self,
+        cluster: &Cluster,
+        gateways: impl Iterator<Item = (&IpAddr, &u16)>,
+    ) -> Option<BTreeMap<String, Option<u16>>> {
+        let mut nodes = BTreeMap::new();
+        for (gateway, port) in gateways {
+            let node = match cluster.node_at(*gateway) {
+                Some(node) => name(&node.metadata),
+                None => {
+                    self.read_host_addresses(cluster).await;
+                    self.holder(*gateway, None)?
+                }
+            };
+            nodes.insert(node.to_string(), Some(*port));
+        }
+        (!nodes.is_empty()).then_some(nodes)
+    }
+
+    /// Explains the connection through each next hop, and combines the results.
+    pub(super) async fn through_each(
+        &self,
+        cluster: &mut Cluster,
+        asked: &Asked<'_>,
+        hops: NextHops,
+        probe: bool,
+    ) -> Answer {
+        let mut nodes = hops.nodes.iter().take(NEXT_HOPS_MAX);
+        let Some((first, first_port)) = nodes.next() else {
+            return self.one_path(cluster, asked, None, probe).await;
+        };
+
+        // A real connection takes one next hop, and must not hide the fault of another.
+        let is_only = hops.nodes.len() == 1;
+        cluster.announcers.insert(hops.service.clone(), first.clone());
+        let mut answer = self.one_path(cluster, asked, *first_port, probe && is_only).await;
+        let mut probed = None;
+        if probe && !is_only {
+            probed = Some(self.one_path(cluster, asked, *first_port, true).await.report);
+        }
+
+        let mut others = Vec::new();
+        for (node, port) in nodes {
+            cluster.announcers.insert(hops.service.clone(), node.clone());
+            others.push(self.one_path(cluster, asked, *port, false).await.report);
+        }
+        hops.merge(&mut answer.report, others);
+        if let Some(probed) = probed {
+            add_probe(&mut answer.report, probed);
+        }
+        answer
+    }
+}
+
+impl NextHops {
+    /// `report` is that of the first node, and `others` are those of the following ones.
+    fn merge(&self, report: &mut Report, others: Vec<Report>) {
+        let mut outcomes = vec![report.outcome.clone()];
+        for mut other in others {
+            if outcomes.len() >= LISTED_MAX {
+                other.checks.retain(|check| check.mark != Mark::Ok);
+            }
+            add_new(&mut report.checks, other.checks);
+            outcomes.push(other.outcome);
+        }
+
+        if outcomes.len() > LISTED_MAX {
+            let more = count(outcomes.len() - LISTED_MAX, "more next hop");
+            report.checks.push(Check::ok(
+                Stage::Request,
+                format!("also simulated through {more}"),
+            ));
+        }
+        if self.nodes.len() > outcomes.len() {
+            let more = count(self.nodes.len() - outcomes.len(), "next hop");
+            let text = format!("no packet was simulated through {more}");
+            report.checks.push(Check::unseen(Stage::Request, text));
+        }
+        let doubts = self.doubts.iter().cloned();
+        report
+            .checks
+            .extend(doubts.map(|doubt| Check::doubt(Stage::Announce, doubt)));
+
+        // A router that was not inspected may use only the nodes that work.
+        let is_avoidable = self.nodes.values().all(Option::is_none) && outcomes.iter().any(Outcome::is_well);
+        let alternatives = self
+            .nodes
+            .keys()
+            .zip(outcomes)
+            .map(|(node, outcome)| Alternative {
+                entry: Endpoint {
+                    at: self.to,
+                    pod: None,
+                    node: Some(node.clone()),
+                },
+                outcome: if is_avoidable { suspected(outcome) } else { outcome },
+            });
+        if let Some(outcome) = combine(alternatives.collect()) {
+            report.outcome = outcome;
+        }
+    }
+}
+
+fn suspected(mut outcome: Outcome) -> Outcome {
+    match &mut outcome {
+        Outcome::NotReached(reason) => *reason = reason.clone().suspected(),
+        Outcome::Reaches { broken, .. } => {
+            for broken in broken {
+                broken.reason = broken.reason.clone().suspected();
+            }
+        }
+        Outcome::Leads(_) => {}
+    }
+    outcome
+}
+
+fn add_probe(report: &mut Report, probed: Report) {
+    let checks = probed.checks.into_iter();
+    report
+        .checks
+        .extend(checks.filter(|check| check.stage == Stage::Probe));
+    if report.outcome.is_well() && !probed.outcome.is_well() {
+        report.outcome = probed.outcome;
+    }
+}
+
+/// The kernel selects a next hop by a hash of the flow, so this looks up routes as real connections do.
+fn sample_gateways(attempt: &Attempt) -> anyhow::Result<BTreeMap<IpAddr, u16>> {
+    let mut rtnl = Rtnl::open()?;
+    let mut gateways = BTreeMap::new();
+    for port in CLIENT_PORT..CLIENT_PORT + PORTS_SAMPLED {
+        let mut flow = Flow::to(attempt.to.ip());
+        flow.transport = Some((attempt.protocol.number(), port, attempt.to.port()));
+        let Lookup::Found(hop) = rtnl.fib_lookup(&flow)? else {
+            continue;
+        };
+
+        // A connecting socket looks the route up again with its source.
+        flow.source = hop.source;
+        if let Lookup::Found(hop) = rtnl.fib_lookup(&flow)?
+            && let Some(gateway) = hop.gateway
+        {
+            gateways.entry(gateway).or_insert(port);
+        }
+    }
+    Ok(gateways)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::report::Verdict;
+
+    fn report(works: bool) -> Report {
+        let outcome = match works {
+            true => Outcome::Reaches {
+                endpoints: vec![Endpoint {
+                    at: ([10, 244, 1, 2], 80).into(),
+                    pod: None,
+                    node: None,
+                }],
+                broken: Vec::new(),
+                stale: Vec::new(),
+            },
+            false => Outcome::NotReached(Reason::new("Dropped", "dropped", json!({}))),
+        };
+        Report {
+            from: String::new(),
+            to: String::new(),
+            checks: Vec::new(),
+            outcome,
+            is_proven: false,
+            sentences: None,
+        }
+    }
+
+    /// The verdict and whether there is a fault, for `nodes` next hops of which the first ones have `results`.
+    fn merged(nodes: usize, client_port: Option<u16>, results: &[bool]) -> (Verdict, bool) {
+        let hops = NextHops {
+            service: String::new(),
+            to: ([10, 45, 0, 1], 80).into(),
+            nodes: (0..nodes).map(|node| (format!("n{node}"), client_port)).collect(),
+            doubts: Vec::new(),
+        };
+        let mut first = report(results[0]);
+        hops.merge(&mut first, results[1..].iter().copied().map(report).collect());
+        (first.verdict(), first.has_fault())
+    }
+
+    #[test]
+    fn a_connection_works_only_if_every_next_hop_does() {
+        let observed = Some(CLIENT_PORT);
+        assert_eq!(merged(2, observed, &[true, true]), (Verdict::Works, false));
+        assert_eq!(merged(2, observed, &[true, false]), (Verdict::Fails, true));
+        assert_eq!(
+            merged(5, observed, &[true, true, true, true, false]),
+            (Verdict::Fails, true)
+        );
+        assert_eq!(merged(3, observed, &[true, true]), (Verdict::Unverified, false));
+
+        assert_eq!(merged(2, None, &[false, true]), (Verdict::Unverified, true));
+        assert_eq!(merged(2, None, &[false, false]), (Verdict::Fails, true));
+    }
+}
