@@ -69,7 +69,14 @@ pub(crate) struct Targets {
     pub(crate) name: String,
     pub(crate) dns_servers: Vec<IpAddr>,
     pub(crate) node_port: Option<u16>,
-    pub(crate) load_balancer_ips: Vec<IpAddr>,
+    pub(crate) load_balancer: LoadBalancer,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct LoadBalancer {
+    pub(crate) addresses: Vec<IpAddr>,
+    /// Whether the addresses are those of nodes, instead of from a pool.
+    pub(crate) is_on_nodes: bool,
 }
 
 /// Where a connection starts: in a pod of the node, or on the node itself.
@@ -217,13 +224,7 @@ impl Targets {
                 .map(|server| self.dns(&pod, *server))
                 .collect(),
             CheckKind::NodePort => {
-                let ring = self
-                    .sites
-                    .iter()
-                    .skip_while(|other| *other != next)
-                    .chain(&self.sites);
-                let mut reachable = ring.filter(|other| site.reaches(other));
-                let next = reachable.next().unwrap_or(site);
+                let next = self.first_reachable(site, next);
                 let served = self
                     .cluster_ips
                     .iter()
@@ -236,7 +237,12 @@ impl Targets {
             CheckKind::LoadBalancer => {
                 let to = "the LoadBalancer address";
                 let each = |at| [&pod, &host].map(|from| tcp(from.clone(), to, at, Expected::Answer));
-                at(&self.load_balancer_ips, PORT).flat_map(each).collect()
+                let mut addresses = self.load_balancer.addresses.clone();
+                if self.load_balancer.is_on_nodes {
+                    let next = self.first_reachable(site, next);
+                    addresses.retain(|address| next.addresses.contains(address));
+                }
+                at(&addresses, PORT).flat_map(each).collect()
             }
             CheckKind::Policy => {
                 let rules = [
@@ -251,6 +257,13 @@ impl Targets {
                 checks.collect()
             }
         }
+    }
+
+    /// The first node of the ring, starting at `next`, whose own addresses `site` is expected to reach.
+    fn first_reachable<'a>(&'a self, site: &'a TestNode, next: &TestNode) -> &'a TestNode {
+        let rest = self.sites.iter().skip_while(|other| *other != next);
+        let mut ring = rest.chain(&self.sites);
+        ring.find(|other| site.reaches(other)).unwrap_or(site)
     }
 
     fn dns(&self, from: &Source, server: IpAddr) -> Check {
@@ -310,6 +323,28 @@ mod tests {
         assert_eq!(
             format!("{} to {}", last.from, last.to),
             "the node n3 to the node port of n1 (192.0.2.1:30080/tcp)"
+        );
+    }
+
+    #[test]
+    fn each_published_address_of_a_node_is_tried_from_one_other_node() {
+        let mut targets = targets(3);
+        targets.load_balancer = LoadBalancer {
+            addresses: vec![[192, 0, 2, 1].into(), [192, 0, 2, 2].into()],
+            is_on_nodes: true,
+        };
+
+        let checks = targets.checks(CheckKind::LoadBalancer);
+        let tried = checks
+            .iter()
+            .step_by(2)
+            .map(|check| format!("{} to {}", check.from.node, check.to));
+        assert_eq!(
+            Vec::from_iter(tried),
+            [
+                "n1 to the LoadBalancer address (192.0.2.2:7000/tcp)",
+                "n3 to the LoadBalancer address (192.0.2.1:7000/tcp)"
+            ]
         );
     }
 

@@ -11,13 +11,16 @@ use kube::api::{DeleteParams, ListParams};
 use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 use svcnet_agent_api::Agents;
-use svcnet_api::read::{node, pod, service};
+use svcnet_api::node_addresses;
+use svcnet_api::read::{node, pod};
 use svcnet_api::types::Pod;
 use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::{create, reason};
+use svcnet_why::cluster::published_addresses;
 use tokio::time::sleep;
 
 use crate::agent::{LABEL_ROLE, PodRole, START, TestPod};
+use crate::checks::LoadBalancer;
 use crate::sockets::{GUARDED_PORT, PORT};
 use crate::{LIFETIME, NAMESPACE_PREFIX};
 
@@ -30,6 +33,8 @@ pub(crate) const POLL: Duration = Duration::from_millis(300);
 /// Kubernetes rejects pods until it has created the ServiceAccount of their namespace.
 const ACCOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(15);
+/// Nodes add their addresses one by one. The list counts as complete once it is unchanged for this long.
+const NODES_SETTLE: Duration = Duration::from_secs(2);
 const DELETE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The longest node name that is used in a pod's name. Longer names are hashed.
 const NODE_NAME_MAX: usize = 48;
@@ -158,23 +163,41 @@ impl Fixture {
     }
 
     /// Creates a LoadBalancer Service, and returns its addresses or why it has none.
-    pub(crate) async fn load_balancer(&self) -> anyhow::Result<Result<Vec<IpAddr>, String>> {
+    pub(crate) async fn load_balancer(&self) -> anyhow::Result<Result<LoadBalancer, String>> {
         self.create_service(LOAD_BALANCER, "LoadBalancer", json!([{"port": PORT}]))
             .await?;
+
         let begun = Instant::now();
+        let mut known = LoadBalancer::default();
+        let mut changed = begun;
         loop {
             let found = self.service(LOAD_BALANCER).await?;
-            let addresses: Vec<IpAddr> = service::load_balancer_ips(&found).collect();
-            match svcnet_api::metallb::refusal(&found) {
-                _ if !addresses.is_empty() => return Ok(Ok(addresses)),
-                Some(why) => return Ok(Err(format!("no LoadBalancer address: {why}"))),
-                None if begun.elapsed() > ADDRESS_TIMEOUT => {
-                    return Ok(Err(format!(
-                        "no LoadBalancer address within {} s",
-                        ADDRESS_TIMEOUT.as_secs()
-                    )));
+            let current = LoadBalancer {
+                addresses: published_addresses(&found).collect(),
+                is_on_nodes: node_addresses::is_in_use(&found),
+            };
+            if current != known {
+                known = current;
+                changed = Instant::now();
+            }
+
+            let is_overdue = begun.elapsed() > ADDRESS_TIMEOUT;
+            let is_complete = !known.is_on_nodes || is_overdue || changed.elapsed() > NODES_SETTLE;
+            if !known.addresses.is_empty() && is_complete {
+                return Ok(Ok(known));
+            }
+            // The nodes' refusal is not final: it also covers the time until the first one decides.
+            match (
+                svcnet_api::metallb::refusal(&found),
+                node_addresses::refusal(&found),
+            ) {
+                (Some(why), _) => return Ok(Err(format!("no LoadBalancer address: {why}"))),
+                (_, Some(why)) if is_overdue => return Ok(Err(format!("no LoadBalancer address: {why}"))),
+                _ if is_overdue => {
+                    let seconds = ADDRESS_TIMEOUT.as_secs();
+                    return Ok(Err(format!("no LoadBalancer address within {seconds} s")));
                 }
-                None => sleep(POLL).await,
+                _ => sleep(POLL).await,
             }
         }
     }

@@ -20,7 +20,7 @@ use svcnet_why::gather::{LocalNode, answer, domain};
 use tokio::time::sleep;
 
 use crate::agent::{ATTEMPTS_MAX, Attempt, Attempts, CONNECT, LISTEN, PodRole};
-use crate::checks::{Check, CheckKind, Expected, Source, Targets, TestNode};
+use crate::checks::{Check, CheckKind, Expected, LoadBalancer, Source, Targets, TestNode};
 use crate::fixture::{Fixture, POLL, SERVICE};
 use crate::report::{Failure, KindResult, Report, Throughput};
 use crate::sockets::{Client, PORT, Reply};
@@ -247,7 +247,7 @@ impl Test<'_> {
             name: format!("{SERVICE}.{}.svc.{domain}", self.fixture.namespace),
             dns_servers,
             node_port: service::ports(&found).find_map(|port| port.node_port),
-            load_balancer_ips: Vec::new(),
+            load_balancer: LoadBalancer::default(),
         })
     }
 
@@ -274,7 +274,7 @@ impl Test<'_> {
                     .await;
             }
             CheckKind::LoadBalancer => match self.fixture.load_balancer().await? {
-                Ok(addresses) => targets.load_balancer_ips = addresses,
+                Ok(load_balancer) => targets.load_balancer = load_balancer,
                 Err(why) => return skip(&why),
             },
             _ => {}
@@ -318,7 +318,7 @@ impl Test<'_> {
                 cause,
             });
         }
-        let note = match targets.load_balancer_ips.first() {
+        let note = match targets.load_balancer.addresses.first() {
             Some(address) if kind == CheckKind::LoadBalancer => Some(probe_from_this_host(*address).await),
             _ if kind == CheckKind::NodePort && targets.spans_networks() => {
                 Some("skipped between nodes that are connected only through NAT or a relay".to_string())

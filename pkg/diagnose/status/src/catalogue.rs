@@ -43,6 +43,7 @@ pub(crate) enum Section {
     UndeclaredPort,
     WithoutEffect,
     Extension,
+    Deletion,
     Feature,
 }
 
@@ -176,6 +177,11 @@ catalogue! {
     AcmeSkipped: Warning, Feature, "Certificate was not requested", "correct the object's TLS settings";
     DnsEntryIgnored: Warning, Feature, "Custom DNS entry has no effect", "remove the line, or use a supported form";
     FastPathUnavailable: Warning, Feature, "Node runs without the fast path", "remove --fast-path";
+
+    CertManagerMissing: Warning, Feature, "cert-manager is not installed", "install cert-manager, or remove its annotation";
+    NamespaceStuck: Warning, Deletion, "Namespace is stuck in deletion", "repair the controllers of the remaining finalizers";
+    DefinitionStuck: Warning, Deletion, "CustomResourceDefinition is stuck in deletion",
+        "repair the controllers of the remaining finalizers";
 }
 
 impl FindingId {

@@ -112,11 +112,12 @@ impl ClusterStatus {
                 format!("{error:#}"),
             )],
         };
-        status.add_host(
-            host,
-            name.as_deref().unwrap_or("this host"),
-            matches!(answer, Some(Ok(_))),
-        );
+        // The cluster's findings say whether a failed query means that the agent is down.
+        let is_unanswered = matches!((&status.shown, &answer), (HostSection::Node(_), Some(Err(_))));
+        if !is_unanswered {
+            let has_report = matches!(answer, Some(Ok(_)));
+            status.add_host(host, name.as_deref().unwrap_or("this host"), has_report);
+        }
 
         if let (None, HostSection::ThisHost, StatusSource::Here(address), Some(own)) =
             (&answer, &status.shown, &host.source, own)

@@ -27,7 +27,7 @@ pub(crate) struct ClusterFindings {
     /// Which program provides which function on nodes with a kubelet.
     programs: String,
     /// What the optional features report as working.
-    features: BTreeSet<String>,
+    pub(crate) features: BTreeSet<String>,
 }
 
 /// The fields of `svcnet status -o json` that list the findings by section.
@@ -88,7 +88,7 @@ impl ClusterFindings {
     pub(crate) fn of(view: &ClusterView) -> Self {
         let cluster = &view.objects.cluster;
         let directories = split_claims::reported_directories(&view.reports);
-        let split_claims = split_claims::find(cluster, &view.volumes, &directories);
+        let split_claims = split_claims::find(cluster, &view.inventory.volumes, &directories);
         Self {
             findings: checks::all(view, &split_claims),
             nodes: cluster.nodes.iter().map(NodeState::of).collect(),
@@ -196,6 +196,7 @@ impl fmt::Display for ClusterFindings {
 
         for (section, title) in [
             (Section::Extension, "Webhooks and APIServices:"),
+            (Section::Deletion, "Deletions that do not finish:"),
             (Section::Route, "Ingresses, Gateways and routes:"),
             (Section::LoadBalancer, "LoadBalancer addresses:"),
             (Section::NotAnnounced, "Not announced, as configured:"),

@@ -5,18 +5,15 @@ use std::net::IpAddr;
 
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
-use svcnet_api::read::volume::Volume;
 use svcnet_api::wellknown::DEFAULT_CLUSTER_DOMAIN;
-use svcnet_join::tokens::joined_with_server_token;
 use svcnet_runtime::Status;
 use svcnet_runtime::feature::Feature;
 use svcnet_why::gather::{self, Objects, Settings};
 
 use crate::evidence::{Evidence, Inquiry};
-use crate::extensions::Extensions;
+use crate::inventory::{Inventory, InventoryReader};
 use crate::node_report::{NodeReport, Reports};
 use crate::routing_objects::RoutingObjects;
-use crate::split_claims;
 
 pub(crate) struct ClusterView {
     pub(crate) objects: Objects,
@@ -28,28 +25,16 @@ pub(crate) struct ClusterView {
     pub(crate) certificate_problems: Vec<String>,
     /// The cluster DNS addresses that agents serve directly.
     pub(crate) dns: Vec<IpAddr>,
-    /// Nodes that joined with the server's own token; only administrators can list them.
-    pub(crate) with_server_token: Vec<String>,
-    pub(crate) volumes: Vec<Volume>,
-    pub(crate) extensions: Extensions,
+    pub(crate) inventory: Inventory,
     /// The optional features of all nodes, without duplicates.
     pub(crate) features: Vec<Feature>,
 }
 
 impl ClusterView {
     pub(crate) async fn read(client: &kube::Client) -> Result<Self, kube::Error> {
-        let (view, with_server_token, volumes, extensions) = tokio::join!(
-            Self::read_as_node(client, true),
-            joined_with_server_token(client),
-            split_claims::volumes(client),
-            Extensions::read(client),
-        );
-        Ok(Self {
-            with_server_token,
-            volumes,
-            extensions,
-            ..view?
-        })
+        let reader = InventoryReader::new(client.clone());
+        let (view, inventory) = tokio::join!(Self::read_as_node(client, true), reader.read());
+        Ok(Self { inventory, ..view? })
     }
 
     /// Reads only what nodes may read. Under another Kubernetes, that includes routes only where the ingress
@@ -78,9 +63,7 @@ impl ClusterView {
             evidence: BTreeMap::new(),
             certificate_problems: Vec::new(),
             dns: Vec::new(),
-            with_server_token: Vec::new(),
-            volumes: Vec::new(),
-            extensions: Extensions::default(),
+            inventory: Inventory::default(),
             features: Vec::new(),
         }
     }

@@ -17,6 +17,8 @@ use crate::routing_objects::{RecentResponses, recent_responses};
 
 /// The timeout for an agent. A report takes at most about a second, plus the comparison of the proxy's rules.
 pub(crate) const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for the API server to show that it is not the cause of a timeout.
+const FORWARDING_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The maximum number of concurrent agent queries.
 const CONCURRENCY: usize = 16;
 /// The number of endpoints per EndpointSlice whose sockets are read. The pods of a Service are usually alike.
@@ -75,7 +77,7 @@ impl Inquiry {
         inquiries
     }
 
-    /// Queries the agent of a node. Returns within 10 seconds.
+    /// Queries the agent of a node. Returns within 12 seconds.
     pub async fn ask(&self, agents: &Agents, node: &str) -> (Result<NodeReport, AskError>, Evidence) {
         self.query_with_timeout(agents, node, AGENT_TIMEOUT).await
     }
@@ -87,13 +89,10 @@ impl Inquiry {
         limit: Duration,
     ) -> (Result<NodeReport, AskError>, Evidence) {
         let deadline = tokio::time::Instant::now() + limit;
-        let report = timeout(limit, agents.post(node, REPORT, &self.report)).await;
-        let report = report.unwrap_or_else(|_| {
-            Err(AskError::Silent {
-                node: node.to_string(),
-                why: "timed out".to_string(),
-            })
-        });
+        let report = match timeout(limit, agents.post(node, REPORT, &self.report)).await {
+            Ok(report) => report,
+            Err(_) => Err(cause_of_timeout(agents, node).await),
+        };
         // Each denied request would add a line to the audit log.
         let Ok(NodeReport { roles, .. }) = &report else {
             return (report, Evidence::default());
@@ -118,6 +117,17 @@ impl Inquiry {
             },
         )
     }
+}
+
+/// A query passes the API server and its admission webhooks, which may be what hangs.
+async fn cause_of_timeout(agents: &Agents, node: &str) -> AskError {
+    let node = node.to_string();
+    if agents.is_forwarding(FORWARDING_TIMEOUT).await {
+        let why = "timed out".to_string();
+        return AskError::Silent { node, why };
+    }
+    let why = "the API server did not forward it in time".to_string();
+    AskError::Failed { node, why }
 }
 
 async fn until<T>(

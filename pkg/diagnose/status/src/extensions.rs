@@ -1,26 +1,26 @@
-//! The webhooks and APIServices of a cluster. Kinds that the user may not list are treated as empty.
+//! The webhooks, CustomResourceDefinitions and APIServices of a cluster. Kinds that the user may not list
+//! yield no findings.
 
 use std::collections::BTreeSet;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 use svcnet_api::Fields as _;
 use svcnet_api::types::ObjectKey;
 
-/// Only svcnet's API server has this endpoint.
-const CALLS_PATH: &str = "/svcnet/v1/extensions";
-
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Extensions {
     pub(crate) webhooks: Vec<Webhook>,
     pub(crate) conversions: Vec<Conversion>,
+    /// `None` if they are unknown.
+    pub(crate) definitions: Option<Vec<Definition>>,
     pub(crate) unavailable_apis: Vec<UnavailableApi>,
     pub(crate) failures: Vec<Failure>,
 }
 
 /// An admission webhook.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Webhook {
     pub(crate) configuration_kind: &'static str,
     pub(crate) configuration: String,
@@ -29,35 +29,31 @@ pub(crate) struct Webhook {
     pub(crate) service: Option<ObjectKey>,
     pub(crate) ignores_failure: bool,
     pub(crate) resources: BTreeSet<String>,
+    pub(crate) intercepts_agent_queries: bool,
 }
 
 /// The conversion webhook of a CustomResourceDefinition.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Conversion {
     pub(crate) definition: String,
     pub(crate) service: Option<ObjectKey>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct UnavailableApi {
     pub(crate) name: String,
     pub(crate) message: String,
 }
 
 /// A caller in the API server whose last call failed.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Failure {
     pub(crate) caller: String,
     pub(crate) message: String,
 }
 
 #[derive(Deserialize)]
-struct List<T> {
-    items: Vec<T>,
-}
-
-#[derive(Deserialize)]
-struct Calls {
+pub(crate) struct Calls {
     failures: Vec<Failure>,
     /// The webhooks of replaced components, as `CONFIGURATION/WEBHOOK`.
     #[serde(default)]
@@ -65,60 +61,34 @@ struct Calls {
 }
 
 /// A CustomResourceDefinition without its schemas, which can have megabytes.
-#[derive(Deserialize)]
-struct Definition {
-    metadata: Name,
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Definition {
+    pub(crate) metadata: DefinitionMetadata,
     spec: DefinitionSpec,
+    pub(crate) status: Value,
 }
 
-#[derive(Deserialize)]
-struct Name {
-    name: String,
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct DefinitionMetadata {
+    pub(crate) name: String,
+    pub(crate) deletion_timestamp: Option<Time>,
+    pub(crate) finalizers: Vec<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
 struct DefinitionSpec {
-    #[serde(default)]
     conversion: Value,
 }
 
 impl Extensions {
-    pub(crate) async fn read(client: &kube::Client) -> Self {
-        let (mutating, validating, apis, definitions) = tokio::join!(
-            list::<Value>(
-                client,
-                "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations"
-            ),
-            list::<Value>(
-                client,
-                "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"
-            ),
-            list::<Value>(client, "/apis/apiregistration.k8s.io/v1/apiservices"),
-            list::<Definition>(client, "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"),
-        );
-
-        let mutating = mutating
-            .iter()
-            .flat_map(|object| Webhook::all("MutatingWebhookConfiguration", object));
-        let validating = validating
-            .iter()
-            .flat_map(|object| Webhook::all("ValidatingWebhookConfiguration", object));
-        let mut found = Self {
-            webhooks: mutating.chain(validating).collect(),
-            conversions: definitions.into_iter().filter_map(Conversion::of).collect(),
-            unavailable_apis: apis.iter().filter_map(UnavailableApi::of).collect(),
-            failures: Vec::new(),
-        };
-
-        if !(found.webhooks.is_empty() && found.conversions.is_empty())
-            && let Some(Calls { failures, skipped }) = get(client, CALLS_PATH).await
-        {
-            let is_called =
-                |webhook: &Webhook| !skipped.contains(&format!("{}/{}", webhook.configuration, webhook.name));
-            found.webhooks.retain(is_called);
-            found.failures = failures;
-        }
-        found
+    /// Adds what the server reports about its calls.
+    pub(crate) fn add_calls(&mut self, Calls { failures, skipped }: Calls) {
+        self.webhooks
+            .retain(|webhook| !skipped.contains(&format!("{}/{}", webhook.configuration, webhook.name)));
+        self.failures = failures;
     }
 }
 
@@ -136,6 +106,7 @@ impl Webhook {
                 service: service_of(&webhook["clientConfig"]),
                 ignores_failure: webhook["failurePolicy"] == "Ignore",
                 resources: resources.filter_map(Value::as_str).map(str::to_string).collect(),
+                intercepts_agent_queries: webhook.list("rules").iter().any(matches_port_forwarding),
             }
         });
         // A webhook without rules is never called.
@@ -144,11 +115,11 @@ impl Webhook {
 }
 
 impl Conversion {
-    fn of(definition: Definition) -> Option<Self> {
+    pub(crate) fn of(definition: &Definition) -> Option<Self> {
         let conversion = &definition.spec.conversion;
         (conversion["strategy"] == "Webhook").then(|| Self {
             service: service_of(&conversion["webhook"]["clientConfig"]),
-            definition: definition.metadata.name,
+            definition: definition.metadata.name.clone(),
         })
     }
 }
@@ -172,12 +143,16 @@ fn service_of(client_config: &Value) -> Option<ObjectKey> {
     Some(ObjectKey::new(service.text("namespace"), service.text("name")))
 }
 
-async fn list<T: DeserializeOwned>(client: &kube::Client, path: &str) -> Vec<T> {
-    let list: Option<List<T>> = get(client, path).await;
-    list.map_or_else(Vec::new, |list| list.items)
-}
-
-async fn get<T: DeserializeOwned>(client: &kube::Client, path: &str) -> Option<T> {
-    let request = axum::http::Request::get(path).body(Vec::new()).ok()?;
-    serde_json::from_str(&client.request_text(request).await.ok()?).ok()
+/// Whether a rule matches the port-forwarding through which commands query agents.
+fn matches_port_forwarding(rule: &Value) -> bool {
+    let has = |field: &str, wanted: &[&str]| {
+        let mut values = rule.list(field).iter().filter_map(Value::as_str);
+        values.any(|value| wanted.contains(&value))
+    };
+    has("operations", &["*", "CONNECT"])
+        && has("apiGroups", &["*", ""])
+        && has(
+            "resources",
+            &["*/*", "pods/*", "*/portforward", "pods/portforward"],
+        )
 }

@@ -4,7 +4,8 @@
 //! | module | job |
 //! |---|---|
 //! | `catalogue`, `finding` | the identifiers, and what a finding consists of |
-//! | `cluster_view`, `routing_objects`, `extensions` | the input of the checks: the objects of the API, and the responses of the agents |
+//! | `cluster_view`, `routing_objects` | the input of the checks: the objects of the API, and the responses of the agents |
+//! | `inventory`, `extensions` | the input that nothing watches: webhooks, definitions, APIServices, volumes and tokens |
 //! | `evidence` | queries the agents |
 //! | `node_report`, `host_inspection` | what an agent reads on request: the proxy's rules, the disk, routing, the sockets of pods |
 //! | `checks` | derives the findings: pure |
@@ -33,6 +34,7 @@ mod finding;
 mod gauge;
 mod host;
 mod host_inspection;
+mod inventory;
 mod json;
 mod missing_resources;
 mod node_report;
@@ -53,6 +55,7 @@ pub use finding::{Finding, ObjectRef};
 pub use gauge::FindingsGauge;
 pub use host::HostStatus;
 pub use host_inspection::serve_host_inspection;
+pub use inventory::{Inventory, InventoryReader};
 pub use json::json;
 pub use node_report::{NodeReport, REPORT, ReportQuestion, Reports};
 pub use problems::{Problem, ProblemKind};

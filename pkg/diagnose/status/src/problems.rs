@@ -39,6 +39,7 @@ impl Problem {
             | Section::UndeclaredPort
             | Section::WithoutEffect
             | Section::Extension
+            | Section::Deletion
             | Section::Feature => (ProblemKind::Setting, None),
         };
         Self {

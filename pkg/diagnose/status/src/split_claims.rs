@@ -5,13 +5,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kube::Api;
-use kube::api::{ApiResource, GroupVersionKind, ListParams};
 use serde::Serialize;
 use svcnet_api::read::volume::{Phase, Volume};
 use svcnet_api::read::{node, pod};
 use svcnet_api::types::ObjectKey;
-use svcnet_runtime::WholeObject;
 use svcnet_why::Cluster;
 
 use crate::catalogue::FindingId;
@@ -28,16 +25,6 @@ pub(crate) struct SplitClaim {
     volume_node: Option<String>,
     /// The directory on each node.
     directories: BTreeMap<String, PathBuf>,
-}
-
-/// Empty if this user may not list them. The reports of the agents still reveal a split.
-pub(crate) async fn volumes(client: &kube::Client) -> Vec<Volume> {
-    let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("", "v1", "PersistentVolume"));
-    let api = Api::<WholeObject>::all_with(client.clone(), &kind);
-    let listed = api.list(&ListParams::default()).await.into_iter().flatten();
-    listed
-        .map(|volume| Volume::of(&volume.metadata, &volume.fields))
-        .collect()
 }
 
 pub(crate) fn reported_directories(reports: &Reports) -> Vec<(String, PathBuf)> {
@@ -142,6 +129,7 @@ mod tests {
     use k8s_openapi::api::core::v1::NodeSystemInfo;
     use serde_json::{Value, from_value, json};
     use svcnet_api::wellknown::CLAIMS_DIR;
+    use svcnet_runtime::WholeObject;
 
     use super::*;
     use crate::NodeReport;

@@ -11,6 +11,7 @@ use crate::cluster_findings::ClusterFindings;
 use crate::cluster_view::ClusterView;
 use crate::evidence::{AGENT_TIMEOUT, Evidence, query_all};
 use crate::finding::Finding;
+use crate::inventory::Inventory;
 use crate::node_report::Reports;
 use crate::problems::Problem;
 use crate::routing_objects::RoutingObjects;
@@ -29,16 +30,28 @@ pub async fn survey(agents: &Agents) -> anyhow::Result<Survey> {
 }
 
 impl Survey {
-    /// Builds a survey from objects, reports and evidence that the caller keeps up to date.
+    /// Builds a survey from input that the caller keeps up to date. It has the findings of [`survey`].
+    pub fn with_inventory(
+        objects: Objects,
+        routing: RoutingObjects,
+        inventory: Inventory,
+        reports: Reports,
+        evidence: BTreeMap<String, Evidence>,
+    ) -> Self {
+        let mut view = ClusterView::new(objects, routing);
+        view.inventory = inventory;
+        view.add((reports, evidence));
+        Self::of_view(view)
+    }
+
+    /// Like [`Self::with_inventory`], without the findings that need an [`Inventory`].
     pub fn new(
         objects: Objects,
         routing: RoutingObjects,
         reports: Reports,
         evidence: BTreeMap<String, Evidence>,
     ) -> Self {
-        let mut view = ClusterView::new(objects, routing);
-        view.add((reports, evidence));
-        Self::of_view(view)
+        Self::with_inventory(objects, routing, Inventory::default(), reports, evidence)
     }
 
     /// Like [`Self::new`], without the findings that need routes or [`Evidence`].
@@ -71,6 +84,11 @@ impl Survey {
     /// The findings, errors first.
     pub fn findings(&self) -> &[Finding] {
         &self.findings.findings
+    }
+
+    /// What the optional features report as working.
+    pub fn feature_states(&self) -> impl Iterator<Item = &str> {
+        self.findings.features.iter().map(String::as_str)
     }
 
     /// The findings in their older form.

@@ -1,6 +1,7 @@
 // The browser's copy of the dashboard state (src/picture.rs), and the stream that updates it.
 
-const TABLES = "services entrances traffic responses flows gaps nodes agents problems notices policies".split(" ");
+const TABLES =
+  "services entrances traffic responses flows gaps nodes agents problems features notices policies".split(" ");
 const cluster = Object.fromEntries(TABLES.map((name) => [name, new Map()]));
 /** `state` is connecting, live or lost; `reason` says why it is lost. */
 let connection = { state: "connecting" };

@@ -97,7 +97,15 @@ function nodesView() {
         "How the pods of one node reach those of another, as reported by its agent.",
         matrix(nodes, all, (node) => [node.name, node.address], pathCell),
       ),
+    featuresSection(),
   ];
+}
+
+function featuresSection() {
+  const states = found([...cluster.features.keys()].sort(), (state) => state);
+  if (!states.length) return false;
+  const table = list([{ title: "State", cell: (state) => state }], states, (state) => state, "features");
+  return section("Optional features", "As reported by the nodes that run them.", table);
 }
 
 function pathCell(from, to) {

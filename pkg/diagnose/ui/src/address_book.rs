@@ -8,6 +8,7 @@ use serde::Serialize;
 use svcnet_api::read::{endpoint_slice, node, pod, service};
 use svcnet_api::types::{ObjectKey, Protocol};
 use svcnet_why::Cluster;
+use svcnet_why::cluster::published_addresses;
 
 use crate::conntrack_flows::FlowQuery;
 use crate::policy_groups::workload_name;
@@ -114,7 +115,7 @@ impl AddressBook {
             let key = ObjectKey::of(&found.metadata);
             for port in service::ports(found) {
                 let addresses = service::cluster_ips(found)
-                    .chain(service::load_balancer_ips(found))
+                    .chain(published_addresses(found))
                     .chain(service::external_ips(found));
                 let frontends = addresses.map(|address| (Some(address), port.number));
                 for (address, number) in frontends.chain(port.node_port.map(|number| (None, number))) {

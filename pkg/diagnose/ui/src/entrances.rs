@@ -18,6 +18,7 @@ use svcnet_ingress::gateway_view::{self, Listener, Object, Parent, RouteKind, li
 use svcnet_ingress::settings::Canary;
 use svcnet_ingress::view::{BackendRef, Ingress, PortRef};
 use svcnet_why::Cluster;
+use svcnet_why::cluster::published_addresses;
 
 use crate::kinds::{Gateway, GatewayRoute, ListenerSet};
 use crate::services::port_text;
@@ -277,7 +278,10 @@ impl Builder<'_> {
     fn add_addresses(&mut self, cluster: &Cluster, service: &Service, ready_node: Option<&str>) {
         let key = ObjectKey::of(&service.metadata);
         let announcer = cluster.announcers.get(&key.to_string());
-        let announced = service::load_balancer_ips(service).map(|ip| ("LB", ip, announcer));
+        let announced = published_addresses(service).map(|ip| {
+            let owner = cluster.node_at(ip).and_then(|node| node.metadata.name.as_ref());
+            ("LB", ip, announcer.or(owner))
+        });
         let external = service::external_ips(service).map(|ip| ("IP", ip, None));
         let addresses: Vec<(&str, IpAddr, Option<&String>)> = announced.chain(external).collect();
         for port in service::ports(service) {

@@ -124,3 +124,29 @@ fn a_route_of_a_listener_set_has_the_address_of_its_gateway() {
     assert_eq!(attached.addresses, ["192.0.2.80"]);
     assert_eq!(all["shop/orphan"][0].origin, "HTTPRoute shop/orphan");
 }
+
+#[test]
+fn the_addresses_of_nodes_lead_to_their_service() {
+    let condition = json!({
+        "type": svcnet_api::node_addresses::CONDITION, "status": "True", "reason": "", "message": "",
+        "lastTransitionTime": "2026-01-01T00:00:00Z",
+    });
+    let web = json!({
+        "metadata": metadata("web"),
+        "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]},
+        "status": {"conditions": [condition], "loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}},
+    });
+    let node = json!({"metadata": {"name": "n1"}, "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]}});
+    let cluster = Cluster {
+        services: vec![Arc::new(from_value(web).unwrap())],
+        nodes: vec![from_value(node).unwrap()],
+        ..Cluster::default()
+    };
+
+    let entrance = &entrances(&cluster, &Routing::default())["shop/web"][0];
+    assert_eq!([&entrance.label, &entrance.note], ["192.0.2.1:80", "via n1"]);
+
+    let book = crate::address_book::AddressBook::of(&cluster);
+    let service = book.service_at("192.0.2.1:80".parse().unwrap(), Protocol::Tcp);
+    assert_eq!(service, Some(&ObjectKey::new("shop", "web")));
+}

@@ -55,7 +55,7 @@ pub(crate) fn all() -> Vec<Kind> {
     use WatchPriority::{Background, Balancing, Essential, Optional, Shown};
     let kind = |(group, version): (&str, &str), plural, purpose, decode| Kind {
         plural,
-        // Request paths do not contain the name of the kind.
+        // Request paths do not contain the name of the kind, and only routes are told apart by it.
         resource: ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, ""), plural),
         namespace: None,
         decode,
@@ -103,6 +103,9 @@ pub(crate) fn all() -> Vec<Kind> {
         kind(metallb, "bgpadvertisements", Balancing, unread),
         kind(metallb, "servicel2statuses", Balancing, unread),
     ];
-    kinds.extend(RouteKind::ALL.map(|of| kind(gateways, of.resource().plural, Optional, route)));
+    kinds.extend(RouteKind::ALL.map(|of| Kind {
+        resource: of.resource().into(),
+        ..kind(gateways, of.resource().plural, Optional, route)
+    }));
     kinds
 }

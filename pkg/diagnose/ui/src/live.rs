@@ -9,7 +9,7 @@ use k8s_openapi::api::networking::v1::Ingress;
 use svcnet_agent_api::Agents;
 use svcnet_api::wellknown::DEFAULT_CLUSTER_DOMAIN;
 use svcnet_ingress::gateway_view::RouteKind;
-use svcnet_status::{Evidence, Reports, RoutingObjects, Survey};
+use svcnet_status::{Evidence, Inventory, InventoryReader, Reports, RoutingObjects, Survey};
 use svcnet_why::Cluster;
 use svcnet_why::gather::balancing::{self, Balancing};
 use svcnet_why::gather::{Lists, Objects, Settings, workloads};
@@ -40,6 +40,11 @@ const WORKLOADS_TTL: Duration = Duration::from_secs(5);
 /// The equivalent of [`PAUSE_FACTOR`] for these lists.
 const WORKLOADS_FACTOR: u32 = 20;
 
+/// The minimum pause between two reads of the [`Inventory`]. [`WORKLOADS_FACTOR`] applies too.
+const INVENTORY_PAUSE_MIN: Duration = Duration::from_secs(10);
+const INVENTORY_PAUSE_MAX: Duration = Duration::from_secs(120);
+const INVENTORY_TIMEOUT: Duration = Duration::from_secs(30);
+
 const MATRIX: &str = "matrix";
 
 type Latest = Result<Arc<Picture>, String>;
@@ -53,7 +58,7 @@ pub(crate) enum Display {
 /// The live state for one viewer. Dropping it stops all work.
 pub(crate) struct Live {
     pictures: watch::Receiver<Latest>,
-    _task: JoinSet<()>,
+    _tasks: JoinSet<()>,
 }
 
 impl Live {
@@ -64,7 +69,16 @@ impl Live {
 
     pub(crate) fn start_for(client: kube::Client, display: Display) -> Self {
         let (sender, pictures) = watch::channel(Ok(Arc::default()));
+        let (inventories, inventory) = watch::channel(None);
+        let mut tasks = JoinSet::new();
+        tasks.spawn(follow_inventory(
+            InventoryReader::new(client.clone()),
+            inventories,
+        ));
+
         let builder = Builder {
+            inventories: inventory,
+            inventory: Inventory::default(),
             watches: Watches::start(&client),
             samples: Samples::new(Agents::new(client.clone())),
             client,
@@ -74,14 +88,14 @@ impl Live {
             workloads: None,
             picture: Picture::default(),
         };
-        let run = async move {
+        tasks.spawn(async move {
             if let Err(error) = builder.run(&sender).await {
                 _ = sender.send(Err(error.to_string()));
             }
-        };
+        });
         Self {
             pictures,
-            _task: [run].into_iter().collect(),
+            _tasks: tasks,
         }
     }
 
@@ -96,6 +110,18 @@ impl Live {
             .borrow_and_update()
             .clone()
             .map_err(|text| anyhow!(text))
+    }
+}
+
+/// Reads the inventory periodically, in a task of its own, so that a slow list does not delay the picture.
+async fn follow_inventory(reader: InventoryReader, inventories: watch::Sender<Option<Inventory>>) {
+    loop {
+        let begun = Instant::now();
+        if let Ok(inventory) = tokio::time::timeout(INVENTORY_TIMEOUT, reader.read()).await {
+            inventories.send_replace(Some(inventory));
+        }
+        let pause = begun.elapsed() * WORKLOADS_FACTOR;
+        tokio::time::sleep(pause.clamp(INVENTORY_PAUSE_MIN, INVENTORY_PAUSE_MAX)).await;
     }
 }
 
@@ -117,6 +143,9 @@ struct Builder {
     /// The load balancer state, with the [`Snapshot::balancing_version`] at which it was read.
     balancing: Option<(u64, Balancing)>,
     workloads: Option<Workloads>,
+    inventories: watch::Receiver<Option<Inventory>>,
+    /// The last inventory that arrived while the API was reachable.
+    inventory: Inventory,
     picture: Picture,
 }
 
@@ -137,7 +166,13 @@ impl Builder {
                 .workloads
                 .as_ref()
                 .is_some_and(|known| known.expires < Instant::now());
-            if !is_tick || is_stale || self.samples.has_new_reports() || self.balancing.is_none() {
+            let has_new_inventory = self.inventories.has_changed().unwrap_or_default();
+            if !is_tick
+                || is_stale
+                || has_new_inventory
+                || self.samples.has_new_reports()
+                || self.balancing.is_none()
+            {
                 self.picture.notices = Arc::new(notices(&snapshot)?);
                 took = self.update(snapshot).await?;
             }
@@ -155,6 +190,12 @@ impl Builder {
     async fn update(&mut self, snapshot: Snapshot) -> anyhow::Result<Duration> {
         // Keep the last result: failed requests would return empty lists.
         let is_reachable = snapshot.failure("services").is_none();
+        if self.inventories.has_changed().unwrap_or_default()
+            && let Some(inventory) = self.inventories.borrow_and_update().clone()
+            && is_reachable
+        {
+            self.inventory = inventory;
+        }
         let routes = routing_objects(&snapshot);
         let balancing = match self.balancing.take() {
             Some((version, known)) if version == snapshot.balancing_version || !is_reachable => {
@@ -178,7 +219,9 @@ impl Builder {
             !routing.ingresses.is_empty() || !routing.routes.is_empty(),
         );
         let (reports, old, begun) = (self.samples.reports(), self.picture.clone(), Instant::now());
-        self.picture = spawn_blocking(move || picture(objects, &routing, routes, reports, old)).await?;
+        let inventory = self.inventory.clone();
+        self.picture =
+            spawn_blocking(move || picture(objects, &routing, routes, inventory, reports, old)).await?;
         Ok(assembling + begun.elapsed())
     }
 
@@ -321,6 +364,14 @@ fn routing_objects(snapshot: &Snapshot) -> RoutingObjects {
     objects.classes = is_known("ingressclasses").then(|| snapshot.all().collect());
     objects.gateways = is_known("gateways").then(|| gateways.collect());
     objects.routes = routes.collect();
+    if !is_known("ingresses") {
+        objects.unread = Some("this user may not list Ingresses".to_string());
+    } else if let Some(kind) = RouteKind::ALL
+        .into_iter()
+        .find(|kind| !is_known(kind.resource().plural))
+    {
+        objects.unread = Some(format!("this user may not list {}", kind.resource().plural));
+    }
     objects
 }
 
@@ -328,10 +379,14 @@ fn picture(
     objects: Objects,
     routing: &Routing,
     routes: RoutingObjects,
+    inventory: Inventory,
     (reports, evidence): (Reports, BTreeMap<String, Evidence>),
     old: Picture,
 ) -> Picture {
-    let survey = Survey::new(objects, routes, reports, evidence);
+    let survey = Survey::with_inventory(objects, routes, inventory, reports, evidence);
+    let features = survey
+        .feature_states()
+        .map(|state| (state.to_string(), state.to_string()));
     let cluster = survey.cluster();
     let entrances = entrances(cluster, routing);
     let agents = survey
@@ -344,6 +399,7 @@ fn picture(
         nodes: Arc::new(services::nodes(cluster)),
         agents: Arc::new(agents.collect()),
         problems: Arc::new(problems(survey.findings())),
+        features: Arc::new(features.collect()),
         entrances: Arc::new(entrances),
         policies: Arc::new(
             matrix

@@ -37,6 +37,8 @@ pub(crate) struct Picture {
     /// The agent reports, by node.
     pub(crate) agents: Table<AgentRow>,
     pub(crate) problems: Table<ProblemRow>,
+    /// What the optional features report as working. Each text is its own key.
+    pub(crate) features: Table<String>,
     /// What is missing from the picture, and why.
     pub(crate) notices: Table<String>,
     /// The only row is `matrix`.
@@ -60,6 +62,7 @@ impl Picture {
             ("nodes", changed_rows(&old.nodes, &self.nodes)),
             ("agents", changed_rows(&old.agents, &self.agents)),
             ("problems", changed_rows(&old.problems, &self.problems)),
+            ("features", changed_rows(&old.features, &self.features)),
             ("notices", changed_rows(&old.notices, &self.notices)),
             ("policies", changed_rows(&old.policies, &self.policies)),
         ];

@@ -172,10 +172,9 @@ pub(crate) fn workload_name(pod: &Pod) -> String {
     let Some(owner) = owners.find(|owner| owner.controller == Some(true) && owner.kind != "Node") else {
         return meta.name.clone().unwrap_or_default();
     };
-    let hash = meta
-        .labels
-        .as_ref()
-        .and_then(|labels| labels.get("pod-template-hash"));
+    // Operators that manage ReplicaSets like a Deployment prefix the label, as in `rollouts-pod-template-hash`.
+    let mut labels = meta.labels.iter().flatten();
+    let hash = labels.find_map(|(label, value)| label.ends_with("pod-template-hash").then_some(value));
     let deployment = hash.and_then(|hash| owner.name.strip_suffix(hash)?.strip_suffix('-'));
     deployment.unwrap_or(&owner.name).to_string()
 }

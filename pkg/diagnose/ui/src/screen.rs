@@ -107,7 +107,12 @@ pub(crate) fn lines(picture: &Picture, width: usize) -> Vec<Line> {
     let sentences = notices
         .chain(problems)
         .flat_map(|(style, mark, text)| wrapped(style, mark, &text, width));
-    for part in [sentences.collect(), nodes(picture), services(picture)] {
+    for part in [
+        sentences.collect(),
+        nodes(picture),
+        features(picture),
+        services(picture),
+    ] {
         if !part.is_empty() {
             lines.push(Line::new(Style::Plain, ""));
             lines.extend(part);
@@ -169,6 +174,17 @@ fn nodes(picture: &Picture) -> Vec<Line> {
     let mut rows: Vec<_> = rows.collect();
     rows.compact_sort_by_key(|(style, _)| *style != Style::Fault);
     table(["NODE", "STATE", "ADDRESS", "PODS", "PATHS TO OTHER NODES"], rows)
+}
+
+fn features(picture: &Picture) -> Vec<Line> {
+    if picture.features.is_empty() {
+        return Vec::new();
+    }
+    let rows = picture
+        .features
+        .values()
+        .map(|state| (Style::Plain, [state.clone()]));
+    table(["OPTIONAL FEATURES"], rows.collect())
 }
 
 fn services(picture: &Picture) -> Vec<Line> {

@@ -12,7 +12,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use crate::live::Live;
-use crate::picture::Picture;
+use crate::picture::{Picture, Table};
 use crate::screen::{self, Line, Style};
 
 /// Switches to the alternate screen, hides the cursor, and turns off wrapping, so that the terminal cuts long
@@ -52,6 +52,7 @@ pub async fn watch(client: kube::Client, format: WatchFormat) -> anyhow::Result<
 
 async fn print_changes(mut live: Live, format: WatchFormat) -> anyhow::Result<()> {
     let (mut known, mut known_summary) = (BTreeMap::<String, Option<Finding>>::new(), String::new());
+    let mut known_features = Table::<String>::default();
     loop {
         let picture = live.next().await?;
         let findings = picture
@@ -73,6 +74,14 @@ async fn print_changes(mut live: Live, format: WatchFormat) -> anyhow::Result<()
             };
             print_event(format, event, text, finding.as_ref())?;
         }
+        for state in picture
+            .features
+            .keys()
+            .filter(|state| !known_features.contains_key(*state))
+        {
+            print_event(format, "feature", state, None)?;
+        }
+        known_features = picture.features.clone();
         if summary != known_summary {
             print_event(format, "summary", &summary, None)?;
         }

@@ -220,6 +220,12 @@ impl Watch {
         if let Some(metadata) = object["metadata"].as_object_mut() {
             metadata.remove("managedFields");
         }
+        // The items of a list may lack their type.
+        let resource = &self.kind.resource;
+        if !resource.kind.is_empty() {
+            object["apiVersion"] = resource.api_version.as_str().into();
+            object["kind"] = resource.kind.as_str().into();
+        }
         (
             key(&object),
             lenient::decode(&object.to_string(), self.kind.decode).ok(),
@@ -282,6 +288,36 @@ mod tests {
             _ => std::future::pending().await,
         };
         (StatusCode::OK, body)
+    }
+
+    #[tokio::test]
+    async fn routes_get_their_kind_from_their_list() {
+        let respond = async |uri: Uri| {
+            if !uri.path().ends_with("/httproutes") {
+                return (StatusCode::NOT_FOUND, status(404).to_string());
+            }
+            if uri.query().is_some_and(|query| query.contains("watch=true")) {
+                std::future::pending::<()>().await;
+            }
+            let list = json!({"metadata": {"resourceVersion": "1"}, "items": [service("a", &json!({}))]});
+            (StatusCode::OK, list.to_string())
+        };
+        let server: Router = Router::new().fallback(respond);
+        let watches = Watches::start(&kube::Client::new(server, "default"));
+
+        let listed = async {
+            loop {
+                watches.changed().await;
+                if let Some(snapshot) = watches.snapshot() {
+                    return snapshot;
+                }
+            }
+        };
+        let snapshot = tokio::time::timeout(Duration::from_secs(60), listed)
+            .await
+            .unwrap();
+        let route = snapshot.all::<kinds::GatewayRoute>().next().unwrap();
+        assert_eq!(route.0.types.as_ref().unwrap().kind, "HTTPRoute");
     }
 
     #[tokio::test]

@@ -123,6 +123,8 @@ fn the_api_address_is_not_taken_from_another_device() {
         "server holds the API address 192.168.1.10 on eth0",
     );
     server.until("svcnet check || :", "holds the API address");
+    let why = server.until(&format!("svcnet why outside {ADDRESS}:6443"), "verdict: works");
+    assert!(why.contains("server holds the API address"), "{why}");
     server.run("kill $server; wait $server; svcnet cleanup");
     assert_eq!(server.run(&format!("ip -o address show to {ADDRESS}")), "");
 }

@@ -1,6 +1,9 @@
 //! Derives all findings from a [`ClusterView`]. Pure: every output of findings goes through [`all`].
 
 pub(crate) mod addresses;
+#[cfg(feature = "ingress")]
+mod certificates;
+mod deletions;
 mod extensions;
 mod features;
 #[cfg(feature = "ingress")]
@@ -41,8 +44,11 @@ pub(crate) fn all(view: &ClusterView, split_claims: &[SplitClaim]) -> Vec<Findin
     found.extend(addresses::check(view, &index));
     found.extend(routes::check(view, &index, &policies));
     found.extend(split_claims.iter().flat_map(SplitClaim::findings));
-    found.extend(extensions::check(&view.extensions, &index));
+    found.extend(extensions::check(&view.inventory.extensions, &index));
+    found.extend(deletions::check(cluster, &view.inventory.extensions));
     found.extend(features::check(&view.features));
+    #[cfg(feature = "ingress")]
+    certificates::explain(view, &mut found);
 
     finding::sort(&mut found);
     found

@@ -10,9 +10,9 @@ use svcnet_why::{Cluster, findings};
 
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
-use crate::count;
 use crate::finding::{Finding, ObjectRef};
 use crate::host::{self, HostStatus};
+use crate::{abbreviated_list, count};
 
 pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
     let cluster = &view.objects.cluster;
@@ -33,7 +33,10 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
                     format!("start or restart svcnet on {name}, and check that it reaches the API server");
                 found.push(Finding::of_node(Id::AgentDown, name, error.to_string()).remedy(remedy));
             }
-            Err(error) => unchecked.entry(error.to_string()).or_default().push(name),
+            Err(error) => unchecked
+                .entry(why_unchecked(view, error))
+                .or_default()
+                .push(name),
         }
     }
 
@@ -51,13 +54,28 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
         let object = ObjectRef::new("Node", reason.details["old"].as_str().unwrap_or_default());
         found.push(Finding::new(Id::FormerNode, object, reason.text).maybe_remedy(reason.hint));
     }
-    if !view.with_server_token.is_empty() {
-        let nodes = view.with_server_token.join(", ");
+    if !view.inventory.with_server_token.is_empty() {
+        let nodes = view.inventory.with_server_token.join(", ");
         let cause = format!("joined with the server's own token, which admits any node: {nodes}");
         let remedy = "remove it from their settings, then replace it (the nodes stay members): svcnet token revoke server";
         found.push(Finding::new(Id::JoinedWithServerToken, ObjectRef::cluster(), cause).remedy(remedy));
     }
     found
+}
+
+/// Nodes with the same cause get the same text.
+fn why_unchecked(view: &ClusterView, error: &AskError) -> String {
+    let AskError::Failed { why, .. } = error else {
+        return error.to_string();
+    };
+    let text = format!("the state is unknown, because the query failed: {why}");
+
+    let webhooks = view.inventory.extensions.webhooks.iter();
+    let webhooks = webhooks.filter(|webhook| webhook.intercepts_agent_queries);
+    match abbreviated_list(webhooks.map(|webhook| &webhook.name)) {
+        names if names.is_empty() => text,
+        names => format!("{text}. Queries to agents pass the webhook {names}"),
+    }
 }
 
 fn of_conditions(view: &ClusterView, node: &Node) -> Vec<Finding> {
@@ -98,7 +116,9 @@ fn is_down(cluster: &Cluster, name: &str, error: &AskError) -> bool {
         AskError::NoAgent { .. } => true,
         // The response of another release may not decode.
         AskError::Silent { why, .. } => !why.contains("another release"),
-        AskError::Forbidden | AskError::NotRoot | AskError::TooOld { .. } | AskError::Failed { .. } => false,
+        // In another Kubernetes, the agent's Pod shows its state without a query.
+        AskError::Failed { .. } => is_guest(cluster),
+        AskError::Forbidden | AskError::NotRoot | AskError::TooOld { .. } => false,
     };
     let Some(node) = cluster.node(name).filter(|_| is_silent) else {
         return false;

@@ -14,6 +14,7 @@ use svcnet_why::gather::{Lists, Objects, Settings};
 use crate::catalogue::FindingId::{self, *};
 use crate::cluster_findings::ClusterFindings;
 use crate::cluster_view::ClusterView;
+use crate::extensions::Webhook;
 use crate::{Evidence, Finding, Reports, RouteAudit, RoutingObjects};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -171,6 +172,10 @@ impl World {
             let agent = &world[&node];
             let report = match agent.as_str() {
                 Some("forbidden") => Err(AskError::Forbidden),
+                Some("rejected") => Err(AskError::Failed {
+                    node: node.clone(),
+                    why: "the API server rejected it".to_string(),
+                }),
                 Some(_) => Err(AskError::NoAgent { node: node.clone() }),
                 None => Ok(parse(&json!({"roles": agent["roles"], "missingResources": []}))),
             };
@@ -190,6 +195,9 @@ impl World {
             reports.insert(node, report);
         }
         let mut view = ClusterView::new(Objects::of(lists, settings), routing);
+        view.inventory.extensions.definitions = parse(&world["definitions"]);
+        view.inventory.extensions.webhooks =
+            Webhook::all("ValidatingWebhookConfiguration", &world["configuration"]);
         view.add((reports, evidence));
         view
     }
@@ -456,6 +464,63 @@ fn a_silent_agent_is_an_error_and_a_forbidden_one_is_unchecked() {
     forbidden()
         .with("/nodes/2/status/conditions/-", condition)
         .has(&[PodNetworkNotReady, AgentUnchecked], "n3: no packets pass");
+}
+
+#[test]
+fn agents_behind_a_broken_webhook_are_unknown() {
+    let rule = json!({"apiGroups": ["*"], "operations": ["*"], "resources": ["*/*"]});
+    let webhook =
+        json!({"name": "check.test", "rules": [rule], "clientConfig": {"url": "https://check.test"}});
+    let world = World::working()
+        .with("/configuration", json!({"webhooks": [webhook]}))
+        .with("/n2", json!("rejected"))
+        .with("/n3", json!("rejected"));
+
+    let found = world.has(&[AgentUnchecked], "2 nodes not inspected: the state is unknown");
+    assert!(
+        found[0].text.ends_with("pass the webhook check.test"),
+        "{found:?}"
+    );
+}
+
+#[test]
+fn a_certificate_with_an_issuer_is_not_created_by_hand() {
+    let annotated = |annotation: &str, value: &str| {
+        World::working()
+            .with("/ingresses/0/metadata/annotations", json!({annotation: value}))
+            .with("/definitions", json!([]))
+    };
+    let without_secret = |world: World| {
+        let text =
+            "Ingress default/shop: Secret shop: it does not exist. To create it: kubectl create secret tls";
+        world.with(
+            "/n1/roles/ingress",
+            json!({"ready": true, "facts": {"certificateProblems": [text]}}),
+        )
+    };
+    without_secret(World::working()).has(&[CertificateUnusable], "create secret tls");
+
+    let delegated = || annotated("cert-manager.io/cluster-issuer", "ca");
+    let installed = json!({"metadata": {"name": "certificates.cert-manager.io"}});
+    delegated().has(&[CertManagerMissing], "orders and renews nothing");
+    delegated().with("/definitions", Value::Null).has(&[], "");
+    without_secret(delegated()).has(&[CertificateUnusable], "cert-manager is not installed");
+    without_secret(delegated().with("/definitions/-", installed))
+        .has(&[CertificateUnusable], "describe certificates");
+
+    let ordered = || without_secret(annotated("kubernetes.io/tls-acme", "true"));
+    let with_problem = |id: &str| {
+        let problem = json!({"id": id, "kind": "Ingress", "name": "default/shop", "cause": "", "remedy": ""});
+        ordered().with(
+            "/n1/roles/acme",
+            json!({"ready": true, "facts": {"feature": {"problems": [problem]}}}),
+        )
+    };
+    ordered().has(&[CertificateUnusable], "needs a server with --acme-email");
+    let found =
+        with_problem("AcmeOrderFailed").has(&[CertificateUnusable, AcmeOrderFailed], "its order fails");
+    assert!(!found[0].text.contains("create secret"), "{found:?}");
+    with_problem("AcmeSkipped").has(&[CertificateUnusable, AcmeSkipped], "create secret tls");
 }
 
 #[test]

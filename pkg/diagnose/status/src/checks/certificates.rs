@@ -1,0 +1,174 @@
+//! Certificates that an issuer should provide. Creating their Secret by hand would hide the issuer's problem,
+//! and svcnet would never renew it.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use svcnet_api::Fields as _;
+use svcnet_api::types::ObjectKey;
+
+use crate::catalogue::FindingId as Id;
+use crate::cluster_view::ClusterView;
+use crate::finding::{Finding, ObjectRef};
+
+const ACME_ANNOTATION: &str = "kubernetes.io/tls-acme";
+/// They take precedence over [`ACME_ANNOTATION`].
+const CERT_MANAGER_ANNOTATIONS: [&str; 2] = ["cert-manager.io/cluster-issuer", "cert-manager.io/issuer"];
+const CERT_MANAGER_DEFINITION: &str = "certificates.cert-manager.io";
+/// The component of a server that orders certificates.
+const ACME_COMPONENT: &str = "acme";
+const INSTALL_REMEDY: &str = "install cert-manager, or replace the annotation with kubernetes.io/tls-acme: \"true\" \
+     and start the server with --acme-email";
+
+/// An Ingress or a Gateway that refers to TLS Secrets.
+struct TlsUser<'a> {
+    object: ObjectRef,
+    key: ObjectKey,
+    secrets: BTreeSet<&'a str>,
+    issuer: Option<Issuer>,
+}
+
+#[derive(Clone, Copy)]
+enum Issuer {
+    Acme,
+    /// With the annotation that requests it.
+    CertManager(&'static str),
+}
+
+/// Replaces the remedies of certificates that have an issuer, and reports annotations that nothing reads.
+pub(super) fn explain(view: &ClusterView, found: &mut Vec<Finding>) {
+    let users = tls_users(view);
+    let mut explained = BTreeSet::new();
+
+    for index in 0..found.len() {
+        let finding = &found[index];
+        if finding.id == Id::CertificateUnusable
+            && let Some(requester) = requester(&users, finding)
+            && let Some(better) = with_issuer(view, finding, requester, found)
+        {
+            explained.insert(&requester.object);
+            found[index] = better;
+        }
+    }
+
+    for user in users.iter().filter(|user| !explained.contains(&user.object)) {
+        if let Some(Issuer::CertManager(annotation)) = user.issuer
+            && lacks_cert_manager(view)
+        {
+            let cause = format!("{} {}: {}", user.object.kind, user.key, unread(annotation));
+            found.push(
+                Finding::new(Id::CertManagerMissing, user.object.clone(), cause).remedy(INSTALL_REMEDY),
+            );
+        }
+    }
+}
+
+/// The object that requests the certificate of a finding: its own, or one with the same Secrets.
+fn requester<'a>(users: &'a [TlsUser<'a>], finding: &Finding) -> Option<&'a TlsUser<'a>> {
+    let own = users.iter().find(|user| user.object == finding.object)?;
+    if own.issuer.is_some() {
+        return Some(own);
+    }
+    users.iter().find(|other| {
+        other.issuer.is_some()
+            && other.key.namespace == own.key.namespace
+            && !own.secrets.is_empty()
+            && own.secrets.is_subset(&other.secrets)
+    })
+}
+
+/// `None` if the issuer has declined the request, so that the user must provide the Secret.
+fn with_issuer(
+    view: &ClusterView,
+    finding: &Finding,
+    requester: &TlsUser<'_>,
+    all: &[Finding],
+) -> Option<Finding> {
+    let has = |id: Id| {
+        all.iter()
+            .any(|other| other.id == id && other.object == requester.object)
+    };
+    let ObjectKey { namespace, name } = &requester.key;
+    let events = format!(
+        "kubectl -n {namespace} events --for {}/{name}",
+        requester.object.kind.to_lowercase()
+    );
+    let mut cause = finding.cause.clone();
+
+    let remedy = match requester.issuer? {
+        Issuer::CertManager(annotation) if lacks_cert_manager(view) => {
+            cause = format!("{cause}; {}", unread(annotation));
+            INSTALL_REMEDY.to_string()
+        }
+        Issuer::CertManager(_) => {
+            format!(
+                "find out why cert-manager has not issued it: kubectl -n {namespace} describe certificates"
+            )
+        }
+        Issuer::Acme if has(Id::AcmeOrderFailed) => {
+            "its order fails: see the finding AcmeOrderFailed".to_string()
+        }
+        Issuer::Acme if has(Id::AcmeSkipped) => return None,
+        Issuer::Acme
+            if view
+                .answered()
+                .any(|(_, report)| report.roles.contains_key(ACME_COMPONENT)) =>
+        {
+            format!("wait for svcnet's order: {events}")
+        }
+        // A server without an agent sends no report.
+        Issuer::Acme => {
+            format!("{ACME_ANNOTATION} needs a server with --acme-email. If it has one: {events}")
+        }
+    };
+    Some(Finding::new(finding.id, finding.object.clone(), cause).remedy(remedy))
+}
+
+fn unread(annotation: &str) -> String {
+    format!("the annotation {annotation} orders and renews nothing, because cert-manager is not installed")
+}
+
+fn lacks_cert_manager(view: &ClusterView) -> bool {
+    let definitions = view.inventory.extensions.definitions.as_ref();
+    definitions.is_some_and(|all| all.iter().all(|one| one.metadata.name != CERT_MANAGER_DEFINITION))
+}
+
+fn tls_users(view: &ClusterView) -> Vec<TlsUser<'_>> {
+    let mut users = Vec::new();
+    for ingress in &view.routing.ingresses {
+        let entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
+        let secrets = entries.filter_map(|tls| tls.secret_name.as_deref());
+        users.push(TlsUser::new("Ingress", &ingress.metadata, secrets.collect()));
+    }
+    for gateway in view.routing.gateways.iter().flatten() {
+        let listeners = gateway.data["spec"].list("listeners").iter();
+        let references = listeners.flat_map(|listener| listener["tls"].list("certificateRefs"));
+        let secrets = references.map(|reference| reference.text("name"));
+        users.push(TlsUser::new("Gateway", &gateway.metadata, secrets.collect()));
+    }
+    users
+}
+
+impl<'a> TlsUser<'a> {
+    fn new(kind: &str, metadata: &ObjectMeta, secrets: BTreeSet<&'a str>) -> Self {
+        let key = ObjectKey::of(metadata);
+        Self {
+            object: ObjectRef::new(kind, &key),
+            key,
+            secrets,
+            issuer: Issuer::of(metadata),
+        }
+    }
+}
+
+impl Issuer {
+    fn of(metadata: &ObjectMeta) -> Option<Self> {
+        let annotations = metadata.annotations.as_ref()?;
+        let mut names = CERT_MANAGER_ANNOTATIONS.into_iter();
+        if let Some(name) = names.find(|name| annotations.contains_key(*name)) {
+            return Some(Self::CertManager(name));
+        }
+        let is_requested = annotations.get(ACME_ANNOTATION)?.eq_ignore_ascii_case("true");
+        is_requested.then_some(Self::Acme)
+    }
+}

@@ -1,0 +1,275 @@
+//! Namespaces and CustomResourceDefinitions whose deletion does not finish. The causes come from their
+//! finalizers, and from the conditions that Kubernetes defines.
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Namespace;
+use svcnet_api::Fields as _;
+use svcnet_why::Cluster;
+
+use crate::abbreviated_list;
+use crate::catalogue::FindingId as Id;
+use crate::extensions::{Definition, Extensions};
+use crate::finding::{Finding, ObjectRef};
+
+/// A deletion that is younger than this is in progress.
+const PATIENCE_SECONDS: i64 = 30;
+/// The same, for a deletion whose controller reports a failure.
+const FAILURE_PATIENCE_SECONDS: i64 = 5;
+/// The finalizer with which the API server deletes the objects of a definition.
+const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
+/// The finalizer with which the namespace controller deletes the contents.
+const CONTENTS_FINALIZER: &str = "kubernetes";
+const FINALIZER_COLUMNS: &str = "-o custom-columns=KIND:.kind,NAMESPACE:.metadata.namespace,NAME:.metadata.name,FINALIZERS:.metadata.finalizers";
+
+pub(super) fn check(cluster: &Cluster, extensions: &Extensions) -> Vec<Finding> {
+    let namespaces = cluster.namespaces.iter();
+    let definitions = extensions.definitions.iter().flatten();
+    namespaces
+        .filter_map(|namespace| of_namespace(cluster, namespace))
+        .chain(definitions.filter_map(|definition| of_definition(definition, cluster.now)))
+        .collect()
+}
+
+fn of_namespace(cluster: &Cluster, namespace: &Namespace) -> Option<Finding> {
+    let name = namespace.metadata.name.as_deref()?;
+    let since = namespace.metadata.deletion_timestamp.as_ref()?.0;
+
+    let (cause, remedy) = match failure(namespace, name) {
+        Some(failure) if is_older(since, FAILURE_PATIENCE_SECONDS, cluster.now) => failure,
+        _ if !is_older(since, PATIENCE_SECONDS, cluster.now) || awaits_pods(cluster, name) => return None,
+        _ => obstacle(namespace, name),
+    };
+    let cause = format!("namespace {name} has been terminating since {since}: {cause}");
+    Some(Finding::new(Id::NamespaceStuck, ObjectRef::new("Namespace", name), cause).remedy(remedy))
+}
+
+/// The error that the namespace controller reports, and its remedy.
+fn failure(namespace: &Namespace, name: &str) -> Option<(String, String)> {
+    let discovery = message(namespace, "NamespaceDeletionDiscoveryFailure")
+        .or_else(|| message(namespace, "NamespaceDeletionGroupVersionParsingFailure"));
+    if let Some(cause) = discovery {
+        let remedy = "repair or delete the APIService that is not available: kubectl get apiservices";
+        return Some((cause.to_string(), remedy.to_string()));
+    }
+
+    let cause = message(namespace, "NamespaceDeletionContentFailure")?;
+    let remedy =
+        format!("repair what rejects the deletion, such as a webhook: kubectl describe namespace {name}");
+    Some((cause.to_string(), remedy))
+}
+
+/// What the deletion waits for, and its remedy.
+fn obstacle(namespace: &Namespace, name: &str) -> (String, String) {
+    let remaining = ["NamespaceContentRemaining", "NamespaceFinalizersRemaining"];
+    let remaining: Vec<&str> = remaining
+        .into_iter()
+        .filter_map(|type_| message(namespace, type_))
+        .collect();
+    if !remaining.is_empty() {
+        let remedy = format!(
+            "repair the controllers of the remaining objects, or remove their finalizers. To list them: \
+             kubectl -n {name} get \"$(kubectl api-resources --namespaced --verbs=delete,list -o name | paste -sd,)\" \
+             {FINALIZER_COLUMNS}"
+        );
+        return (remaining.join(". "), remedy);
+    }
+
+    let of_spec = namespace
+        .spec
+        .iter()
+        .flat_map(|spec| spec.finalizers.iter().flatten());
+    let foreign: Vec<&String> = of_spec
+        .filter(|finalizer| *finalizer != CONTENTS_FINALIZER)
+        .collect();
+    if !foreign.is_empty() {
+        let remedy = format!(
+            "repair its controller, or remove it from spec.finalizers: \
+             kubectl replace --raw /api/v1/namespaces/{name}/finalize -f FILE"
+        );
+        return (waits_for(foreign), remedy);
+    }
+
+    match namespace.metadata.finalizers.as_deref() {
+        None | Some([]) => (
+            "no controller reports progress".to_string(),
+            "check that svcnet server (or kube-controller-manager) is running, and read its log".to_string(),
+        ),
+        Some(finalizers) => (
+            waits_for(finalizers),
+            format!("repair its controller, or remove it: kubectl edit namespace {name}"),
+        ),
+    }
+}
+
+/// The message of a condition that is true.
+fn message<'a>(namespace: &'a Namespace, type_: &str) -> Option<&'a str> {
+    let mut conditions = namespace.status.as_ref()?.conditions.iter().flatten();
+    let condition = conditions.find(|condition| condition.type_ == type_ && condition.status == "True")?;
+    Some(condition.message.as_deref().unwrap_or(&condition.type_))
+}
+
+/// Whether a pod is still in its grace period, at whose end its `deletionTimestamp` lies.
+fn awaits_pods(cluster: &Cluster, namespace: &str) -> bool {
+    let pods = cluster.pods.iter().map(|pod| &pod.metadata);
+    pods.filter(|pod| pod.namespace.as_deref() == Some(namespace))
+        .filter_map(|pod| pod.deletion_timestamp.as_ref())
+        .any(|deadline| !is_older(deadline.0, PATIENCE_SECONDS, cluster.now))
+}
+
+fn of_definition(definition: &Definition, now: Timestamp) -> Option<Finding> {
+    let name = &definition.metadata.name;
+    let finalizers = &definition.metadata.finalizers;
+    let since = definition.metadata.deletion_timestamp.as_ref()?.0;
+
+    let mut conditions = definition.status.list("conditions").iter();
+    let failure = conditions.find(|condition| {
+        condition["type"] == "Terminating" && condition["reason"] == "InstanceDeletionFailed"
+    });
+    let patience_seconds = failure.map_or(PATIENCE_SECONDS, |_| FAILURE_PATIENCE_SECONDS);
+    if !is_older(since, patience_seconds, now) {
+        return None;
+    }
+
+    let (cause, remedy) = if finalizers.iter().any(|finalizer| finalizer == CLEANUP_FINALIZER) {
+        let detail = failure.map(|failure| format!(": {}", failure.text("message")));
+        (
+            format!("some of its objects remain{}", detail.unwrap_or_default()),
+            format!(
+                "repair their operator, or remove their finalizers. To list them: kubectl get {name} -A \
+                 {FINALIZER_COLUMNS}"
+            ),
+        )
+    } else {
+        (
+            waits_for(finalizers),
+            format!("repair its controller, or remove it: kubectl edit crd {name}"),
+        )
+    };
+    let cause = format!("CustomResourceDefinition {name} has been terminating since {since}: {cause}");
+    let object = ObjectRef::new("CustomResourceDefinition", name);
+    Some(Finding::new(Id::DefinitionStuck, object, cause).remedy(remedy))
+}
+
+fn waits_for<T: ToString>(finalizers: impl IntoIterator<Item = T>) -> String {
+    format!("it waits for the finalizer {}", abbreviated_list(finalizers))
+}
+
+fn is_older(time: Timestamp, seconds: i64, now: Timestamp) -> bool {
+    now.duration_since(time).as_secs() >= seconds
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    const SINCE: &str = "1970-01-01T00:00:00Z";
+
+    /// The texts of the findings, `age` seconds after the deletion.
+    fn texts(mut cluster: Cluster, extensions: &Extensions, age: i64) -> String {
+        cluster.now = Timestamp::from_second(age).unwrap();
+        check(&cluster, extensions)
+            .into_iter()
+            .map(|finding| finding.text)
+            .collect()
+    }
+
+    fn terminating(finalizers: Value, condition: &str) -> Cluster {
+        let namespace = json!({
+            "metadata": {"name": "shop", "deletionTimestamp": SINCE, "finalizers": finalizers},
+            "spec": {"finalizers": ["kubernetes"]},
+            "status": {"conditions": [
+                {"type": "NamespaceDeletionContentFailure", "status": "False", "message": "all is well"},
+                {"type": condition, "status": "True", "message": "the message"},
+            ]},
+        });
+        Cluster {
+            namespaces: vec![from_value(namespace).unwrap()],
+            ..Cluster::default()
+        }
+    }
+
+    #[test]
+    fn a_namespace_is_reported_with_what_it_waits_for() {
+        let none = Extensions::default();
+        for (finalizers, condition, age, expected) in [
+            (
+                json!([]),
+                "NamespaceDeletionDiscoveryFailure",
+                5,
+                "the message; repair or delete the APIService",
+            ),
+            (
+                json!([]),
+                "NamespaceDeletionContentFailure",
+                5,
+                "the message; repair what rejects",
+            ),
+            (
+                json!([]),
+                "NamespaceFinalizersRemaining",
+                30,
+                "the message; repair the controllers",
+            ),
+            (
+                json!(["shop.test/keep"]),
+                "Other",
+                30,
+                "the finalizer shop.test/keep",
+            ),
+            (json!([]), "Other", 30, "no controller reports progress"),
+        ] {
+            let cluster = terminating(finalizers, condition);
+            assert_eq!(texts(cluster.clone(), &none, age - 1), "");
+            let text = texts(cluster, &none, age);
+            assert!(text.contains(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_namespace_may_wait_for_the_grace_period_of_its_pods() {
+        let mut cluster = terminating(json!([]), "NamespaceContentRemaining");
+        let pod = json!({"metadata": {"namespace": "shop", "deletionTimestamp": "1970-01-01T01:00:00Z"}});
+        cluster.pods.push(from_value(pod).unwrap());
+
+        assert_eq!(texts(cluster.clone(), &Extensions::default(), 3000), "");
+        assert!(texts(cluster, &Extensions::default(), 4000).contains("namespace shop"));
+    }
+
+    #[test]
+    fn a_definition_is_reported_with_what_it_waits_for() {
+        for (finalizer, reason, age, expected) in [
+            (
+                CLEANUP_FINALIZER,
+                "InstanceDeletionInProgress",
+                30,
+                "kubectl get carts.shop.test -A",
+            ),
+            (
+                CLEANUP_FINALIZER,
+                "InstanceDeletionFailed",
+                5,
+                "objects remain: the message",
+            ),
+            (
+                "shop.test/keep",
+                "InstanceDeletionCompleted",
+                30,
+                "the finalizer shop.test/keep",
+            ),
+        ] {
+            let definition = json!({
+                "metadata": {"name": "carts.shop.test", "deletionTimestamp": SINCE, "finalizers": [finalizer]},
+                "status": {"conditions": [{"type": "Terminating", "reason": reason, "message": "the message"}]},
+            });
+            let extensions = Extensions {
+                definitions: Some(vec![from_value(definition).unwrap(), Definition::default()]),
+                ..Extensions::default()
+            };
+            assert_eq!(texts(Cluster::default(), &extensions, age - 1), "");
+            let text = texts(Cluster::default(), &extensions, age);
+            assert!(text.contains(expected), "{text}");
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! The input of the checks that is listed instead of watched, because it is large or rarely changes.
+//! `svcnet status` reads it once, and the live views read it periodically.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use svcnet_api::read::volume::Volume;
+use svcnet_runtime::WholeObject;
+
+use crate::extensions::{Conversion, Definition, Extensions, UnavailableApi, Webhook};
+
+/// Only svcnet's API server has this endpoint.
+const CALLS_PATH: &str = "/svcnet/v1/extensions";
+/// Permissions rarely change, and each refusal is a line in the audit log.
+const RETRY_REFUSED: Duration = Duration::from_secs(300);
+
+/// What this user may not list is missing.
+#[derive(Debug, Clone, Default)]
+pub struct Inventory {
+    /// Nodes that joined with the server's own token; only administrators can list them.
+    pub(crate) with_server_token: Vec<String>,
+    pub(crate) volumes: Vec<Volume>,
+    pub(crate) extensions: Extensions,
+}
+
+/// Reads the [`Inventory`], and does not repeat refused requests at once.
+pub struct InventoryReader {
+    client: kube::Client,
+    /// When each path was refused.
+    refused: Mutex<BTreeMap<&'static str, Instant>>,
+}
+
+#[derive(Deserialize)]
+struct List<T> {
+    items: Vec<T>,
+}
+
+#[derive(Deserialize)]
+struct Token {
+    /// Only the server's own token has any.
+    #[serde(default)]
+    nodes: Vec<String>,
+}
+
+impl InventoryReader {
+    pub fn new(client: kube::Client) -> Self {
+        Self {
+            client,
+            refused: Mutex::default(),
+        }
+    }
+
+    pub async fn read(&self) -> Inventory {
+        let (tokens, volumes, extensions) = tokio::join!(
+            self.list::<Token>(svcnet_join::tokens::PATH),
+            self.list::<WholeObject>("/api/v1/persistentvolumes"),
+            self.extensions(),
+        );
+
+        let tokens = tokens.into_iter().flatten();
+        let volumes = volumes.into_iter().flatten();
+        Inventory {
+            with_server_token: tokens.flat_map(|token| token.nodes).collect(),
+            volumes: volumes
+                .map(|volume| Volume::of(&volume.metadata, &volume.fields))
+                .collect(),
+            extensions,
+        }
+    }
+
+    async fn extensions(&self) -> Extensions {
+        let (mutating, validating, apis, definitions) = tokio::join!(
+            self.list::<Value>("/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations"),
+            self.list::<Value>("/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"),
+            self.list::<Value>("/apis/apiregistration.k8s.io/v1/apiservices"),
+            self.list::<Definition>("/apis/apiextensions.k8s.io/v1/customresourcedefinitions"),
+        );
+
+        let mutating = mutating.iter().flatten();
+        let mutating = mutating.flat_map(|object| Webhook::all("MutatingWebhookConfiguration", object));
+        let validating = validating.iter().flatten();
+        let validating = validating.flat_map(|object| Webhook::all("ValidatingWebhookConfiguration", object));
+        let mut extensions = Extensions {
+            webhooks: mutating.chain(validating).collect(),
+            conversions: definitions.iter().flatten().filter_map(Conversion::of).collect(),
+            definitions,
+            unavailable_apis: apis.iter().flatten().filter_map(UnavailableApi::of).collect(),
+            failures: Vec::new(),
+        };
+
+        let has_webhooks = !extensions.webhooks.is_empty() || !extensions.conversions.is_empty();
+        if has_webhooks && let Some(calls) = self.get(CALLS_PATH).await {
+            extensions.add_calls(calls);
+        }
+        extensions
+    }
+
+    async fn list<T: DeserializeOwned>(&self, path: &'static str) -> Option<Vec<T>> {
+        let list: List<T> = self.get(path).await?;
+        Some(list.items)
+    }
+
+    async fn get<T: DeserializeOwned>(&self, path: &'static str) -> Option<T> {
+        let refused_at = self.refused().get(path).copied();
+        if refused_at.is_some_and(|at| at.elapsed() < RETRY_REFUSED) {
+            return None;
+        }
+
+        let request = axum::http::Request::get(path).body(Vec::new()).ok()?;
+        match self.client.request_text(request).await {
+            Ok(text) => serde_json::from_str(&text).ok(),
+            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => {
+                self.refused().insert(path, Instant::now());
+                None
+            }
+            Err(_) => None,
+        }
+    }
+
+    fn refused(&self) -> MutexGuard<'_, BTreeMap<&'static str, Instant>> {
+        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use axum::Router;
+    use axum::extract::State;
+    use axum::http::{StatusCode, Uri};
+
+    use super::*;
+
+    async fn respond(State(refusals): State<Arc<AtomicUsize>>, uri: Uri) -> (StatusCode, &'static str) {
+        if uri.path() == svcnet_join::tokens::PATH {
+            return (StatusCode::OK, r#"{"items": [{"nodes": ["n2"]}, {}]}"#);
+        }
+        refusals.fetch_add(1, Ordering::Relaxed);
+        (StatusCode::FORBIDDEN, r#"{"status": "Failure", "code": 403}"#)
+    }
+
+    #[tokio::test]
+    async fn refused_lists_are_unknown_and_are_not_requested_again() {
+        let refusals = Arc::new(AtomicUsize::new(0));
+        let server: Router = Router::new().fallback(respond).with_state(refusals.clone());
+        let reader = InventoryReader::new(kube::Client::new(server, "default"));
+
+        for _ in 0..2 {
+            let inventory = reader.read().await;
+            assert_eq!(inventory.with_server_token, ["n2"]);
+            assert!(inventory.extensions.definitions.is_none());
+            assert_eq!(refusals.load(Ordering::Relaxed), 5);
+        }
+    }
+}
