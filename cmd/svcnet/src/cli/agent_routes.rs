@@ -54,7 +54,8 @@ pub(super) fn serve(process: &Process, ctx: &Context, cluster_cidrs: Vec<IpNet>,
     let data_dir = ctx.data_dir.clone();
     routes.add_for_administrators(FETCH, move |fetch: Fetch| fetch.send(&data_dir));
     routes.add(ADDRESSES, |NoParameters {}| own_addresses());
-    routes.add(LAN_NAME, |query: LanQuery| query.send());
+    let health = ctx.health.clone();
+    routes.add(LAN_NAME, move |query: LanQuery| query.send(&health.components()));
     routes.add(WATCH, move |question: Question| {
         node.observer(&node.here()).watch(&question)
     });

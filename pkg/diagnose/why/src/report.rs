@@ -72,6 +72,13 @@ impl Report {
         }
     }
 
+    /// Makes a fault the outcome. A suspicion does not replace a certain fault.
+    pub(crate) fn set_fault(&mut self, fault: Reason) {
+        if !fault.is_suspected() || self.verdict() != Verdict::Fails {
+            self.outcome = Outcome::NotReached(fault);
+        }
+    }
+
     /// The faults that affect new connections.
     fn faults(&self) -> impl Iterator<Item = &Reason> {
         let (only, broken) = match &self.outcome {

@@ -10,12 +10,17 @@ use hickory_proto::rr::RecordType;
 use serde::{Deserialize, Serialize};
 use svcnet_api::wellknown::LAN_ZONE_PORT;
 use svcnet_netlink::addr::Address;
+use svcnet_runtime::Status;
 
 use super::dns;
 use super::host_addresses::{own_addresses, uplink_addresses};
 
 /// The path of the agent's handler for [`LanQuery::send`].
 pub const LAN_NAME: &str = "/inspect/why/lan-name";
+
+/// The components of an agent that publishes names by mDNS, or serves the LAN zone.
+const MDNS_COMPONENT: &str = "mdns";
+const ZONE_COMPONENT: &str = "lan-zone";
 
 /// RFC 6762, section 3.
 const MDNS_PORT: u16 = 5353;
@@ -41,8 +46,25 @@ impl LanQuery {
         self.name.ends_with(".local")
     }
 
+    /// The component of an agent that serves such names.
+    pub(super) fn component(&self) -> &'static str {
+        if self.is_multicast() {
+            MDNS_COMPONENT
+        } else {
+            ZONE_COMPONENT
+        }
+    }
+
     /// Returns the name's addresses, or `None` if it is outside the node's zone. Blocks for a few seconds.
-    pub fn send(&self) -> anyhow::Result<Option<BTreeSet<IpAddr>>> {
+    ///
+    /// Other nodes may call this, so it sends nothing unless `roles`, this agent's status, has the feature.
+    pub fn send(&self, roles: &Status) -> anyhow::Result<Option<BTreeSet<IpAddr>>> {
+        let component = self.component();
+        ensure!(
+            roles.contains_key(component),
+            "this node runs without --{component}"
+        );
+
         if self.is_multicast() {
             return self.send_multicast().map(Some);
         }
@@ -114,5 +136,25 @@ impl LanQuery {
             socket.send_to(&dns::encode_query(&self.name, kind)?, group)?;
         }
         Ok(socket)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_without_the_feature_sends_no_query() {
+        // These names do not encode, so the test sends nothing even if the check is missing.
+        for (name, other_feature, expected) in [
+            ("a..local", ZONE_COMPONENT, "this node runs without --mdns"),
+            ("a..test", MDNS_COMPONENT, "this node runs without --lan-zone"),
+        ] {
+            let roles = Status::from([(other_feature.to_string(), Default::default())]);
+            let query = LanQuery {
+                name: name.to_string(),
+            };
+            assert_eq!(query.send(&roles).unwrap_err().to_string(), expected);
+        }
     }
 }

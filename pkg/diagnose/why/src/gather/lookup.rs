@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use futures::future::join_all;
+use svcnet_agent_api::AskError;
 use svcnet_proxy::Protocol;
 
 use super::dns;
@@ -16,18 +17,18 @@ use super::question::Question;
 use crate::args::{Host, SourceArg, TargetArg};
 use crate::check::{Check, Stage};
 use crate::cluster::Cluster;
-use crate::explain::Outcome;
 use crate::observations::{DnsAnswer, Observations};
 use crate::reason::{Reason, list, reason};
-use crate::report::{Report, Verdict};
+use crate::report::Report;
 use crate::trace::{DnsExpected, Origin, Plan, TraceResult, plan};
 
-/// The components of an agent that has custom DNS entries, publishes names by mDNS, or serves the LAN zone.
+/// The component of an agent that has custom DNS entries.
 const ENTRIES_COMPONENT: &str = "dns-entries";
-const MDNS_COMPONENT: &str = "mdns";
-const ZONE_COMPONENT: &str = "lan-zone";
 /// The maximum number of nodes that send a query for a LAN name.
 const QUERIERS_MAX: usize = 8;
+
+/// The result of [`LanQuery::send`] on one node.
+type LanAnswer = Result<Option<BTreeSet<IpAddr>>, AskError>;
 
 pub(super) enum Lookup {
     Found {
@@ -38,6 +39,8 @@ pub(super) enum Lookup {
     /// The name does not lead to its target. Without an address that is only a suspicion, because the client
     /// may have other sources.
     Missing(Reason),
+    /// The feature is in use, but no node has answered.
+    Unchecked(Reason),
 }
 
 impl Lookup {
@@ -55,11 +58,11 @@ impl Lookup {
     pub(super) fn address(&self) -> Option<IpAddr> {
         match self {
             Self::Found { address, .. } => Some(*address),
-            Self::Missing(_) => None,
+            Self::Missing(_) | Self::Unchecked(_) => None,
         }
     }
 
-    /// Adds the step to the report of the connection. A suspicion does not replace a certain fault.
+    /// Adds the step to the report of the connection.
     pub(super) fn add_to(self, report: &mut Report) {
         let after_source = report
             .checks
@@ -69,11 +72,10 @@ impl Lookup {
             Self::Found { text, .. } => Check::ok(Stage::Name, text),
             Self::Missing(reason) => {
                 let check = Check::no(Stage::Name, &reason);
-                if !reason.is_suspected() || report.verdict() != Verdict::Fails {
-                    report.outcome = Outcome::NotReached(reason);
-                }
+                report.set_fault(reason);
                 check
             }
+            Self::Unchecked(reason) => Check::doubt(Stage::Name, reason),
         };
         report
             .checks
@@ -169,34 +171,76 @@ impl Inquiry<'_> {
     }
 
     async fn on_lan(&self, cluster: &Cluster, origin: &Origin, query: LanQuery) -> Option<Lookup> {
-        let (component, resolver) = match query.is_multicast() {
-            true => (MDNS_COMPONENT, "mDNS"),
-            false => (ZONE_COMPONENT, "the LAN zone"),
-        };
         let mut requests = Vec::new();
         for (node, status) in self.living_agents(cluster).await {
-            if status.contains_key(component) && requests.len() < QUERIERS_MAX {
-                requests.push(self.post::<Option<BTreeSet<IpAddr>>>(node, LAN_NAME, &query));
+            if status.contains_key(query.component()) && requests.len() < QUERIERS_MAX {
+                requests.push(self.post(node, LAN_NAME, &query));
             }
         }
-        let answers = join_all(requests).await.into_iter().flatten().flatten();
-        let addresses = answers.reduce(|all, more| &all | &more)?;
-
-        let name = &query.name;
-        if addresses.is_empty() {
-            let reason = reason!(
-                "NameNotResolved",
-                { name },
-                "{resolver} has no address for {name}"
-            );
-            let hint = "a name needs an Ingress, a Gateway or an annotated Service with an address; \
-                 svcnet status shows conflicts";
-            return Some(Lookup::Missing(reason.hint(hint).suspected()));
-        }
-        Lookup::found(name, &Vec::from_iter(addresses), origin, resolver)
+        of_lan_answers(&query, origin, join_all(requests).await)
     }
+}
+
+/// Combines the answers of the nodes that serve LAN names. `None` if the name is not one of theirs.
+fn of_lan_answers(query: &LanQuery, origin: &Origin, answers: Vec<LanAnswer>) -> Option<Lookup> {
+    let name = &query.name;
+    let resolver = if query.is_multicast() {
+        "mDNS"
+    } else {
+        "the LAN zone"
+    };
+    if answers.iter().all(Result::is_err) {
+        let error = answers.first()?.as_ref().err()?;
+        let text = format!("{resolver} was not queried for {name}: {error}");
+        return Some(Lookup::Unchecked(Reason::not_checked(text)));
+    }
+
+    let answers = answers.into_iter().flatten().flatten();
+    let addresses = answers.reduce(|all, more| &all | &more)?;
+    if addresses.is_empty() {
+        let reason = reason!(
+            "NameNotResolved",
+            { name },
+            "{resolver} has no address for {name}"
+        );
+        let hint = "a name needs an Ingress, a Gateway or an annotated Service with an address; \
+             svcnet status shows conflicts";
+        return Some(Lookup::Missing(reason.hint(hint).suspected()));
+    }
+    Lookup::found(name, &Vec::from_iter(addresses), origin, resolver)
 }
 
 fn with_entries(node: &str) -> String {
     format!("the DNS server of {node} with its custom entries")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lan_name_is_unchecked_if_no_node_answers() {
+        let query = LanQuery {
+            name: "shop.lab.test".to_string(),
+        };
+        let origin = Origin::Outside { address: None };
+        let lookup = |answers| of_lan_answers(&query, &origin, answers);
+        let too_old = || {
+            Err(AskError::TooOld {
+                node: "n1".to_string(),
+            })
+        };
+        let address = IpAddr::from([192, 0, 2, 1]);
+
+        assert!(lookup(vec![]).is_none());
+        assert!(matches!(lookup(vec![too_old()]), Some(Lookup::Unchecked(_))));
+        assert!(lookup(vec![too_old(), Ok(None)]).is_none());
+        assert!(matches!(
+            lookup(vec![Ok(Some(BTreeSet::new()))]),
+            Some(Lookup::Missing(_))
+        ));
+
+        let found = lookup(vec![too_old(), Ok(Some(BTreeSet::from([address])))]);
+        assert_eq!(found.unwrap().address(), Some(address));
+    }
 }
