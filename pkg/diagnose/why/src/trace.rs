@@ -232,6 +232,8 @@ pub(crate) struct PlanFacts {
     pub(crate) is_vpn: bool,
     /// The source port that makes the client's kernel select one of several next hops.
     pub(crate) client_port: Option<u16>,
+    /// Whether a router may send the connection to another node than the one of this plan.
+    pub(crate) has_other_next_hops: bool,
 }
 
 #[derive(Debug, Clone)]

@@ -139,6 +139,7 @@ impl Inquiry<'_> {
             others.push(self.one_path(cluster, asked, *port, false).await.report);
         }
         hops.merge(&mut answer.report, others);
+        answer.plan.facts.has_other_next_hops = !is_only || !hops.doubts.is_empty();
         if let Some(probed) = probed {
             add_probe(&mut answer.report, probed);
         }
@@ -176,7 +177,7 @@ impl NextHops {
             .extend(doubts.map(|doubt| Check::doubt(Stage::Announce, doubt)));
 
         // A router that was not inspected may use only the nodes that work.
-        let is_avoidable = self.nodes.values().all(Option::is_none) && outcomes.iter().any(Outcome::is_well);
+        let is_avoidable = self.nodes.values().all(Option::is_none) && outcomes.iter().any(may_work);
         let alternatives = self
             .nodes
             .keys()
@@ -192,6 +193,15 @@ impl NextHops {
         if let Some(outcome) = combine(alternatives.collect()) {
             report.outcome = outcome;
         }
+    }
+}
+
+/// Whether a path has no certain fault.
+fn may_work(outcome: &Outcome) -> bool {
+    match outcome {
+        Outcome::NotReached(reason) => reason.is_suspected(),
+        Outcome::Reaches { broken, .. } => broken.iter().all(|broken| broken.reason.is_suspected()),
+        Outcome::Leads(_) => true,
     }
 }
 
@@ -296,5 +306,21 @@ mod tests {
 
         assert_eq!(merged(2, None, &[false, true]), (Verdict::Unverified, true));
         assert_eq!(merged(2, None, &[false, false]), (Verdict::Fails, true));
+    }
+
+    #[test]
+    fn a_router_may_use_a_next_hop_whose_fault_is_only_suspected() {
+        let hops = NextHops {
+            service: String::new(),
+            to: ([10, 45, 0, 1], 80).into(),
+            nodes: BTreeMap::from([("n1".to_string(), None), ("n2".to_string(), None)]),
+            doubts: Vec::new(),
+        };
+        let mut first = report(false);
+        let mut second = report(false);
+        second.outcome = suspected(second.outcome);
+
+        hops.merge(&mut first, vec![second]);
+        assert_eq!(first.verdict(), Verdict::Unverified);
     }
 }
