@@ -119,6 +119,7 @@ fn knows_further_addresses(lab: &Lab) {
             &["a further address of the node n2", "verdict: works"],
         );
     }
+    why(lab, "client", "http://172.30.0.77:30080", &["verdict: works"]);
     why(lab, "client", "172.30.0.77:81", &["verdict: fails"]);
 }
 

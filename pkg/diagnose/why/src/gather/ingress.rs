@@ -123,10 +123,14 @@ impl Inquiry<'_> {
             match routing(cluster, &resolution, &mut report.checks) {
                 Some(refusal) => report.outcome = Outcome::NotReached(refusal),
                 None => {
-                    let fault = self.certificate(&host, &resolution, &mut report).await;
+                    // A proxy in front may terminate TLS, and an unread Secret may cover further hosts.
+                    let is_certain = doubt.is_none() && !resolution.assumes_secrets;
+                    let fault = self
+                        .certificate(&host, &resolution, is_certain, &mut report)
+                        .await;
                     self.backends(cluster, &resolution, &mut report).await;
                     if let Some(fault) = fault {
-                        report.outcome = Outcome::NotReached(fault);
+                        report.set_fault(fault);
                     }
                 }
             }
@@ -135,6 +139,7 @@ impl Inquiry<'_> {
         if let Some(lookup) = lookup {
             lookup.add_to(&mut report);
         }
+        let has_other_backends = !is_direct && !resolution.other_backends.is_empty();
         report.sentences = Some(if is_direct {
             report.checks.iter().map(|check| check.text.clone()).collect()
         } else {
@@ -142,6 +147,9 @@ impl Inquiry<'_> {
         });
         if query.probe {
             self.fetch(&plan, &uri, &mut report).await;
+            if has_other_backends || plan.facts.has_other_next_hops || !is_provable(&report.checks) {
+                report.is_proven = false;
+            }
         }
         Ok(report)
     }
@@ -200,6 +208,12 @@ impl Inquiry<'_> {
             _ => {}
         }
     }
+}
+
+/// Whether a real request covers the unchecked steps. It is sent to an address, and accepts any certificate.
+fn is_provable(checks: &[Check]) -> bool {
+    let mut unchecked = checks.iter().filter(|check| check.doubt.is_some());
+    !unchecked.any(|check| matches!(check.stage, Stage::Name | Stage::Ingress))
 }
 
 /// Adds the ingress's steps, and returns why the request stops there.
@@ -267,4 +281,17 @@ fn refusal(cluster: &Cluster, resolution: &Resolution, sentences: &mut Vec<&str>
         }
     }
     reason
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_proves_the_path_but_not_the_name_or_the_certificate() {
+        let with_unchecked = |stage| is_provable(&[Check::ok(Stage::Name, ""), Check::unseen(stage, "")]);
+        assert!(with_unchecked(Stage::Request));
+        assert!(!with_unchecked(Stage::Name));
+        assert!(!with_unchecked(Stage::Ingress));
+    }
 }

@@ -31,11 +31,12 @@ struct DefaultCertificate {
 
 impl Inquiry<'_> {
     /// Adds the step to a report whose endpoints are the ingresses of nodes. Returns why clients reject the
-    /// connection.
+    /// connection, as a suspicion unless `is_certain`.
     pub(super) async fn certificate(
         &self,
         host: &str,
         resolution: &Resolution,
+        is_certain: bool,
         report: &mut Report,
     ) -> Option<Reason> {
         let Outcome::Reaches { endpoints, .. } = &report.outcome else {
@@ -77,7 +78,10 @@ impl Inquiry<'_> {
             _ => {}
         }
 
-        let fault = results.iter().find_map(|result| result.as_ref().err()).cloned();
+        let mut fault = results.iter().find_map(|result| result.as_ref().err()).cloned();
+        if !is_certain {
+            fault = fault.map(Reason::suspected);
+        }
         let mut checks: Vec<Check> = results.into_iter().flatten().collect();
         if let Some(fault) = &fault {
             checks.retain(|check| check.mark != Mark::Ok);

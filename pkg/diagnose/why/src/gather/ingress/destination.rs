@@ -11,8 +11,8 @@ use crate::cluster::{Cluster, name};
 use crate::gather::inquiry::Inquiry;
 use crate::gather::lookup::Lookup;
 use crate::gather::query::{Query, target};
-use crate::reason::reason;
-use crate::trace::{Plan, TraceResult, plan};
+use crate::reason::{Reason, reason};
+use crate::trace::{Plan, TraceResult};
 
 pub(super) struct Destination {
     pub(super) entry: TargetArg,
@@ -45,7 +45,7 @@ impl Inquiry<'_> {
         let named = target(host, port);
         let lookup = self.look_up(cluster, &query.source, &named).await;
         let Some(address) = lookup.as_ref().and_then(Lookup::address) else {
-            let draft = plan(cluster, &query.source, &named);
+            let draft = self.plan(cluster, &query.source, &named).await;
             if !resolution.knows_host && bypasses_ingress(&draft, resolution) {
                 destination.entry = named;
                 destination.is_direct = true;
@@ -63,10 +63,11 @@ impl Inquiry<'_> {
         let is_foreign = matches!(draft.trace.end, TraceResult::Leads(_));
         let is_direct = is_foreign || bypasses_ingress(&draft, resolution);
 
-        if resolution.knows_host && is_direct && is_outside(&draft) {
-            let text = format!("{host} resolves to {address}, where the ingress does not serve it");
-            let reason = reason!("NameTaken", {name: host, address}, "{text}");
-            let reason = reason.hint("another host or object has the name: svcnet status shows which");
+        if resolution.knows_host
+            && is_direct
+            && is_outside(&draft)
+            && let Some(reason) = name_taken(host, address, is_foreign, &resolution.addresses)
+        {
             destination.lookup = Some(Lookup::Missing(reason));
         } else if resolution.knows_host && is_foreign {
             let text = format!("{address} is outside the cluster, and is assumed to forward to the ingress");
@@ -77,6 +78,20 @@ impl Inquiry<'_> {
         }
         destination
     }
+}
+
+/// The fault of a LAN name whose address belongs to another object, or is outside the cluster (`is_foreign`).
+/// `published` are the addresses in the status of the Ingress, which may be those of a router or a proxy.
+fn name_taken(host: &str, address: IpAddr, is_foreign: bool, published: &[IpAddr]) -> Option<Reason> {
+    if is_foreign && published.contains(&address) {
+        return None;
+    }
+
+    let text = format!("{host} resolves to {address}, where the ingress does not serve it");
+    let reason = reason!("NameTaken", {name: host, address}, "{text}");
+    let reason = reason.hint("another host or object has the name: svcnet status shows which");
+    // A host outside the cluster may forward to the ingress.
+    Some(if is_foreign { reason.suspected() } else { reason })
 }
 
 fn is_outside(plan: &Plan) -> bool {
@@ -122,4 +137,21 @@ fn assumed_entry(
         &address.map_or_else(|| host.to_string(), |address| address.to_string()),
         port,
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_certainly_taken_only_by_an_object_of_the_cluster() {
+        let address = IpAddr::from([192, 0, 2, 1]);
+        let is_suspected = |is_foreign, published: &[IpAddr]| {
+            name_taken("shop.local", address, is_foreign, published).map(|reason| reason.is_suspected())
+        };
+
+        assert_eq!(is_suspected(true, &[address]), None);
+        assert_eq!(is_suspected(true, &[]), Some(true));
+        assert_eq!(is_suspected(false, &[address]), Some(false));
+    }
 }
