@@ -24,7 +24,7 @@ GROUP_VERSIONS = {
     ("", "v1"): ("io.k8s.api.core.v1.", [
         "Namespace", "Node", "Pod", "Binding", "Service", "Endpoints", "ConfigMap", "Secret", "Event", "ServiceAccount",
         "ReplicationController", "PodTemplate", "PersistentVolume", "PersistentVolumeClaim", "LimitRange", "ResourceQuota",
-        SCALE, "io.k8s.api.policy.v1.Eviction", "io.k8s.api.authentication.v1.TokenRequest"]),
+        "ComponentStatus", SCALE, "io.k8s.api.policy.v1.Eviction", "io.k8s.api.authentication.v1.TokenRequest"]),
     ("apps", "v1"): ("io.k8s.api.apps.v1.", [
         "Deployment", "ReplicaSet", "StatefulSet", "DaemonSet", "ControllerRevision", SCALE]),
     ("batch", "v1"): ("io.k8s.api.batch.v1.", ["Job", "CronJob"]),

@@ -39,4 +39,5 @@ pub use admission::{Admission, Claims, Operation, Request, Reservation};
 pub use error::{ApiError, Reason};
 pub use field::{FieldError, FieldPath};
 pub use kind::Kind;
+pub use kinds::unstored;
 pub use rules::Fields;

@@ -9,6 +9,7 @@ use crate::rules::{Field, without_known};
 use crate::wellknown::GROUP_GATEWAY;
 use crate::{kinds, metadata};
 
+pub use crate::kinds::priority_class::SYSTEM_PRIORITY_CLASSES;
 pub use crate::kinds::subresource::{EVICTION, SCALE, TOKEN_REQUEST};
 
 static KINDS: [Kind; 73] = [

@@ -1,5 +1,5 @@
-//! The objects that every cluster has: the default namespaces, and the Services of the API and of DNS. They
-//! are created at startup, and repaired while the server runs.
+//! The objects that every cluster has: the default namespaces and PriorityClasses, and the Services of the API
+//! and of DNS. They are created at startup, and repaired while the server runs.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use svcnet_api::registry::{by_resource, stored_kinds};
+use svcnet_api::registry::{SYSTEM_PRIORITY_CLASSES, by_resource, stored_kinds};
 use svcnet_api::wellknown::{
     DEFAULT_SERVICE_CIDR_NAME, LABEL_SERVICE_NAME, NAMESPACE_METALLB, NAMESPACE_NODE_LEASE, NAMESPACE_SYSTEM,
 };
@@ -28,13 +28,16 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 const LEAVE_DELAY: Duration = Duration::from_secs(1);
 
 /// The default namespaces. MetalLB's is included because manifests for MetalLB put pools there.
-const NAMESPACES: [&str; 5] = [
+pub(crate) const NAMESPACES: [&str; 5] = [
     "default",
     NAMESPACE_SYSTEM,
     "kube-public",
     NAMESPACE_NODE_LEASE,
     NAMESPACE_METALLB,
 ];
+
+/// The ConfigMap from which extension API servers learn how to authenticate their clients.
+pub(crate) const AUTHENTICATION_INFO: &str = "extension-apiserver-authentication";
 
 /// The kube-proxy configuration as kubeadm writes it, without the fields that svcnet does not read.
 const PROXY_CONFIG: &str = "\
@@ -103,6 +106,22 @@ pub(crate) async fn repair(server: &Server, port: u16) {
 
 /// Repairs and expires objects until shutdown.
 pub(crate) async fn run(server: Arc<Server>, port: u16) {
+    // Separate, because webhooks are called for these deletions, and may hang.
+    let deleting = server
+        .shutdown
+        .run_until_cancelled(keep_deleting_overdue(&server.registry));
+    futures::future::join(keep_repairing(&server, port), deleting).await;
+}
+
+async fn keep_deleting_overdue(registry: &Registry) {
+    let mut tick = tokio::time::interval(REPAIR_INTERVAL);
+    loop {
+        tick.tick().await;
+        registry.delete_overdue().await;
+    }
+}
+
+async fn keep_repairing(server: &Server, port: u16) {
     let mut repair_tick = tokio::time::interval(REPAIR_INTERVAL);
     let mut expire_tick = tokio::time::interval(EXPIRY_INTERVAL);
     let servers = &server.registry.servers;
@@ -110,17 +129,14 @@ pub(crate) async fn run(server: Arc<Server>, port: u16) {
     let mut records = None;
     loop {
         tokio::select! {
-            () = servers.changed(&mut records) => repair(&server, port).await,
+            () = servers.changed(&mut records) => repair(server, port).await,
             Ok(()) = advertised.changed() => {
                 let address = *advertised.borrow_and_update();
                 tracing::info!(%address, "this server's advertised address has changed");
                 servers.announce(port);
-                repair(&server, port).await;
+                repair(server, port).await;
             }
-            _ = repair_tick.tick() => {
-                repair(&server, port).await;
-                server.registry.delete_overdue().await;
-            }
+            _ = repair_tick.tick() => repair(server, port).await,
             _ = expire_tick.tick() => {
                 expire(&server.registry).await;
                 server.tokens.sweep(&server.authority).await;
@@ -171,7 +187,20 @@ fn desired(registry: &Registry, port: u16) -> Vec<Desired<'static>> {
         desired.push(service(NAMESPACE_SYSTEM, "kube-dns", *dns, dns_service()));
     }
     desired.push(proxy_config());
+    desired.extend(SYSTEM_PRIORITY_CLASSES.map(priority_class));
     desired
+}
+
+fn priority_class((name, value): (&'static str, i64)) -> Desired<'static> {
+    Desired {
+        user_owned: true,
+        ..Desired::new(
+            ("scheduling.k8s.io", "priorityclasses"),
+            "",
+            name,
+            json!({"value": value}),
+        )
+    }
 }
 
 /// The default ServiceCIDR. If the flag changes, the existing one is kept for the Services that use it. Once
@@ -202,7 +231,6 @@ fn proxy_config() -> Desired<'static> {
     }
 }
 
-/// The ConfigMap from which extension API servers learn how to authenticate their clients.
 fn extension_authentication(server: &Server) -> Desired<'static> {
     let list = |item: &str| json!([item]).to_string();
     let object = json!({"data": {
@@ -214,8 +242,7 @@ fn extension_authentication(server: &Server) -> Desired<'static> {
         "requestheader-uid-headers": list("X-Remote-Uid"),
         "requestheader-username-headers": list("X-Remote-User"),
     }});
-    let name = "extension-apiserver-authentication";
-    Desired::new(("", "configmaps"), NAMESPACE_SYSTEM, name, object)
+    Desired::new(("", "configmaps"), NAMESPACE_SYSTEM, AUTHENTICATION_INFO, object)
 }
 
 fn service(
@@ -295,7 +322,7 @@ pub(crate) async fn ensure(registry: &Registry, desired: &Desired<'_>) -> Result
     let Some(kind) = by_resource(desired.group, "v1", desired.plural) else {
         return Ok(());
     };
-    let request = |verb| WriteRequest::internal(verb, kind, desired.namespace, desired.name);
+    let request = |verb| WriteRequest::housekeeping(verb, kind, desired.namespace, desired.name);
     let Some(entry) = registry.get(kind, desired.namespace, desired.name) else {
         return create(registry, request("create"), &desired.object).await;
     };

@@ -178,9 +178,9 @@ pub fn protobuf(data: &[u8]) {
 
 /// A server without listeners, with the objects of every cluster.
 pub struct Bench {
-    server: Arc<Server>,
+    pub(crate) server: Arc<Server>,
     router: Router,
-    runtime: Runtime,
+    pub(crate) runtime: Runtime,
 }
 
 impl Bench {

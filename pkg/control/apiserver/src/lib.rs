@@ -41,6 +41,8 @@ mod registry;
 mod server;
 mod signing_requests;
 mod standby;
+#[cfg(test)]
+mod stored_state_tests;
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -74,7 +76,7 @@ use crate::pki::{Authority, ClusterKeys, Serving, Token};
 use crate::records::Records;
 pub use crate::registry::Advertiser;
 use crate::registry::{compaction, definitions, garbage_collector, interception, quota};
-use crate::server::Server;
+use crate::server::{Server, Task};
 pub use compat::*;
 
 #[derive(Debug, thiserror::Error)]
@@ -216,6 +218,8 @@ impl ApiServer {
 
         let followed = registry.clone();
         let indexer = async move { followed.authorizer.follow_pods().await };
+        let indexer = stopping.clone().run_until_cancelled_owned(indexer).map(drop);
+        let aggregating = aggregation::run(registry.clone(), server.aggregator.clone(), stopping.clone());
         let leaving = server.clone();
         let stopper = async move {
             shutdown.cancelled().await;
@@ -233,15 +237,14 @@ impl ApiServer {
             spawn(quota::run(registry.clone(), stopping.clone())),
             spawn(compaction::run(registry.clone(), stopping.clone())),
             spawn(default_roles::run(registry.clone(), stopping.clone())),
-            spawn(definitions::run(registry.clone(), stopping.clone())),
+            server.track(
+                Task::Definitions,
+                spawn(definitions::run(registry.clone(), stopping.clone())),
+            ),
             spawn(interception::run(registry.clone(), stopping.clone())),
-            spawn(aggregation::run(
-                registry.clone(),
-                server.aggregator.clone(),
-                stopping.clone(),
-            )),
+            server.track(Task::Aggregation, spawn(aggregating)),
             spawn(signing_requests::run(server.clone())),
-            spawn(stopping.clone().run_until_cancelled_owned(indexer).map(drop)),
+            server.track(Task::PodIndex, spawn(indexer)),
             spawn(stopper),
         ]
     }

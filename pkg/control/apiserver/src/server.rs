@@ -1,9 +1,10 @@
 //! The state that all endpoints share.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use svcnet_api::Kind;
 use svcnet_store::Store;
+use tokio::task::{AbortHandle, JoinHandle};
 use tokio_util::sync::CancellationToken;
 
 use crate::aggregation::Aggregator;
@@ -33,6 +34,15 @@ pub(crate) struct Server {
     pub(crate) kind_warning: OnceLock<fn(&Kind) -> Option<String>>,
     /// Cancelled when the server stops.
     pub(crate) shutdown: CancellationToken,
+    tasks: Mutex<Vec<(Task, AbortHandle)>>,
+}
+
+/// A background task that has a health check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Task {
+    Aggregation,
+    Definitions,
+    PodIndex,
 }
 
 impl Server {
@@ -59,6 +69,22 @@ impl Server {
             page: OnceLock::new(),
             kind_warning: OnceLock::new(),
             shutdown: CancellationToken::new(),
+            tasks: Mutex::default(),
         })
+    }
+
+    /// Registers a task for [`is_running`](Self::is_running).
+    pub(crate) fn track(&self, task: Task, handle: JoinHandle<()>) -> JoinHandle<()> {
+        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        tasks.push((task, handle.abort_handle()));
+        handle
+    }
+
+    /// Whether a task has started, and has neither exited nor panicked.
+    pub(crate) fn is_running(&self, task: Task) -> bool {
+        let tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        tasks
+            .iter()
+            .any(|(known, handle)| *known == task && !handle.is_finished())
     }
 }

@@ -133,7 +133,10 @@ impl Signer<'_> {
                 ..DeleteOptions::default()
             };
             registry
-                .delete(WriteRequest::internal("delete", self.kind, "", name), &options)
+                .delete(
+                    WriteRequest::housekeeping("delete", self.kind, "", name),
+                    &options,
+                )
                 .await?;
             return Ok(None);
         }

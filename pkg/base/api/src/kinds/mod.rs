@@ -41,6 +41,7 @@ pub(crate) mod service_cidr;
 pub(crate) mod service_l2_status;
 pub(crate) mod storage;
 pub(crate) mod subresource;
+pub mod unstored;
 pub(crate) mod workloads;
 
 use crate::columns::{AGE, NAME};

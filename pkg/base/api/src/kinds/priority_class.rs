@@ -10,6 +10,15 @@ use crate::rules::{Field, Fields, set_default};
 /// The maximum user-defined priority. Higher values are reserved for system classes.
 const VALUE_MAX: i64 = 1_000_000_000;
 
+const CLUSTER_CRITICAL: &str = "system-cluster-critical";
+const NODE_CRITICAL: &str = "system-node-critical";
+
+/// The classes that every cluster has, with their values.
+pub const SYSTEM_PRIORITY_CLASSES: [(&str, i64); 2] = [
+    (CLUSTER_CRITICAL, 2 * VALUE_MAX),
+    (NODE_CRITICAL, 2 * VALUE_MAX + 1000),
+];
+
 pub(crate) const KIND: Kind = Kind {
     group: "scheduling.k8s.io",
     kind: "PriorityClass",
@@ -18,6 +27,7 @@ pub(crate) const KIND: Kind = Kind {
     short_names: &["pc"],
     namespaced: false,
     generation: true,
+    undeletable: &[CLUSTER_CRITICAL, NODE_CRITICAL],
     columns: &COLUMNS,
     default: |new, _| {
         if let Value::Object(class) = new {
@@ -57,11 +67,11 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let name = Field::of(new, "metadata").get("name");
     let mut errors = Vec::new();
     if name.text().starts_with("system-") {
-        errors.push(name.forbidden(&format!(
-            "priority class names with 'system-' prefix are reserved for system use only. error: {} is not a known system \
-             priority class",
-            name.text()
-        )));
+        if let Some(why) = system_class_error(name.text(), new) {
+            errors.push(name.forbidden(&format!(
+                "priority class names with 'system-' prefix are reserved for system use only. error: {why}"
+            )));
+        }
     } else if value.number() > VALUE_MAX {
         let detail = format!("maximum allowed value of a user defined priority is {VALUE_MAX}");
         errors.push(value.forbidden(&detail));
@@ -74,4 +84,22 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         errors.extend(policy.check_unchanged(&old["preemptionPolicy"]));
     }
     errors
+}
+
+/// How a class differs from the system class of its name.
+fn system_class_error(name: &str, class: &Value) -> Option<String> {
+    let known = SYSTEM_PRIORITY_CLASSES
+        .into_iter()
+        .find(|(known, _)| *known == name);
+    let Some((_, value)) = known else {
+        return Some(format!("{name} is not a known system priority class"));
+    };
+
+    if class.number("value") != value {
+        return Some(format!("value of {name} PriorityClass must be {value}"));
+    }
+    if class.flag("globalDefault") {
+        return Some(format!("globalDefault of {name} PriorityClass must be false"));
+    }
+    None
 }

@@ -11,6 +11,7 @@ mod decode;
 mod definition;
 mod model;
 mod openapi;
+mod structural;
 
 pub use check::{Check, check, prune};
 pub use complete::complete;
@@ -21,6 +22,7 @@ pub use openapi::{
     Document, Published, V2_PROTOBUF, custom_document, custom_v2_document, custom_v2_protobuf, document,
     index, v2_document, v2_protobuf,
 };
+pub use structural::structural_schema;
 
 use std::io::Read;
 

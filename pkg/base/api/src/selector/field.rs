@@ -40,13 +40,25 @@ impl FieldSelector {
 
     /// Parses the syntax of `kubectl get --field-selector` and of the query parameter `fieldSelector`.
     pub fn parse(text: &str, kind: &Kind) -> Result<Self, FieldSelectorError> {
+        Self::parse_with(text, &|field| check_field(field, kind))
+    }
+
+    /// Like [`parse`](Self::parse), for a kind whose selectable fields are unknown.
+    pub fn parse_any(text: &str) -> Result<Self, FieldSelectorError> {
+        Self::parse_with(text, &|_| Ok(()))
+    }
+
+    fn parse_with(
+        text: &str,
+        check: &dyn Fn(&str) -> Result<(), FieldSelectorError>,
+    ) -> Result<Self, FieldSelectorError> {
         let mut terms = Vec::new();
         for part in split_terms(text).into_iter().filter(|p| !p.is_empty()) {
             let (field, equal, value) = split_term(part).ok_or_else(|| FieldSelectorError::Syntax {
                 selector: text.to_string(),
                 term: part.to_string(),
             })?;
-            check_field(field, kind)?;
+            check(field)?;
             terms.push(Term {
                 field: field.to_string(),
                 equal,

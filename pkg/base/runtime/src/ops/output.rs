@@ -5,9 +5,10 @@
 //! are queued.
 
 use std::io::{self, Write};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 /// The maximum number of queued lines.
 const QUEUE_LENGTH: usize = 1024;
@@ -22,6 +23,9 @@ enum Message {
 
 /// The queue of the writer thread. `None` until the first line, and again after a fork.
 static WRITER: Mutex<Option<SyncSender<Message>>> = Mutex::new(None);
+
+/// When the write in progress began, as Unix time in seconds. Zero between writes.
+static WRITING_SINCE: AtomicU64 = AtomicU64::new(0);
 
 fn lock() -> MutexGuard<'static, Option<SyncSender<Message>>> {
     WRITER.lock().unwrap_or_else(PoisonError::into_inner)
@@ -42,12 +46,26 @@ fn send(message: Message) {
 
 fn write(messages: &Receiver<Message>) {
     for message in messages {
+        WRITING_SINCE.store(unix_seconds(), Ordering::Relaxed);
         // Fails if the pipe is closed.
         _ = match message {
             Message::Log(line) => io::stderr().write_all(&line),
             Message::Say(text) => writeln!(io::stdout(), "{text}"),
             Message::Flush(done) => done.try_send(()).map_err(io::Error::other),
         };
+        WRITING_SINCE.store(0, Ordering::Relaxed);
+    }
+}
+
+fn unix_seconds() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+/// How long the current line has been waiting for a reader of the pipe.
+pub fn blocked_for() -> Duration {
+    match WRITING_SINCE.load(Ordering::Relaxed) {
+        0 => Duration::ZERO,
+        since => Duration::from_secs(unix_seconds().saturating_sub(since)),
     }
 }
 

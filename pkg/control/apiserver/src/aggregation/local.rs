@@ -40,6 +40,15 @@ pub(super) fn api_services() -> Option<&'static Kind> {
     by_resource("apiregistration.k8s.io", "v1", "apiservices")
 }
 
+/// Whether each built-in group version has its APIService.
+pub(crate) fn are_built_ins_registered(registry: &Registry) -> bool {
+    let Some(kind) = api_services() else {
+        return false;
+    };
+    let mut apis = Api::local(&[]).into_iter();
+    apis.all(|api| registry.get(kind, "", &api.name()).is_some())
+}
+
 /// Attempts every write, and returns the first error. The writes are concurrent, so that they share one sync of
 /// the disk.
 pub(super) async fn reconcile(registry: &Registry, pass: Pass) -> Result<(), ApiError> {
@@ -128,7 +137,7 @@ async fn apply(
     name: String,
     operation: Operation,
 ) -> Result<(), ApiError> {
-    let request = |verb| WriteRequest::internal(verb, kind, "", &name);
+    let request = |verb| WriteRequest::housekeeping(verb, kind, "", &name);
     let written = match operation {
         Operation::Create(object) => registry.create(request("create"), object).await,
         Operation::Restore { spec } => {

@@ -30,6 +30,7 @@ use svcnet_runtime::task::spawn;
 use tokio_util::sync::CancellationToken;
 
 use self::changes::next_change;
+pub(crate) use self::local::are_built_ins_registered;
 pub(crate) use self::priority::{Api, METRICS};
 pub(crate) use self::remote::{Remote, set_identity};
 pub(crate) use self::resource::Resource;

@@ -22,6 +22,9 @@ pub(crate) struct Resource {
     pub(crate) short_names: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "nullable")]
     pub(crate) categories: Vec<String>,
+    /// Changes with the version in which objects are stored. Empty for subresources, and if none are stored.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) storage_version_hash: String,
 }
 
 #[derive(Deserialize)]

@@ -9,6 +9,8 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::response::Response;
 use axum::routing::get;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -21,6 +23,7 @@ use crate::aggregation::{Api, METRICS, Resource};
 use crate::http::errors::not_found;
 use crate::http::{ErrorResponse, negotiate, response};
 use crate::pki::hex;
+use crate::registry::catalog::Catalog;
 use crate::server::Server;
 
 /// The Kubernetes version of the API, by which kubectl's dispatchers choose a client.
@@ -88,8 +91,13 @@ async fn core(State(server): State<Arc<Server>>, headers: HeaderMap) -> Response
     response::json(200, &versions)
 }
 
-async fn core_resources(Path(version): Path<String>) -> Result<Response, ErrorResponse> {
-    resource_list(&version, &local_resources("", &version, &[]))
+async fn core_resources(
+    State(server): State<Arc<Server>>,
+    Path(version): Path<String>,
+) -> Result<Response, ErrorResponse> {
+    let mut resources = local_resources("", &version, &[]);
+    add_storage_hashes(&server.registry.catalog, "", &version, &mut resources);
+    resource_list(&version, &resources)
 }
 
 async fn groups(State(server): State<Arc<Server>>, headers: HeaderMap) -> Response {
@@ -123,7 +131,9 @@ async fn group_resources(
     State(server): State<Arc<Server>>,
     Path((group, version)): Path<(String, String)>,
 ) -> Result<Response, ErrorResponse> {
-    let resources = local_resources(&group, &version, &server.registry.catalog.custom_kinds());
+    let catalog = &server.registry.catalog;
+    let mut resources = local_resources(&group, &version, &catalog.custom_kinds());
+    add_storage_hashes(catalog, &group, &version, &mut resources);
     resource_list(&format!("{group}/{version}"), &resources)
 }
 
@@ -153,7 +163,8 @@ fn local_resources(group: &str, version: &str, custom: &[&Kind]) -> Vec<Resource
 
     let mut resources = Vec::new();
     let kinds = registry::kinds().iter().chain(custom.iter().copied());
-    for kind in kinds.filter(|kind| kind.group == group && kind.version == version) {
+    let kinds = kinds.filter(|kind| kind.group == group && kind.version == version);
+    for kind in kinds.chain(verbs::unstored(group, version).map(|kind| -> &Kind { kind })) {
         resources.push(Resource {
             name: kind.plural.to_string(),
             singular_name: kind.singular.to_string(),
@@ -179,18 +190,43 @@ fn local_resources(group: &str, version: &str, custom: &[&Kind]) -> Vec<Resource
     }
 
     for review in Review::all() {
-        if review.group == group && review.version == version {
+        let kind = review.kind;
+        if kind.group == group && review.version == version {
             resources.push(Resource {
-                name: review.plural(),
-                singular_name: review.singular(),
-                namespaced: review.is_namespaced(),
-                kind: review.kind.to_string(),
+                name: kind.plural.to_string(),
+                singular_name: kind.singular.to_string(),
+                namespaced: kind.namespaced,
+                kind: kind.kind.to_string(),
                 verbs: owned(&["create"]),
                 ..Resource::default()
             });
         }
     }
     resources
+}
+
+/// Sets `storageVersionHash`, which aggregated discovery does not have.
+fn add_storage_hashes(catalog: &Catalog, group: &str, version: &str, resources: &mut [Resource]) {
+    for resource in resources {
+        let Some(kind) = catalog.by_resource(group, version, &resource.name) else {
+            continue;
+        };
+        let stored = match kind.defined {
+            Some(_) => storage_kind(catalog, kind),
+            None => Some(kind.stored()),
+        };
+        resource.storage_version_hash = stored.map(storage_version_hash).unwrap_or_default();
+    }
+}
+
+fn storage_kind(catalog: &Catalog, custom: &Kind) -> Option<&'static Kind> {
+    Some(catalog.installed(&custom.resource())?.storage()?.kind())
+}
+
+/// As in k8s.io/apiserver, pkg/endpoints/discovery.
+fn storage_version_hash(stored: &Kind) -> String {
+    let digest = Sha256::digest(format!("{}/{}/{}", stored.group, stored.version, stored.kind));
+    STANDARD.encode(&digest[..8])
 }
 
 fn owned(texts: &[&str]) -> Vec<String> {

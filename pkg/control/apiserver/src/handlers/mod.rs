@@ -2,6 +2,7 @@
 
 pub(crate) mod accounts;
 mod cluster_api;
+mod component_statuses;
 mod discovery;
 mod extensions;
 mod health;
@@ -26,6 +27,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::{any, get};
 use axum::{Extension, Router};
+use svcnet_api::unstored::COMPONENT_STATUS;
 use svcnet_api::{ApiError, Reason};
 
 pub use self::discovery::VERSION;
@@ -65,11 +67,11 @@ pub(crate) fn router(server: &Arc<Server>) -> Router {
         .route_layer(from_fn_with_state(server.clone(), limit));
     let readable = Router::new()
         .route("/healthz", get(health::health))
-        .route("/healthz/{check}", get(health::health))
+        .route("/healthz/{*check}", get(health::health))
         .route("/livez", get(health::health))
-        .route("/livez/{check}", get(health::health))
+        .route("/livez/{*check}", get(health::health))
         .route("/readyz", get(health::health))
-        .route("/readyz/{check}", get(health::health))
+        .route("/readyz/{*check}", get(health::health))
         .route("/metrics", get(health::metrics))
         .merge(discovery::routes())
         .merge(openapi::routes())
@@ -119,8 +121,7 @@ async fn authenticate(
     next: Next,
 ) -> Result<Response, ErrorResponse> {
     let path = request.uri().path();
-    let mut query = Query::parse(request.uri().query());
-    if let Some(delegated) = Delegated::parse(&server, request.method(), path, &query)? {
+    if let Some(delegated) = Delegated::parse(&server, request.method(), request.uri())? {
         delegated.audit(&trail);
         let store = &server.registry.store;
         if store.is_shared() {
@@ -131,8 +132,10 @@ async fn authenticate(
     }
 
     let lookup = |group: &str, version: &str, plural: &str| {
-        server.registry.catalog.by_resource(group, version, plural)
+        let stored = server.registry.catalog.by_resource(group, version, plural);
+        stored.or_else(|| verbs::unstored(group, version).find(|kind| kind.plural == plural))
     };
+    let mut query = Query::parse(request.uri().query());
     let mut info = request_info::parse_with(&lookup, request.method(), path, &mut query)?;
     if let Some(info) = &mut info {
         info.is_by_kubelet = kubelet::is_client(request.headers());
@@ -174,6 +177,8 @@ async fn authenticate(
 /// not, nor do reads at a revision that this server has reached, or at any revision (`resourceVersion=0`).
 fn needs_latest(registry: &Registry, path: &str, info: Option<&RequestInfo>, query: &Query) -> bool {
     match info {
+        // These report that the datastore is down.
+        Some(info) if std::ptr::eq(info.kind, &COMPONENT_STATUS) => false,
         Some(info) if matches!(info.verb, "get" | "list" | "watch") => {
             match query.get("resourceVersion").and_then(|r| r.parse::<u64>().ok()) {
                 Some(revision) if query.get("resourceVersionMatch") != Some("Exact") => {

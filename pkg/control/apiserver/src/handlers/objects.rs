@@ -1,5 +1,6 @@
 //! Requests for objects.
 
+mod binding;
 mod deletion;
 mod eviction;
 mod interception;
@@ -15,13 +16,14 @@ use http::header::RETRY_AFTER;
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, Uri};
 use hyper::upgrade::OnUpgrade;
-use serde_json::{Value, json};
+use serde_json::Value;
+use svcnet_api::unstored::{BINDING, COMPONENT_STATUS};
 use svcnet_api::{ApiError, Reason};
 use svcnet_crd::schema::Schema;
 use svcnet_store::Entry;
 
 use super::write_options::Options;
-use super::{accounts, kubelet, list_options, proxy, read, verbs, watch};
+use super::{accounts, component_statuses, kubelet, list_options, proxy, read, verbs, watch};
 use crate::auth::{self, Attributes, Caller, PROXY, TOKEN, User};
 use crate::http::errors::{method_not_allowed, not_found};
 use crate::http::request_info::VERB_OPTIONS;
@@ -29,7 +31,6 @@ use crate::http::response::{self, notes};
 use crate::http::{
     AuditTrail, Connection, ErrorResponse, Form, Permit, Query, RequestInfo, negotiate, request_body,
 };
-use crate::object::binding::Binding;
 use crate::object::decode::{self, FieldValidation};
 use crate::object::owner_references::{self, DuplicateSource};
 use crate::object::{self, managed, patch, warnings};
@@ -170,10 +171,13 @@ impl Call {
         if lists {
             list_options::check(query, verb == "watch")?;
         }
+        if std::ptr::eq(info.kind, &COMPONENT_STATUS) {
+            return component_statuses::serve(registry, info, query, &self.headers).await;
+        }
         match verb {
             "get" if info.subresource == verbs::SCALE => return self.scale().await,
             "get" => return read::get(registry, info, self.custom.as_ref(), query, self.form).await,
-            "list" => return read::list(registry, info, self.custom.as_ref(), query, self.form).await,
+            "list" => return read::list(registry, info, self.custom.as_ref(), query, &self.headers).await,
             "watch" => {
                 let client = watch::Client {
                     user: self.user.clone(),
@@ -206,17 +210,20 @@ impl Call {
 
     fn authorize(&self, lists: bool) -> Result<(), ApiError> {
         let info = &self.info;
-        let selected = |field| {
-            lists
-                .then(|| read::selected(info.kind, &self.query, field))
-                .flatten()
-        };
         // As in kube-apiserver, a list of one name counts as a request for that object.
-        let name = selected("metadata.name");
+        let name = if lists {
+            read::selected_name(&self.query)
+        } else {
+            None
+        };
         // Agents select the namespace of their ConfigMaps in the same way.
         let is_of_agent =
             self.user.node().is_some() && info.kind.plural == "configmaps" && info.namespace.is_empty();
-        let namespace = is_of_agent.then(|| selected("metadata.namespace")).flatten();
+        let namespace = if lists && is_of_agent {
+            read::selected(info.kind, &self.query, "metadata.namespace")
+        } else {
+            None
+        };
 
         let of_path = info.attributes();
         let wanted = Attributes {
@@ -231,6 +238,7 @@ impl Call {
     async fn write(&self, body: &[u8]) -> Result<Response, ApiError> {
         match self.info.verb {
             "create" if self.info.subresource == verbs::BINDING => self.bind(body).await,
+            "create" if std::ptr::eq(self.info.kind, &BINDING) => self.create_binding(body).await,
             "create" if self.info.subresource == TOKEN => self.issue_token(body).await,
             "create" if self.info.subresource == verbs::EVICTION => self.evict(body).await,
             "update" | "patch" if self.info.subresource == verbs::SCALE => self.rescale(body).await,
@@ -345,23 +353,6 @@ impl Call {
             self.trail.set_name(object::meta_text(&created, "name"));
         }
         self.written(&done, warnings).await
-    }
-
-    /// Assigns the object to a node.
-    async fn bind(&self, body: &[u8]) -> Result<Response, ApiError> {
-        let request = self.request(&self.options(false)?);
-        let (mut given, _) = decode::value(request_body::media_type(&self.headers), body)?;
-        self.intercept(&request, Operation::Create, &mut given).await?;
-        let request = WriteRequest {
-            is_admitted: true,
-            ..request
-        };
-        let binding = Binding::parse(&given, &request.name)?;
-        let bind = |object: &Value| binding.apply(request.kind, object);
-        self.server.registry.modify(request.clone(), bind).await?;
-        let done =
-            json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
-        Ok(response::json(201, &done))
     }
 
     async fn issue_token(&self, body: &[u8]) -> Result<Response, ApiError> {

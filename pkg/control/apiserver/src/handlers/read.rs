@@ -5,18 +5,19 @@ use std::collections::{BTreeMap, VecDeque};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use http::HeaderMap;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use svcnet_api::selector::{FieldSelector, LabelSelector};
 use svcnet_api::wellknown::ANNOTATION_NOT_FOR_KUBELETS;
-use svcnet_api::{ApiError, Kind, Reason};
+use svcnet_api::{ApiError, Kind, Reason, names};
 use svcnet_store::{Entry, ListError, Range, Snapshot};
 
 use axum::response::Response;
 
 use super::table;
 use crate::http::response::{self, ChunkedBody};
-use crate::http::{Form, Query, RequestInfo};
+use crate::http::{Form, Query, RequestInfo, negotiate};
 use crate::object;
 use crate::registry::Registry;
 use crate::registry::catalog::CustomKind;
@@ -131,6 +132,26 @@ pub(crate) fn selected(kind: &Kind, query: &Query, field: &str) -> Option<String
     fields.required(field).map(str::to_string)
 }
 
+/// The name for which a list or watch is authorized, if it selects one. As in kube-apiserver, it has none if
+/// an option does not parse (k8s.io/apiserver, pkg/endpoints/request).
+pub(crate) fn selected_name(query: &Query) -> Option<String> {
+    let fields = FieldSelector::parse_any(query.get("fieldSelector")?).ok()?;
+    let name = fields.required("metadata.name")?;
+    if !names::path_segment(name).is_empty() {
+        return None;
+    }
+
+    if let Some(labels) = query.get("labelSelector") {
+        labels.parse::<LabelSelector>().ok()?;
+    }
+    for option in ["limit", "timeoutSeconds"] {
+        if let Some(number) = query.all(option).next() {
+            number.parse::<i64>().ok()?;
+        }
+    }
+    Some(name.to_string())
+}
+
 /// Gets one object. The store must have reached the revision that the client specifies, if any.
 pub(crate) async fn get(
     registry: &Registry,
@@ -209,30 +230,50 @@ pub(crate) async fn list(
     info: &RequestInfo,
     custom: Option<&CustomKind>,
     query: &Query,
-    form: Form,
+    headers: &HeaderMap,
 ) -> Result<Response, ApiError> {
     let selection = Selection::of(info, query)?;
     let (mut entries, meta) = page(registry, info, custom, query, &selection).await?;
     if !selection.reads_content() {
         registry.serve(custom, &mut entries).await?;
     }
+
     let kind = info.kind;
-    for entry in entries.iter_mut().filter(|_| kind.is_view()) {
-        entry.value = served(kind, std::mem::take(&mut entry.value));
-    }
-    if form == Form::Plain && !query.pretty() {
-        let values = entries.into_iter().map(|e| e.value);
+    if negotiate::form(headers) == Form::Plain && !query.pretty() {
+        let values = entries.into_iter().map(|entry| entry.value);
         return Ok(plain_list(kind, values, &meta));
     }
-    let objects: Result<Vec<Value>, ApiError> = entries.iter().map(object::parse).collect();
-    let objects = objects?;
-    let value = match form {
-        Form::Plain => json!({
-            "kind": kind.list_kind(), "apiVersion": kind.api_version(), "metadata": meta, "items": objects,
-        }),
-        Form::Table => table::table(kind, custom, &objects, table::include(query)?, &meta),
+    let mut objects = Vec::with_capacity(entries.len());
+    for entry in &entries {
+        objects.push(kind.to_served(object::parse(entry)?));
+    }
+    render_list(kind, custom, objects, &meta, query, headers)
+}
+
+/// A list of parsed objects in the representation that the client requests.
+pub(crate) fn render_list(
+    kind: &Kind,
+    custom: Option<&CustomKind>,
+    mut objects: Vec<Value>,
+    meta: &Value,
+    query: &Query,
+    headers: &HeaderMap,
+) -> Result<Response, ApiError> {
+    let value = match negotiate::form(headers) {
+        Form::Plain => {
+            if !kind.is_custom() {
+                objects.iter_mut().for_each(remove_type);
+            }
+            json!({"kind": kind.list_kind(), "apiVersion": kind.api_version(), "metadata": meta, "items": objects})
+        }
+        Form::Table => table::table(kind, custom, &objects, table::include(query)?, meta),
         Form::Metadata => {
-            let items: Vec<Value> = objects.iter().map(table::metadata_only).collect();
+            let mut items: Vec<Value> = objects.iter().map(table::metadata_only).collect();
+            // Items have no type in protobuf. Go's metadata client, which requests that, compares them with
+            // single objects, whose type it always clears.
+            if negotiate::protobuf(headers) {
+                items.iter_mut().for_each(remove_type);
+            }
             json!({
                 "kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1", "metadata": meta, "items": items,
             })
@@ -241,20 +282,41 @@ pub(crate) async fn list(
     Ok(json(200, &value, query))
 }
 
-/// A list of stored objects, which are not parsed.
+fn remove_type(item: &mut Value) {
+    if let Some(fields) = item.as_object_mut() {
+        fields.remove("apiVersion");
+        fields.remove("kind");
+    }
+}
+
+/// A list of stored objects. As in Kubernetes, only custom resources have `apiVersion` and `kind` in a list.
+/// Objects are neither parsed nor copied, except those of a view.
 fn plain_list(kind: &Kind, values: impl ExactSizeIterator<Item = Bytes>, meta: &Value) -> Response {
+    let api_version = kind.api_version();
     let head = format!(
-        "{{\"kind\":\"{}\",\"apiVersion\":\"{}\",\"metadata\":{meta},\"items\":[",
-        kind.list_kind(),
-        kind.api_version()
+        "{{\"kind\":\"{}\",\"apiVersion\":\"{api_version}\",\"metadata\":{meta},\"items\":[",
+        kind.list_kind()
     );
-    let mut pieces = VecDeque::with_capacity(2 * values.len() + 2);
+    // See `object::template`.
+    let stored_type = format!("{{\"apiVersion\":\"{api_version}\",\"kind\":\"{}\",", kind.kind);
+    let is_custom = kind.is_custom();
+
+    let mut pieces = VecDeque::with_capacity(3 * values.len() + 2);
     pieces.push_back(Bytes::from(head));
     for (index, value) in values.enumerate() {
         if index > 0 {
             pieces.push_back(Bytes::from_static(b","));
         }
-        pieces.push_back(value);
+        if is_custom {
+            pieces.push_back(served(kind, value));
+        } else if value.starts_with(stored_type.as_bytes()) {
+            pieces.push_back(Bytes::from_static(b"{"));
+            pieces.push_back(value.slice(stored_type.len()..));
+        } else {
+            let mut item = kind.to_served(serde_json::from_slice(&value).unwrap_or_default());
+            remove_type(&mut item);
+            pieces.push_back(item.to_string().into());
+        }
     }
     pieces.push_back(Bytes::from_static(b"]}"));
     response::new(200, response::JSON, ChunkedBody::body(pieces))
@@ -263,7 +325,7 @@ fn plain_list(kind: &Kind, values: impl ExactSizeIterator<Item = Bytes>, meta: &
 /// A list of objects that were deleted.
 pub(crate) fn deleted_list(kind: &Kind, values: Vec<Bytes>, revision: u64) -> Response {
     let meta = json!({"resourceVersion": revision.to_string()});
-    plain_list(kind, values.into_iter().map(|value| served(kind, value)), &meta)
+    plain_list(kind, values.into_iter(), &meta)
 }
 
 /// The selected objects, in the requested version.

@@ -1,6 +1,6 @@
 //! Reviews of users and their permissions (authentication.k8s.io, authorization.k8s.io), as used by `kubectl
 //! auth can-i` and `auth whoami`. They are evaluated by the functions that authorize requests. Nothing is
-//! stored.
+//! stored. As in Kubernetes, webhooks are called for them, but no policies are evaluated.
 
 use std::sync::Arc;
 
@@ -11,21 +11,23 @@ use axum::routing::post;
 use axum::{Extension, Router};
 use http::{HeaderMap, Uri};
 use serde_json::{Map, Value, json};
-use svcnet_api::registry;
-use svcnet_api::{ApiError, Fields as _, Reason};
+use svcnet_api::{ApiError, Fields as _, Kind, Reason, registry, unstored};
 
+use super::write_options::Options;
 use super::{accounts, method_not_allowed};
 use crate::auth::{Attributes, Caller, TokenCheck, User};
-use crate::http::{ErrorResponse, ObjectRef, errors, negotiate, request_body, response};
+use crate::http::{AuditTrail, ErrorResponse, ObjectRef, Query, errors, negotiate, request_body, response};
 use crate::object::{self, decode, text};
+use crate::registry::interception::{Chain, Operation};
+use crate::registry::{WriteRequest, set_namespace};
 use crate::server::Server;
 
 /// A kind of review.
 #[derive(Debug)]
 pub(super) struct Review {
-    pub(super) group: &'static str,
+    pub(super) kind: &'static Kind,
+    /// The version in the URL. Webhooks see that of the kind, which has the same fields.
     pub(super) version: &'static str,
-    pub(super) kind: &'static str,
     answer: fn(&Server, &Caller, &Value) -> Result<Value, Problem>,
 }
 
@@ -38,42 +40,37 @@ enum Problem {
     Field(&'static str, String),
 }
 
-const AUTHORIZATION: &str = "authorization.k8s.io";
-const AUTHENTICATION: &str = "authentication.k8s.io";
-
 static REVIEWS: [Review; 7] = [
-    review(AUTHENTICATION, "v1", "SelfSubjectReview", self_subject),
-    review(AUTHENTICATION, "v1", "TokenReview", token),
+    review(&unstored::SELF_SUBJECT_REVIEW, "v1", self_subject),
+    review(&unstored::TOKEN_REVIEW, "v1", token),
     // For kubectl 1.27.
-    review(AUTHENTICATION, "v1beta1", "SelfSubjectReview", self_subject),
-    review(AUTHORIZATION, "v1", "LocalSubjectAccessReview", subject_access),
-    review(AUTHORIZATION, "v1", "SelfSubjectAccessReview", self_access),
-    review(AUTHORIZATION, "v1", "SelfSubjectRulesReview", self_rules),
-    review(AUTHORIZATION, "v1", "SubjectAccessReview", subject_access),
+    review(&unstored::SELF_SUBJECT_REVIEW, "v1beta1", self_subject),
+    review(&unstored::LOCAL_SUBJECT_ACCESS_REVIEW, "v1", subject_access),
+    review(&unstored::SELF_SUBJECT_ACCESS_REVIEW, "v1", self_access),
+    review(&unstored::SELF_SUBJECT_RULES_REVIEW, "v1", self_rules),
+    review(&unstored::SUBJECT_ACCESS_REVIEW, "v1", subject_access),
 ];
 
 const fn review(
-    group: &'static str,
+    kind: &'static Kind,
     version: &'static str,
-    kind: &'static str,
     answer: fn(&Server, &Caller, &Value) -> Result<Value, Problem>,
 ) -> Review {
     Review {
-        group,
-        version,
         kind,
+        version,
         answer,
     }
 }
 
 pub(super) fn routes() -> Router<Arc<Server>> {
     let route = |router: Router<Arc<Server>>, review: &Review| {
-        let namespace = if review.is_namespaced() {
+        let namespace = if review.kind.namespaced {
             "/namespaces/{namespace}"
         } else {
             ""
         };
-        let path = format!("/apis/{}{namespace}/{}", review.api_version(), review.plural());
+        let path = format!("/apis/{}{namespace}/{}", review.api_version(), review.kind.plural);
         router.route(&path, post(answer))
     };
     let router = REVIEWS.iter().fold(Router::new(), route);
@@ -83,25 +80,33 @@ pub(super) fn routes() -> Router<Arc<Server>> {
 async fn answer(
     State(server): State<Arc<Server>>,
     Extension(caller): Extension<Caller>,
+    Extension(query): Extension<Query>,
+    Extension(trail): Extension<AuditTrail>,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ErrorResponse> {
     let (review, namespace) = Review::at(uri.path()).ok_or_else(errors::not_found)?;
-    let wanted = Attributes {
-        verb: "create",
-        group: review.group,
-        resource: &review.plural(),
-        namespace,
-        ..Attributes::default()
-    };
+    let wanted = Attributes::of("create", review.kind, namespace, "");
     server.registry.authorizer.authorize(&caller.user, &wanted)?;
     negotiate::acceptable_as_plain(&headers)?;
 
+    let options = Options::of("create", false, &query, &headers)?;
+    let request = WriteRequest {
+        user: caller.user.clone(),
+        dry_run: options.dry_run,
+        options: options.for_admission(&query),
+        ..WriteRequest::internal("create", review.kind, namespace, "")
+    };
+
     let body = request_body::read(body).await?;
     let (question, _) = decode::value(request_body::media_type(&headers), &body)?;
-    let answer = review.answer(&server, &caller, namespace, question)?;
-    Ok(response::json(201, &answer))
+    let answer = review.answer(&server, &caller, &request, question).await;
+    trail.set_admission(request.notes.take_annotations());
+
+    let mut response = response::json(201, &answer?);
+    response::notes(&mut response).warnings = request.notes.take_warnings();
+    Ok(response)
 }
 
 impl Review {
@@ -118,72 +123,80 @@ impl Review {
             _ => return None,
         };
         let review = REVIEWS.iter().find(|r| {
-            (r.group, r.version) == (group, version)
-                && r.is_namespaced() != namespace.is_empty()
-                && r.plural() == plural
+            (r.kind.group, r.version, r.kind.plural) == (group, version, plural)
+                && r.kind.namespaced != namespace.is_empty()
         });
         Some((review?, namespace))
     }
 
     fn api_version(&self) -> String {
-        format!("{}/{}", self.group, self.version)
-    }
-
-    pub(super) fn singular(&self) -> String {
-        self.kind.to_lowercase()
-    }
-
-    pub(super) fn plural(&self) -> String {
-        self.singular() + "s"
-    }
-
-    pub(super) fn is_namespaced(&self) -> bool {
-        self.kind.starts_with("Local")
+        format!("{}/{}", self.kind.group, self.version)
     }
 
     pub(super) fn object_ref(&self, namespace: &str) -> ObjectRef {
         ObjectRef {
             namespace: namespace.to_string(),
-            ..ObjectRef::new((self.group, self.version, &self.plural()), "")
+            ..ObjectRef::new((self.kind.group, self.version, self.kind.plural), "")
         }
     }
 
     /// The review with its status.
-    fn answer(
+    async fn answer(
         &self,
         server: &Server,
         caller: &Caller,
-        namespace: &str,
+        request: &WriteRequest,
         mut question: Value,
     ) -> Result<Value, ApiError> {
-        let (version, kind) = (text(&question, "/apiVersion"), text(&question, "/kind"));
-        if !question.is_object()
-            || !version.is_empty() && version != self.api_version()
-            || !kind.is_empty() && kind != self.kind
-        {
-            return Err(ApiError::bad_request(format!(
-                "the object provided is unrecognized (must be of type {}): {kind} of {version}",
-                self.kind
-            )));
+        self.check_type(&question)?;
+        question["apiVersion"] = self.kind.api_version().into();
+        question["kind"] = self.kind.kind.into();
+        set_namespace(request, &mut question)?;
+
+        let registry = &server.registry;
+        let chain = Chain::of(registry, request, Operation::Create);
+        if let Some(chain) = &chain {
+            chain.mutate(registry, request, None, Some(&mut question)).await?;
         }
-        if self.is_namespaced() && text(&question, "/spec/resourceAttributes/namespace") != namespace {
+
+        let namespace = &request.namespace;
+        if self.kind.namespaced && text(&question, "/spec/resourceAttributes/namespace") != namespace {
             return Err(ApiError::bad_request(format!(
                 "spec.resourceAttributes.namespace must match namespace: {namespace}"
             )));
         }
+        // This also validates the review, which precedes the validating webhooks. They do not see the status.
         let status = (self.answer)(server, caller, &question).map_err(|problem| self.invalid(problem))?;
+        if let Some(chain) = &chain {
+            chain.validate(registry, request, None, Some(&question)).await?;
+        }
+
         question["apiVersion"] = self.api_version().into();
-        question["kind"] = self.kind.into();
         question["metadata"] = json!({"creationTimestamp": object::now()});
         question["status"] = status;
         Ok(question)
+    }
+
+    fn check_type(&self, question: &Value) -> Result<(), ApiError> {
+        let version = text(question, "/apiVersion");
+        let kind = text(question, "/kind");
+        if !question.is_object()
+            || !version.is_empty() && version != self.api_version()
+            || !kind.is_empty() && kind != self.kind.kind
+        {
+            return Err(ApiError::bad_request(format!(
+                "the object provided is unrecognized (must be of type {}): {kind} of {version}",
+                self.kind.kind
+            )));
+        }
+        Ok(())
     }
 
     fn invalid(&self, problem: Problem) -> ApiError {
         match problem {
             Problem::Request(why) => ApiError::bad_request(why),
             Problem::Field(field, why) => {
-                let (kind, group) = (self.kind, self.group);
+                let Kind { kind, group, .. } = self.kind;
                 let message = format!("{kind}.{group} \"\" is invalid: {field}: Invalid value: {why}");
                 let mut error = ApiError::new(Reason::Invalid, message);
                 let cause = json!({"reason": "FieldValueInvalid", "message": format!("Invalid value: {why}"), "field": field});

@@ -1,6 +1,6 @@
 //! The verbs and subresources of kinds.
 
-use svcnet_api::{Kind, registry};
+use svcnet_api::{Kind, registry, unstored};
 
 use crate::auth::{self, LOG, PROXY, TOKEN};
 
@@ -24,11 +24,30 @@ pub(super) const EVICTION: &str = "eviction";
 /// The subresource with the number of replicas.
 pub(super) const SCALE: &str = "scale";
 
+/// The kinds of the core group that have no stored objects, with their verbs. Reviews have their own routes.
+static UNSTORED: [(&Kind, &[&str]); 2] = [
+    (&unstored::BINDING, &["create"]),
+    (&unstored::COMPONENT_STATUS, &["get", "list"]),
+];
+
+/// The kinds of a group version that are in neither the table of kinds nor the store.
+pub(super) fn unstored(group: &str, version: &str) -> impl Iterator<Item = &'static Kind> {
+    let kinds = UNSTORED.iter().map(|(kind, _)| *kind);
+    kinds.filter(move |kind| kind.group == group && kind.version == version)
+}
+
+fn of_objects(kind: &Kind) -> &'static [&'static str] {
+    match UNSTORED.iter().find(|(known, _)| std::ptr::eq(*known, kind)) {
+        Some((_, verbs)) => verbs,
+        None => &VERBS,
+    }
+}
+
 /// The verbs in discovery.
 pub(super) fn discovered(kind: &Kind) -> &'static [&'static str] {
     match kind.always_empty {
         Some(_) => &["get", "list", "watch"],
-        None => &VERBS,
+        None => of_objects(kind),
     }
 }
 
@@ -96,7 +115,7 @@ pub(super) fn kind_of(kind: &Kind, subresource: &str) -> &'static str {
 /// The verbs of a subresource, if the kind has it. The empty subresource is the object itself.
 pub(super) fn verbs(kind: &Kind, subresource: &str) -> Option<&'static [&'static str]> {
     if subresource.is_empty() {
-        return Some(&VERBS);
+        return Some(of_objects(kind));
     }
     subresources(kind).find_map(|(name, verbs)| (name == subresource).then_some(verbs))
 }

@@ -9,7 +9,7 @@ pub(crate) mod errors;
 mod limits;
 pub(crate) mod negotiate;
 mod pipeline;
-mod query;
+pub(crate) mod query;
 pub(crate) mod request_body;
 pub(crate) mod request_info;
 pub(crate) mod response;

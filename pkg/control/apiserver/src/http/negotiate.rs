@@ -95,6 +95,11 @@ pub(crate) fn yaml(headers: &HeaderMap) -> bool {
     first(headers, &["application/yaml"])
 }
 
+/// Whether the client prefers protobuf to JSON. It gets JSON nevertheless.
+pub(crate) fn protobuf(headers: &HeaderMap) -> bool {
+    first(headers, &["application/vnd.kubernetes.protobuf"])
+}
+
 /// Whether the client prefers `/openapi/v2` in protobuf, by any of its names, to JSON.
 pub(crate) fn openapi_protobuf(headers: &HeaderMap) -> bool {
     let names = [

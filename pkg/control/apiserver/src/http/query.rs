@@ -48,6 +48,20 @@ impl Query {
     }
 }
 
+/// The parameters of a query that a Go server sees. It drops those with a semicolon or an invalid escape
+/// (`url.ParseQuery`).
+pub(crate) fn well_formed(query: &str) -> Vec<&str> {
+    let pairs = query.split('&');
+    pairs
+        .filter(|pair| !pair.is_empty() && !pair.contains(';') && has_valid_escapes(pair))
+        .collect()
+}
+
+fn has_valid_escapes(text: &str) -> bool {
+    let mut escapes = text.split('%').skip(1);
+    escapes.all(|rest| matches!(rest.as_bytes(), [high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -47,7 +47,7 @@ pub(crate) use self::place::Place;
 pub use self::servers::Advertiser;
 use self::servers::Servers;
 use self::shared_allocations::SharedAllocations;
-pub(crate) use self::update::{no_revision, no_uid};
+pub(crate) use self::update::{no_revision, no_uid, set_namespace};
 pub(crate) use self::write::{Outcome, WriteRequest, WriteResult, unavailable};
 use crate::auth::{Authorizer, TOKEN_COLLECTION};
 use crate::config::Config;

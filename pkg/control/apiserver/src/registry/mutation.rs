@@ -20,14 +20,9 @@ const IDENTITY: [&str; 3] = ["uid", "creationTimestamp", "generation"];
 /// Removes what a client cannot set on a new object.
 pub(super) fn clear_server_fields(request: &WriteRequest, new: &mut Value) {
     let metadata = object::metadata(new);
-    for field in [
-        "deletionTimestamp",
-        "deletionGracePeriodSeconds",
-        "selfLink",
-        "resourceVersion",
-    ]
-    .iter()
-    .chain(&IDENTITY)
+    for field in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"]
+        .iter()
+        .chain(&IDENTITY)
     {
         metadata.remove(*field);
     }

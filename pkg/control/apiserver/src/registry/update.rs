@@ -10,7 +10,7 @@ use crate::object;
 
 /// Sets the object's namespace to that of the URL. It is cleared for cluster-scoped objects, on which many
 /// charts set one.
-pub(super) fn set_namespace(request: &WriteRequest, new: &mut Value) -> Result<(), ApiError> {
+pub(crate) fn set_namespace(request: &WriteRequest, new: &mut Value) -> Result<(), ApiError> {
     let given = object::meta_text(new, "namespace");
     if !given.is_empty() && !request.namespace.is_empty() && given != request.namespace {
         return Err(ApiError::bad_request(

@@ -49,7 +49,8 @@ pub(crate) struct WriteRequest {
     pub(crate) applies: bool,
     /// `CreateOptions`, `UpdateOptions` or `DeleteOptions`, for admission. Null for the defaults.
     pub(crate) options: Value,
-    /// Whether webhooks and policies are skipped, because the write results from a request that they have seen.
+    /// Whether webhooks and policies are skipped: they have seen the request that causes the write, or it is
+    /// [housekeeping](Self::housekeeping).
     pub(crate) is_admitted: bool,
     pub(crate) notes: AdmissionNotes,
 }
@@ -93,6 +94,15 @@ impl WriteRequest {
         }
     }
 
+    /// A write of an object that the server maintains for itself. Unlike the server's deletions on behalf of
+    /// users, it depends on no webhook or policy.
+    pub(crate) fn housekeeping(verb: &'static str, kind: &'static Kind, namespace: &str, name: &str) -> Self {
+        Self {
+            is_admitted: true,
+            ..Self::internal(verb, kind, namespace, name)
+        }
+    }
+
     pub(crate) fn attributes(&self) -> Attributes<'_> {
         Attributes {
             subresource: &self.subresource,
@@ -133,11 +143,6 @@ impl Registry {
             return Err(ApiError::new(Reason::MethodNotAllowed, why));
         }
         set_namespace(&request, &mut new)?;
-        if !object::meta_text(&new, "resourceVersion").is_empty() {
-            return Err(ApiError::bad_request(
-                "resourceVersion should not be set on objects to be created",
-            ));
-        }
         let prefix = object::meta_text(&new, "generateName").to_string();
         let mut given = object::meta_text(&new, "name").to_string();
         if !request.name.is_empty() && !given.is_empty() && given != request.name {
@@ -218,12 +223,17 @@ impl Registry {
             None => Ok(()),
         };
         let vacancy = vacant(&attempt, &request.name);
-        if vacancy.is_err() && attempt.custom.is_some() {
-            // As in Kubernetes, an invalid duplicate is reported as invalid.
+        if vacancy.is_err() && (attempt.custom.is_some() || has_revision(request, &new)) {
+            // As in Kubernetes, the other errors of a duplicate take precedence.
             let new = self
                 .mutate(request, &attempt, None, is_named, new.clone())
                 .await?;
             self.check(request, &attempt, None, &new).await?;
+            if has_revision(request, &new) {
+                self.review(request, &attempt, None, &new).await?;
+                self.within_quota(request, None, &new).await?;
+                return Err(revision_on_create().into());
+            }
         }
         vacancy?;
 
@@ -262,7 +272,7 @@ impl Registry {
         request: &WriteRequest,
         change: &mut impl FnMut(&Value) -> Result<Value, ApiError>,
     ) -> Result<WriteResult, Stop> {
-        let attempt = Attempt::begin(self, request, interception::Operation::Update).await?;
+        let mut attempt = Attempt::begin(self, request, interception::Operation::Update).await?;
         let mut stored = attempt.read(request)?;
         stored.object = attempt.in_requested_version(stored.object).await?;
         let wanted = change(&stored.object)?;
@@ -273,11 +283,8 @@ impl Registry {
             return self.finish(request, attempt, Some(stored), new).await;
         }
 
-        // The update removes the last finalizer. Built-in kinds skip validation, which needs their allocations.
-        if attempt.custom.is_some() {
-            self.check(request, &attempt, Some(&stored.object), &new).await?;
-        }
-        self.review(request, &attempt, Some(&stored.object), &new).await?;
+        // The update removes the last finalizer.
+        self.check_final(request, &mut attempt, &stored, &mut new).await?;
         let mut done = self.remove(request, attempt, stored).await?;
 
         // As in Kubernetes, the client gets the updated object, and watchers get the stored one.
@@ -285,6 +292,29 @@ impl Registry {
         new["metadata"]["resourceVersion"] = removed["metadata"]["resourceVersion"].take();
         done.object = new.to_string().into();
         Ok(done)
+    }
+
+    /// Validates and admits an update that results in a deletion. Validation needs the object's allocations,
+    /// which are released again, because the object is not stored.
+    async fn check_final(
+        &self,
+        request: &WriteRequest,
+        attempt: &mut Attempt<'_>,
+        stored: &Stored,
+        new: &mut Value,
+    ) -> Result<(), Stop> {
+        let old = Some(&stored.object);
+        attempt.lock(Some(stored)).await?;
+        self.allocations.follow();
+        let reservations = self.admit(&request.admission(Operation::Update, old), Some(&mut *new))?;
+        self.check(request, attempt, old, new).await?;
+        drop(reservations);
+
+        if attempt.calls_out() {
+            attempt.unlock();
+            self.review(request, attempt, old, new).await?;
+        }
+        Ok(())
     }
 
     /// The second half of a create or update: allocation, validation, quotas and commit.
@@ -325,6 +355,9 @@ impl Registry {
         }
 
         let charge = self.within_quota(request, old, &new).await?;
+        if old.is_none() && has_revision(request, &new) {
+            return Err(revision_on_create().into());
+        }
         let before = stored.as_ref().map(|stored| stored.entry.value.clone());
         if let Some(stored) = &stored
             && is_unchanged(&attempt, stored, &new)?
@@ -488,6 +521,20 @@ impl Registry {
         };
         Stop::Refused(refused)
     }
+}
+
+/// Whether the storage layer of kube-apiserver, which follows all admission and which a dry run skips, would
+/// refuse a new object for its `resourceVersion` (k8s.io/apiserver, pkg/storage/etcd3).
+fn has_revision(request: &WriteRequest, new: &Value) -> bool {
+    let revision = object::meta_text(new, "resourceVersion").parse::<u64>();
+    !request.dry_run && revision.is_ok_and(|revision| revision != 0)
+}
+
+fn revision_on_create() -> ApiError {
+    ApiError::new(
+        Reason::Unknown,
+        "resourceVersion should not be set on objects to be created",
+    )
 }
 
 /// Whether an update needs no write. A custom resource is rewritten if its version or defaults are outdated:

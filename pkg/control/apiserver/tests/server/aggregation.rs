@@ -229,6 +229,31 @@ async fn authorized_requests_are_forwarded_with_the_identity_of_the_caller() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_backend_sees_the_selector_that_was_authorized() {
+    let server = Running::start().await;
+    Backend::start(&server).await.register(&server, GROUP).await;
+    let mut only_cod = rule(&["list"], GROUP, &["fish"]);
+    only_cod["resourceNames"] = json!(["cod"]);
+    grant(&server, "angler", "alice", json!([only_cod])).await;
+
+    let alice = Actor::user(&server, "alice");
+    let cod = format!("{FISH}?fieldSelector=metadata.name%3Dcod");
+    // A Go backend would drop the last two selectors, and list all objects.
+    for (rest, code) in [
+        ("", 200),
+        (",spec.color%3Dred", 200),
+        (",spec.color", 403),
+        (",metadata.namespace!%3Da;b", 403),
+        (",metadata.namespace!%3D%zz", 403),
+    ] {
+        assert_eq!(alice.get(&format!("{cod}{rest}")).await, code, "{rest}");
+    }
+
+    let (_, seen) = server.get(&format!("{cod};&limit=1")).await;
+    assert_eq!(seen["uri"], format!("{FISH}?limit=1"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn watches_and_upgraded_connections_last_until_shutdown() {
     let server = Running::start().await;
     Backend::start(&server).await.register(&server, GROUP).await;

@@ -1,7 +1,9 @@
 //! The CustomResourceDefinitions of built-in kinds.
 
 use serde_json::{Value, json};
+use svcnet_crd::schema::Schema;
 
+use crate::actor::create;
 use crate::collect::until;
 use crate::harness::Running;
 
@@ -45,13 +47,40 @@ async fn built_in_kinds_are_listed_as_established() {
 
     let (_, all) = server.get(DEFINITIONS).await;
     assert_eq!(all["items"].as_array().unwrap().len(), 16);
-    assert!(all.to_string().len() < 32_000);
+    // The definitions stay in memory. Upstream's have megabytes.
+    assert!(all.to_string().len() < 100_000);
 
     let server = Running::start_with(server.stop().await, Vec::new()).await;
     assert_eq!(
         definition(&server, "httproutes.gateway.networking.k8s.io").await,
         routes
     );
+}
+
+#[tokio::test]
+async fn definitions_declare_the_fields_that_are_stored_and_defaulted() {
+    let server = Running::start().await;
+    let routes = "/apis/gateway.networking.k8s.io/v1beta1/namespaces/default/httproutes";
+    let route =
+        json!({"parentRefs": [{"name": "a"}], "rules": [{"backendRefs": [{"name": "a", "port": 80}]}]});
+    for (name, version, path, spec) in [
+        (
+            "ipaddresspools.metallb.io",
+            0,
+            POOLS,
+            json!({"addresses": ["192.0.2.0/28"]}),
+        ),
+        ("httproutes.gateway.networking.k8s.io", 1, routes, route),
+    ] {
+        let stored = create(&server, path, json!({"metadata": {"name": "a"}, "spec": spec})).await;
+        assert_ne!(stored["spec"], spec, "{name} has defaults");
+
+        let definition = definition(&server, name).await;
+        let source = &definition["spec"]["versions"][version]["schema"]["openAPIV3Schema"];
+        assert!(!source.to_string().contains("preserve-unknown-fields"), "{name}");
+        let unknown = Schema::compile(source).unwrap().prune(&mut stored.clone());
+        assert!(unknown.is_empty(), "{name}: {unknown:?}");
+    }
 }
 
 #[tokio::test]

@@ -230,11 +230,6 @@ async fn bad_bodies_are_refused_with_reasons() {
             400,
         ),
         (
-            r#"{"metadata":{"name":"x","resourceVersion":"1"}}"#,
-            "application/json",
-            400,
-        ),
-        (
             r#"{"metadata":{"name":"Not_A_Name"},"spec":{"ports":[{"port":1}]}}"#,
             "application/json",
             422,

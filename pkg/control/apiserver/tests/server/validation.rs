@@ -312,8 +312,8 @@ async fn metadata_informers_get_only_metadata() {
     );
     let one = &all["items"][0];
     assert_eq!(
-        (&one["kind"], &one["metadata"]["name"], one.get("data")),
-        (&json!("PartialObjectMetadata"), &json!("m"), None)
+        (one.get("kind"), &one["metadata"]["name"], one.get("data")),
+        (None, &json!("m"), None)
     );
     assert!(one["metadata"]["managedFields"].is_array() && all["metadata"]["resourceVersion"].is_string());
     let one = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";

@@ -243,6 +243,18 @@ mod tests {
         }
     }
 
+    /// Go omits them, so a document that has one differs after a round trip.
+    #[test]
+    fn documents_have_no_empty_lists() {
+        let paths = SOURCES.iter().map(|source| source.group_version().path());
+        let documents = paths.map(|path| document(&path).unwrap());
+        for document in documents.chain([v2_document()]) {
+            let text = String::from_utf8(document.json()).unwrap();
+            let context = text.find("\":[]").map(|at| &text[at - 20..at]);
+            assert_eq!(context, None);
+        }
+    }
+
     #[test]
     fn all_references_resolve() {
         fn references<'a>(value: &'a Value, found: &mut Vec<&'a str>) {

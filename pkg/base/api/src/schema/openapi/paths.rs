@@ -4,6 +4,7 @@ use serde_json::{Map, Value, json};
 
 use crate::kind::Kind;
 use crate::registry::GroupVersion;
+use crate::unstored::{self, BINDING, COMPONENT_STATUS};
 
 /// The prefix of references.
 pub(super) const SCHEMAS: &str = "#/components/schemas/";
@@ -16,78 +17,98 @@ pub(super) fn add_custom(kind: &Kind, paths: &mut Map<String, Value>) {
     add_paths(paths, kind, &format!("apis/{}", kind.api_version()));
 }
 
-/// Adds the paths of a group version's kinds and reviews.
+/// Adds the paths of a group version's kinds, including those that are not stored.
 pub(super) fn add(version: GroupVersion, paths: &mut Map<String, Value>) {
     let root = version.path();
     for kind in version.kinds() {
         add_paths(paths, kind, &root);
     }
-    for (group, kind, namespaced) in REVIEWS.into_iter().filter(|(group, ..)| *group == version.group) {
-        let in_namespace = if namespaced { "namespaces/{namespace}/" } else { "" };
-        let path = format!("/{root}/{in_namespace}{}s", kind.to_lowercase());
-        paths.insert(path, review(group, kind, namespaced));
+
+    for kind in unstored::reviews().iter().copied().chain([&BINDING]) {
+        if (kind.group, kind.version) == (version.group, version.version) {
+            paths.insert(collection_path(kind, &root), create_only(kind));
+        }
+    }
+
+    if version.group.is_empty() {
+        let kind = &COMPONENT_STATUS;
+        let collection = collection_path(kind, &root);
+        let one = json!({"get": operation(kind, Verb::Get)});
+        paths.insert(
+            format!("{collection}/{{name}}"),
+            with_parameters(one, path_parameters(kind, true)),
+        );
+        paths.insert(collection, json!({"get": operation(kind, Verb::List)}));
     }
 }
 
-/// Kinds that the server evaluates without storing them: group, kind, and whether they are namespaced.
-/// `create` is their only verb.
-const REVIEWS: [(&str, &str, bool); 6] = [
-    ("authentication.k8s.io", "SelfSubjectReview", false),
-    ("authentication.k8s.io", "TokenReview", false),
-    ("authorization.k8s.io", "LocalSubjectAccessReview", true),
-    ("authorization.k8s.io", "SelfSubjectAccessReview", false),
-    ("authorization.k8s.io", "SelfSubjectRulesReview", false),
-    ("authorization.k8s.io", "SubjectAccessReview", false),
-];
-
-fn review(group: &str, kind: &str, namespaced: bool) -> Value {
-    let shared: Vec<Value> = namespaced.then(namespace).into_iter().collect();
-    let package = group.split('.').next().unwrap_or_default();
-    let schema = format!("#/components/schemas/io.k8s.api.{package}.v1.{kind}");
+/// The path item of a kind whose only verb is `create`.
+fn create_only(kind: &Kind) -> Value {
+    let schema = format!("{SCHEMAS}{}", definition(kind));
     let content = json!({"application/json": {"schema": {"$ref": schema}}});
-    json!({"post": {
+    let item = json!({"post": {
         "parameters": Verb::Create.parameters(),
         "requestBody": {"content": content, "required": true},
         "responses": {"201": {"description": "Created", "content": content}},
         "x-kubernetes-action": "post",
-        "x-kubernetes-group-version-kind": {"group": group, "kind": kind, "version": "v1"},
-    }, "parameters": shared})
+        "x-kubernetes-group-version-kind": {"group": kind.group, "kind": kind.kind, "version": kind.version},
+    }});
+    with_parameters(item, path_parameters(kind, false))
 }
 
-fn namespace() -> Value {
-    let what = "object name and auth scope, such as for teams and projects";
-    parameter("namespace", "path", "string", what)
+/// Sets the parameters of a path item or an operation. Go omits an empty list, so a document with one would
+/// change in a round trip.
+pub(super) fn with_parameters(mut item: Value, parameters: Vec<Value>) -> Value {
+    if !parameters.is_empty() {
+        item["parameters"] = parameters.into();
+    }
+    item
+}
+
+fn collection_path(kind: &Kind, root: &str) -> String {
+    if kind.namespaced {
+        format!("/{root}/namespaces/{{namespace}}/{}", kind.plural)
+    } else {
+        format!("/{root}/{}", kind.plural)
+    }
+}
+
+/// The parameters in the path of a collection, or with `is_named` of one object.
+fn path_parameters(kind: &Kind, is_named: bool) -> Vec<Value> {
+    let mut parameters = Vec::new();
+    if is_named {
+        let description = format!("name of the {}", kind.kind);
+        parameters.push(parameter("name", "path", "string", &description));
+    }
+    if kind.namespaced {
+        let description = "object name and auth scope, such as for teams and projects";
+        parameters.push(parameter("namespace", "path", "string", description));
+    }
+    parameters
 }
 
 fn add_paths(paths: &mut Map<String, Value>, kind: &Kind, root: &str) {
-    let all = format!("/{root}/{}", kind.plural);
-    let collection = if kind.namespaced {
-        format!("/{root}/namespaces/{{namespace}}/{}", kind.plural)
-    } else {
-        all.clone()
-    };
-    let shared = |named: bool| {
-        let namespace = namespace();
-        let name = parameter("name", "path", "string", &format!("name of the {}", kind.kind));
-        let all = [named.then_some(name), kind.namespaced.then_some(namespace)];
-        Value::Array(all.into_iter().flatten().collect())
-    };
+    let collection = collection_path(kind, root);
     if kind.namespaced {
+        let all = format!("/{root}/{}", kind.plural);
         paths.insert(all, json!({"get": operation(kind, Verb::List)}));
     }
+    let item = json!({
+        "get": operation(kind, Verb::List), "post": operation(kind, Verb::Create),
+        "delete": operation(kind, Verb::DeleteCollection),
+    });
     paths.insert(
         collection.clone(),
-        json!({
-            "get": operation(kind, Verb::List), "post": operation(kind, Verb::Create),
-            "delete": operation(kind, Verb::DeleteCollection), "parameters": shared(false),
-        }),
+        with_parameters(item, path_parameters(kind, false)),
     );
+
+    let shared = path_parameters(kind, true);
     paths.insert(
         format!("{collection}/{{name}}"),
         json!({
             "get": operation(kind, Verb::Get), "put": operation(kind, Verb::Update),
             "patch": operation(kind, Verb::Patch), "delete": operation(kind, Verb::Delete),
-            "parameters": shared(true),
+            "parameters": shared,
         }),
     );
     if kind.status {
@@ -95,7 +116,7 @@ fn add_paths(paths: &mut Map<String, Value>, kind: &Kind, root: &str) {
             format!("{collection}/{{name}}/status"),
             json!({
                 "get": operation(kind, Verb::Get), "put": operation(kind, Verb::Update),
-                "patch": operation(kind, Verb::Patch), "parameters": shared(true),
+                "patch": operation(kind, Verb::Patch), "parameters": shared,
             }),
         );
     }
@@ -105,7 +126,7 @@ fn add_paths(paths: &mut Map<String, Value>, kind: &Kind, root: &str) {
             format!("{collection}/{{name}}/scale"),
             json!({
                 "get": scale(Verb::Get), "put": scale(Verb::Update), "patch": scale(Verb::Patch),
-                "parameters": shared(true),
+                "parameters": shared,
             }),
         );
     }
@@ -227,12 +248,12 @@ fn operation_on(kind: &Kind, verb: Verb, object: &str) -> Value {
         Verb::Delete | Verb::DeleteCollection => meta("Status"),
         _ => object.to_string(),
     };
-    let mut operation = json!({
-        "parameters": verb.parameters(),
+    let operation = json!({
         "responses": {"200": {"description": "OK", "content": schema(answer)}},
         "x-kubernetes-action": verb.action(),
         "x-kubernetes-group-version-kind": {"group": kind.group, "kind": kind.kind, "version": kind.version},
     });
+    let mut operation = with_parameters(operation, verb.parameters());
     let body = match verb {
         Verb::Get | Verb::List => return operation,
         Verb::Create | Verb::Update => json!({"content": schema(object.to_string()), "required": true}),
@@ -291,6 +312,8 @@ fn qualified(kind: &Kind, name: &str) -> String {
         "apiextensions.k8s.io" => "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions",
         "admissionregistration.k8s.io" => "io.k8s.api.admissionregistration",
         "apiregistration.k8s.io" => "io.k8s.kube-aggregator.pkg.apis.apiregistration",
+        "authentication.k8s.io" => "io.k8s.api.authentication",
+        "authorization.k8s.io" => "io.k8s.api.authorization",
         "certificates.k8s.io" => "io.k8s.api.certificates",
         "metrics.k8s.io" => "io.k8s.metrics.pkg.apis.metrics",
         _ => reversed.as_str(),

@@ -6,7 +6,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::paths::SCHEMAS;
+use super::paths::{SCHEMAS, with_parameters};
 use crate::rules::Fields;
 
 /// Fields that both versions share. Defaults are omitted, as in kube-apiserver.
@@ -32,7 +32,6 @@ fn operation(operation: &Value) -> Value {
         parameters.push(json!({"in": "body", "name": "body", "required": required, "schema": body}));
         converted.insert("consumes".to_string(), json!(media));
     }
-    converted.insert("parameters".to_string(), parameters.into());
     converted.insert("produces".to_string(), json!(["application/json"]));
     let answers = operation["responses"].as_object().into_iter().flatten();
     let answers: Map<String, Value> = answers
@@ -45,7 +44,7 @@ fn operation(operation: &Value) -> Value {
         })
         .collect();
     converted.insert("responses".to_string(), answers.into());
-    converted.into()
+    with_parameters(converted.into(), parameters)
 }
 
 /// The media types of a body, and the schema they share.

@@ -13,9 +13,8 @@ use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
 use futures::StreamExt as _;
 use http::header::{LOCATION, RETRY_AFTER};
-use http::{HeaderValue, Method, StatusCode};
+use http::{HeaderValue, Method, StatusCode, Uri};
 use percent_encoding::percent_decode_str;
-use svcnet_api::registry::by_resource;
 use svcnet_api::{ApiError, Reason};
 
 use super::{CORS, Client, outgoing, remove_hop_by_hop, tunnel};
@@ -23,17 +22,23 @@ use crate::aggregation::{Remote, set_identity};
 use crate::auth::{self, Attributes, Caller, User};
 use crate::handlers::{read, reviews, watch};
 use crate::http::errors::not_found;
+use crate::http::query::well_formed;
 use crate::http::response::{self, notes};
 use crate::http::{AuditTrail, Connection, Deadline, ErrorResponse, ObjectRef, Query, RequestKind};
 use crate::server::Server;
 
 const TEXT: &str = "text/plain; charset=utf-8";
+/// Maximum parameters of a request. A backend that ignored a longer query would not apply its selectors.
+const PARAMETERS_MAX: usize = 10_000;
 
 /// A request for a group version that a remote APIService provides.
 pub(in crate::handlers) struct Delegated {
     remote: Arc<Remote>,
     /// `None` for the discovery and OpenAPI documents.
     resource: Option<(&'static str, ObjectRef)>,
+    /// The parameters that are authorized and forwarded. The backend must not see fewer: without its
+    /// `fieldSelector`, a request that was authorized for one name would list all objects.
+    query: String,
     /// The timeout of the response's head.
     deadline: Deadline,
     is_openapi: bool,
@@ -44,9 +49,9 @@ impl Delegated {
     pub(in crate::handlers) fn parse(
         server: &Server,
         method: &Method,
-        path: &str,
-        query: &Query,
+        uri: &Uri,
     ) -> Result<Option<Self>, ApiError> {
+        let path = uri.path();
         let openapi = path.strip_prefix("/openapi/v3");
         let Some(below) = openapi.unwrap_or(path).strip_prefix("/apis/") else {
             return Ok(None);
@@ -61,6 +66,14 @@ impl Delegated {
             return Ok(None);
         }
 
+        let parameters = well_formed(uri.query().unwrap_or_default());
+        if parameters.len() > PARAMETERS_MAX {
+            let why = format!("the request has more than {PARAMETERS_MAX} parameters");
+            return Err(ApiError::bad_request(why));
+        }
+        let forwarded = parameters.join("&");
+        let query = &Query::parse(Some(&forwarded));
+
         let mut resource = resource(method, rest, query)?;
         if let Some((_, object)) = &mut resource {
             (object.group, object.version) = (group.to_string(), version.to_string());
@@ -68,6 +81,7 @@ impl Delegated {
         let mut delegated = Self {
             remote,
             resource,
+            query: forwarded,
             deadline: Deadline::Never,
             is_openapi: openapi.is_some(),
         };
@@ -188,11 +202,14 @@ impl Delegated {
     fn outgoing(&self, request: Request, user: &User, connection: &Connection) -> Result<Request, ApiError> {
         let uri = request.uri().clone();
         // A backend redirects a request for an OpenAPI document whose hash is outdated.
-        let target = uri.path_and_query().filter(|_| !self.is_openapi);
-        let target = target.map_or(uri.path(), |target| target.as_str());
+        let target = if self.is_openapi || self.query.is_empty() {
+            uri.path().to_string()
+        } else {
+            format!("{}?{}", uri.path(), self.query)
+        };
         // `Remote::send` sets the host.
         let unknown = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        let mut request = outgoing(request, unknown, target, &uri)?;
+        let mut request = outgoing(request, unknown, &target, &uri)?;
 
         let headers = request.headers_mut();
         set_identity(headers, &reviews::user_info(user))?;
@@ -255,11 +272,7 @@ fn resource(
         _ => "",
     });
     if in_path.is_none() && matches!(verb, "list" | "watch") {
-        // Any kind serves to parse the field that all kinds have.
-        let selected = |kind| read::selected(kind, query, "metadata.name");
-        object.name = by_resource("", "v1", "configmaps")
-            .and_then(selected)
-            .unwrap_or_default();
+        object.name = read::selected_name(query).unwrap_or_default();
     }
     Ok(Some((verb, object)))
 }
@@ -296,6 +309,20 @@ mod tests {
             ("GET things", "list things///"),
             ("GET things/?watch=1", "watch things///"),
             ("GET things?fieldSelector=metadata.name%3Da", "list things//a/"),
+            (
+                "GET things?fieldSelector=color=red,metadata.name=a",
+                "list things//a/",
+            ),
+            ("GET things?fieldSelector=metadata.name=a,color", "list things///"),
+            ("GET things?fieldSelector=metadata.name=a/b", "list things///"),
+            (
+                "GET things?fieldSelector=metadata.name=a&limit=x",
+                "list things///",
+            ),
+            (
+                "GET things?fieldSelector=metadata.name=a&labelSelector=(",
+                "list things///",
+            ),
             ("GET watch/namespaces/n/things/a", "watch things/n/a/"),
             ("GET namespaces/n/things/a/proxy/x/y", "get things/n/a/proxy"),
             ("GET namespaces/n/things%2Fa%2Flog", "get things/n/a/log"),

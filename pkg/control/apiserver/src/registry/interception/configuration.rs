@@ -2,6 +2,9 @@
 //!
 //! Every lookup first checks the store for changes, so a configuration is effective as soon as its write is
 //! acknowledged. Only changed objects are parsed again: the others keep their compiled expressions.
+//!
+//! An object that cannot be read might intercept any request. As in Kubernetes, where it keeps the informer
+//! from syncing, all requests that it could apply to are refused.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,16 +12,18 @@ use std::sync::{Arc, Mutex, PoisonError};
 use serde_json::Value;
 use svcnet_admission::{Binding, GROUP, Policy, Webhook};
 use svcnet_api::Fields as _;
-use svcnet_store::{Range, Store, Watcher};
+use svcnet_api::registry::by_resource;
+use svcnet_api::schema;
+use svcnet_store::{Entry, Range, Store, Watcher};
 
+use super::exemptions::Exemption;
 use crate::outbound::{Outbound, Target};
 
-const RESOURCES: [&str; 4] = [
-    "mutatingwebhookconfigurations",
-    "validatingwebhookconfigurations",
-    "validatingadmissionpolicies",
-    "validatingadmissionpolicybindings",
-];
+const MUTATING: &str = "mutatingwebhookconfigurations";
+const VALIDATING: &str = "validatingwebhookconfigurations";
+const POLICIES: &str = "validatingadmissionpolicies";
+const BINDINGS: &str = "validatingadmissionpolicybindings";
+const RESOURCES: [&str; 4] = [MUTATING, VALIDATING, POLICIES, BINDINGS];
 /// The start of [`Hook::caller`].
 const CALLER_PREFIX: &str = "admission webhook ";
 
@@ -35,6 +40,14 @@ pub(super) struct Configuration {
     pub(super) validating: Vec<Arc<Hook>>,
     /// Only policies that have bindings.
     pub(super) policies: Vec<BoundPolicy>,
+    unreadable: Vec<Unreadable>,
+}
+
+/// An object that cannot be decoded, or a resource that cannot be listed.
+#[derive(Debug, PartialEq, Eq)]
+struct Unreadable {
+    resource: &'static str,
+    message: String,
 }
 
 pub(super) type BoundPolicy = (Arc<Policy>, Vec<Arc<Binding>>);
@@ -86,6 +99,10 @@ impl Interceptors {
         state.current.clone()
     }
 
+    pub(crate) fn are_readable(&self) -> bool {
+        self.current().unreadable.is_empty()
+    }
+
     /// Watches the four resources from now on. `None` if the store's history has just been compacted.
     pub(super) fn watch(&self) -> Option<Vec<Watcher>> {
         let revision = self.store.revision();
@@ -113,16 +130,31 @@ impl Interceptors {
         let mut configuration = Configuration::default();
         let (mut policies, mut bindings) = (Vec::new(), HashMap::<String, Vec<_>>::new());
         for resource in RESOURCES {
-            let collection = self.store.collection(&format!("{resource}.{GROUP}"));
-            let snapshot =
-                collection.and_then(|collection| self.store.list(collection, &Range::default(), None).ok());
-            for (path, entry) in snapshot.map(|snapshot| snapshot.entries).unwrap_or_default() {
+            let entries = self.list(resource).unwrap_or_else(|why| {
+                let message = format!("cannot list {resource}: {why}");
+                configuration.unreadable.push(Unreadable { resource, message });
+                // No change may follow, so the next lookup tries again.
+                state.watchers = None;
+                Vec::new()
+            });
+            for (path, entry) in entries {
                 let key = (resource, path, entry.revision);
-                let Some(parsed) = known.remove(&key).or_else(|| parse(&entry.value)) else {
-                    continue;
+                let parsed = match known
+                    .remove(&key)
+                    .map_or_else(|| parse(resource, &entry.value), Ok)
+                {
+                    Ok(parsed) => parsed,
+                    Err(why) => {
+                        let name = key.1.trim_start_matches('/');
+                        let message = format!(
+                            "cannot decode {resource} {name:?}: {why}; delete it, or restore a snapshot"
+                        );
+                        configuration.unreadable.push(Unreadable { resource, message });
+                        continue;
+                    }
                 };
                 match &parsed {
-                    Parsed::Hooks(hooks) if resource == RESOURCES[0] => {
+                    Parsed::Hooks(hooks) if resource == MUTATING => {
                         configuration.mutating.extend_from_slice(hooks)
                     }
                     Parsed::Hooks(hooks) => configuration.validating.extend_from_slice(hooks),
@@ -138,30 +170,74 @@ impl Interceptors {
 
         let bound = |policy: Arc<Policy>| bindings.remove(&policy.name).map(|bindings| (policy, bindings));
         configuration.policies = policies.into_iter().filter_map(bound).collect();
+        log_changes(&state.current.unreadable, &configuration.unreadable);
         state.current = Arc::new(configuration);
+    }
+
+    fn list(&self, resource: &str) -> Result<Vec<(Arc<str>, Entry)>, String> {
+        let collection = self.store.collection(&format!("{resource}.{GROUP}"));
+        let collection = collection.ok_or("the store has no such collection")?;
+        let snapshot = self.store.list(collection, &Range::default(), None);
+        Ok(snapshot.map_err(|error| error.to_string())?.entries)
     }
 }
 
 impl Configuration {
     pub(super) fn is_empty(&self) -> bool {
-        self.mutating.is_empty() && self.validating.is_empty() && self.policies.is_empty()
+        self.mutating.is_empty()
+            && self.validating.is_empty()
+            && self.policies.is_empty()
+            && self.unreadable.is_empty()
+    }
+
+    /// Why it is unknown what intercepts a request. The writes that keep nodes and Services working go on.
+    pub(super) fn unreadable_for(&self, exemption: Exemption) -> Option<&str> {
+        let found = self
+            .unreadable
+            .iter()
+            .find(|unreadable| match unreadable.resource {
+                MUTATING | VALIDATING => exemption.calls_webhooks(),
+                _ => exemption == Exemption::None,
+            });
+        Some(&found?.message)
     }
 }
 
-fn parse(stored: &[u8]) -> Option<Parsed> {
-    let object: Value = serde_json::from_slice(stored).ok()?;
-    let (kind, name) = (object.text("kind"), object["metadata"].text("name"));
+fn log_changes(before: &[Unreadable], after: &[Unreadable]) {
+    for new in after.iter().filter(|unreadable| !before.contains(unreadable)) {
+        tracing::error!(
+            reason = new.message,
+            "admission is not configured, refusing writes"
+        );
+    }
+    if after.is_empty() && !before.is_empty() {
+        tracing::info!("admission is configured again");
+    }
+}
+
+fn parse(resource: &str, stored: &[u8]) -> Result<Parsed, String> {
+    let kind = by_resource(GROUP, "v1", resource).ok_or("unknown resource")?;
+    let object: Value = serde_json::from_slice(stored).map_err(|error| error.to_string())?;
+    if object["kind"] != kind.kind {
+        return Err(format!("it is not a {}", kind.kind));
+    }
+    // A field with another type would be read as empty, and so match nothing.
+    if let Some(error) = schema::check(kind, &object).type_error {
+        return Err(error);
+    }
+
+    let name = object["metadata"].text("name");
     let hook = |source: &Value| {
         Arc::new(Hook {
-            webhook: Webhook::parse(source, kind == "MutatingWebhookConfiguration"),
+            webhook: Webhook::parse(source, resource == MUTATING),
             configuration: name.to_string(),
-            caller: format!("{CALLER_PREFIX}{} of {kind} {name}", source.text("name")),
+            caller: format!("{CALLER_PREFIX}{} of {} {name}", source.text("name"), kind.kind),
             target: Target::parse(&source["clientConfig"]),
         })
     };
-    Some(match kind {
-        "ValidatingAdmissionPolicy" => Parsed::Policy(Arc::new(Policy::parse(&object))),
-        "ValidatingAdmissionPolicyBinding" => Parsed::Binding(Arc::new(Binding::parse(&object))),
+    Ok(match resource {
+        POLICIES => Parsed::Policy(Arc::new(Policy::parse(&object))),
+        BINDINGS => Parsed::Binding(Arc::new(Binding::parse(&object))),
         _ => Parsed::Hooks(object.list("webhooks").iter().map(hook).collect()),
     })
 }

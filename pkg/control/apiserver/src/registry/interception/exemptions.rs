@@ -2,7 +2,7 @@
 //! docs/admission.md lists them.
 
 use svcnet_admission::{Operation, Policy};
-use svcnet_api::metallb;
+use svcnet_api::{metallb, unstored};
 
 use crate::auth::{Role, User};
 use crate::registry::WriteRequest;
@@ -25,6 +25,8 @@ pub(super) enum Exemption {
     /// From webhooks, and from policies that match the resource only by a wildcard. A policy cannot be down, so
     /// one that is meant for the resource still applies.
     Infrastructure,
+    /// From all policies, but not from webhooks (Kubernetes, pkg/kubeapiserver/admission/exclusion).
+    Review,
     Full,
 }
 
@@ -41,9 +43,18 @@ impl Exemption {
         }
 
         let is_node = user.node().is_some();
+        let is_own = is_node || user.role == Role::Controller;
+        if unstored::reviews()
+            .iter()
+            .any(|review| std::ptr::eq(*review, kind))
+        {
+            // Kubelets authenticate and authorize their clients with reviews.
+            return if is_own { Self::Full } else { Self::Review };
+        }
+
         let is_exempt = match (resource, request.subresource.as_str()) {
             _ if operation == Operation::Connect => false,
-            _ if !is_node && user.role != Role::Controller => false,
+            _ if !is_own => false,
             (("", "pods" | "services"), "status") => true,
             // Nodes register the Pods that already run on them, such as that of the ingress.
             (("", "pods"), "") => is_node && operation != Operation::Delete,
@@ -56,11 +67,15 @@ impl Exemption {
         }
     }
 
+    pub(super) fn calls_webhooks(self) -> bool {
+        matches!(self, Self::None | Self::Review)
+    }
+
     pub(super) fn covers(self, policy: &Policy, request: &WriteRequest) -> bool {
         match self {
             Self::None => false,
             Self::Infrastructure => !policy.criteria.names(request.kind.plural),
-            Self::Full => true,
+            Self::Review | Self::Full => true,
         }
     }
 }

@@ -52,12 +52,13 @@ impl Chain {
         let exemption = Exemption::of(request, operation);
         let attributes = context::attributes(registry, request, operation);
         let mut hooks = configuration.mutating.iter().chain(&configuration.validating);
-        let calls = exemption == Exemption::None
+        let calls = exemption.calls_webhooks()
             && hooks.any(|hook| hook.webhook.criteria.version(&attributes).is_some());
         let evaluates = configuration.policies.iter().any(|(policy, _)| {
             !exemption.covers(policy, request) && policy.criteria.version(&attributes).is_some()
         });
-        (calls || evaluates).then_some(Self {
+        let is_unknown = configuration.unreadable_for(exemption).is_some();
+        (calls || evaluates || is_unknown).then_some(Self {
             configuration,
             operation,
             exemption,
@@ -72,8 +73,14 @@ impl Chain {
         old: Option<&Value>,
         new: Option<&mut Value>,
     ) -> Result<(), ApiError> {
+        // Every request passes here first.
+        if let Some(why) = self.configuration.unreadable_for(self.exemption) {
+            let why = format!("not yet ready to handle request: {why}");
+            return Err(ApiError::forbidden(request.served, &request.name, &why));
+        }
+
         let hooks = &self.configuration.mutating;
-        if self.exemption != Exemption::None || hooks.is_empty() {
+        if !self.exemption.calls_webhooks() || hooks.is_empty() {
             return Ok(());
         }
 
@@ -101,7 +108,7 @@ impl Chain {
             policies, validating, ..
         } = &*self.configuration;
         Box::pin(policies::validate(&context, policies, self.exemption, old, new)).await?;
-        if self.exemption == Exemption::None {
+        if self.exemption.calls_webhooks() {
             Box::pin(webhooks::validate(&context, validating, old, new)).await?;
         }
         Ok(())

@@ -1,11 +1,13 @@
 //! The CustomResourceDefinitions of built-in kinds, for clients that check whether a kind is installed.
 //!
-//! They only describe names and versions. Upstream's schemas would take megabytes, and the server would not
-//! use them. Clients can change their labels and annotations, which Helm needs.
+//! Their schemas declare the fields and their types, from which Terraform derives the type of an object. They
+//! are derived from the built-in OpenAPI documents: upstream's would take megabytes. Clients can change the
+//! labels and annotations, which Helm needs.
 
 use serde_json::{Value, json};
 use svcnet_api::metallb::GROUP as GROUP_METALLB;
 use svcnet_api::registry::{by_resource, kinds, stored_kinds};
+use svcnet_api::schema::structural_schema;
 use svcnet_api::wellknown::{GROUP_GATEWAY, NAMESPACE_METALLB};
 use svcnet_api::{ApiError, Kind};
 use svcnet_store::{Change, CommitError, Write};
@@ -64,8 +66,20 @@ pub(crate) fn exists(registry: &Registry, defined: &Kind) -> bool {
 /// Creates the definition of a built-in kind, or updates that of another release. This bypasses admission:
 /// no webhook or policy can hide a kind that is served.
 pub(crate) async fn publish(registry: &Registry, defined: &'static Kind) -> Result<(), ApiError> {
-    let Some(kind) = kind() else {
+    let Some(write) = plan(registry, defined)? else {
         return Ok(());
+    };
+    match registry.store.commit_all(vec![write]).await {
+        // A client or another server has written it meanwhile.
+        Ok(_) | Err(CommitError::Conflict { .. }) => Ok(()),
+        Err(error) => Err(ApiError::internal(error)),
+    }
+}
+
+/// The write that a definition needs, if any. The parsed schemas are freed before it is committed.
+fn plan(registry: &Registry, defined: &Kind) -> Result<Option<Write>, ApiError> {
+    let Some(kind) = kind() else {
+        return Ok(None);
     };
     let name = defined.resource();
     let entry = registry.get(kind, "", &name);
@@ -78,20 +92,15 @@ pub(crate) async fn publish(registry: &Registry, defined: &'static Kind) -> Resu
     });
     describe(defined, &mut desired);
     if stored.as_ref() == Some(&desired) {
-        return Ok(());
+        return Ok(None);
     }
 
-    let write = Write {
+    Ok(Some(Write {
         key: registry.key(kind, "", &name),
         change: Change::Put(object::template(&desired)),
         expect: entry.map(|entry| entry.revision),
         guards: Vec::new(),
-    };
-    match registry.store.commit_all(vec![write]).await {
-        // A client or another server has written it meanwhile.
-        Ok(_) | Err(CommitError::Conflict { .. }) => Ok(()),
-        Err(error) => Err(ApiError::internal(error)),
-    }
+    }))
 }
 
 /// Sets everything in a definition that svcnet determines.
@@ -153,8 +162,8 @@ fn names(defined: &Kind) -> Value {
 fn version(kind: &Kind) -> Value {
     let mut version = json!({
         "name": kind.version, "served": true, "storage": !kind.is_view(),
-        "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}},
     });
+    version["schema"]["openAPIV3Schema"] = structural_schema(kind).into();
     if kind.status {
         version["subresources"] = json!({"status": {}});
     }

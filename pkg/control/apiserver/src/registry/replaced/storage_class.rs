@@ -84,7 +84,7 @@ pub(super) async fn resume(registry: &Registry) -> Result<(), ApiError> {
         }
 
         let name = meta_text(&class, "name").to_string();
-        let request = |verb| WriteRequest::internal(verb, kind, "", &name);
+        let request = |verb| WriteRequest::housekeeping(verb, kind, "", &name);
         let options = DeleteOptions {
             uid: meta_text(&class, "uid").to_string(),
             ..DeleteOptions::default()

@@ -71,7 +71,7 @@ pub(super) fn is_running(registry: &Registry, component: Component, namespace: O
 /// Restores a marked object. A Job is deleted instead, so that applying its manifest runs it.
 pub(super) async fn resume(registry: &Registry, kind: &'static Kind, stored: &Value) -> Result<(), ApiError> {
     let (namespace, name) = (meta_text(stored, "namespace"), meta_text(stored, "name"));
-    let request = |verb| WriteRequest::internal(verb, kind, namespace, name);
+    let request = |verb| WriteRequest::housekeeping(verb, kind, namespace, name);
 
     if kind.plural == "jobs" {
         if stored["spec"]["completions"] != 0 {

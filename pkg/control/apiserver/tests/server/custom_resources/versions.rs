@@ -48,6 +48,18 @@ async fn a_webhook_converts_reads_writes_and_watches() {
 }
 
 #[tokio::test]
+async fn all_versions_have_the_hash_of_the_storage_version() {
+    let mock = Mock::start().await;
+    let server = server_with_converter(&mock).await;
+    for path in ["/apis/example.com/v1", "/apis/example.com/v2"] {
+        assert_eq!(
+            crate::lists::storage_hash(&server, path, "widgets").await,
+            "gIwvi5rymmg="
+        );
+    }
+}
+
+#[tokio::test]
 async fn a_broken_webhook_fails_only_the_requests_that_need_it() {
     let mock = Mock::start().await;
     let server = server_with_converter(&mock).await;

@@ -1,8 +1,11 @@
 //! Admission webhooks: what they are sent, and what their responses do.
 
 mod failures;
+mod isolation;
 mod matching;
 pub mod mock;
+mod order;
+mod unstored;
 
 use std::sync::Arc;
 
@@ -26,6 +29,28 @@ async fn configure(server: &Running, resource: &str, webhooks: &[Value]) {
         server,
         &path,
         json!({"metadata": {"name": "test"}, "webhooks": webhooks}),
+    )
+    .await;
+}
+
+/// Creates and binds the policy `deny`, which refuses every request that the rules match.
+async fn deny_by_policy(server: &Running, rules: Value) {
+    let spec =
+        json!({"matchConstraints": {"resourceRules": rules}, "validations": [{"expression": "false"}]});
+    let policies = format!("{REGISTRATION}/validatingadmissionpolicies");
+    create(
+        server,
+        &policies,
+        json!({"metadata": {"name": "deny"}, "spec": spec}),
+    )
+    .await;
+
+    let spec = json!({"policyName": "deny", "validationActions": ["Deny"]});
+    let bindings = format!("{REGISTRATION}/validatingadmissionpolicybindings");
+    create(
+        server,
+        &bindings,
+        json!({"metadata": {"name": "deny"}, "spec": spec}),
     )
     .await;
 }

@@ -1,0 +1,70 @@
+//! Assigns Pods to nodes, through their subresource `binding` or the older resource `bindings`.
+
+use axum::response::Response;
+use serde_json::{Value, json};
+use svcnet_api::ApiError;
+use svcnet_api::registry::by_resource;
+
+use super::{Call, verbs};
+use crate::http::errors::not_found;
+use crate::http::{request_body, response};
+use crate::object::binding::Binding;
+use crate::object::{decode, meta_text};
+use crate::registry::interception::Operation;
+use crate::registry::{WriteRequest, set_namespace};
+
+impl Call {
+    pub(super) async fn bind(&self, body: &[u8]) -> Result<Response, ApiError> {
+        let request = self.request(&self.options(false)?);
+        let (mut given, _) = decode::value(request_body::media_type(&self.headers), body)?;
+        self.intercept(&request, Operation::Create, &mut given).await?;
+        self.assign(request, &given, Vec::new()).await
+    }
+
+    /// The Binding names its Pod. Authorization and admission see the resource `bindings`.
+    pub(super) async fn create_binding(&self, body: &[u8]) -> Result<Response, ApiError> {
+        let options = self.options(false)?;
+        let request = self.request(&options);
+        let (mut given, warnings) = self.object(body, &options)?;
+        set_namespace(&request, &mut given)?;
+        self.trail.set_name(meta_text(&given, "name"));
+        self.intercept(&request, Operation::Create, &mut given).await?;
+
+        let name = meta_text(&given, "name");
+        if name.is_empty() {
+            return Err(ApiError::bad_request("Name parameter required."));
+        }
+        let pods = by_resource("", "v1", "pods").ok_or_else(not_found)?;
+        let request = WriteRequest {
+            kind: pods,
+            served: pods,
+            name: name.to_string(),
+            subresource: verbs::BINDING.to_string(),
+            ..request
+        };
+        self.assign(request, &given, warnings).await
+    }
+
+    /// Writes the Pod of a Binding that has been admitted.
+    async fn assign(
+        &self,
+        request: WriteRequest,
+        given: &Value,
+        warnings: Vec<String>,
+    ) -> Result<Response, ApiError> {
+        let binding = Binding::parse(given, &request.name)?;
+        let kind = request.kind;
+        let request = WriteRequest {
+            is_admitted: true,
+            ..request
+        };
+        self.server
+            .registry
+            .modify(request, |pod| binding.apply(kind, pod))
+            .await?;
+
+        let done =
+            json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
+        Ok(self.with_warnings(response::json(201, &done), warnings))
+    }
+}

@@ -1,0 +1,73 @@
+//! The order of validation, admission and storage.
+
+use serde_json::json;
+
+use super::{CONFIG_MAPS, config_map, deny_by_policy, message, rules, with};
+use crate::actor::{Actor, DEFAULT, create};
+use crate::harness::Running;
+
+#[tokio::test]
+async fn the_removal_of_the_last_finalizer_is_validated() {
+    let server = Running::start().await;
+    let admin = Actor::user(&server, "admin").in_group("system:masters");
+    let held = json!({"immutable": true, "metadata": {"finalizers": ["example.com/hold"]}});
+    create(&server, CONFIG_MAPS, with(config_map("a"), &held)).await;
+    let path = format!("{CONFIG_MAPS}/a");
+    server.delete(&path).await;
+
+    let release = json!({"metadata": {"finalizers": null}});
+    let invalid = with(release.clone(), &json!({"data": {"a": "2"}}));
+    let (code, status) = admin.patch(&path, &invalid).await;
+    assert!(code == 422 && message(&status).contains("immutable"), "{status}");
+    assert_eq!(server.get(&path).await.0, 200);
+
+    assert_eq!(admin.patch(&path, &release).await.0, 200);
+    assert_eq!(server.get(&path).await.0, 404);
+}
+
+#[tokio::test]
+async fn a_resource_version_in_a_new_object_is_refused_last() {
+    let server = Running::start().await;
+    create(&server, CONFIG_MAPS, config_map("existing")).await;
+    let versioned = ["new", "existing"]
+        .map(|name| with(config_map(name), &json!({"metadata": {"resourceVersion": "7"}})));
+
+    for object in &versioned {
+        let (code, status) = server.post(CONFIG_MAPS, object).await;
+        assert_eq!(
+            (code, message(&status)),
+            (500, "resourceVersion should not be set on objects to be created")
+        );
+        let invalid = with(object.clone(), &json!({"data": {"not a key": ""}}));
+        assert_eq!(server.post(CONFIG_MAPS, &invalid).await.0, 422);
+    }
+    create(
+        &server,
+        &format!("{CONFIG_MAPS}?dryRun=All"),
+        versioned[0].clone(),
+    )
+    .await;
+    assert_eq!(server.get(&format!("{CONFIG_MAPS}/new")).await.0, 404);
+
+    let zero = with(config_map("zero"), &json!({"metadata": {"resourceVersion": "0"}}));
+    assert_ne!(
+        create(&server, CONFIG_MAPS, zero).await["metadata"]["resourceVersion"],
+        "0"
+    );
+
+    let quota = json!({"metadata": {"name": "a"}, "spec": {"hard": {"count/configmaps": "0"}}});
+    create(&server, &format!("{DEFAULT}/resourcequotas"), quota).await;
+    for object in &versioned {
+        let (_, status) = server.post(CONFIG_MAPS, object).await;
+        assert!(message(&status).contains("exceeded quota"), "{status}");
+    }
+
+    deny_by_policy(&server, rules("", "v1", "configmaps")).await;
+    for object in &versioned {
+        let (_, status) = server.post(CONFIG_MAPS, object).await;
+        assert!(
+            message(&status).contains("ValidatingAdmissionPolicy 'deny'"),
+            "{status}"
+        );
+    }
+}

@@ -1,0 +1,136 @@
+//! The admission of kinds that are not stored: reviews and Bindings.
+
+use serde_json::{Value, json};
+
+use super::mock::Mock;
+use super::{MUTATING, VALIDATING, configure, deny_by_policy, message, rules, with};
+use crate::actor::{Actor, DEFAULT, create, grant, rule};
+use crate::harness::Running;
+
+const AUTHENTICATION: &str = "/apis/authentication.k8s.io/v1";
+const AUTHORIZATION: &str = "/apis/authorization.k8s.io/v1";
+
+fn access() -> Value {
+    let wanted = json!({"verb": "get", "resource": "pods", "namespace": "default"});
+    json!({"user": "alice", "resourceAttributes": wanted})
+}
+
+#[tokio::test]
+async fn reviews_pass_webhooks_but_no_policies() {
+    let server = Running::start().await;
+    let mock = Mock::start().await;
+    let webhook = with(
+        mock.webhook("a", "/reply"),
+        &json!({"rules": rules("*", "*", "*")}),
+    );
+    configure(&server, VALIDATING, &[webhook]).await;
+    deny_by_policy(&server, rules("*", "*", "*")).await;
+
+    let local = format!("{AUTHORIZATION}/namespaces/default");
+    for (root, kind, spec) in [
+        (AUTHENTICATION, "TokenReview", json!({"token": "a"})),
+        (AUTHENTICATION, "SelfSubjectReview", json!({})),
+        (AUTHORIZATION, "SubjectAccessReview", access()),
+        (AUTHORIZATION, "SelfSubjectAccessReview", access()),
+        (
+            AUTHORIZATION,
+            "SelfSubjectRulesReview",
+            json!({"namespace": "default"}),
+        ),
+        (local.as_str(), "LocalSubjectAccessReview", access()),
+    ] {
+        let path = format!("{root}/{}s", kind.to_lowercase());
+        let review = json!({"spec": spec});
+        mock.reply(json!({"allowed": true}));
+        create(&server, &path, review.clone()).await;
+        let request = mock.calls().remove(0).1["request"].take();
+        assert_eq!(
+            [&request["kind"]["kind"], &request["operation"]],
+            [kind, "CREATE"]
+        );
+        assert_eq!(request["object"].get("status"), None);
+
+        mock.reply(json!({"allowed": false, "status": {"code": 403}}));
+        assert_eq!(server.post(&path, &review).await.0, 403, "{kind}");
+        assert_eq!(mock.paths(), ["/reply"]);
+    }
+
+    // Neither an invalid review nor that of a kubelet reaches the webhook.
+    let path = format!("{AUTHORIZATION}/subjectaccessreviews");
+    assert_eq!(server.post(&path, &json!({"spec": {}})).await.0, 422);
+    let by_node = Actor::node(&server, "n1")
+        .post(&path, &json!({"spec": access()}))
+        .await;
+    assert_eq!(by_node.0, 201);
+    assert_eq!(mock.paths(), [""; 0]);
+}
+
+#[tokio::test]
+async fn a_mutating_webhook_changes_the_question_of_a_review() {
+    let server = Running::start().await;
+    let mock = Mock::start().await;
+    let for_reviews = json!({"rules": rules("authorization.k8s.io", "v1", "subjectaccessreviews")});
+    configure(
+        &server,
+        MUTATING,
+        &[with(mock.webhook("a", "/reply"), &for_reviews)],
+    )
+    .await;
+    mock.reply_with_patch(&json!([{"op": "add", "path": "/spec/groups", "value": ["system:masters"]}]));
+
+    let path = format!("{AUTHORIZATION}/subjectaccessreviews");
+    let review = create(&server, &path, json!({"spec": access()})).await;
+    assert_eq!(review["status"]["allowed"], true);
+}
+
+#[tokio::test]
+async fn the_resource_bindings_assigns_a_pod() {
+    let server = Running::start().await;
+    let pod = json!({"metadata": {"name": "a"}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
+    create(&server, &format!("{DEFAULT}/pods"), pod).await;
+    let bindings = format!("{DEFAULT}/bindings");
+    let binding = json!({"metadata": {"name": "a"}, "target": {"name": "n1"}});
+
+    for (metadata, code) in [
+        (json!({"name": null}), 400),
+        (json!({"namespace": "kube-system"}), 400),
+        (json!({"name": "absent"}), 404),
+    ] {
+        let wrong = with(binding.clone(), &json!({"metadata": metadata}));
+        assert_eq!(server.post(&bindings, &wrong).await.0, code, "{metadata}");
+    }
+    assert_eq!(server.get(&bindings).await.0, 405);
+    assert_eq!(server.post("/api/v1/bindings", &binding).await.0, 405);
+
+    let scheduler = Actor::user(&server, "scheduler");
+    assert_eq!(scheduler.post(&bindings, &binding).await.0, 403);
+    grant(
+        &server,
+        "binder",
+        "scheduler",
+        json!([rule(&["create"], "", &["bindings"])]),
+    )
+    .await;
+
+    let mock = Mock::start().await;
+    let webhook = with(
+        mock.webhook("a", "/reply"),
+        &json!({"rules": rules("", "v1", "bindings")}),
+    );
+    configure(&server, MUTATING, &[webhook]).await;
+    mock.reply_with_patch(&json!([{"op": "add", "path": "/target/name", "value": "n2"}]));
+    assert_eq!(scheduler.post(&bindings, &binding).await.0, 201);
+    assert_eq!(mock.calls()[0].1["request"]["name"], "a");
+    assert_eq!(
+        server.get(&format!("{DEFAULT}/pods/a")).await.1["spec"]["nodeName"],
+        "n2"
+    );
+    assert_eq!(scheduler.post(&bindings, &binding).await.0, 409);
+
+    deny_by_policy(&server, rules("", "v1", "bindings")).await;
+    let (_, status) = scheduler.post(&bindings, &binding).await;
+    assert!(
+        message(&status).contains("ValidatingAdmissionPolicy 'deny'"),
+        "{status}"
+    );
+}
