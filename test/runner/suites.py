@@ -11,7 +11,7 @@ SAME_BUILD = {
     "RUSTC_WORKSPACE_WRAPPER": "clippy-driver",
     "CLIPPY_ARGS": "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__",
 }
-RELEASES = ("b11d89b", "f3e1f0b", "4684365")
+RELEASES = ("b11d89b", "f3e1f0b", "4684365", "f877dfa")
 DIFFERENTIAL_MINUTES = os.environ.get("SVCNET_DIFFERENTIAL_MINUTES", "30")
 SYSTEMD_STEPS = os.environ.get("SVCNET_SYSTEMD_STEPS", "")
 

@@ -1,6 +1,7 @@
 //! Compatibility with earlier releases, recorded in test/releases: their data opens, their snapshots can be
 //! restored, their tokens are accepted, their command lines are understood, and their resources are served.
 
+mod extensions;
 mod running;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,6 +58,7 @@ fn path_of(object: &Value) -> String {
     let kind = object["kind"].as_str().unwrap().to_lowercase();
     let plural = match kind.strip_suffix('s') {
         _ if kind == "endpoints" => kind,
+        _ if kind == "shelf" => "shelves".to_string(),
         Some(_) => format!("{kind}es"),
         None => match kind.strip_suffix('y') {
             Some(stem) if !stem.ends_with('a') => format!("{stem}ies"),
@@ -240,6 +242,7 @@ async fn the_data_of_each_release_is_opened_whole() {
         let client = server.start().await;
         let lasting: Vec<_> = wanted.iter().filter_map(unchanged_by_shutdown).collect();
         compare(&client, &lasting).await;
+        extensions::assert_kept(&client, &release).await;
         assert_tokens_work(&server, &release);
         assert_resources_are_served(&server, &release);
         server.stop();
@@ -251,6 +254,7 @@ async fn the_data_of_each_release_is_opened_whole() {
         assert!(restored.text().contains("objects restored"), "{restored:?}");
         let client = server.start().await;
         compare(&client, &wanted).await;
+        extensions::assert_kept(&client, &release).await;
         assert_tokens_work(&server, &release);
     }
 }

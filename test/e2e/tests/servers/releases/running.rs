@@ -40,6 +40,12 @@ fn a_cluster_keeps_the_metrics_json_keys_and_vpn_clients_of_each_release() {
         ]);
         let _upstream = Upstream::start(&lab, "www.example.org.", [192, 0, 2, 80].into());
         lab.apply(&fs::read_to_string(release.join("objects.yaml")).unwrap());
+        if let Ok(extensions) = fs::read_to_string(release.join("extensions.yaml")) {
+            // kubectl refuses custom resources until their definition is established.
+            until("the extensions are applied", || {
+                lab.try_apply(&extensions).ok.then_some(())
+            });
+        }
         lab.pod("web1", "n1", "app=web");
         lab.pod("web2", "n2", "app=web");
 
