@@ -29,6 +29,9 @@ class OwnApi(Cluster):
     images: list[Path]
     # containerd's hosts.toml, by registry.
     mirrors: dict[str, str]
+    # Additional flags. The server gets both.
+    server_flags: tuple[str, ...] = ()
+    agent_flags: tuple[str, ...] = ()
 
     def start(self, group: str, images: list[Path]) -> None:
         self.group, self.images = group, images[:1]
@@ -44,7 +47,7 @@ class OwnApi(Cluster):
             def join(machine: Machine) -> None:
                 if machine is not self.machines[0]:
                     server = f"https://{in_url(self.machines[0].addresses[0])}:6443"
-                    own = ("--node-ip", ",".join(machine.addresses), *NETWORK)
+                    own = ("--node-ip", ",".join(machine.addresses), *NETWORK, *self.agent_flags)
                     machine.spawn(self.svcnet.svcnet, "agent", "--server", server, "--token", token, *own)
                 self.start_runtime(machine)
                 kubelet = ("kubelet", "--kubelet-path", str(self.programs / "kubelet"))
@@ -66,7 +69,8 @@ class OwnApi(Cluster):
         ranges = {"--cluster-cidr": PODS, "--service-cluster-ip-range": SERVICES}
         networks = [word for flag, of in ranges.items() for word in (flag, ",".join(of[v] for v in self.versions))]
         addresses = ("--node-ip", ",".join(machine.addresses))
-        machine.spawn(self.svcnet.svcnet, "server", *addresses, *networks, *NETWORK)
+        flags = (*self.server_flags, *self.agent_flags)
+        machine.spawn(self.svcnet.svcnet, "server", *addresses, *networks, *NETWORK, *flags)
         until("the server is ready", lambda: machine.run("cat", "/etc/svcnet/kubeconfig.yaml"), 60)
         KUBECONFIG.touch(mode=0o600)
         KUBECONFIG.write_text(machine.run("cat", "/etc/svcnet/kubeconfig.yaml"))

@@ -26,6 +26,8 @@ class Plan:
     checks: list[str]
     # Runs instead of the checks, if there is one.
     command: list[str]
+    # One of lived_in.VARIANTS, or None for a fresh cluster.
+    lived_in: str | None = None
 
     def write(self) -> str:
         return json.dumps(asdict(self))

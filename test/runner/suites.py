@@ -67,6 +67,7 @@ SUITES = (
     # The longest first, so that the others run beside them.
     soak("extremes", 12 * 60, "SVCNET_EXTREMES"),
     soak("ingress", 100, "SVCNET_INGRESS_MINUTES"),
+    soak("claims", 100, "SVCNET_CLAIM_"),
     soak("endpoints", 100, "SVCNET_CHURN_ENDPOINTS"),
     soak("agent-kills", 100, "SVCNET_CHURN_KILLS"),
     soak("server-kills", 100, "SVCNET_STORE_KILLS"),

@@ -3,6 +3,8 @@
 pub mod chain;
 mod guard;
 #[expect(clippy::unwrap_used, reason = "a fixture: a test fails by panicking")]
+pub mod lived_in;
+#[expect(clippy::unwrap_used, reason = "a fixture: a test fails by panicking")]
 mod machine;
 mod upstream;
 
@@ -11,18 +13,26 @@ use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use svcnet_netlink::netns::NetNs;
+
+use crate::lived_in::{LivedIn, Variant};
+
 pub use guard::LabGuard;
 pub use machine::Machine;
 pub use upstream::Upstream;
 
 /// How long a condition may take to become true. Generous: on a busy machine, slow is not wrong.
 const TIMEOUT: Duration = Duration::from_secs(90);
+/// The address of a lab's server, which also runs the operator of a lived-in lab.
+const SERVER_ADDRESS: &str = "172.30.0.11";
+const CLIENT_ADDRESS: &str = "172.30.0.100";
 
 /// A running lab, taken down when dropped.
 #[derive(Debug)]
 pub struct Lab {
     name: String,
     scratch: tempfile::TempDir,
+    lived_in: Option<LivedIn>,
     _guard: LabGuard,
 }
 
@@ -213,6 +223,72 @@ impl Lab {
     /// If the lab does not come up.
     #[track_caller]
     pub fn up_by(args: &[&str], run: impl FnOnce(&mut Command) -> Ran) -> Self {
+        let Some(variant) = Variant::from_environment() else {
+            return Self::start(args, run);
+        };
+
+        // Tests expect addresses from their pools. The fixture still has a Service on the nodes' addresses.
+        let mut args = args.to_vec();
+        if !args.iter().any(|arg| arg.contains("--node-load-balancer")) {
+            args.push("--server-arg=--node-load-balancer=false");
+        }
+        Self::start_lived_in(variant, &args, run)
+    }
+
+    /// Brings up a lived-in lab. A flag in `args` replaces the fixture's flag with the same name.
+    ///
+    /// # Panics
+    /// If the lab does not come up.
+    #[track_caller]
+    pub fn lived_in(variant: Variant, args: &[&str]) -> Self {
+        Self::start_lived_in(variant, args, run)
+    }
+
+    /// The fixture of a lived-in lab.
+    pub fn fixture(&self) -> Option<&LivedIn> {
+        self.lived_in.as_ref()
+    }
+
+    #[track_caller]
+    fn start_lived_in(variant: Variant, args: &[&str], run: impl FnOnce(&mut Command) -> Ran) -> Self {
+        let mut fixture = LivedIn::prepare(variant, SERVER_ADDRESS);
+        let mut all_args: Vec<String> = args.iter().map(ToString::to_string).collect();
+        for (role, flags) in [
+            ("server", fixture.server_flags()),
+            ("agent", fixture.agent_flags()),
+        ] {
+            for flag in flags {
+                let name = flag.split('=').next().unwrap_or_default();
+                if !args.iter().any(|arg| arg.split('=').any(|part| part == name)) {
+                    all_args.push(format!("--{role}-arg={flag}"));
+                }
+            }
+        }
+
+        let mut install = fixture.install_command();
+        install.push("--image=pause".to_string());
+        // A test with `--bgp` has its own sessions with the router, and nodes behind NAT cannot have one.
+        if !args
+            .iter()
+            .any(|arg| *arg == "--bgp" || arg.starts_with("--site"))
+        {
+            all_args.push("--bgp".to_string());
+            install.push(format!("--router={CLIENT_ADDRESS}"));
+        }
+
+        let all_args: Vec<&str> = all_args.iter().map(String::as_str).collect();
+        let mut lab = Self::start(&all_args, run);
+        let server = NetNs::open(&lab.namespace("n1")).unwrap_or_else(|error| panic!("n1: {error}"));
+        fixture.start_operator(&server);
+        lab.lived_in = Some(fixture);
+
+        let install: Vec<&str> = install.iter().map(String::as_str).collect();
+        lab.exec("n1", &install).text();
+        lab
+    }
+
+    #[track_caller]
+    fn start(args: &[&str], run: impl FnOnce(&mut Command) -> Ran) -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!(
             "t{}x{}",
@@ -225,6 +301,7 @@ impl Lab {
             _guard: LabGuard::new(&name),
             name,
             scratch,
+            lived_in: None,
         };
         let up = run(Command::new(binary())
             .args(["lab", "up", "--name", &lab.name])

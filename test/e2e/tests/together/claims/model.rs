@@ -1,0 +1,287 @@
+//! Who is entitled to each resource, and the steps that can follow. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use rand::RngExt as _;
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::seq::IndexedRandom as _;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Resource {
+    /// A TCP port of the node `n2`.
+    Port(u16),
+    /// An address of a pool.
+    Address,
+    /// A name in the LAN zone.
+    Name,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Tenant {
+    Red,
+    Green,
+    Blue,
+}
+
+pub(super) const TENANTS: [Tenant; 3] = [Tenant::Red, Tenant::Green, Tenant::Blue];
+
+/// The object, or the field, with which a tenant claims a resource.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Way {
+    NodeLoadBalancer,
+    HostPort,
+    HttpListener,
+    TcpListener,
+    Ingress,
+    LoadBalancerIp,
+    AddressAnnotation,
+    GatewayAddress,
+    /// An annotation on a Service that is older than all claims.
+    NameAnnotation,
+    ListenerHostname,
+    RouteHostname,
+}
+
+/// A tenant has at most one claim to each resource, so an answer identifies the claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Claimant {
+    Tenant(Tenant),
+    /// A program of the host.
+    Program,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Claim {
+    pub(super) resource: Resource,
+    pub(super) tenant: Tenant,
+    pub(super) way: Way,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Restart {
+    Planned,
+    Crash,
+    /// Stops the node's pods too.
+    Reboot,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Step {
+    Claim(Claim),
+    Withdraw(Claim),
+    StartProgram(u16),
+    StopProgram(u16),
+    /// The administrator releases the reservation of a stopped program.
+    Release(u16),
+    RestartNode(Restart),
+    StopApi,
+    StartApi,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    holder: Option<Claimant>,
+    /// Whether a program has used the port and has stopped.
+    is_reserved: bool,
+    claims: BTreeMap<Tenant, Way>,
+}
+
+#[derive(Debug)]
+pub(super) struct Model {
+    states: BTreeMap<Resource, State>,
+    pub(super) is_api_down: bool,
+}
+
+impl Resource {
+    fn ways(self) -> &'static [Way] {
+        match self {
+            // HTTP listeners share this port with the Ingresses.
+            Self::Port(80) => &[Way::NodeLoadBalancer, Way::HostPort, Way::Ingress],
+            Self::Port(_) => &[
+                Way::NodeLoadBalancer,
+                Way::HostPort,
+                Way::HttpListener,
+                Way::TcpListener,
+            ],
+            Self::Address => &[Way::LoadBalancerIp, Way::AddressAnnotation, Way::GatewayAddress],
+            Self::Name => &[
+                Way::NameAnnotation,
+                Way::Ingress,
+                Way::ListenerHostname,
+                Way::RouteHostname,
+            ],
+        }
+    }
+}
+
+impl State {
+    /// Whether the ingress may have a socket on the port, so that a program cannot bind it.
+    fn may_have_socket(&self) -> bool {
+        let is_listener = |way: &Way| matches!(way, Way::HttpListener | Way::Ingress);
+        match self.holder {
+            Some(Claimant::Tenant(tenant)) => is_listener(&self.claims[&tenant]),
+            Some(Claimant::Program) => true,
+            None => !self.is_reserved && self.claims.values().any(is_listener),
+        }
+    }
+}
+
+impl Model {
+    pub(super) fn new(resources: &[Resource]) -> Self {
+        Self {
+            states: resources
+                .iter()
+                .map(|resource| (*resource, State::default()))
+                .collect(),
+            is_api_down: false,
+        }
+    }
+
+    pub(super) fn resources(&self) -> Vec<Resource> {
+        self.states.keys().copied().collect()
+    }
+
+    pub(super) fn holder(&self, resource: Resource) -> Option<Claimant> {
+        self.states[&resource].holder
+    }
+
+    /// The holder or, if the resource is free, all who wait for it.
+    pub(super) fn entitled(&self, resource: Resource) -> BTreeSet<Claimant> {
+        let state = &self.states[&resource];
+        match state.holder {
+            Some(holder) => [holder].into(),
+            None if state.is_reserved => BTreeSet::new(),
+            None => state.claims.keys().copied().map(Claimant::Tenant).collect(),
+        }
+    }
+
+    /// Whether any claim waits.
+    pub(super) fn is_contested(&self) -> bool {
+        self.states.values().any(|state| {
+            let mut tenants = state.claims.keys();
+            tenants.any(|tenant| state.holder != Some(Claimant::Tenant(*tenant)))
+        })
+    }
+
+    pub(super) fn grant(&mut self, resource: Resource, holder: Claimant) {
+        self.state(resource).holder = Some(holder);
+    }
+
+    pub(super) fn apply(&mut self, step: Step) {
+        match step {
+            Step::Claim(claim) => _ = self.state(claim.resource).claims.insert(claim.tenant, claim.way),
+            Step::Withdraw(claim) => {
+                let state = self.state(claim.resource);
+                state.claims.remove(&claim.tenant);
+                if state.holder == Some(Claimant::Tenant(claim.tenant)) {
+                    state.holder = None;
+                }
+            }
+            Step::StartProgram(port) => {
+                let state = self.state(Resource::Port(port));
+                state.holder = Some(Claimant::Program);
+                state.is_reserved = false;
+            }
+            Step::StopProgram(port) => {
+                let state = self.state(Resource::Port(port));
+                state.holder = None;
+                state.is_reserved = true;
+            }
+            Step::Release(port) => self.state(Resource::Port(port)).is_reserved = false,
+            Step::RestartNode(_) => {}
+            Step::StopApi => self.is_api_down = true,
+            Step::StartApi => self.is_api_down = false,
+        }
+    }
+
+    pub(super) fn draw(&self, random: &mut Xoshiro256PlusPlus) -> Step {
+        loop {
+            let resource = *self.resources().choose(random).unwrap();
+            let step = match random.random_range(0..20) {
+                0..=12 => self.draw_for_tenant(resource, random),
+                13..=16 => self.draw_for_program(resource, random),
+                17..=18 => Some(self.draw_restart(random)),
+                _ if self.is_api_down => Some(Step::StartApi),
+                _ => Some(Step::StopApi),
+            };
+            if let Some(step) = step {
+                return step;
+            }
+        }
+    }
+
+    fn draw_for_tenant(&self, resource: Resource, random: &mut Xoshiro256PlusPlus) -> Option<Step> {
+        if self.is_api_down {
+            return random.random_bool(0.2).then_some(Step::StartApi);
+        }
+
+        let claims = &self.states[&resource].claims;
+        let tenant = *TENANTS.choose(random).unwrap();
+        if let Some(&way) = claims.get(&tenant) {
+            let claim = Claim {
+                resource,
+                tenant,
+                way,
+            };
+            // A claim that has no competitor yet would prove nothing.
+            return (claims.len() > 1).then_some(Step::Withdraw(claim));
+        }
+
+        // Ingresses share their ports and names, so two of them do not compete.
+        let way = *resource.ways().choose(random).unwrap();
+        if way == Way::Ingress && claims.values().any(|other| *other == way) {
+            return None;
+        }
+        Some(Step::Claim(Claim {
+            resource,
+            tenant,
+            way,
+        }))
+    }
+
+    fn draw_for_program(&self, resource: Resource, random: &mut Xoshiro256PlusPlus) -> Option<Step> {
+        let Resource::Port(port) = resource else {
+            return None;
+        };
+
+        let state = &self.states[&resource];
+        if state.holder == Some(Claimant::Program) {
+            return Some(Step::StopProgram(port));
+        }
+        if state.is_reserved && random.random_bool(0.7) {
+            return Some(Step::Release(port));
+        }
+        if state.may_have_socket() {
+            return None;
+        }
+        Some(Step::StartProgram(port))
+    }
+
+    fn draw_restart(&self, random: &mut Xoshiro256PlusPlus) -> Step {
+        let mut kinds = vec![Restart::Planned, Restart::Crash];
+        // Pods do not start without the API.
+        if !self.is_api_down {
+            kinds.push(Restart::Reboot);
+        }
+        Step::RestartNode(*kinds.choose(random).unwrap())
+    }
+
+    fn state(&mut self, resource: Resource) -> &mut State {
+        self.states.get_mut(&resource).unwrap()
+    }
+}
+
+impl fmt::Display for Model {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (resource, state) in &self.states {
+            let reserved = if state.is_reserved { ", reserved" } else { "" };
+            write!(
+                f,
+                "{resource:?}: {:?} of {:?}{reserved}; ",
+                state.holder, state.claims
+            )?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,21 @@
+//! Features in combination: the lived-in cluster, and competing claims of tenants and host programs.
+#![allow(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
+
+mod claims;
+mod lived_in;
+
+use svcnet_e2e::{Lab, Ran, binary};
+
+/// Runs svcnet on a member of the lab, with arguments that contain no spaces.
+fn svcnet(lab: &Lab, member: &str, arguments: &str) -> Ran {
+    let program = binary().display().to_string();
+    let mut words = vec![program.as_str()];
+    words.extend(arguments.split_whitespace());
+    lab.exec(member, &words)
+}
+
+/// Runs kubectl with arguments that contain no spaces.
+fn kubectl(lab: &Lab, arguments: &str) -> Ran {
+    let words: Vec<&str> = arguments.split_whitespace().collect();
+    lab.kubectl(&words)
+}
