@@ -52,13 +52,13 @@ fn upgrade(topology: Topology, logs: &Path, release: &Release, old: &Path, hosts
     let isolated = start_isolated_pod(&mut trial, &nodes[1]);
 
     for &target in hosts {
-        // Earlier releases leave nothing behind that sends heartbeats or renews the Lease, and their
+        // The first releases leave nothing behind that sends heartbeats or renews the Lease, and their
         // announcers give up a peer after a fixed 0.7 s, which a busy machine can exceed at any time.
-        let is_earlier = release.commit.is_some();
+        let is_lossy = !release.hands_over_everything;
         let allowance = Allowance {
             interrupted: release.interrupts(target.name),
-            addresses_may_move: is_earlier,
-            lease_may_expire: is_earlier,
+            addresses_may_move: is_lossy,
+            lease_may_expire: is_lossy,
         };
         let devices = wireguard_processes(target.name);
         trial.suffer(&planned(Kind::Upgrade, target), &allowance);

@@ -18,7 +18,7 @@ use tokio_rustls::TlsConnector;
 use super::backend::STREAM_BYTES;
 use super::flows::{Flow, Pattern, Transport};
 use super::path::Via;
-use super::workload::{ALL_CLUSTER_IP, host_name};
+use super::workload::host_name;
 
 pub(crate) const CLUSTER_DNS: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(10, 96, 0, 10)), 53);
@@ -76,8 +76,8 @@ pub(crate) async fn exchange(
 }
 
 async fn open(flow: &Flow, tls: &rustls::ClientConfig) -> Result<Option<Held>> {
-    if flow.route.via == Via::Dns {
-        resolve(flow.transport, "all", ALL_CLUSTER_IP).await?;
+    if let Some((name, address)) = flow.record {
+        resolve(flow.transport, flow.to, name, address).await?;
         return Ok(None);
     }
     if flow.transport == Transport::Udp {
@@ -211,20 +211,25 @@ async fn datagram(to: SocketAddr, request: &[u8]) -> Result<Vec<u8>> {
     Ok(answer)
 }
 
-/// Checks the cluster DNS's address record for a Service.
-pub(crate) async fn resolve(transport: Transport, service: &str, expected: Ipv4Addr) -> Result<()> {
+/// Checks a DNS server's address record for a name.
+pub(crate) async fn resolve(
+    transport: Transport,
+    server: SocketAddr,
+    name: &str,
+    expected: Ipv4Addr,
+) -> Result<()> {
     // RFC 1035, section 4.1: a header with one question, the name, type A and class IN.
     let mut query = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-    for label in [service, "default", "svc", "cluster", "local", ""] {
+    for label in name.split('.').chain([""]) {
         query.push(label.len().try_into()?);
         query.extend(label.bytes());
     }
     query.extend([0, 1, 0, 1]);
 
     let answer = if transport == Transport::Udp {
-        datagram(CLUSTER_DNS, &query).await?
+        datagram(server, &query).await?
     } else {
-        let mut stream = TcpStream::connect(CLUSTER_DNS).await.context("connect")?;
+        let mut stream = TcpStream::connect(server).await.context("connect")?;
         let length = u16::try_from(query.len())?.to_be_bytes();
         stream.write_all(&[&length[..], &query].concat()).await?;
         let mut answer = vec![0; stream.read_u16().await?.into()];

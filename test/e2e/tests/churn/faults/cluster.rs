@@ -17,12 +17,13 @@ use std::time::{Duration, SystemTime};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
+use svcnet_e2e::lived_in::LivedIn;
 use svcnet_e2e::{Ran, until};
 use svcnet_netlink::netns::NetNs;
 
-use super::network;
 use super::release::Release;
 use super::topology::{Host, Name, Role, Topology};
+use super::{lived_in, network};
 
 /// On the sandbox's tmpfs.
 const STATE: &str = "/run/hosts";
@@ -35,22 +36,33 @@ const ANNOUNCER_FAILURE_TIMEOUT: &str = "--announcer-failure-timeout=3s";
 pub(crate) struct Cluster {
     pub(crate) topology: Topology,
     pub(crate) logs: PathBuf,
+    /// `None` for a release without extensions.
+    pub(crate) lived_in: Option<LivedIn>,
     processes: BTreeMap<Name, Child>,
     supervisors: Vec<Child>,
     /// The two files between which upgrades alternate.
     binaries: [PathBuf; 2],
     /// The index of each host's installed binary.
     installed: BTreeMap<Name, usize>,
-    /// Whether the first binary is that of an earlier release.
-    starts_earlier: bool,
+    /// Whether the first binary is that of a release without `--announcer-failure-timeout`.
+    lacks_failure_timeout: bool,
 }
 
 fn directory(host: &str) -> PathBuf {
     Path::new(STATE).join(host)
 }
 
+/// The administrator's kubeconfig for one server, at that server's own address.
 pub(crate) fn kubeconfig(server: &str) -> PathBuf {
-    directory(server).join("kubeconfig.yaml")
+    directory(server).join("direct-kubeconfig.yaml")
+}
+
+/// The kubeconfig that a server writes has the API address, which any server may hold.
+fn write_direct_kubeconfig(server: &Host) {
+    let text = fs::read_to_string(directory(server.name).join("kubeconfig.yaml")).unwrap();
+    let shared = format!("https://{}:6443", lived_in::API_ADDRESS);
+    let own = format!("https://{}:6443", server.address());
+    fs::write(kubeconfig(server.name), text.replace(&shared, &own)).unwrap();
 }
 
 /// A program in a session of its own, as under a service manager. The scheduler shares the CPU by session, so
@@ -149,11 +161,12 @@ impl Cluster {
         let mut cluster = Self {
             topology,
             logs: logs.to_path_buf(),
+            lived_in: release.can_be_lived_in.then(lived_in::start_operator),
             processes: BTreeMap::new(),
             supervisors: Vec::new(),
             binaries,
             installed: BTreeMap::new(),
-            starts_earlier: release.commit.is_some(),
+            lacks_failure_timeout: !release.hands_over_everything,
         };
         for host in cluster.topology.select(Host::runs_svcnet) {
             fs::create_dir(directory(host.name)).unwrap();
@@ -181,10 +194,15 @@ impl Cluster {
     }
 
     fn start_all(&mut self, filter: impl Fn(&Host) -> bool) {
-        for host in self.topology.select(filter) {
-            self.spawn(&host);
+        let hosts = self.topology.select(filter);
+        for host in &hosts {
+            self.spawn(host);
         }
         until("the first processes are ready", || self.check_ready().ok());
+
+        for server in hosts.iter().filter(|host| host.is_server()) {
+            write_direct_kubeconfig(server);
+        }
     }
 
     fn urls(&self, filter: fn(&Host) -> bool, scheme: &str, port: u16) -> String {
@@ -281,8 +299,11 @@ impl Cluster {
             command
                 .arg("--config")
                 .arg(directory(host.name).join("config.yaml"));
-            if !self.starts_earlier || self.installed[host.name] == 1 {
+            if !self.lacks_failure_timeout || self.installed[host.name] == 1 {
                 command.arg(ANNOUNCER_FAILURE_TIMEOUT);
+            }
+            if let Some(fixture) = &self.lived_in {
+                command.args(lived_in::flags(fixture, host));
             }
             command
         };
@@ -302,6 +323,14 @@ impl Cluster {
             .args(labels.iter().flat_map(|label| ["--label", label]))
             .args(["--", "sleep", "infinity"]);
         let child = self.launch(node.name, pod, command);
+        self.supervisors.push(child);
+    }
+
+    /// Starts a program that is not under test on a host. It runs until the sandbox is removed.
+    pub(crate) fn spawn_peer(&mut self, host: &str, words: &[&str]) {
+        let mut command = in_own_session(words[0]);
+        command.args(&words[1..]);
+        let child = self.launch(host, words[0], command);
         self.supervisors.push(child);
     }
 

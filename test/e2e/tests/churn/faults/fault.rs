@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use svcnet_e2e::until;
 
 use super::cluster::{Cluster, wireguard_processes};
 use super::kernel;
@@ -19,6 +20,8 @@ pub(crate) enum Kind {
     Restart,
     /// The same, after its binary is replaced.
     Upgrade,
+    /// A restart while all webhooks and the aggregated API hang. The process must become ready without them.
+    RestartWithoutOperator,
     Kill,
     Pause,
     KillWireGuard,
@@ -35,9 +38,10 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 13] = [
+    pub(crate) const ALL: [Self; 14] = [
         Self::Restart,
         Self::Upgrade,
+        Self::RestartWithoutOperator,
         Self::Kill,
         Self::Pause,
         Self::KillWireGuard,
@@ -52,14 +56,24 @@ impl Kind {
     ];
 
     pub(crate) fn is_planned(self) -> bool {
-        matches!(self, Self::Restart | Self::Upgrade)
+        matches!(self, Self::Restart | Self::Upgrade | Self::RestartWithoutOperator)
+    }
+
+    /// Whether no server accepts the writes of users while it lasts.
+    pub(crate) fn refuses_writes(self) -> bool {
+        self == Self::RestartWithoutOperator
     }
 
     /// The hosts that it can hit.
     pub(crate) fn targets(self, topology: &Topology) -> Vec<Host> {
         let has_etcd = topology.hosts.iter().any(Host::is_etcd);
         topology.select(|host| match self {
-            Self::Restart | Self::Upgrade | Self::Kill | Self::Pause | Self::Unplug => host.runs_svcnet(),
+            Self::Restart
+            | Self::Upgrade
+            | Self::RestartWithoutOperator
+            | Self::Kill
+            | Self::Pause
+            | Self::Unplug => host.runs_svcnet(),
             Self::KillWireGuard | Self::PauseWireGuard => !wireguard_processes(host.name).is_empty(),
             Self::KillEtcd | Self::PauseEtcd => host.is_etcd(),
             Self::Partition => host.runs_svcnet() || host.is_etcd(),
@@ -130,6 +144,14 @@ impl Fault {
                 cluster.replace_binary(name);
                 cluster.stop(name, Signal::SIGTERM);
             }
+            Kind::RestartWithoutOperator => {
+                signal_operator(cluster, Signal::SIGSTOP);
+                cluster.stop(name, Signal::SIGTERM);
+                cluster.spawn(&self.target);
+                until("all processes are ready without the operator", || {
+                    cluster.check_ready().inspect_err(|why| eprintln!("{why}")).ok()
+                });
+            }
             Kind::Kill | Kind::KillEtcd => cluster.stop(name, Signal::SIGKILL),
             Kind::Pause | Kind::PauseEtcd => cluster.signal(name, Signal::SIGSTOP),
             Kind::KillWireGuard | Kind::PauseWireGuard => {
@@ -169,6 +191,7 @@ impl Fault {
     pub(crate) fn revert(&self, cluster: &mut Cluster, injected: &Injected) {
         match self.kind {
             Kind::Restart | Kind::Upgrade | Kind::Kill | Kind::KillEtcd => cluster.spawn(&self.target),
+            Kind::RestartWithoutOperator => signal_operator(cluster, Signal::SIGCONT),
             Kind::Pause | Kind::PauseEtcd => cluster.signal(self.target.name, Signal::SIGCONT),
             // The agent may have replaced the process.
             Kind::PauseWireGuard => _ = kill(injected.paused.unwrap(), Signal::SIGCONT),
@@ -179,6 +202,10 @@ impl Fault {
             Kind::KillWireGuard | Kind::DeleteObject => {}
         }
     }
+}
+
+fn signal_operator(cluster: &Cluster, signal: Signal) {
+    cluster.lived_in.as_ref().unwrap().signal_operator(signal);
 }
 
 fn on_etcd_hosts(cluster: &Cluster, script: &str) {

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use super::backend::PORT;
 use super::client::CLUSTER_DNS;
+use super::lived_in;
 use super::path::{Entry, Route, Via};
 use super::topology::{Host, Topology};
 use super::workload::{ALL_CLUSTER_IP, Workload, cluster_ip, load_balancer_ip, node_port, pod_name};
@@ -40,7 +41,12 @@ pub(crate) struct Flow {
     pub(crate) transport: Transport,
     pub(crate) pattern: Pattern,
     pub(crate) route: Route,
+    /// For a DNS client: the name that it queries, and the expected address.
+    pub(crate) record: Option<Record>,
 }
+
+pub(crate) type Record = (&'static str, Ipv4Addr);
+const SERVICE_RECORD: Record = ("all.default.svc.cluster.local", ALL_CLUSTER_IP);
 
 impl fmt::Display for Flow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -88,7 +94,16 @@ impl Client<'_> {
                 backends: backends.iter().map(|node| node.name).collect(),
                 is_udp: transport == Transport::Udp,
             },
+            record: None,
         }));
+    }
+
+    fn add_dns(&mut self, frontend: &'static str, record: Record, styles: &[Style]) {
+        let first = self.flows.len();
+        self.add(frontend, Via::Dns, CLUSTER_DNS, &[], styles);
+        for flow in &mut self.flows[first..] {
+            flow.record = Some(record);
+        }
     }
 
     fn add_ingress(&mut self, address: Ipv4Addr, backend: Host) {
@@ -143,7 +158,10 @@ pub(crate) fn all(topology: &Topology, workload: &Workload) -> Vec<Flow> {
             &nodes,
             &[REQUESTS],
         );
-        pod.add("DNS", Via::Dns, CLUSTER_DNS, &[], &[REQUESTS, DATAGRAMS]);
+        pod.add_dns("DNS", SERVICE_RECORD, &[REQUESTS, DATAGRAMS]);
+        if workload.is_lived_in {
+            pod.add_dns("own DNS entry", lived_in::OWN_RECORD, &[DATAGRAMS]);
+        }
 
         let mut host = client(&mut flows, node.name, here);
         host.add(
@@ -154,28 +172,59 @@ pub(crate) fn all(topology: &Topology, workload: &Workload) -> Vec<Flow> {
             &[REQUESTS, ECHO],
         );
         host.add("ClusterIP", Via::Service, service(node), &[node], &[REQUESTS]);
-        host.add("DNS", Via::Dns, CLUSTER_DNS, &[], &[DATAGRAMS]);
+        host.add_dns("DNS", SERVICE_RECORD, &[DATAGRAMS]);
 
-        let mut outside = client(&mut flows, topology.client_beside(&node).name, here);
-        let to = (node.address(), node_port(&far)).into();
-        outside.add("node port", Via::Service, to, &[far], &[REQUESTS, ECHO]);
-        if workload.ingress_ip.is_some() {
-            outside.add_ingress(node.address(), next);
-        }
-
-        let address = load_balancer_ip(&node);
-        let mut public = client(&mut flows, "client", Entry::HolderOf(address));
-        public.add(
-            "LoadBalancer",
-            Via::Service,
-            (address, 80).into(),
-            &[node],
-            &[REQUESTS, ECHO],
-        );
+        add_outside_clients(&mut flows, topology, workload, [node, next, far]);
     }
 
     if let Some(address) = workload.ingress_ip {
         client(&mut flows, "client", Entry::HolderOf(address)).add_ingress(address, nodes[2]);
     }
+    if workload.is_lived_in {
+        add_gateway_and_bgp(&mut flows, nodes[2]);
+    }
     flows
+}
+
+/// Adds the clients that enter the cluster at `node`, or at the address of its Service.
+fn add_outside_clients(
+    flows: &mut Vec<Flow>,
+    topology: &Topology,
+    workload: &Workload,
+    [node, next, far]: [Host; 3],
+) {
+    let here = Entry::Node(node.name);
+    let mut outside = client(flows, topology.client_beside(&node).name, here);
+    let to = (node.address(), node_port(&far)).into();
+    outside.add("node port", Via::Service, to, &[far], &[REQUESTS, ECHO]);
+    if workload.ingress_ip.is_some() {
+        outside.add_ingress(node.address(), next);
+    }
+    if workload.is_lived_in {
+        let to = (node.address(), lived_in::node_address_port(&next)).into();
+        outside.add("node address", Via::Service, to, &[next], &[REQUESTS, ECHO]);
+    }
+
+    let address = load_balancer_ip(&node);
+    let mut public = client(flows, "client", Entry::HolderOf(address));
+    public.add(
+        "LoadBalancer",
+        Via::Service,
+        (address, 80).into(),
+        &[node],
+        &[REQUESTS, ECHO],
+    );
+}
+
+fn add_gateway_and_bgp(flows: &mut Vec<Flow>, backend: Host) {
+    let address = lived_in::GATEWAY_ADDRESS;
+    let mut public = client(flows, "client", Entry::HolderOf(address));
+    let to = (address, 80).into();
+    public.add("HTTPRoute", Via::Ingress, to, &[backend], &[REQUESTS, ECHO]);
+    let to = (address, lived_in::GATEWAY_TCP_PORT).into();
+    public.add("TCPRoute", Via::Service, to, &[backend], &[REQUESTS, ECHO]);
+
+    let mut router = client(flows, "client", Entry::Node(lived_in::BGP_NODE));
+    let to = (lived_in::ROUTED_ADDRESS, 80).into();
+    router.add("BGP address", Via::Service, to, &[backend], &[REQUESTS, ECHO]);
 }

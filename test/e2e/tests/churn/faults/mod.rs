@@ -10,6 +10,7 @@ pub(crate) mod fault;
 mod flows;
 mod holders;
 mod kernel;
+mod lived_in;
 mod network;
 mod path;
 pub(crate) mod release;
@@ -32,7 +33,12 @@ use self::trial::{Allowance, Trial};
 use crate::count;
 
 /// The faults of `test/run`, each once.
-const SHORT_RUN: [Kind; 3] = [Kind::Upgrade, Kind::Pause, Kind::KillEtcd];
+const SHORT_RUN: [Kind; 4] = [
+    Kind::Upgrade,
+    Kind::Pause,
+    Kind::KillEtcd,
+    Kind::RestartWithoutOperator,
+];
 /// Shorter than the default `--restart-grace-period`, and on both sides of the Lease's duration.
 const PLANNED_SECONDS: [u64; 5] = [0, 0, 0, 3, 10];
 /// On both sides of the timeouts of heartbeats, Leases, WireGuard's probes and leader election.
@@ -64,7 +70,7 @@ fn round(kinds: &[Kind], topology: &Topology, random: &mut Xoshiro256PlusPlus) -
     let mut faults = Vec::new();
     for &kind in kinds {
         let seconds = match kind {
-            Kind::Restart | Kind::Upgrade => &PLANNED_SECONDS[..],
+            Kind::Restart | Kind::Upgrade | Kind::RestartWithoutOperator => &PLANNED_SECONDS[..],
             // The agent ends these, not the test.
             Kind::KillWireGuard | Kind::DeleteObject => &[0],
             _ => &FAILURE_SECONDS,

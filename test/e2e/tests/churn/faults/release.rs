@@ -16,6 +16,10 @@ pub(crate) struct Release {
     pub(crate) has_join_tokens: bool,
     pub(crate) has_ingress: bool,
     pub(crate) has_wireguard: bool,
+    /// Whether it has the extensions and opt-in features of the lived-in cluster.
+    pub(crate) can_be_lived_in: bool,
+    /// Whether its keeper serves the ingress and WireGuard, and sends heartbeats, during a restart.
+    pub(crate) hands_over_everything: bool,
     hands_over_dns: bool,
 }
 
@@ -26,26 +30,38 @@ impl Release {
         has_join_tokens: true,
         has_ingress: true,
         has_wireguard: true,
+        can_be_lived_in: true,
+        hands_over_everything: true,
         hands_over_dns: true,
     };
 
-    const EARLIER: [Self; 3] = [
+    const EARLIER: [Self; 4] = [
         Self {
             commit: Some("b11d89b"),
             pool_namespace: "default",
             has_join_tokens: false,
             has_ingress: false,
             has_wireguard: false,
+            can_be_lived_in: false,
+            hands_over_everything: false,
             hands_over_dns: false,
         },
         Self {
             commit: Some("f3e1f0b"),
             has_join_tokens: false,
             has_wireguard: false,
+            can_be_lived_in: false,
+            hands_over_everything: false,
             ..Self::THIS
         },
         Self {
             commit: Some("4684365"),
+            can_be_lived_in: false,
+            hands_over_everything: false,
+            ..Self::THIS
+        },
+        Self {
+            commit: Some("f877dfa"),
             ..Self::THIS
         },
     ];
@@ -59,7 +75,7 @@ impl Release {
     /// What a process of this release cannot hand over when it stops.
     pub(crate) fn interrupts(&self, node: Name) -> BTreeSet<Part> {
         let mut parts = BTreeSet::new();
-        if self.commit.is_some() {
+        if !self.hands_over_everything {
             parts.extend([Part::Ingress(node), Part::TunnelledDatagrams(node)]);
         }
         if !self.hands_over_dns {

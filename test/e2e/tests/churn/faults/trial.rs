@@ -12,6 +12,7 @@ use serde_json::json;
 use tokio::runtime::Runtime;
 
 use super::api::Api;
+use super::client::CLUSTER_DNS;
 use super::cluster::{Cluster, wireguard_peers};
 use super::fault::Fault;
 use super::flows::{self, Transport};
@@ -21,7 +22,7 @@ use super::release::Release;
 use super::topology::{Host, Name, Topology};
 use super::traffic::{Failure, Traffic};
 use super::workload::{self, PODS, SERVICES, Workload};
-use super::{backend, client, kernel};
+use super::{backend, client, kernel, lived_in};
 
 const NODES: &str = "/api/v1/nodes";
 /// Generous: some repairs wait for a periodic check.
@@ -82,7 +83,8 @@ impl Trial {
         let addresses = nodes
             .iter()
             .map(workload::load_balancer_ip)
-            .chain(workload.ingress_ip);
+            .chain(workload.ingress_ip)
+            .chain(workload.is_lived_in.then_some(lived_in::GATEWAY_ADDRESS));
 
         let mut trial = Self {
             traffic: Traffic::start(flows::all(&topology, &workload), &workload.tls),
@@ -145,7 +147,9 @@ impl Trial {
             std::thread::sleep(fault.duration);
             self.traffic
                 .await_exchanges(|running| !running.is_exposed.load(SeqCst));
-            self.await_writes(|server| server != fault.target.name);
+            if !fault.kind.refuses_writes() {
+                self.await_writes(|server| server != fault.target.name);
+            }
         }
         fault.revert(&mut self.cluster, &injected);
         self.say("  reverted");
@@ -231,8 +235,9 @@ impl Trial {
 
         for node in self.cluster.topology.nodes() {
             self.poll(|trial| {
-                let name = name.clone();
-                let resolve = async move { client::resolve(Transport::Udp, &name, address).await };
+                let name = format!("{name}.default.svc.cluster.local");
+                let resolve =
+                    async move { client::resolve(Transport::Udp, CLUSTER_DNS, &name, address).await };
                 trial.traffic.check_from(node.name, resolve)
             });
         }

@@ -11,6 +11,7 @@ use svcnet_e2e::until;
 use super::api::Api;
 use super::backend::PORT;
 use super::cluster::Cluster;
+use super::lived_in;
 use super::release::Release;
 use super::topology::{Host, Name};
 
@@ -23,6 +24,8 @@ pub(crate) struct Workload {
     pub(crate) pod_ips: BTreeMap<Name, Ipv4Addr>,
     /// The ingress's LoadBalancer address, if the release has an ingress.
     pub(crate) ingress_ip: Option<Ipv4Addr>,
+    /// Whether the objects of [`lived_in`] exist.
+    pub(crate) is_lived_in: bool,
     /// Trusts the Ingress's certificate only, not the ingress's default one.
     pub(crate) tls: Arc<rustls::ClientConfig>,
 }
@@ -64,6 +67,11 @@ fn address_at(api: &Api, object: &str, pointer: &str) -> Ipv4Addr {
 impl Workload {
     pub(crate) fn create(cluster: &mut Cluster, api: &Api, release: &Release) -> Self {
         let nodes = cluster.topology.nodes();
+        let is_lived_in = cluster.lived_in.is_some();
+        if is_lived_in {
+            lived_in::install(cluster, api);
+        }
+
         for node in &nodes {
             cluster.spawn_pod(
                 &pod_name(node),
@@ -103,6 +111,7 @@ impl Workload {
                 .map(|node| (node.name, pod_ip(api, &pod_name(node))))
                 .collect(),
             ingress_ip,
+            is_lived_in,
             tls: Arc::new(tls),
         }
     }
