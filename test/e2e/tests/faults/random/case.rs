@@ -191,8 +191,12 @@ impl Case<'_> {
     }
 
     fn keep_only(&mut self, is_kept: impl Fn(&Fault) -> bool) {
-        let reverted = self.faults.extract_if(.., |fault| !is_kept(fault));
-        reverted.for_each(|fault| perform(self.world, &fault.revert));
+        let reverted: Vec<Fault> = self.faults.extract_if(.., |fault| !is_kept(fault)).collect();
+
+        // In reverse order: a later fault may refuse the writes of an earlier one.
+        for fault in reverted.iter().rev() {
+            perform(self.world, &fault.revert);
+        }
     }
 
     fn check_status(&mut self, grade: Grade) -> Option<bool> {

@@ -4,11 +4,12 @@ use nix::sys::signal::Signal;
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 use serde_json::{Value, json};
+use svcnet_e2e::lived_in::OPERATOR_PORT;
 
 use super::Random;
 use super::connection::{Connection, Source, Target};
 use super::fault::{Action, Fault, Impact};
-use super::world::{ADVERTISEMENT, NODES, Node, World};
+use super::world::{FIXTURE_POOL, NODES, Node, OWN_POOL, World, advertisement, aliases};
 
 /// An address on the LAN that no host has.
 const ABSENT_GATEWAY: &str = "172.30.0.99";
@@ -21,7 +22,7 @@ struct Draw<'a> {
     index: usize,
 }
 
-/// One to three faults.
+/// One to three faults, and sometimes an outage of the extensions.
 pub(super) fn compose(random: &mut Random, world: &World, connection: &Connection) -> Vec<Fault> {
     let count = random.random_range(1..=3);
     let mut faults: Vec<Fault> = Vec::new();
@@ -35,6 +36,11 @@ pub(super) fn compose(random: &mut Random, world: &World, connection: &Connectio
         }
         .fault();
         faults.extend(drawn.filter(|new| faults.iter().all(|fault| fault.subject != new.subject)));
+    }
+
+    // This comes last, because it refuses the writes of the other faults.
+    if random.random_bool(0.1) {
+        faults.push(Draw::operator_down());
     }
     faults
 }
@@ -51,8 +57,11 @@ impl Draw<'_> {
     fn fault(&mut self) -> Option<Fault> {
         let uses_service = self.connection.uses_service();
         let is_on_lan = self.connection.source == Source::Client
-            && matches!(self.connection.target, Target::LoadBalancer | Target::Ingress);
-        match self.random.random_range(0..24) {
+            && matches!(
+                self.connection.target,
+                Target::LoadBalancer | Target::Ingress | Target::Gateway
+            );
+        match self.random.random_range(0..26) {
             0..=2 => Some(self.route()),
             3..=5 => Some(self.rule()),
             6..=7 => Some(self.sysctl()),
@@ -61,10 +70,25 @@ impl Draw<'_> {
             12 => Some(self.iptables()),
             13..=15 => Some(self.policy()),
             16..=18 => uses_service.then(|| self.service()),
-            19 => (self.connection.target == Target::Ingress).then(|| self.ingress()),
-            20..=21 => is_on_lan.then(|| self.lan()),
-            22 => Some(self.harmless()),
+            19..=21 => self.feature(),
+            22..=23 => is_on_lan.then(|| self.lan()),
+            24 => Some(self.harmless()),
             _ => Some(self.stopped_agent()),
+        }
+    }
+
+    /// A mistake in an object that only this kind of target has.
+    fn feature(&mut self) -> Option<Fault> {
+        match self.connection.target {
+            Target::Ingress => Some(self.ingress()),
+            Target::Gateway => Some(self.route_object()),
+            Target::Alias => Some(self.dns_entry()),
+            Target::Routed => Some(Self::without_advertisement(
+                "BGPAdvertisement",
+                FIXTURE_POOL,
+                "lived-in-routed",
+            )),
+            _ => None,
         }
     }
 
@@ -302,7 +326,7 @@ impl Draw<'_> {
     }
 
     fn service(&mut self) -> Fault {
-        let service = self.connection.service.manifest();
+        let service = self.connection.service_manifest();
         let edit =
             |pointer, value, words, impact| Self::edit("service", &service, pointer, value, words, impact);
         match self.random.random_range(0..6) {
@@ -362,17 +386,59 @@ impl Draw<'_> {
         )
     }
 
-    fn lan(&mut self) -> Fault {
-        let unadvertised = Fault {
+    fn route_object(&mut self) -> Fault {
+        const BACKEND: &str = "/spec/rules/0/backendRefs/0";
+        let (pointer, value, word) = self.pick(&[
+            (format!("{BACKEND}/name"), json!("shpo"), "shpo"),
+            (format!("{BACKEND}/port"), json!(8099), "8099"),
+        ]);
+        let route = self.connection.service.route();
+        Self::edit("HTTPRoute", &route, &pointer, value, &[&[word]], Impact::Broken)
+    }
+
+    fn dns_entry(&self) -> Fault {
+        let service = self.connection.service;
+        let pointer = format!("/data/{}.override", service.name());
+        let entry = format!("rewrite name {} shpo.default.svc.cluster.local", service.alias());
+        Self::edit(
+            "DNS entry",
+            &aliases(),
+            &pointer,
+            json!(entry),
+            &[&["shpo"]],
+            Impact::Partial,
+        )
+    }
+
+    fn without_advertisement(kind: &str, name: &str, pool: &str) -> Fault {
+        Fault {
             class: "advertisement",
             subject: "advertisement".to_string(),
-            inject: vec![Action::Delete(
-                "l2advertisement lan -n metallb-system".to_string(),
-            )],
-            revert: vec![Action::Apply(ADVERTISEMENT.to_string())],
-            names: names(&[&["L2Advertisement"]]),
+            inject: vec![Action::Delete(format!("{kind} {name} -n metallb-system"))],
+            revert: vec![Action::Apply(advertisement(kind, name, pool).to_string())],
+            names: names(&[&[kind]]),
             impact: Impact::Broken,
+        }
+    }
+
+    /// The webhooks on all kinds and the aggregated API are down. That breaks no connection.
+    fn operator_down() -> Fault {
+        let rule = format!("tcp dport {OPERATOR_PORT} reject with tcp reset");
+        let scripts = [
+            format!(
+                "nft 'table ip operator {{ chain c {{ type filter hook output priority 0; {rule}; }}; }}'"
+            ),
+            "nft delete table ip operator".to_string(),
+        ];
+        Self::on_host("operator", NODES[0], "", scripts, &[])
+    }
+
+    fn lan(&mut self) -> Fault {
+        let pool = match self.connection.target {
+            Target::Ingress => FIXTURE_POOL,
+            _ => OWN_POOL,
         };
+        let unadvertised = Self::without_advertisement("L2Advertisement", pool, pool);
         if self.random.random_bool(0.3) {
             return unadvertised;
         }

@@ -10,12 +10,13 @@ use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
+use serde_json::Value;
 use svcnet_netlink::netns::NetNs;
 
 use super::Random;
-use super::world::{CLIENT, HOST_PORT, NODES, Node, Service, World};
+use super::world::{CLIENT, GATEWAY_ADDRESS, HOST_PORT, NODES, Node, Service, World};
 
-/// Connections to a Service with three endpoints. They miss a broken one with a probability of 0.03 %.
+/// Connections over three equally likely paths. They miss a broken one with a probability of 0.03 %.
 const ATTEMPTS_FOR_ALL_ENDPOINTS: usize = 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,10 +31,17 @@ pub(super) enum Target {
     PodAddress,
     ClusterIp,
     Name,
+    /// A name from an entry in `coredns-custom`.
+    Alias,
     NodePort(Node),
+    /// A LoadBalancer Service on the addresses of the nodes.
+    NodeAddress(Node),
     LoadBalancer,
+    /// An address that all nodes advertise to the client with BGP.
+    Routed,
     HostPort,
     Ingress,
+    Gateway,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -59,14 +67,18 @@ impl Connection {
 
         let mut targets = vec![
             Target::NodePort(entry),
+            Target::NodeAddress(entry),
             Target::LoadBalancer,
             Target::HostPort,
             Target::Ingress,
+            Target::Gateway,
         ];
         match source {
-            Source::Pod(_) => targets.extend([Target::PodAddress, Target::ClusterIp, Target::Name]),
+            Source::Pod(_) => {
+                targets.extend([Target::PodAddress, Target::ClusterIp, Target::Name, Target::Alias])
+            }
             Source::Node(_) => targets.extend([Target::PodAddress, Target::ClusterIp]),
-            Source::Client => targets.push(Target::LoadBalancer),
+            Source::Client => targets.extend([Target::LoadBalancer, Target::Routed, Target::Routed]),
         }
         Self {
             source,
@@ -80,13 +92,49 @@ impl Connection {
         !matches!(self.target, Target::PodAddress | Target::HostPort)
     }
 
+    /// The Service that the connection uses.
+    pub(super) fn service_manifest(&self) -> Value {
+        match self.target {
+            Target::NodeAddress(_) => self.service.node_address_manifest(),
+            Target::Routed => self.service.routed_manifest(),
+            _ => self.service.manifest(),
+        }
+    }
+
+    fn host(&self) -> String {
+        match self.target {
+            Target::Gateway => self.service.gateway_host(),
+            _ => self.service.host(),
+        }
+    }
+
+    /// The name that the client resolves first.
+    fn dns_name(&self) -> Option<String> {
+        match self.target {
+            Target::Name => Some(format!("{}.default.svc.cluster.local.", self.service.name())),
+            Target::Alias => Some(format!("{}.", self.service.alias())),
+            _ => None,
+        }
+    }
+
+    /// Whether successive connections can take different paths.
+    fn has_several_paths(&self) -> bool {
+        let has_several_endpoints = self.uses_service() && self.service.0.is_none();
+        match self.target {
+            Target::Routed => true,
+            // From inside the cluster, the address routes to the ingress of any node.
+            Target::Ingress | Target::Gateway if self.source != Source::Client => true,
+            _ => has_several_endpoints,
+        }
+    }
+
     /// The nodes that are known to be on its path.
     pub(super) fn nodes(&self) -> Vec<Node> {
         let mut nodes = vec![self.backend];
         if let Source::Pod(node) | Source::Node(node) = self.source {
             nodes.push(node);
         }
-        if let Target::NodePort(node) = self.target {
+        if let Target::NodePort(node) | Target::NodeAddress(node) = self.target {
             nodes.push(node);
         }
         nodes
@@ -119,9 +167,12 @@ impl Connection {
     pub(super) fn address(&self, world: &World) -> SocketAddr {
         SocketAddr::from(match self.target {
             Target::PodAddress => (world.pod_ips[&self.backend.pod()], 80),
-            Target::ClusterIp | Target::Name => (self.service.cluster_ip(), 80),
+            Target::ClusterIp | Target::Name | Target::Alias => (self.service.cluster_ip(), 80),
             Target::NodePort(node) => (node.address(), self.service.node_port()),
             Target::LoadBalancer => (self.service.external_ip(), 80),
+            Target::NodeAddress(node) => (node.address(), self.service.node_address_port()),
+            Target::Routed => (self.service.routed_ip(), 80),
+            Target::Gateway => (GATEWAY_ADDRESS, 80),
             Target::HostPort => (self.backend.address(), HOST_PORT),
             Target::Ingress => (world.ingress_ip, 80),
         })
@@ -131,7 +182,8 @@ impl Connection {
     pub(super) fn question(&self, world: &World) -> [String; 2] {
         let target = match self.target {
             Target::Name => format!("{}:80", self.service.name()),
-            Target::Ingress => format!("http://{}/", self.service.host()),
+            Target::Alias => format!("{}:80", self.service.alias()),
+            Target::Ingress | Target::Gateway => format!("http://{}/", self.host()),
             _ => self.address(world).to_string(),
         };
         [self.member(), target]
@@ -143,17 +195,18 @@ impl Connection {
         if self.source == Source::Client {
             crate::shell(&world.lab, "client", "ip neighbour flush dev eth0");
         }
-        // From inside the cluster, the ingress's address leads to the ingress of any node.
-        let has_choice = (self.uses_service() && self.service.0.is_none())
-            || (self.target == Target::Ingress && self.source != Source::Client);
-        let attempts = if has_choice { ATTEMPTS_FOR_ALL_ENDPOINTS } else { 1 };
+        let attempts = if self.has_several_paths() {
+            ATTEMPTS_FOR_ALL_ENDPOINTS
+        } else {
+            1
+        };
 
         let netns = NetNs::open(&world.lab.namespace(&self.member())).unwrap();
         let result = netns.run(|| {
-            if self.target == Target::Name {
-                resolve(&self.service.name(), timeout).context("DNS")?;
+            if let Some(name) = self.dns_name() {
+                resolve(&name, timeout).context("DNS")?;
             }
-            (0..attempts).try_for_each(|_| request(self.address(world), &self.service.host(), timeout))
+            (0..attempts).try_for_each(|_| request(self.address(world), &self.host(), timeout))
         });
         result.unwrap().map_err(|error| format!("{error:#}"))
     }
@@ -170,8 +223,8 @@ impl fmt::Display for Connection {
     }
 }
 
-fn resolve(service: &str, timeout: Duration) -> anyhow::Result<()> {
-    let name = Name::from_ascii(format!("{service}.default.svc.cluster.local."))?;
+fn resolve(name: &str, timeout: Duration) -> anyhow::Result<()> {
+    let name = Name::from_ascii(name)?;
     let mut query = Message::query();
     query.add_query(Query::query(name, RecordType::A));
 

@@ -17,6 +17,9 @@ type Random = rand::rngs::Xoshiro256PlusPlus;
 
 /// The share of failed connections whose true cause `why` must report.
 const TRUE_CAUSES_PERCENT: usize = 95;
+/// The share of cases whose verdict may be wrong at first, and right when the comparison is repeated. A slow
+/// machine causes a few of these, but so does a race in `why`.
+const REPEATED_PERCENT_MAX: usize = 1;
 
 fn number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| {
@@ -68,7 +71,13 @@ fn diagnoses_agree_with_real_connections() {
     let failures = named + count(Grade::FailsWithOtherCause) + count(Grade::FailsUnverified);
     assert_eq!(count(Grade::WrongVerdict), 0, "wrong verdicts of why");
     assert_eq!(wrong, 0, "wrong exit statuses of status");
-    // A short run may have one miss.
+    // A short run may have one repetition, and one miss.
+    let repeated_max = (outcomes.len() * REPEATED_PERCENT_MAX / 100).max(1);
+    assert!(
+        repeated <= repeated_max,
+        "{repeated} verdicts were wrong at first"
+    );
+
     let misses_max = (failures * (100 - TRUE_CAUSES_PERCENT) / 100).max(1);
     assert!(
         failures - named <= misses_max,

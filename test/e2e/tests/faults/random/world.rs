@@ -1,9 +1,10 @@
-//! The healthy lab that each case starts from.
+//! The healthy, lived-in lab that each case starts from.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use serde_json::{Value, json};
+use svcnet_e2e::lived_in::Variant;
 use svcnet_e2e::{Lab, Ran, binary, until};
 
 /// A node, by its number.
@@ -13,7 +14,11 @@ pub(super) struct Node(pub(super) u8);
 pub(super) const NODES: [Node; 3] = [Node(1), Node(2), Node(3)];
 pub(super) const CLIENT: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 100);
 pub(super) const HOST_PORT: u16 = 8081;
-pub(super) const ADVERTISEMENT: &str = "{apiVersion: metallb.io/v1beta1, kind: L2Advertisement, metadata: {name: lan, namespace: metallb-system}}";
+pub(super) const GATEWAY_ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 239);
+/// The pool of the Services and of the Gateway, and its advertisement.
+pub(super) const OWN_POOL: &str = "lan";
+/// The fixture's pool, which has the address of the ingress, and its advertisements.
+pub(super) const FIXTURE_POOL: &str = "lived-in";
 const POOL: &str = "{apiVersion: metallb.io/v1beta1, kind: IPAddressPool, metadata: {name: lan, namespace: metallb-system}, \
                     spec: {addresses: [172.30.0.230-172.30.0.250]}}";
 
@@ -36,7 +41,7 @@ impl Node {
     }
 }
 
-/// A LoadBalancer Service with an Ingress, for the pod of one node or of all nodes.
+/// A LoadBalancer Service and its other frontends, for the pod of one node or of all nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Service(pub(super) Option<Node>);
 
@@ -53,6 +58,24 @@ impl Service {
         format!("{}.test", self.name())
     }
 
+    pub(super) fn gateway_host(self) -> String {
+        format!("{}.gateway.test", self.name())
+    }
+
+    /// A name that an entry in `coredns-custom` rewrites to the Service's.
+    pub(super) fn alias(self) -> String {
+        format!("{}.alias.test", self.name())
+    }
+
+    /// In the fixture's pool for BGP.
+    pub(super) fn routed_ip(self) -> Ipv4Addr {
+        Ipv4Addr::new(10, 46, 0, self.number())
+    }
+
+    pub(super) fn node_address_port(self) -> u16 {
+        8100 + u16::from(self.number())
+    }
+
     pub(super) fn cluster_ip(self) -> Ipv4Addr {
         Ipv4Addr::new(10, 96, 0, 100 + self.number())
     }
@@ -65,14 +88,57 @@ impl Service {
         30010 + u16::from(self.number())
     }
 
+    fn all() -> impl Iterator<Item = Self> {
+        NODES.map(Some).into_iter().chain([None]).map(Self)
+    }
+
+    fn selector(self) -> Value {
+        match self.0 {
+            Some(node) => json!({"pod": node.pod()}),
+            None => json!({"app": "web"}),
+        }
+    }
+
+    /// A second Service for the same pods, whose address the nodes advertise with BGP.
+    pub(super) fn routed_manifest(self) -> Value {
+        let mut manifest = self.sibling("routed", 80);
+        manifest["spec"]["loadBalancerIP"] = json!(self.routed_ip());
+        manifest
+    }
+
+    /// A second Service for the same pods, on the addresses of the nodes.
+    pub(super) fn node_address_manifest(self) -> Value {
+        let mut manifest = self.sibling("door", self.node_address_port());
+        manifest["spec"]["loadBalancerClass"] = json!("svcnet.io/node");
+        manifest
+    }
+
+    fn sibling(self, prefix: &str, port: u16) -> Value {
+        json!({
+            "apiVersion": "v1", "kind": "Service", "metadata": {"name": format!("{prefix}{}", self.number())},
+            "spec": {
+                "type": "LoadBalancer", "selector": self.selector(), "allocateLoadBalancerNodePorts": false,
+                "externalTrafficPolicy": "Cluster", "internalTrafficPolicy": "Cluster",
+                "ports": [{"port": port, "targetPort": 80}],
+            },
+        })
+    }
+
+    pub(super) fn route(self) -> Value {
+        json!({
+            "apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute", "metadata": {"name": self.name()},
+            "spec": {
+                "parentRefs": [{"name": "shops"}], "hostnames": [self.gateway_host()],
+                "rules": [{"backendRefs": [{"name": self.name(), "port": 80}]}],
+            },
+        })
+    }
+
     pub(super) fn manifest(self) -> Value {
-        let selector = self
-            .0
-            .map_or(json!({"app": "web"}), |node| json!({"pod": node.pod()}));
         json!({
             "apiVersion": "v1", "kind": "Service", "metadata": {"name": self.name()},
             "spec": {
-                "type": "LoadBalancer", "selector": selector, "clusterIP": self.cluster_ip(), "loadBalancerIP": self.external_ip(),
+                "type": "LoadBalancer", "selector": self.selector(), "clusterIP": self.cluster_ip(), "loadBalancerIP": self.external_ip(),
                 "externalTrafficPolicy": "Cluster", "internalTrafficPolicy": "Cluster",
                 "ports": [{"port": 80, "targetPort": 80, "nodePort": self.node_port()}],
             },
@@ -100,11 +166,23 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn start() -> Self {
-        let lab = Lab::up(&[]);
-        let services = NODES.map(Some).into_iter().chain([None]).map(Service);
-        let mut objects = vec![POOL.to_string(), ADVERTISEMENT.to_string()];
-        objects.extend(services.clone().map(|service| service.manifest().to_string()));
-        objects.extend(services.map(|service| service.ingress().to_string()));
+        let lab = Lab::lived_in(Variant::Ingress, &[]);
+        let mut objects = vec![
+            POOL.to_string(),
+            advertisement("L2Advertisement", OWN_POOL, OWN_POOL).to_string(),
+            gateway().to_string(),
+            aliases().to_string(),
+        ];
+        for service in Service::all() {
+            let manifests = [
+                service.manifest(),
+                service.routed_manifest(),
+                service.node_address_manifest(),
+                service.ingress(),
+                service.route(),
+            ];
+            objects.extend(manifests.iter().map(Value::to_string));
+        }
         for node in NODES {
             let own = format!("--label=pod={}", node.pod());
             lab.pod_with(
@@ -129,7 +207,7 @@ impl World {
                 .value("ingress/shop1", "{.status.loadBalancer.ingress[0].ip}")?
                 .parse()
                 .ok()?;
-            (address.octets()[3] >= 230).then_some(address)
+            (address.octets()[3] >= 160).then_some(address)
         });
         Self {
             lab,
@@ -147,6 +225,39 @@ impl World {
         let json = serde_json::from_str(&ran.out).unwrap_or_else(|_| panic!("{arguments:?}: {ran:?}"));
         (ran, json)
     }
+}
+
+pub(super) fn advertisement(kind: &str, name: &str, pool: &str) -> Value {
+    json!({
+        "apiVersion": "metallb.io/v1beta1", "kind": kind,
+        "metadata": {"name": name, "namespace": "metallb-system"}, "spec": {"ipAddressPools": [pool]},
+    })
+}
+
+fn gateway() -> Value {
+    json!({
+        "apiVersion": "gateway.networking.k8s.io/v1", "kind": "Gateway", "metadata": {"name": "shops"},
+        "spec": {
+            "gatewayClassName": "svcnet", "addresses": [{"value": GATEWAY_ADDRESS}],
+            "listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}],
+        },
+    })
+}
+
+/// One key for each Service's alias. Applying it keeps the fixture's entries.
+pub(super) fn aliases() -> Value {
+    let mut map = json!({
+        "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "coredns-custom", "namespace": "kube-system"},
+    });
+    for service in Service::all() {
+        let name = service.name();
+        let entry = format!(
+            "rewrite name {} {name}.default.svc.cluster.local",
+            service.alias()
+        );
+        map["data"][format!("{name}.override")] = json!(entry);
+    }
+    map
 }
 
 fn host_port_pod(node: Node) -> Value {
