@@ -11,7 +11,7 @@ SAME_BUILD = {
     "RUSTC_WORKSPACE_WRAPPER": "clippy-driver",
     "CLIPPY_ARGS": "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__",
 }
-RELEASES = ("b11d89b", "f3e1f0b", "4684365")
+RELEASES = ("b11d89b", "f3e1f0b", "4684365", "f877dfa")
 DIFFERENTIAL_MINUTES = os.environ.get("SVCNET_DIFFERENTIAL_MINUTES", "30")
 SYSTEMD_STEPS = os.environ.get("SVCNET_SYSTEMD_STEPS", "")
 
@@ -67,6 +67,7 @@ SUITES = (
     # The longest first, so that the others run beside them.
     soak("extremes", 12 * 60, "SVCNET_EXTREMES"),
     soak("ingress", 100, "SVCNET_INGRESS_MINUTES"),
+    soak("claims", 100, "SVCNET_CLAIM_"),
     soak("endpoints", 100, "SVCNET_CHURN_ENDPOINTS"),
     soak("agent-kills", 100, "SVCNET_CHURN_KILLS"),
     soak("server-kills", 100, "SVCNET_STORE_KILLS"),
