@@ -282,7 +282,7 @@ pub(crate) fn render_list(
     Ok(json(200, &value, query))
 }
 
-fn remove_type(item: &mut Value) {
+pub(super) fn remove_type(item: &mut Value) {
     if let Some(fields) = item.as_object_mut() {
         fields.remove("apiVersion");
         fields.remove("kind");

@@ -252,6 +252,7 @@ impl Subject {
             Form::Metadata => items
                 .iter_mut()
                 .for_each(|(item, _)| *item = table::metadata_only(item)),
+            Form::Plain if is_list => items.iter_mut().for_each(|(item, _)| read::remove_type(item)),
             Form::Plain => {}
         }
         let mut items = items.into_iter().map(|(item, _)| item);

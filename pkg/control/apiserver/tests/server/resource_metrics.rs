@@ -61,6 +61,7 @@ async fn cluster() -> (Running, FakeKubelet) {
 
 fn names(list: &Value) -> Vec<&str> {
     let items = list["items"].as_array().unwrap().iter();
+    assert_eq!(list["items"][0].get("kind"), None);
     items
         .map(|item| item["metadata"]["name"].as_str().unwrap())
         .collect()
