@@ -99,3 +99,34 @@ fn definitions_of_an_earlier_release_get_their_schemas() {
         assert_eq!(read()["metadata"]["uid"], current["metadata"]["uid"]);
     });
 }
+
+#[test]
+fn an_invalid_stored_object_can_lose_its_last_finalizer() {
+    let dir = tempfile::tempdir().unwrap();
+    let bench = Bench::new(dir.path());
+    let registry = &bench.server.registry;
+
+    bench.runtime.block_on(async {
+        for (kind, holder, subresource) in [("Node", "metadata", ""), ("Namespace", "spec", "finalize")] {
+            let metadata = json!({
+                "name": "a", "labels": {"not a key": ""}, "deletionTimestamp": "2020-01-01T00:00:00Z",
+            });
+            let mut invalid = json!({"apiVersion": "v1", "kind": kind, "metadata": metadata});
+            invalid[holder]["finalizers"] = json!(["example.com/hold"]);
+            store(registry, &invalid).await;
+
+            let kind = by_kind("v1", kind).unwrap();
+            let request = WriteRequest {
+                subresource: subresource.to_string(),
+                ..WriteRequest::internal("update", kind, "", "a")
+            };
+            let released = registry.modify(request, |stored| {
+                let mut new = stored.clone();
+                new[holder]["finalizers"] = json!([]);
+                Ok(new)
+            });
+            assert_eq!(released.await.map(drop), Ok(()));
+            assert!(registry.get(kind, "", "a").is_none());
+        }
+    });
+}

@@ -278,13 +278,19 @@ impl Registry {
         let wanted = change(&stored.object)?;
         let new = prepare(request, &stored, wanted)?;
         let is_last = delete::is_done(&new, request.kind) && !request.dry_run;
+        let only_releases = is_last && changes_only_finalizers(request.kind, &stored.object, &new);
         let mut new = self.mutate(request, &attempt, Some(&stored), true, new).await?;
         if !is_last || !delete::is_done(&new, request.kind) {
             return self.finish(request, attempt, Some(stored), new).await;
         }
 
-        // The update removes the last finalizer.
-        self.check_final(request, &mut attempt, &stored, &mut new).await?;
+        // The update removes the last finalizer. An earlier release may have stored an object that is invalid
+        // now, and the controllers that release it cannot correct it.
+        if only_releases && attempt.custom.is_none() {
+            self.review(request, &attempt, Some(&stored.object), &new).await?;
+        } else {
+            self.check_final(request, &mut attempt, &stored, &mut new).await?;
+        }
         let mut done = self.remove(request, attempt, stored).await?;
 
         // As in Kubernetes, the client gets the updated object, and watchers get the stored one.
@@ -521,6 +527,22 @@ impl Registry {
         };
         Stop::Refused(refused)
     }
+}
+
+fn changes_only_finalizers(kind: &Kind, old: &Value, new: &Value) -> bool {
+    without_finalizers(kind, old.clone()) == without_finalizers(kind, new.clone())
+}
+
+fn without_finalizers(kind: &Kind, mut object: Value) -> Value {
+    let metadata = object::metadata(&mut object);
+    metadata.remove("finalizers");
+    // Clients may omit these in an update.
+    metadata.remove("managedFields");
+
+    if kind.finalize {
+        object["spec"]["finalizers"] = Value::Null;
+    }
+    object
 }
 
 /// Whether the storage layer of kube-apiserver, which follows all admission and which a dry run skips, would
