@@ -489,8 +489,10 @@ impl Call {
             let done = match registry.modify(request.clone(), merge).await {
                 Err(error) if request.subresource.is_empty() && is_missing(&request, &error) => {
                     self.authorize_create()?;
-                    let new = merge(&managed::empty(kind))?;
+                    let mut new = merge(&managed::empty(kind))?;
                     no_uid(&request, &new)?;
+                    // In Kubernetes this is an update, whose storage layer ignores it for a missing object.
+                    object::metadata(&mut new).remove("resourceVersion");
                     registry.create(request.clone(), new).await
                 }
                 done => done,

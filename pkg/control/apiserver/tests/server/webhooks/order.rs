@@ -1,5 +1,6 @@
 //! The order of validation, admission and storage.
 
+use http::Method;
 use serde_json::json;
 
 use super::{CONFIG_MAPS, config_map, deny_by_policy, message, rules, with};
@@ -70,4 +71,18 @@ async fn a_resource_version_in_a_new_object_is_refused_last() {
             "{status}"
         );
     }
+}
+
+#[tokio::test]
+async fn an_apply_creates_an_object_that_has_a_resource_version() {
+    let server = Running::start().await;
+    let admin = Actor::user(&server, "admin").in_group("system:masters");
+    let metadata = json!({"name": "a", "resourceVersion": "7"});
+    let exported = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata});
+
+    let path = format!("{CONFIG_MAPS}/a?fieldManager=test");
+    let (code, created) = admin
+        .send(Method::PATCH, &path, "application/apply-patch+yaml", &exported)
+        .await;
+    assert_eq!(code, 201, "{created}");
 }
