@@ -43,6 +43,8 @@ pub(crate) struct Process {
     /// The handlers of the operations port under `/inspect/`.
     pub(crate) routes: Routes,
     pub(crate) findings: FindingsGauge,
+    /// The TCP listeners that are opened before the roles of the node start, for the arbiter of ports.
+    pub(crate) listeners: Vec<(&'static str, SocketAddr)>,
     /// The health component that becomes ready once the roles have started. Until then, it reports what the
     /// process is waiting for.
     pub(crate) start: Component,
@@ -146,6 +148,7 @@ impl Process {
             health,
             routes: Routes::default(),
             findings: FindingsGauge::default(),
+            listeners: Vec::new(),
             shutdown: CancellationToken::new(),
             stopping: CancellationToken::new(),
             start_again: CancellationToken::new(),
@@ -213,10 +216,12 @@ impl Process {
                     tokio::time::sleep(OPS_RETRY).await;
                 }
                 bound => {
-                    break bound?.with_routes(self.routes.for_root().merge(self.findings.router(address)));
+                    let routes = self.routes.for_root().merge(self.findings.router(address));
+                    break bound?.with_routes(routes.merge(svcnet_proxy::mode_router(self.health.clone())));
                 }
             }
         };
+        self.listeners.push(("metrics", address));
         let (health, metrics, shutdown) = (self.health.clone(), self.metrics.clone(), self.shutdown.clone());
         svcnet_runtime::task::spawn(server.run(health, metrics, shutdown));
         Ok(())

@@ -34,7 +34,7 @@ const CERTIFICATE_LIFETIME: std::ops::RangeInclusive<Duration> =
 pub(crate) struct ApiFlags {
     /// Port of the API server
     #[arg(long, value_name = "PORT", default_value_t = API_PORT)]
-    secure_port: u16,
+    pub(super) secure_port: u16,
     /// Listen addresses of the API server, comma-separated [default: 0.0.0.0, or :: if it advertises an IPv6
     /// address]
     #[arg(long, value_name = "ADDRESSES", default_value = "", hide_default_value = true, value_parser = list::<IpAddr>)]

@@ -32,6 +32,7 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
     ]),
     ("Administer", &[
         ("config", "Write or validate the configuration file"),
+        ("ports", "List the ports of this node, or release a reserved one"),
         ("store", "Back up, restore and check a server's data"),
         ("vpn", "Connect laptops and phones to the cluster with WireGuard"),
         ("manifest", "Print a manifest that installs svcnet in another Kubernetes"),

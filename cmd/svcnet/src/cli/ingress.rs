@@ -19,6 +19,7 @@ use svcnet_ingress::responses::RESPONSES;
 use svcnet_ingress::wire::Entry;
 use svcnet_ingress::{IngressRole, Publisher};
 use svcnet_policy::userspace::Evaluator;
+use svcnet_ports::{Arbiter, Role};
 use svcnet_runtime::{Context, connect, ops};
 use svcnet_sort::CompactSort as _;
 use svcnet_why::gather::ask;
@@ -26,7 +27,7 @@ use svcnet_why::gather::ask;
 use super::ingress_flags::IngressFlags;
 use super::local_agent::{InspectFlags, Output};
 use super::single_role::SingleRole;
-use super::{block_on, exit_code, input};
+use super::{block_on, exit_code, input, ports};
 use crate::flags::{Cluster, address_and_port};
 use crate::process::Process;
 use crate::settings::{GivenSettings, Problems};
@@ -42,6 +43,7 @@ pub(super) fn start(
     flags: &IngressFlags,
     (node_ips, kubeconfig): (Option<NodeIps>, &Path),
     policy: Option<Evaluator>,
+    arbiter: Arbiter,
 ) -> anyhow::Result<()> {
     let cores = || std::thread::available_parallelism().map_or(1, usize::from);
     let config = svcnet_ingress::Config {
@@ -58,7 +60,7 @@ pub(super) fn start(
         shutdown: process.stopping.clone(),
     };
     let restart = svcnet_ingress::Restart::new(process.handover(Part::Ingress), kubeconfig.into());
-    let role = IngressRole::restartable(config, ctx, restart)?;
+    let role = IngressRole::with_arbiter(config, ctx, restart, arbiter)?;
     let responses = role.responses();
     process
         .routes
@@ -149,6 +151,8 @@ pub(crate) fn run(args: &IngressArgs, given: &GivenSettings) -> anyhow::Result<E
             "ingress-status",
             Publisher::new(ctx, false, args.ingress.publish_service.clone()).run(),
         );
+        let config = svcnet_ports::Config::new(Role::IngressProcess, &[Role::Ingress]);
+        let arbiter = ports::start_arbiter(process, ctx, &args.cluster, config);
         start(
             process,
             ctx,
@@ -156,6 +160,7 @@ pub(crate) fn run(args: &IngressArgs, given: &GivenSettings) -> anyhow::Result<E
             &args.ingress,
             (args.single_role.node.node_ip, &args.single_role.kubeconfig()),
             None,
+            arbiter,
         )
     })?;
     Ok(ExitCode::SUCCESS)

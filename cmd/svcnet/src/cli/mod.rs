@@ -24,6 +24,7 @@ mod lan;
 mod local_agent;
 mod overlay;
 mod policy;
+mod ports;
 mod proxy;
 mod proxy_inspect;
 mod server;
@@ -105,6 +106,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Store(store::Command),
     Policy(policy::Args),
+    Ports(ports::Args),
     Cleanup(Box<cleanup::Args>),
     /// Write or validate the configuration file
     #[command(subcommand)]
@@ -149,6 +151,7 @@ impl Command {
             Self::Vpn(command) => vpn::run(command),
             Self::Store(command) => store::run(command),
             Self::Policy(args) => return policy::run(&args),
+            Self::Ports(args) => ports::run(&args, given),
             Self::Cleanup(args) => cleanup::run(&args, given),
             Self::Config(command) => config::run(&command),
             Self::Wait(args) => return Ok(wait::run(&args)),
@@ -172,6 +175,7 @@ impl Command {
             | Self::Vpn(_)
             | Self::Store(_)
             | Self::Policy(_)
+            | Self::Ports(_)
             | Self::Config(_)
             | Self::Completion(_)
             | Self::Version(_) => true,

@@ -7,15 +7,16 @@ use std::sync::Arc;
 use clap::Args;
 use ipnet::IpNet;
 use svcnet_handover::Part;
-use svcnet_node::RolesNote;
+use svcnet_node::{LoadBalancerPorts, RolesNote};
 use svcnet_policy::userspace::Evaluator;
+use svcnet_ports::{Arbiter, Claim, Role};
 use svcnet_proxy::inspect::Inspector;
 use svcnet_proxy::{Config, Mode, NodePortAddresses, Proxy, Scheduler, Sysctls};
 use svcnet_runtime::Context;
 
-use super::agent_routes;
 use super::proxy_inspect::Inspect;
 use super::single_role::SingleRole;
+use super::{agent_routes, ports};
 use crate::flags::{Cluster, List, address_and_port, list_of, network};
 use crate::process::Process;
 use crate::settings::{GivenSettings, Problems};
@@ -60,6 +61,12 @@ fn optional_address(text: &str) -> Result<Option<SocketAddr>, String> {
 }
 
 impl ProxyFlags {
+    /// The claim of the port for health checks.
+    pub(super) fn listener(&self) -> Option<Claim> {
+        self.healthz_bind_address
+            .map(|address| ports::listener("health check", address))
+    }
+
     /// Returns the proxy's configuration. `node_local` lists Service addresses that this node serves itself,
     /// which the proxy ignores.
     pub(super) fn config(&self, cluster: &Cluster, node_local: Vec<IpAddr>) -> Config {
@@ -83,8 +90,11 @@ pub(super) fn start(
     ctx: &Context,
     config: Config,
     policy: Option<Evaluator>,
+    arbiter: Arbiter,
 ) -> Inspector {
-    let mut proxy = Proxy::new(config, ctx).with_handover(process.handover(Part::Relays));
+    let mut proxy = Proxy::new(config, ctx)
+        .with_arbiter(arbiter)
+        .with_handover(process.handover(Part::Relays));
     if let Some(evaluator) = policy {
         proxy = proxy.with_policy(Arc::new(evaluator));
     }
@@ -133,7 +143,19 @@ pub(crate) fn run(args: &ProxyArgs, given: &GivenSettings) -> anyhow::Result<Exi
     let mut problems = Problems::new(given);
     args.cluster.check(&mut problems);
     args.single_role.run(OPS_PORT, problems, |process, ctx| {
-        let proxy = start(process, ctx, args.proxy.config(&args.cluster, Vec::new()), None);
+        let mut config = svcnet_ports::Config::new(Role::ProxyProcess, &[Role::Services]);
+        config.listeners.extend(args.proxy.listener());
+        let arbiter = ports::start_arbiter(process, ctx, &args.cluster, config);
+        let node_ports = LoadBalancerPorts::new(ctx, false).without_load_balancers();
+        process.spawn("node-ports", node_ports.with_arbiter(arbiter.clone()).run());
+
+        let proxy = start(
+            process,
+            ctx,
+            args.proxy.config(&args.cluster, Vec::new()),
+            None,
+            arbiter,
+        );
         agent_routes::serve(
             process,
             ctx,

@@ -1,6 +1,6 @@
 //! `svcnet server`: API server, controllers and an agent in one process.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
 use svcnet_api_address::ApiAddress;
@@ -163,6 +163,9 @@ async fn start(
         let ctx = process
             .context(&agent_config, &name, dirs, Some(dirs.cache()))
             .await?;
+        process
+            .listeners
+            .push(("API server", (Ipv4Addr::UNSPECIFIED, args.api.secure_port).into()));
         agent.wait_for_other_host(process, &ctx).await;
         agent.start(process, &ctx)?;
     }

@@ -69,7 +69,7 @@ pub(crate) fn execute(operation: &Operation, rtnl: &mut Rtnl) -> anyhow::Result<
 
 /// Removes only names that svcnet uses: a mistyped `--data-dir /var/lib` must not destroy other data.
 pub(crate) fn remove_state(path: &Path) -> anyhow::Result<()> {
-    const OURS: [&str; 13] = [
+    const OURS: [&str; 14] = [
         host_record::FILE,
         "store",
         "store.restoring",
@@ -82,6 +82,7 @@ pub(crate) fn remove_state(path: &Path) -> anyhow::Result<()> {
         "controller",
         "cache",
         "cni",
+        svcnet_ports::DIRECTORY,
         "wireguard",
     ];
     // Include the backups that `svcnet store restore` and `new-ca` made.

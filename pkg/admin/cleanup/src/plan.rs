@@ -287,6 +287,7 @@ fn file_removals(scope: &CleanupScope, records: &[Sysctls]) -> Vec<Operation> {
     let ingress = record.run_dirs.iter().flat_map(|dir| ingress_files(dir));
     let left: Vec<PathBuf> = sockets
         .chain(holdings)
+        .chain(record.run_dirs.iter().map(|dir| svcnet_ports::fallback_file(dir)))
         .filter(|file| file.exists())
         .chain(ingress)
         .collect();

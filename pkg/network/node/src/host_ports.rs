@@ -1,9 +1,10 @@
-//! Ports that other programs on this host listen on. A node port with the same number would take over their
-//! traffic. The Node lists them in an annotation, so that the node port allocator avoids them.
+//! Ports that other programs or objects use on this host. A node port with the same number would have to wait
+//! for them. The Node lists them in an annotation, so that the node port allocator avoids them.
 
 use std::collections::BTreeSet;
 
 use svcnet_netlink::listeners::{self, Listener, Protocol};
+use svcnet_ports::{Holder, Ledger};
 
 /// Lower ports belong to the system's services and are never node ports.
 const PORT_MIN: u16 = 1024;
@@ -14,13 +15,34 @@ const EPHEMERAL: &str = "/proc/sys/net/ipv4/ip_local_port_range";
 const PORTS_MAX: usize = 1000;
 
 /// The value of the annotation.
-pub(crate) fn read() -> Result<String, listeners::Error> {
+pub(crate) fn read(ledger: &Ledger) -> Result<String, listeners::Error> {
     let listeners = listeners::list()?;
     let range = std::fs::read_to_string(EPHEMERAL).unwrap_or_default();
-    Ok(text(&listeners, &own_sockets(), ephemeral(&range)))
+    Ok(text(
+        &listeners,
+        &own_sockets(),
+        ephemeral(&range),
+        &recorded(ledger),
+    ))
 }
 
-fn text(listeners: &BTreeSet<Listener>, own: &BTreeSet<u32>, ephemeral: Option<(u16, u16)>) -> String {
+/// The ports that are reserved for a program, or held by an object other than as a node port.
+fn recorded(ledger: &Ledger) -> BTreeSet<u16> {
+    let mut ports: BTreeSet<u16> = ledger.reservations().iter().map(|one| one.port.0).collect();
+    for entry in ledger.entries() {
+        if !matches!(entry.claim.holder, Holder::NodePort(_) | Holder::Svcnet(_)) {
+            ports.extend(entry.held.iter().map(|port| port.0));
+        }
+    }
+    ports
+}
+
+fn text(
+    listeners: &BTreeSet<Listener>,
+    own: &BTreeSet<u32>,
+    ephemeral: Option<(u16, u16)>,
+    recorded: &BTreeSet<u16>,
+) -> String {
     let is_transient = |l: &Listener| {
         l.protocol == Protocol::Udp && ephemeral.is_some_and(|(first, last)| (first..=last).contains(&l.port))
     };
@@ -29,7 +51,14 @@ fn text(listeners: &BTreeSet<Listener>, own: &BTreeSet<u32>, ephemeral: Option<(
     let taken = listeners
         .iter()
         .filter(|l| l.port >= PORT_MIN && is_foreign(l) && !is_transient(l));
-    let ports: BTreeSet<u16> = taken.map(|l| l.port).collect();
+    let mut ports: BTreeSet<u16> = taken.map(|l| l.port).collect();
+
+    // Tenants can hold many ports, which must not crowd out those of programs.
+    for port in recorded.range(PORT_MIN..) {
+        if ports.len() < PORTS_MAX {
+            ports.insert(*port);
+        }
+    }
     let ports: Vec<String> = ports.into_iter().take(PORTS_MAX).map(|p| p.to_string()).collect();
     ports.join(",")
 }
@@ -69,10 +98,18 @@ mod tests {
             listener(Protocol::Tcp, 40001, 6),
         ]);
         assert_eq!(
-            text(&all, &BTreeSet::from([4]), ephemeral("32768\t60999\n")),
-            "30080,40001"
+            text(
+                &all,
+                &BTreeSet::from([4]),
+                ephemeral("32768\t60999\n"),
+                &[80, 30022].into()
+            ),
+            "30022,30080,40001"
         );
-        assert_eq!(text(&BTreeSet::new(), &BTreeSet::new(), None), "");
+        assert_eq!(
+            text(&BTreeSet::new(), &BTreeSet::new(), None, &BTreeSet::new()),
+            ""
+        );
         assert_eq!((ephemeral(""), ephemeral("1 x")), (None, None));
     }
 }

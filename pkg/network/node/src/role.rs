@@ -15,6 +15,7 @@ use svcnet_api::wellknown::OWN_LINKS;
 use svcnet_handover::Handover;
 use svcnet_netlink::follow::Follow;
 use svcnet_netlink::underlay::Choice;
+use svcnet_ports::Arbiter;
 use svcnet_runtime::shared_address::AddressHolders;
 use svcnet_runtime::{
     Change, Component, Context, HostId, NameTaken, Reconciler, Scope, SyncError, Trigger, if_any, reconcile,
@@ -96,6 +97,7 @@ impl NodeRole {
                 pod_networks: config.pod_networks,
                 certificate: KubeletCertificate::default(),
                 follow: follow.transpose()?,
+                arbiter: None,
                 owner: owner.subscribe(),
                 kubelet,
                 component,
@@ -114,6 +116,13 @@ impl NodeRole {
             handover: Some((handover, kubeconfig)),
             ..self
         }
+    }
+
+    /// Keeps the node port allocator off the ports that are reserved or held on this node.
+    #[must_use]
+    pub fn with_arbiter(mut self, arbiter: Arbiter) -> Self {
+        self.registration.arbiter = Some(arbiter);
+        self
     }
 
     /// Runs until shutdown, or until another host uses this name. The Node object stays: its expired Lease
@@ -176,6 +185,7 @@ struct Registration {
     pod_networks: fn() -> Vec<IpNet>,
     certificate: KubeletCertificate,
     follow: Option<Follow>,
+    arbiter: Option<Arbiter>,
     owner: watch::Receiver<Owner>,
     /// Whether a kubelet registers the node and renews its Lease.
     kubelet: watch::Sender<bool>,
@@ -256,7 +266,8 @@ impl Reconciler for Registration {
 
     /// Reads the ports that programs on this host listen on.
     fn check(&mut self) -> Trigger {
-        match host_ports::read() {
+        let ledger = self.arbiter.as_ref().map(Arbiter::ledger).unwrap_or_default();
+        match host_ports::read(&ledger) {
             Ok(ports) => {
                 self.desired.host_ports = Some(ports);
                 Trigger::Sync

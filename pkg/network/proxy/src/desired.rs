@@ -20,7 +20,7 @@ use svcnet_netlink::nft::Family;
 use crate::model::{Action, Frontend, FrontendKey, Masquerade};
 use crate::pools::Pools;
 use crate::scheduler::Scheduler;
-use crate::view::{NodeFacts, Service, ServicePort, View};
+use crate::view::{Service, ServicePort, View};
 
 /// Settings of the node that affect frontends.
 #[derive(Debug, Clone, Default)]
@@ -73,8 +73,7 @@ pub fn frontends(name: &str, view: &View, settings: &Settings) -> Vec<Frontend> 
                 family,
                 comment: &comment,
                 pools: &pools,
-                node: view.node(),
-                is_granted: view.is_granted(name, Port(port.port, port.protocol)),
+                view,
                 settings,
             };
             port.frontends(&mut frontends);
@@ -105,9 +104,7 @@ struct PortOfFamily<'a> {
     family: Family,
     comment: &'a Arc<str>,
     pools: &'a Pools,
-    node: &'a NodeFacts,
-    /// Whether the node's own addresses are LoadBalancer addresses of this port.
-    is_granted: bool,
+    view: &'a View,
     settings: &'a Settings,
 }
 
@@ -127,12 +124,9 @@ impl PortOfFamily<'_> {
                 ..self.announced(self.at(*ip))
             });
         }
-        for ip in self
-            .node
-            .addresses
-            .iter()
-            .filter(|ip| self.is_granted && self.wants(**ip))
-        {
+        let own_port = Port(self.port.port, self.port.protocol);
+        let granted = self.view.granted_addresses(self.name, own_port);
+        for ip in granted.iter().filter(|ip| self.wants(**ip)) {
             frontends.push(Frontend {
                 sources: self.sources(),
                 ..self.outside(self.at(*ip))
@@ -147,21 +141,22 @@ impl PortOfFamily<'_> {
             .cluster_ips
             .iter()
             .any(|ip| Family::of(*ip) == self.family);
-        if let Some(port) = self.port.node_port.filter(|_| has_cluster_ip) {
-            let protocol = self.port.protocol;
+        let protocol = self.port.protocol;
+        if let Some(port) = self.port.node_port
+            && has_cluster_ip
+            && !self.view.is_closed_to_node_ports(Port(port, protocol))
+        {
             frontends.push(self.outside(FrontendKey::NodePort {
                 family: self.family,
                 protocol,
                 port,
             }));
         }
-        let (protocol, port) = (self.port.protocol, self.port.port);
-        let mut forwarded = self.node.forwarded.iter();
-        if has_cluster_ip && forwarded.any(|one| (&*one.0, one.1, one.2) == (self.name, protocol, port)) {
+        if has_cluster_ip && self.view.is_forwarded(self.name, own_port) {
             frontends.push(self.outside(FrontendKey::NodePort {
                 family: self.family,
                 protocol,
-                port,
+                port: self.port.port,
             }));
         }
     }
@@ -178,7 +173,7 @@ impl PortOfFamily<'_> {
             .collect();
         let is_in = |ip: &IpAddr| sources.iter().any(|net| net.contains(ip));
         // If the address is on a link of this node, it is also the source of this node's connections to it.
-        if self.node.addresses.iter().filter(is_of_family).any(is_in) {
+        if self.view.node().addresses.iter().filter(is_of_family).any(is_in) {
             let own = self.service.load_balancer_ips.iter().filter(is_of_family);
             sources.extend(own.map(|ip| IpNet::from(*ip)));
         }

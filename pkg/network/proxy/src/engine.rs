@@ -26,6 +26,7 @@ use crate::backend::{Backend, HostSettings, Report};
 use crate::desired::{Settings, frontends};
 use crate::error::Error;
 use crate::health::{Checks, HealthChecks};
+use crate::held_ports::HeldPorts;
 use crate::local::{LocalEndpoints, PortsWithoutLocalEndpoints};
 use crate::model::{Frontend, FrontendKey};
 use crate::node_ports::NodePortAddresses;
@@ -208,8 +209,14 @@ impl Engine {
 
     /// Sets the addresses that serve node ports; the next [`Self::sync`] applies them.
     pub fn set_node_ports(&mut self, addresses: NodePortAddresses) {
+        self.view.limit_addresses(&addresses, &mut self.dirty);
         self.node_ports = addresses;
         self.configure();
+    }
+
+    /// Sets the ports of the node that Services hold; the next [`Self::sync`] applies them.
+    pub(crate) fn set_held_ports(&mut self, ports: HeldPorts) {
+        self.view.change_held_ports(ports, &mut self.dirty);
     }
 
     /// Sets the options of ipvs mode; the next [`Self::sync`] applies them.

@@ -19,6 +19,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::jiff::Timestamp;
 use svcnet_api::connection_policy::ConnectionPolicy;
 use svcnet_handover::Handover;
+use svcnet_ports::Arbiter;
 use svcnet_runtime::events::Recorder;
 use svcnet_runtime::{Change, Component, Context, NodeCondition, Scope};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -31,6 +32,7 @@ use crate::config::Config;
 use crate::engine::{Engine, Update};
 use crate::external_ips::RefusedExternalIps;
 use crate::health::{self, Checks, ProxyHealth};
+use crate::held_ports::Follower;
 use crate::inspect::{Facts, Inspector, Reply};
 use crate::mode::{CONDITION, ConfigMapWatch, KubeProxyConfig, Modes, keep_condition};
 use crate::sysctls::Sysctls;
@@ -54,6 +56,7 @@ pub struct Proxy {
     health: Component,
     policy: Option<Arc<dyn ConnectionPolicy>>,
     restart: Restart,
+    arbiter: Option<Arbiter>,
     inspector: Inspector,
     inspections: mpsc::Receiver<Reply>,
 }
@@ -81,6 +84,7 @@ impl Proxy {
             ctx: ctx.clone(),
             policy: None,
             restart: Restart::default(),
+            arbiter: None,
         }
     }
 
@@ -99,6 +103,15 @@ impl Proxy {
         let shutdown = self.ctx.shutdown.clone();
         Self {
             restart: Restart { handover, shutdown },
+            ..self
+        }
+    }
+
+    /// Serves the ports of the node that the arbiter assigns, instead of those in the Node's annotations.
+    #[must_use]
+    pub fn with_arbiter(self, arbiter: Arbiter) -> Self {
+        Self {
+            arbiter: Some(arbiter),
             ..self
         }
     }
@@ -124,6 +137,7 @@ impl Proxy {
         let proxy_health = ProxyHealth::default();
         let checks = self.serve_health(&mut tasks, &proxy_health);
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
+        self.follow_arbiter(&mut tasks, &sender);
         let mut refused = RefusedExternalIps::new(&self.config.external_ranges, &node, &recorder);
         let out = Outputs {
             health: self.health.clone(),
@@ -179,6 +193,31 @@ impl Proxy {
         drop(sender);
         _ = timeout(STOP_TIMEOUT, has_exited).await;
         Ok(())
+    }
+
+    /// Queues the arbiter's decision ahead of all objects, and then each new one.
+    fn follow_arbiter(&self, tasks: &mut JoinSet<()>, sender: &mpsc::Sender<Message>) {
+        let Some(arbiter) = &self.arbiter else {
+            return;
+        };
+        let mut follower = Follower::new(arbiter.subscribe());
+        if let Some(ports) = follower.current() {
+            // The queue is still empty.
+            _ = sender.try_send(Message::HeldPorts(ports));
+        }
+
+        // The worker exits when the last strong sender is dropped.
+        let sender = sender.downgrade();
+        tasks.spawn(async move {
+            loop {
+                follower.changed().await;
+                if let Some(ports) = follower.current()
+                    && let Some(sender) = sender.upgrade()
+                {
+                    _ = sender.send(Message::HeldPorts(ports)).await;
+                }
+            }
+        });
     }
 
     /// Serves health checks for the proxy, and for the Services that are sent to the returned channel.

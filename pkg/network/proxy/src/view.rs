@@ -1,5 +1,6 @@
 //! A compact form of the API objects. The objects themselves are not kept.
 
+mod ports;
 mod service;
 mod slice;
 
@@ -9,8 +10,11 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use svcnet_api::node_addresses::{self, Grants, Port};
+use svcnet_api::node_addresses::{self, Grants};
 use svcnet_runtime::Change;
+
+use self::ports::Decided;
+use crate::node_ports::NodePortAddresses;
 
 pub use service::{Service, ServicePort, Skipped};
 pub use slice::{Names, NodeFacts, NodeHint, Slice, SliceEndpoint};
@@ -28,8 +32,11 @@ pub struct View {
     slice_owner: HashMap<Name, Name>,
     names: Names,
     node: NodeFacts,
-    /// The ports of this node's addresses that forward to LoadBalancer Services.
+    /// The ports that forward to LoadBalancer Services, according to the Node's annotation.
     grants: Grants,
+    decided: Option<Decided>,
+    /// `--nodeport-addresses`
+    address_limit: NodePortAddresses,
     services_listed: bool,
     slices_listed: bool,
     node_awaited: bool,
@@ -64,13 +71,6 @@ impl View {
 
     pub fn node(&self) -> &NodeFacts {
         &self.node
-    }
-
-    /// Whether this node's own addresses are LoadBalancer addresses of the Service's port.
-    pub(crate) fn is_granted(&self, service: &str, port: Port) -> bool {
-        self.grants
-            .get(service)
-            .is_some_and(|grant| grant.ports.contains(&port))
     }
 
     pub fn service(&self, name: &str) -> Option<&Service> {
@@ -151,6 +151,7 @@ impl View {
                 .filter(|(_, service)| service.source_ranges.is_some());
             dirty.extend(concerned.map(|(name, _)| name.clone()));
             dirty.extend(self.grants.keys().map(|name| name.as_str().into()));
+            self.mark_holders(dirty);
         }
         if facts.forwarded != self.node.forwarded {
             let concerned = facts.forwarded.iter().chain(&self.node.forwarded);
@@ -182,7 +183,11 @@ impl View {
             Ok(service) => {
                 if self.service(&name) != Some(&service) {
                     dirty.insert(name.clone());
-                    self.services.insert(name, Box::new(service));
+                    let had_host_address = self.has_host_address(&name);
+                    self.services.insert(name.clone(), Box::new(service));
+                    if had_host_address || self.has_host_address(&name) {
+                        self.find_service_addresses(dirty);
+                    }
                 }
             }
             Err(reason) => {
@@ -193,8 +198,12 @@ impl View {
     }
 
     fn remove_service(&mut self, name: &Name, dirty: &mut BTreeSet<Name>) {
+        let had_host_address = self.has_host_address(name);
         if self.services.remove(name).is_some() {
             dirty.insert(name.clone());
+        }
+        if had_host_address {
+            self.find_service_addresses(dirty);
         }
     }
 

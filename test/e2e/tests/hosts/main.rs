@@ -12,6 +12,7 @@ mod access;
 mod core_build;
 mod guest;
 mod host;
+mod ports;
 mod same_address;
 mod start;
 

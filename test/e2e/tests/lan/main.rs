@@ -17,6 +17,7 @@ mod load;
 mod names;
 mod network;
 mod node_addresses;
+mod ports;
 
 use svcnet_e2e::{Lab, Ran, binary, until};
 

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use svcnet_e2e::{Lab, until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::{kubectl, recovers, restart, shows};
+use crate::{kubectl, recovers, restart, shows, svcnet};
 
 fn service(name: &str, port: u16, more: &str) -> String {
     format!(
@@ -50,6 +50,7 @@ fn one_node_shares_its_address_but_no_port_that_is_in_use() {
     lab.reaches("client", "http://172.30.0.11:8080", &["one"]);
 
     drop(program);
+    svcnet(&lab, &["ports", "release", "2222"]).text();
     has_addresses(&lab, "two", "172.30.0.11");
     lab.reaches("client", "http://172.30.0.11:2222", &["two"]);
     kubectl(&lab, "delete service one");

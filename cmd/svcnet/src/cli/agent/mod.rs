@@ -1,6 +1,7 @@
 //! `svcnet agent`: all roles of a node in one process.
 
 mod flags;
+mod ports;
 mod roles;
 
 use std::io::ErrorKind;

@@ -23,6 +23,7 @@ use svcnet_policy::PolicyRole;
 use svcnet_policy::attach::Attacher;
 use svcnet_policy::drops::DROPS;
 use svcnet_policy::userspace::Evaluator;
+use svcnet_ports::Arbiter;
 use svcnet_proxy::inspect::Inspector;
 use svcnet_readiness::Prober;
 use svcnet_runtime::{Context, HostId, discover_servers, follow_servers};
@@ -58,15 +59,24 @@ impl Agent<'_> {
         }
     }
 
+    pub(super) fn serves_ingress(&self) -> bool {
+        build::IS_FULL && self.flags.runs("ingress") && self.flags.ingress.unwrap_or(self.registers_node)
+    }
+
+    /// Under another Kubernetes, only these roles have the permission to watch Pods.
+    pub(super) fn watches_pods(&self) -> bool {
+        self.flags.runs("dns") || self.flags.runs("policy")
+    }
+
     /// Starts the node's roles and the watches that they share.
     pub(crate) fn start(&self, process: &mut Process, ctx: &Context) -> anyhow::Result<()> {
         let Self { flags, cluster, .. } = *self;
+        let arbiter = self.start_arbiter(process, ctx);
         if self.registers_node {
-            self.start_node(process, ctx)?;
+            self.start_node(process, ctx, &arbiter)?;
         }
 
-        let serves_ingress =
-            build::IS_FULL && flags.runs("ingress") && flags.ingress.unwrap_or(self.registers_node);
+        let serves_ingress = self.serves_ingress();
         let mut roles: Vec<&str> = ROLES.into_iter().filter(|role| flags.runs(role)).collect();
         roles.retain(|role| *role != "ingress" || serves_ingress);
         if self.ranges_of == RangesOf::ThisServer {
@@ -90,13 +100,15 @@ impl Agent<'_> {
 
         let policy = flags.runs("policy").then(|| self.start_policy(process, ctx));
         let (attacher, evaluator) = policy.transpose()?.unzip();
-        let probe_source = flags.runs("cni").then(|| self.start_cni(process, ctx, attacher));
+        let probe_source = flags
+            .runs("cni")
+            .then(|| self.start_cni(process, ctx, attacher, &arbiter));
         let probe_source = probe_source.transpose()?;
         let network = (cluster, self.underlay);
         flags.fast_path.start(process, ctx, network, probe_source.clone());
         let proxy = flags
             .runs("proxy")
-            .then(|| self.start_proxy(process, ctx, evaluator.clone()));
+            .then(|| self.start_proxy(process, ctx, evaluator.clone(), &arbiter));
         self.start_inspection(process, ctx, proxy);
 
         if flags.runs("dns") {
@@ -108,7 +120,7 @@ impl Agent<'_> {
         flags.names.start(process, ctx, announced.transpose()?);
 
         if serves_ingress {
-            build::start_ingress(self, process, ctx, evaluator)?;
+            build::start_ingress(self, process, ctx, evaluator, arbiter)?;
         }
         self.start_probe(process, ctx, probe_source);
         build::start_lab_pods(self, process, ctx);
@@ -135,7 +147,13 @@ impl Agent<'_> {
         Ok(announced)
     }
 
-    fn start_proxy(&self, process: &mut Process, ctx: &Context, policy: Option<Evaluator>) -> Inspector {
+    fn start_proxy(
+        &self,
+        process: &mut Process,
+        ctx: &Context,
+        policy: Option<Evaluator>,
+        arbiter: &Arbiter,
+    ) -> Inspector {
         let Self { flags, cluster, .. } = *self;
         // The node's own DNS server answers these addresses: they must not be translated.
         let node_local = if flags.runs("dns") {
@@ -147,13 +165,9 @@ impl Agent<'_> {
         // The announcer must be the only one to answer for an address.
         config.strict_arp |= flags.runs("announcer");
 
-        // Under another Kubernetes, only these roles have the permission to watch Pods.
-        let with_pods = flags.runs("dns") || flags.runs("policy");
-        process.spawn(
-            "load-balancer-ports",
-            LoadBalancerPorts::new(ctx, with_pods).run(),
-        );
-        proxy::start(process, ctx, config, policy)
+        let ports = LoadBalancerPorts::new(ctx, self.watches_pods()).with_arbiter(arbiter.clone());
+        process.spawn("load-balancer-ports", ports.run());
+        proxy::start(process, ctx, config, policy, arbiter.clone())
     }
 
     fn start_inspection(&self, process: &mut Process, ctx: &Context, proxy: Option<Inspector>) {
@@ -167,7 +181,7 @@ impl Agent<'_> {
         }
     }
 
-    fn start_node(&self, process: &mut Process, ctx: &Context) -> anyhow::Result<()> {
+    fn start_node(&self, process: &mut Process, ctx: &Context, arbiter: &Arbiter) -> anyhow::Result<()> {
         let config = svcnet_node::Config {
             node_ips: self.ips.iter().collect(),
             follow: Some(self.underlay.clone()).filter(|choice| choice.address.is_none()),
@@ -183,7 +197,7 @@ impl Agent<'_> {
         };
         let handover = process.handover(Part::Lease);
         let role = NodeRole::new(config, ctx)?.with_handover(handover, self.kubeconfig.into());
-        process.spawn("node", role.run());
+        process.spawn("node", role.with_arbiter(arbiter.clone()).run());
         Ok(())
     }
 
@@ -212,6 +226,7 @@ impl Agent<'_> {
         process: &mut Process,
         ctx: &Context,
         attacher: Option<Attacher>,
+        arbiter: &Arbiter,
     ) -> anyhow::Result<watch::Receiver<Option<ProbeSource>>> {
         let (network, runtimes) = (&self.flags.network, &self.flags.runtimes);
         let record = HostRecord {
@@ -233,7 +248,7 @@ impl Agent<'_> {
             resolv_conf: None,
             isolation: attacher.map(|attacher| -> Arc<dyn Isolation> { Arc::new(PolicyIsolation(attacher)) }),
         };
-        let mut daemon = CniDaemon::new(config, ctx)?;
+        let mut daemon = CniDaemon::new(config, ctx)?.with_arbiter(arbiter.clone());
         if network.overlay == Mode::Wireguard {
             daemon = daemon.with_wireguard();
         }

@@ -111,6 +111,7 @@ pub(in crate::cli) fn start_ingress(
     process: &mut Process,
     ctx: &Context,
     policy: Option<Evaluator>,
+    arbiter: svcnet_ports::Arbiter,
 ) -> anyhow::Result<()> {
     let flags = &agent.flags.serving;
     ingress::start(
@@ -120,6 +121,7 @@ pub(in crate::cli) fn start_ingress(
         flags,
         (Some(agent.ips), agent.kubeconfig),
         policy,
+        arbiter,
     )?;
 
     // In a svcnet cluster, the server writes the status.

@@ -107,6 +107,7 @@ pub(in crate::cli) fn start_ingress(
     _: &mut Process,
     _: &Context,
     _: Option<Evaluator>,
+    _: svcnet_ports::Arbiter,
 ) -> anyhow::Result<()> {
     Ok(require_full("the role ingress")?)
 }

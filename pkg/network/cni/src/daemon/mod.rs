@@ -4,6 +4,7 @@ mod attach;
 mod check;
 mod container_lock;
 mod detach;
+mod port_claims;
 mod probe_namespace;
 mod recover;
 mod repair;
@@ -32,6 +33,7 @@ use svcnet_netlink::route::PROTOCOL_KERNEL;
 use svcnet_netlink::rt::Shared;
 use svcnet_netlink::sysctls::Sysctls;
 use svcnet_netlink::underlay::{self, TooSmallForIpv6};
+use svcnet_ports::Arbiter;
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::{Change, Component, Context, LocalSocket, Scope, reason};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -112,6 +114,16 @@ impl CniDaemon {
     #[must_use]
     pub fn with_wireguard(mut self) -> Self {
         self.maintainer.has_wireguard = true;
+        self
+    }
+
+    /// Maps only the host ports that the arbiter assigns. Claims those of running containers at once.
+    #[must_use]
+    pub fn with_arbiter(self, arbiter: Arbiter) -> Self {
+        if self.server.arbiter.set(arbiter).is_ok() {
+            self.server.claim_host_ports(None);
+            self.spawn(port_claims::follow_arbiter(Arc::clone(&self.server)));
+        }
         self
     }
 

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use svcnet_api::types::PodCidr;
 use svcnet_netlink::probe_source::ProbeSource;
+use svcnet_ports::Arbiter;
 use svcnet_runtime::Component;
 use tokio::sync::{Notify, watch};
 
@@ -57,6 +58,8 @@ pub(super) struct Server {
     not_ready_reason: Mutex<Option<String>>,
     /// Locked before `ipam`, so that an older state never overwrites a newer one.
     host_ports: Mutex<HostPorts>,
+    /// Decides between host ports and the other users of the node's ports.
+    pub(super) arbiter: OnceLock<Arbiter>,
     /// Notified when a table of host ports becomes empty.
     pub(super) table_emptied: Notify,
     /// Notified when containers have host ports.
@@ -95,6 +98,7 @@ impl Server {
             network: Mutex::new(None),
             not_ready_reason: Mutex::new(None),
             host_ports: Mutex::new(HostPorts::new(&config.cluster_dns)),
+            arbiter: OnceLock::new(),
             table_emptied: Notify::new(),
             ports_mapped: Notify::new(),
             repaired: Mutex::default(),
@@ -168,7 +172,7 @@ impl Server {
     pub(super) fn verify_host_ports(&self, empty: EmptyTables) -> Result<(), hostport::Error> {
         let mut host_ports = lock(&self.host_ports);
         host_ports.invalidate();
-        let desired = hostport::desired(self.ipam().leases());
+        let desired = self.claim_host_ports(None);
         if !desired.is_empty() {
             self.ports_mapped.notify_one();
         }
@@ -181,7 +185,8 @@ impl Server {
             return Ok(());
         }
         let mut host_ports = lock(&self.host_ports);
-        let desired = hostport::desired(self.ipam().leases());
+        let desired = self.claim_host_ports(None);
+        self.check_held(lease)?;
         self.ports_mapped.notify_one();
         sync(&mut host_ports, &desired, EmptyTables::Keep).context(code::KERNEL, "failed to map host ports")
     }
@@ -196,7 +201,7 @@ impl Server {
         // Hold the lock until the lease is deleted: otherwise another request could map its ports again.
         let mut host_ports = mapped.map(|_| lock(&self.host_ports));
         if let Some(host_ports) = &mut host_ports {
-            let desired = hostport::desired(self.ipam().leases().filter(|l| l.attachment != *attachment));
+            let desired = self.claim_host_ports(Some(attachment));
             sync(host_ports, &desired, EmptyTables::Keep)
                 .context(code::KERNEL, "failed to unmap host ports")?;
             if host_ports.has_empty() {

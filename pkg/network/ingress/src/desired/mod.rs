@@ -10,6 +10,7 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use svcnet_api::forwarded_port::ForwardedPort;
 use svcnet_api::types::ObjectKey;
 use svcnet_sort::CompactSort as _;
 
@@ -34,6 +35,8 @@ pub struct Desired {
     pub problems: BTreeMap<ObjectKey, Vec<Problem>>,
     /// The number of [`Desired::update`] calls since everything was last computed.
     updates: usize,
+    /// The Gateways that hold ports of this node.
+    port_holders: Vec<ForwardedPort>,
 }
 
 /// A host, path type and path, which only one Ingress can claim.
@@ -53,15 +56,20 @@ struct Builder<'v> {
 }
 
 pub fn desired(view: &View) -> Desired {
+    desired_on_node(view, Vec::new())
+}
+
+fn desired_on_node(view: &View, port_holders: Vec<ForwardedPort>) -> Desired {
     let mut builder = Builder::new(view);
     builder.add_all(&served(view, view.ingresses.iter()));
-    gateway::desired::add(view, &mut builder.backends, &mut builder.table);
+    gateway::desired::add(view, &port_holders, &mut builder.backends, &mut builder.table);
     builder.table.names.extend(builder.names);
     builder.table.endpoints = Arc::new(builder.backends.addresses());
     Desired {
         table: Arc::new(builder.table),
         problems: builder.problems,
         updates: 0,
+        port_holders,
     }
 }
 

@@ -6,10 +6,11 @@ use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use svcnet_api::forwarded_port::ForwardedPort;
 use svcnet_api::types::ObjectKey;
 use svcnet_runtime::Update;
 
-use super::{Builder, Desired, Listed, desired, served, www_counterpart};
+use super::{Builder, Desired, Listed, desired_on_node, served, www_counterpart};
 use crate::routing::table::{Endpoints, Name};
 use crate::view::backends::service_of;
 use crate::view::{Ingress, View};
@@ -177,11 +178,18 @@ impl Changes {
 }
 
 impl Desired {
-    /// Applies changes incrementally. The result equals that of [`desired`] for the changed view.
+    /// Applies changes incrementally. The result equals that of [`super::desired`] for the changed view.
     pub fn update(&mut self, view: &View, changes: &Changes) {
         match changes.affected(view).filter(|_| self.updates < UPDATES_MAX) {
             Some(affected) => self.replace(view, changes, affected),
-            None => *self = desired(view),
+            None => *self = desired_on_node(view, std::mem::take(&mut self.port_holders)),
+        }
+    }
+
+    /// Routes each port of the node to the Gateway that holds it.
+    pub(crate) fn set_port_holders(&mut self, view: &View, holders: Vec<ForwardedPort>) {
+        if self.port_holders != holders {
+            *self = desired_on_node(view, holders);
         }
     }
 

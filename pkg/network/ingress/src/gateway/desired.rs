@@ -4,13 +4,14 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use svcnet_api::forwarded_port::ForwardedPort;
 use svcnet_api::gateway::Reference;
 use svcnet_api::types::ObjectKey;
 use svcnet_sort::CompactSort as _;
 
 use super::attach::{Attachments, Attempt, GatewayListener, attach};
 use super::claims::Claims;
-use super::ports::gateway_ports;
+use super::ports::held_gateway_ports;
 use super::tls_policies::backend_tls;
 use crate::routing::backend_tls::BackendTls;
 use crate::routing::certificate::Certificate;
@@ -56,9 +57,14 @@ pub(crate) fn certificate(view: &View, secret: &ObjectKey) -> Result<Arc<Certifi
 }
 
 /// Adds the routes and certificates of all Gateways.
-pub(crate) fn add(view: &View, backends: &mut Backends<'_>, table: &mut Table) {
+pub(crate) fn add(
+    view: &View,
+    port_holders: &[ForwardedPort],
+    backends: &mut Backends<'_>,
+    table: &mut Table,
+) {
     let attached = attach(view);
-    let gateway_ports = gateway_ports(view, &attached);
+    let gateway_ports = held_gateway_ports(view, &attached, port_holders);
     let mut ports: HashMap<EntryPoint, GatewayPort> = HashMap::new();
     // `ssl-passthrough` of Ingresses comes first.
     let passthrough = Arc::unwrap_or_clone(std::mem::take(&mut table.passthrough));

@@ -2,11 +2,11 @@
 //!
 //! Each Gateway has a LoadBalancer Service. The Service routes to a port on the nodes that is dedicated to
 //! this Gateway, so that a route is never reachable at another Gateway's address. While the Service has no
-//! address, the listener's port on the nodes serves the Gateway that claimed it first. Gateways without a
+//! address, the listener's port on the nodes serves the Gateway that holds it, or else the oldest one. Gateways without a
 //! Service share the address and the ports of the ingress. These are Gateways created under earlier releases,
 //! and Gateways that request the address of the ingress.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
 use std::ops::Range;
 
@@ -39,6 +39,26 @@ pub struct GatewayPorts<'v> {
     of_nodes: HashMap<(Transport, u16), Holder<'v>>,
     /// The ports on the nodes that the kernel must forward.
     pub forwarded: Vec<ForwardedPort>,
+    /// All requests for ports on the nodes, whether granted or not, oldest first.
+    requests: Vec<PortRequest<'v>>,
+}
+
+/// A port that is needed on the nodes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PortRequest<'v> {
+    /// `None` for `tcp-services`, `udp-services` and the Gateways at the address of the ingress.
+    pub(crate) gateway: Option<&'v ObjectKey>,
+    pub(crate) protocol: Transport,
+    pub(crate) port: u16,
+    pub(crate) usage: PortUse,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PortUse {
+    Listener,
+    /// Port 80 or 443, on which the ingress listens anyway.
+    Shared,
+    Forwarded,
 }
 
 /// The holder of a port on the nodes.
@@ -52,6 +72,11 @@ pub enum Holder<'v> {
 /// The name of a Gateway's Service.
 pub fn service_name(gateway: &str) -> String {
     svcnet_api::ingress_names::service_name(gateway)
+}
+
+/// The key of a Gateway's Service.
+pub(crate) fn service_key(gateway: &ObjectKey) -> ObjectKey {
+    ObjectKey::new(&gateway.namespace, service_name(&gateway.name))
 }
 
 /// The label value that identifies a Gateway. The Gateway's name may be too long for a label.
@@ -87,14 +112,46 @@ pub(super) fn ports<'a, 'v>(
     listeners.filter(move |bound| bound.has_port() && seen.insert(bound.listener.socket()))
 }
 
+/// Gives each port on the nodes to the oldest Gateway that requests it.
 pub fn gateway_ports<'v>(view: &'v View, attached: &Attachments<'v>) -> GatewayPorts<'v> {
+    assign(view, attached, GatewayPorts::default())
+}
+
+/// Like [`gateway_ports`], but `holders`, which the nodes have decided, keep their ports.
+pub(crate) fn held_gateway_ports<'v, 'h>(
+    view: &'v View,
+    attached: &Attachments<'v>,
+    holders: impl IntoIterator<Item = &'h ForwardedPort>,
+) -> GatewayPorts<'v> {
+    let by_age = gateway_ports(view, attached);
+    let holders: BTreeSet<&ForwardedPort> = holders.into_iter().collect();
+    if holders.is_empty() {
+        return by_age;
+    }
+
+    let mut held = GatewayPorts::default();
+    for request in by_age.requests {
+        let port = ForwardedPort {
+            port: request.port,
+            protocol: request.protocol,
+            service: request.service(),
+        };
+        if holders.contains(&port) {
+            let holder = request.gateway.map_or(Holder::Ingress, Holder::Gateway);
+            held.of_nodes.entry((port.protocol, port.port)).or_insert(holder);
+        }
+    }
+    assign(view, attached, held)
+}
+
+fn assign<'v>(view: &'v View, attached: &Attachments<'v>, mut found: GatewayPorts<'v>) -> GatewayPorts<'v> {
     let mut gateways: Vec<_> = view
         .gateway
         .own_gateways()
         .map(|(key, gateway)| (!shares_address(view, key, gateway), gateway.created, key))
         .collect();
     gateways.compact_sort();
-    let (mut found, mut targets) = (GatewayPorts::default(), HashSet::new());
+    let mut targets = HashSet::new();
     found.add_config_maps(view);
     for (has_own, _, key) in gateways {
         let service = service(view, key);
@@ -103,22 +160,22 @@ pub fn gateway_ports<'v>(view: &'v View, attached: &Attachments<'v>) -> GatewayP
             let (protocol, port) = listener.socket();
             if !listener.is_served_here() {
                 if at_nodes && found.claim(key, listener) {
-                    let service = ObjectKey::new(&key.namespace, service_name(&key.name));
                     found.forwarded.push(ForwardedPort {
                         port,
                         protocol,
-                        service,
+                        service: service_key(key),
                     });
                 }
                 continue;
             }
             let target = service.and_then(|service| service.target(listener.port));
-            let mut reached = Vec::from_iter(
-                target
-                    .filter(|target| targets.insert(*target))
-                    .map(EntryPoint::Gateway),
-            );
+            let mut reached = Vec::new();
+            if let Some(target) = target.filter(|target| targets.insert(*target)) {
+                found.request(Some(key), (protocol, target), PortUse::Listener);
+                reached.push(EntryPoint::Gateway(target));
+            }
             if !has_own {
+                found.request(None, (protocol, port), PortUse::Shared);
                 found
                     .of_nodes
                     .entry((protocol, port))
@@ -154,6 +211,24 @@ impl<'v> GatewayPorts<'v> {
         self.taken.get(gateway).copied()
     }
 
+    pub(crate) fn requests(&self) -> &[PortRequest<'v>] {
+        &self.requests
+    }
+
+    fn request(
+        &mut self,
+        gateway: Option<&'v ObjectKey>,
+        (protocol, port): (Transport, u16),
+        usage: PortUse,
+    ) {
+        self.requests.push(PortRequest {
+            gateway,
+            protocol,
+            port,
+            usage,
+        });
+    }
+
     /// Whether the listener's Gateway holds the listener's port on the nodes.
     pub(super) fn is_at_nodes(&self, bound: &GatewayListener<'_>) -> bool {
         self.of_nodes.get(&bound.listener.socket()) == Some(&Holder::Gateway(bound.gateway))
@@ -168,8 +243,11 @@ impl<'v> GatewayPorts<'v> {
         }
         for forward in forwards {
             let (protocol, port, service) = (forward.protocol, forward.port, key.clone());
-            if reserved(protocol, port).is_none() {
-                self.of_nodes.insert((protocol, port), Holder::Ingress);
+            if reserved(protocol, port).is_some() {
+                continue;
+            }
+            self.request(None, (protocol, port), PortUse::Forwarded);
+            if *self.of_nodes.entry((protocol, port)).or_insert(Holder::Ingress) == Holder::Ingress {
                 self.forwarded.push(ForwardedPort {
                     port,
                     protocol,
@@ -183,12 +261,24 @@ impl<'v> GatewayPorts<'v> {
     fn claim(&mut self, gateway: &'v ObjectKey, listener: &Listener) -> bool {
         let (protocol, port) = listener.socket();
         let holder = reserved(protocol, port).filter(|_| !listener.fits_ingress());
+        if holder.is_none() {
+            self.request(Some(gateway), (protocol, port), listener.port_use());
+        }
+
         let own = Holder::Gateway(gateway);
         let holder = holder.unwrap_or_else(|| *self.of_nodes.entry((protocol, port)).or_insert(own));
         if holder != own {
             self.taken.entry(gateway).or_insert((port, holder));
         }
         holder == own
+    }
+}
+
+impl PortRequest<'_> {
+    /// The Service that represents the requester.
+    pub(crate) fn service(&self) -> ObjectKey {
+        self.gateway
+            .map_or_else(|| ObjectKey::new(NAMESPACE, CONTROLLER), service_key)
     }
 }
 
@@ -217,6 +307,16 @@ impl Listener {
         let is_udp = self.protocol == Protocol::Udp;
         let port = u16::try_from(self.port).unwrap_or_default();
         (if is_udp { Transport::Udp } else { Transport::Tcp }, port)
+    }
+
+    fn port_use(&self) -> PortUse {
+        if self.fits_ingress() {
+            PortUse::Shared
+        } else if self.is_served_here() {
+            PortUse::Listener
+        } else {
+            PortUse::Forwarded
+        }
     }
 
     /// Whether the ingress serves the listener's protocol at the listener's port.

@@ -41,7 +41,7 @@ pub struct ServingNode {
     pub name: String,
     pub addresses: Vec<IpAddr>,
     pub ports: Vec<u16>,
-    /// The ports that the node's kernel forwards.
+    /// The ports that the node's kernel forwards, and those at which its ingress listens for a single Gateway.
     pub forwarded: Vec<ForwardedPort>,
 }
 
@@ -272,7 +272,7 @@ pub(super) fn reach(
         let bound = programmed.find(|bound| !nodes.iter().any(|node| node.serves(bound)))?;
         Some((
             bound.listener.socket().1,
-            "no node listens on it, possibly because another program uses it".to_string(),
+            "no node listens on it, for the reason in the Events of the Gateway".to_string(),
         ))
     };
     Reach {
@@ -290,12 +290,14 @@ pub(super) fn reach(
 impl ServingNode {
     fn serves(&self, bound: &GatewayListener<'_>) -> bool {
         let (protocol, port) = bound.listener.socket();
+        let mut held = self.forwarded.iter();
+        let holder = held.find(|one| (one.protocol, one.port) == (protocol, port));
+        let is_holder = holder.map(|holder| holder.service == ports::service_key(bound.gateway));
         if bound.listener.is_served_here() {
-            self.ports.contains(&port)
+            // Nodes of earlier releases do not report the holder.
+            self.ports.contains(&port) && is_holder != Some(false)
         } else {
-            self.forwarded
-                .iter()
-                .any(|one| (one.protocol, one.port) == (protocol, port))
+            is_holder == Some(true)
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The ingress role of a node: watches the cluster, serves requests, and maintains the Pod that represents
 //! it.
 
-mod forwarded_ports;
+mod claims;
 mod ports;
 pub(crate) mod restart;
 
@@ -14,6 +14,7 @@ use anyhow::Context as _;
 use svcnet_api::connection_policy::{ConnectionPolicy, HostNetworkPod};
 use svcnet_api::types::ObjectKey;
 use svcnet_handover::Inherited;
+use svcnet_ports::{Arbiter, Ledger, Role, WaitingEvents};
 use svcnet_runtime::{Component, Context, if_any};
 use svcnet_runtime::{Reconciler, SyncError, Trigger, reconcile};
 use tokio::sync::watch;
@@ -23,9 +24,7 @@ use tokio_util::sync::CancellationToken;
 use crate::dataplane::access_log;
 use crate::dataplane::{self, Names, Server, self_signed};
 use crate::desired::Desired;
-use crate::gateway::attach::attach;
-use crate::gateway::ports::gateway_ports;
-use crate::role::forwarded_ports::ForwardedPorts;
+use crate::role::claims::Held;
 use crate::role::ports::Ports;
 use crate::role::restart::{Restart, WITHDRAW_DELAY, WITHDRAW_TIMEOUT};
 use crate::routing::certificate::Certificate;
@@ -45,7 +44,7 @@ pub struct Config {
     /// The cluster's DNS servers; if empty, names are resolved as on the host.
     pub dns: Vec<IpAddr>,
     pub domain: String,
-    /// Listen on ports 80 and 443 of the node too, while an Ingress is served and no other program uses them.
+    /// Listen on ports 80 and 443 of the node too, while an Ingress is served and they are free.
     pub host_ports: bool,
     /// The addresses of the node, if its Pod should be maintained.
     pub node_ips: Vec<IpAddr>,
@@ -74,7 +73,11 @@ pub struct IngressRole {
     /// Why the default certificate's Secret is not used, as last reported.
     certificate_fault: Option<String>,
     ports: Ports,
-    forwarded: ForwardedPorts,
+    arbiter: Arbiter,
+    decisions: watch::Receiver<Arc<Ledger>>,
+    /// The decision that the last sync has applied.
+    decided: Arc<Ledger>,
+    events: WaitingEvents,
     has_service: bool,
     host_ports: bool,
     /// Whether any Ingress is served.
@@ -99,6 +102,18 @@ impl IngressRole {
 
     /// Like [`new`](Self::new), but takes over from the previous process and hands over to the next one.
     pub fn restartable(config: Config, context: &Context, restart: Restart) -> anyhow::Result<Self> {
+        let mut ports = svcnet_ports::Config::new(Role::IngressProcess, &[Role::Ingress]);
+        ports.cluster_dns.clone_from(&config.dns);
+        Self::with_arbiter(config, context, restart, Arbiter::start(ports, context))
+    }
+
+    /// Like [`restartable`](Self::restartable), with the arbiter that the other roles of the process use.
+    pub fn with_arbiter(
+        config: Config,
+        context: &Context,
+        restart: Restart,
+        arbiter: Arbiter,
+    ) -> anyhow::Result<Self> {
         let names = Names::new(&config.dns, &config.domain).context(START)?;
         let policies_listed = config.policy.as_ref().map(|policy| policy.changes());
         let sources = config.policy.map(SourceAddresses::new).transpose()?.map(Arc::new);
@@ -135,7 +150,10 @@ impl IngressRole {
             self_signed,
             certificate_fault: None,
             ports: Ports::default(),
-            forwarded: ForwardedPorts::default(),
+            decisions: arbiter.subscribe(),
+            decided: Arc::default(),
+            arbiter,
+            events: WaitingEvents::start(context),
             has_service: config.has_service,
             host_ports: config.host_ports,
             is_used: false,
@@ -195,12 +213,32 @@ impl IngressRole {
         self.server.inherit(inherited.unwrap_or_default());
     }
 
-    fn update_forwarded_ports(&mut self) {
-        if self.host_ports {
-            let view = &self.feed.view;
-            let forwarded = gateway_ports(view, &attach(view)).forwarded;
-            self.forwarded.update(forwarded);
+    /// Claims the ports of the node, and routes each to the Gateway that holds it.
+    async fn claim_ports(&mut self, uses_shared_ports: bool) -> Held {
+        let view = &self.feed.view;
+        let mut all = self.ports.claims();
+        if self.host_ports && uses_shared_ports {
+            all.extend(claims::of_ingresses());
         }
+        all.extend(claims::of_gateways(view, self.host_ports));
+
+        let ledger = self.arbiter.claim(Role::Ingress, all).await;
+        let held = Held::of(&ledger);
+        self.desired.set_port_holders(view, held.holders());
+        self.events.update(claims::waiting(&ledger, view, &self.desired));
+        self.decided = ledger;
+        held
+    }
+
+    /// Opens and closes listeners. Fails if one of the Pod's ports cannot be opened.
+    fn listen(&mut self, held: &Held) -> Result<(), SyncError> {
+        let is_foreign = self.registration.as_ref().is_some_and(Registration::is_foreign);
+        let opened = self.ports.open(&self.server, self.has_service && is_foreign);
+        self.ports.use_host_ports(&self.server, &held.listeners);
+        self.ports
+            .use_gateway_ports(&self.server, &self.desired.table.ports, &held.listeners);
+        self.server.inherit(Inherited::default());
+        opened
     }
 
     /// Whether the previous process should keep serving, because this one has no NetworkPolicies yet and
@@ -253,6 +291,9 @@ impl Reconciler for IngressRole {
     async fn next(&mut self) -> Option<Trigger> {
         let changed = tokio::select! {
             changed = self.feed.next() => changed?,
+            Ok(()) = self.decisions.changed() => {
+                self.decisions.borrow().entries_of(Role::Ingress) != self.decided.entries_of(Role::Ingress)
+            }
             Ok(()) = if_any(self.policies_listed.as_mut().map(watch::Receiver::changed)) => true,
             changed = if_any(self.registration.as_mut().map(Registration::next)) => changed,
             changed = if_any(self.sources.as_mut().map(|(_, condition)| condition.next())) => changed,
@@ -280,8 +321,10 @@ impl Reconciler for IngressRole {
         let certificates = self.desired.table.certificates.clone();
         self.desired
             .update(&self.feed.view, &std::mem::take(&mut self.feed.changes));
-        let (table, served) = (self.desired.table.clone(), self.desired.problems.len());
-        let uses_shared_ports = served > 0 || table.has_gateways;
+        let served = self.desired.problems.len();
+        let uses_shared_ports = served > 0 || self.desired.table.has_gateways;
+        let held = self.claim_ports(uses_shared_ports).await;
+        let table = self.desired.table.clone();
         self.is_used = uses_shared_ports || !table.ports.is_empty();
         if let Some((_, condition)) = &mut self.sources {
             // The condition must be true before the first request, or other nodes would drop the connection.
@@ -297,12 +340,7 @@ impl Reconciler for IngressRole {
         }
         self.server.measure();
         let is_foreign = self.registration.as_ref().is_some_and(Registration::is_foreign);
-        let opened = self.ports.open(&self.server, self.has_service && is_foreign);
-        self.ports
-            .use_host_ports(&self.server, self.host_ports && uses_shared_ports);
-        self.ports.use_gateway_ports(&self.server, &table.ports);
-        self.server.inherit(Inherited::default());
-        self.update_forwarded_ports();
+        let opened = self.listen(&held);
         let ports = self.ports.named();
         self.component.tell(serde_json::json!({
             "ingresses": served,
@@ -320,7 +358,8 @@ impl Reconciler for IngressRole {
         // API server, all agents have the same permissions.
         let ready = unknown.is_none() && (is_foreign || !self.feed.named.is_node_excluded());
         let of_gateways = self.ports.of_gateways().into_iter().map(|port| port.to_string());
-        let of_gateways = of_gateways.chain(self.forwarded.open().map(ToString::to_string));
+        let of_gateways = of_gateways.chain(held.forwarded.iter().map(ToString::to_string));
+        registration.report_holders(&held.of_gateways);
         match registration
             .keep(ports.collect(), of_gateways.collect(), ready)
             .await
@@ -339,7 +378,7 @@ impl Reconciler for IngressRole {
         }
     }
 
-    /// Ports 80 and 443 may have become free, and the server may be up again.
+    /// A listener may have failed to open, and the server may be up again.
     fn check(&mut self) -> Trigger {
         if let Some((sources, _)) = &self.sources {
             sources.restore();

@@ -1,12 +1,13 @@
 //! The ports that the ingress listens on.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use socket2::Socket;
+use svcnet_api::types::Protocol;
 use svcnet_netlink::listening_process::listening_processes;
+use svcnet_ports::{Claim, Port};
 use svcnet_runtime::SyncError;
 use svcnet_sort::CompactSort as _;
 
@@ -19,8 +20,6 @@ use crate::routing::table::gateway_port::GatewayPort;
 const HTTP: u16 = 10080;
 const HTTPS: u16 = 10443;
 const CHOICES: u16 = 100;
-/// How long a port that another program used must be free before the ingress takes it.
-pub(crate) const PORT_REUSE_DELAY: Duration = Duration::from_secs(60);
 
 /// Open listeners.
 #[derive(Default)]
@@ -31,8 +30,6 @@ pub(crate) struct Ports {
     host: Vec<Listener>,
     /// The listeners of Gateways with a dedicated address.
     gateways: HashMap<u16, Listener>,
-    /// Ports that other programs have used, with the time at which they became free.
-    others: HashMap<u16, Option<Instant>>,
 }
 
 impl Ports {
@@ -66,52 +63,52 @@ impl Ports {
         Ok(())
     }
 
-    /// Opens ports 80 and 443 of the node unless another program uses them, or closes them. A program that
-    /// restarts gets its port back.
-    pub(crate) fn use_host_ports(&mut self, server: &Server, wanted: bool) {
-        if !wanted {
-            self.host.clear();
-            self.others.clear();
-            return;
-        }
+    /// The claims for the Pod's ports.
+    pub(crate) fn claims(&self) -> Vec<Claim> {
+        let mut ports = BTreeSet::from([HTTP, HTTPS]);
+        ports.extend(
+            self.http
+                .iter()
+                .chain(&self.https)
+                .map(|listener| listener.address.port()),
+        );
+        let claim = |port| Claim::own("ingress", Port(port, Protocol::Tcp));
+        ports.into_iter().map(claim).collect()
+    }
+
+    /// Listens on those of the node's ports 80 and 443 that the ingress holds.
+    pub(crate) fn use_host_ports(&mut self, server: &Server, held: &BTreeSet<u16>) {
+        self.host
+            .retain(|listener| held.contains(&listener.address.port()));
         for (port, scheme) in [(80, Scheme::Http), (443, Scheme::Https)] {
-            if self.host.iter().all(|listener| listener.address.port() != port) {
-                if let Some(free_since) = self.others.get_mut(&port) {
-                    let listening_processes =
-                        listening_processes(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
-                    if listening_processes.iter().any(|holder| holder.protocol == "tcp") {
-                        *free_since = None;
-                        continue;
-                    }
-                    if free_since.get_or_insert_with(Instant::now).elapsed() < PORT_REUSE_DELAY {
-                        continue;
-                    }
+            if !held.contains(&port) || self.host.iter().any(|listener| listener.address.port() == port) {
+                continue;
+            }
+            match listen(server, port, scheme, EntryPoint::Ingress) {
+                Ok(listener) => {
+                    tracing::info!(port, "listening on a port of the node");
+                    self.host.push(listener);
                 }
-                match listen(server, port, scheme, EntryPoint::Ingress) {
-                    Ok(listener) => {
-                        tracing::info!(port, "listening on a port of the node");
-                        self.others.remove(&port);
-                        self.host.push(listener);
-                    }
-                    Err(error) => {
-                        tracing::debug!(%error, "a port of the node is not available");
-                        self.others.insert(port, None);
-                    }
-                }
+                Err(error) => tracing::debug!(%error, "a port of the node is not available"),
             }
         }
     }
 
-    /// Opens the ports of Gateways, and closes unused ones. A port that another program uses is retried at
-    /// the next change.
-    pub(crate) fn use_gateway_ports(&mut self, server: &Server, wanted: &HashMap<u16, GatewayPort>) {
+    /// Opens the ports of Gateways that the ingress holds, and closes the others.
+    pub(crate) fn use_gateway_ports(
+        &mut self,
+        server: &Server,
+        wanted: &HashMap<u16, GatewayPort>,
+        held: &BTreeSet<u16>,
+    ) {
         self.gateways.retain(|port, listener| {
-            wanted
-                .get(port)
-                .is_some_and(|wanted| wanted.scheme() == listener.scheme)
+            held.contains(port)
+                && wanted
+                    .get(port)
+                    .is_some_and(|wanted| wanted.scheme() == listener.scheme)
         });
         for (number, port) in wanted {
-            if !self.gateways.contains_key(number) {
+            if held.contains(number) && !self.gateways.contains_key(number) {
                 match listen(server, *number, port.scheme(), EntryPoint::Gateway(*number)) {
                     Ok(listener) => _ = self.gateways.insert(*number, listener),
                     Err(error) => tracing::debug!(%error, "a port for a Gateway is not available"),

@@ -16,7 +16,8 @@ use kube::Api;
 use kube::api::{ApiResource, DeleteParams, DynamicObject, Patch, PatchParams, Preconditions};
 use kube::runtime::{WatchStreamExt as _, watcher};
 use serde_json::json;
-use svcnet_api::types;
+use svcnet_api::forwarded_port::ForwardedPort;
+use svcnet_api::types::{self, ObjectKey, Protocol};
 use svcnet_api::wellknown::ANNOTATION_INGRESS_PORTS;
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::{Change, Context, NodePart, Scope, foreign, one_node};
@@ -27,6 +28,10 @@ use crate::status::pod::{Pod, PodChange, name};
 
 /// The capacity of the queue of observed Pod states.
 const QUEUE_LENGTH: usize = 16;
+/// The Gateway for which the ingress listens on each port, as `8080=NAMESPACE/SERVICE`, separated by commas.
+const ANNOTATION_GATEWAY_PORTS: &str = "svcnet.io/gateway-ports";
+/// Bounds the length of that annotation.
+const HOLDERS_MAX: usize = 500;
 
 pub(crate) struct Registration {
     pods: Api<types::Pod>,
@@ -37,6 +42,7 @@ pub(crate) struct Registration {
     seen: ObservedPod,
     news: mpsc::Receiver<ObservedPod>,
     ports: watch::Sender<Option<String>>,
+    holders: watch::Sender<Option<String>>,
 }
 
 /// The observed state in the API.
@@ -54,14 +60,8 @@ impl Registration {
     pub(crate) fn new(context: &Context, addresses: Vec<IpAddr>) -> Self {
         let pods = Api::namespaced(context.client.clone(), NAMESPACE);
         let (sender, news) = mpsc::channel(QUEUE_LENGTH);
-        let (ports, desired) = watch::channel(None);
-        let nodes = context.informers.subscribe(Scope::default());
-        svcnet_runtime::task::spawn(keep_annotation(
-            context.client.clone(),
-            context.node_name.clone(),
-            nodes,
-            desired,
-        ));
+        let ports = start_annotation(context, ANNOTATION_INGRESS_PORTS);
+        let holders = start_annotation(context, ANNOTATION_GATEWAY_PORTS);
         svcnet_runtime::task::spawn(follow(context.client.clone(), name(&context.node_name), sender));
         let pod = Pod {
             node: context.node_name.clone(),
@@ -77,6 +77,7 @@ impl Registration {
             seen: ObservedPod::Nothing,
             news,
             ports,
+            holders,
         }
     }
 
@@ -105,6 +106,15 @@ impl Registration {
         (self.pod.ports, self.pod.ready) = (ports, ready);
         self.of_gateways = of_gateways;
         self.publish().await
+    }
+
+    /// Reports which Gateway's Service each listener belongs to.
+    pub(crate) fn report_holders(&self, holders: &[ForwardedPort]) {
+        let listed = holders.iter().take(HOLDERS_MAX);
+        let listed: Vec<String> = listed
+            .map(|one| format!("{}={}", one.port, one.service))
+            .collect();
+        self.holders.send_replace(Some(listed.join(",")));
     }
 
     /// Withdraws the registration, so that new clients go to other nodes.
@@ -270,8 +280,23 @@ async fn delete_previous(pods: &Api<DynamicObject>, name: &str) {
     }
 }
 
-/// Maintains the Node's annotation with the open host ports.
+/// Maintains an annotation of the Node, with the value that is sent to the returned channel.
+fn start_annotation(context: &Context, annotation: &'static str) -> watch::Sender<Option<String>> {
+    let (sender, desired) = watch::channel(None);
+    let nodes = context.informers.subscribe(Scope::default());
+    let node = context.node_name.clone();
+    svcnet_runtime::task::spawn(keep_annotation(
+        annotation,
+        context.client.clone(),
+        node,
+        nodes,
+        desired,
+    ));
+    sender
+}
+
 async fn keep_annotation(
+    annotation: &'static str,
     client: kube::Client,
     node: String,
     mut changes: mpsc::Receiver<Change<Node>>,
@@ -279,18 +304,18 @@ async fn keep_annotation(
 ) {
     let (noted, observed) = watch::channel(None);
     let part = NodePart {
-        name: "annotation svcnet.io/ingress-ports",
+        name: annotation,
         desired,
         observed,
     };
     let keep = part.keep(client, &node, |ports: &String, noted: &String| {
         let wanted = (!ports.is_empty()).then_some(ports);
-        (ports != noted).then(|| json!({"metadata": {"annotations": {ANNOTATION_INGRESS_PORTS: wanted}}}))
+        (ports != noted).then(|| json!({"metadata": {"annotations": {annotation: wanted}}}))
     });
     let follow = async {
         while let Some(change) = changes.recv().await {
             if let Some(node) = one_node(&change, &node) {
-                noted.send_replace(node.map(|node| annotated_ports(node).to_string()));
+                noted.send_replace(node.map(|node| annotated(node, annotation).to_string()));
             }
         }
     };
@@ -299,9 +324,30 @@ async fn keep_annotation(
 
 /// The host ports on which a node serves Ingresses, separated by commas.
 pub(crate) fn annotated_ports(node: &Node) -> &str {
+    annotated(node, ANNOTATION_INGRESS_PORTS)
+}
+
+/// The ports on which a node listens for a single Gateway, with the Service of that Gateway.
+pub(crate) fn annotated_holders(node: &Node) -> impl Iterator<Item = ForwardedPort> {
+    annotated(node, ANNOTATION_GATEWAY_PORTS)
+        .split(',')
+        .filter_map(parse_holder)
+}
+
+fn parse_holder(text: &str) -> Option<ForwardedPort> {
+    let (port, service) = text.split_once('=')?;
+    let (namespace, name) = service.split_once('/')?;
+    Some(ForwardedPort {
+        port: port.parse().ok()?,
+        protocol: Protocol::Tcp,
+        service: ObjectKey::new(namespace, name),
+    })
+}
+
+fn annotated<'a>(node: &'a Node, annotation: &str) -> &'a str {
     let annotations = node.metadata.annotations.as_ref();
     annotations
-        .and_then(|all| all.get(ANNOTATION_INGRESS_PORTS))
+        .and_then(|all| all.get(annotation))
         .map_or("", String::as_str)
 }
 
@@ -369,6 +415,7 @@ mod tests {
             seen: ObservedPod::Nothing,
             news,
             ports: watch::Sender::new(None),
+            holders: watch::Sender::new(None),
         }
     }
 

@@ -14,7 +14,7 @@ use tokio::sync::mpsc::Receiver;
 use crate::NAMESPACE;
 use crate::gateway::services::ServingNode;
 use crate::status::pod::{LABELS, Pod};
-use crate::status::registration::annotated_ports;
+use crate::status::registration::{annotated_holders, annotated_ports};
 
 /// The Nodes, whose annotations work with any API server.
 pub(crate) struct ServingNodes {
@@ -96,7 +96,8 @@ fn serving(node: &Node) -> Option<ServingNode> {
     let ports: Vec<u16> = ports.filter_map(|port| port.parse().ok()).collect();
     // Other proxies do not read the annotation.
     let has_proxy = node::condition(node, CONDITION_PROXY_MODE).is_some();
-    let forwarded: Vec<_> = ForwardedPort::of(node).filter(|_| has_proxy).collect();
+    let mut forwarded: Vec<_> = ForwardedPort::of(node).filter(|_| has_proxy).collect();
+    forwarded.extend(annotated_holders(node).filter(|holder| ports.contains(&holder.port)));
     let serves = !ports.is_empty() || !forwarded.is_empty();
     (serves && node::is_ready(node)).then(|| ServingNode {
         name: node.metadata.name.clone().unwrap_or_default(),

@@ -18,6 +18,7 @@ use super::telemetry;
 use crate::config::Config;
 use crate::engine::{Engine, Update};
 use crate::health::{Checks, ProxyHealth};
+use crate::held_ports::HeldPorts;
 use crate::inspect::{Facts, Reply, Snapshot};
 use crate::mode::{Choice, KubeProxyConfig, Modes, report_mode};
 use crate::proxy_mode::Mode;
@@ -34,6 +35,7 @@ pub(super) const START: &str = "start the proxy's thread";
 pub(super) enum Message {
     Update(Update),
     Config(KubeProxyConfig),
+    HeldPorts(HeldPorts),
     /// Another program may have changed our objects in the kernel.
     Touched,
     /// Check whether the session affinity map is full.
@@ -175,6 +177,7 @@ impl Worker {
                 self.engine.apply_change(update);
             }
             Message::Config(config) => self.configure(&config),
+            Message::HeldPorts(ports) => self.engine.set_held_ports(ports),
             Message::Inspect(reply) => self.inspections.push(reply),
             Message::CheckAffinity => self.check_affinity(),
             Message::Touched => match self.engine.check() {

@@ -18,7 +18,7 @@ use super::CONTROLLER;
 use super::attach::{Attachments, Attempt, attach};
 use super::claims::Claims;
 use super::desired::check;
-use super::ports::{GatewayPorts, gateway_ports};
+use super::ports::{GatewayPorts, held_gateway_ports};
 use super::services::ServingNode;
 use super::tls_policies;
 use crate::routing::entry_point::EntryPoint;
@@ -67,7 +67,8 @@ pub(crate) fn plan_for_api(
     now: &str,
 ) -> Vec<Write> {
     let attached = attach(view);
-    let gateway_ports = gateway_ports(view, &attached);
+    let holders = addresses.nodes.iter().flat_map(|node| &node.forwarded);
+    let gateway_ports = held_gateway_ports(view, &attached, holders);
     let mut writes = Vec::new();
     let own_classes = view
         .gateway

@@ -1,0 +1,118 @@
+//! `svcnet ports`, and the arbiter of a process.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use svcnet_api::types::Protocol;
+use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_RUN_DIR};
+use svcnet_ports::{Arbiter, Claim, Config, Holder, Port, Reach, admin};
+use svcnet_runtime::{Context, ops, reported};
+
+use super::local_agent::Output;
+use crate::flags::{Cluster, address_and_port};
+use crate::process::Process;
+use crate::settings::GivenSettings;
+
+/// List who uses the ports of this node, or release a reserved port
+///
+/// A port on which a program of the host has listened stays reserved for it, so that no Service, Gateway,
+/// Ingress or pod takes it while the program restarts. The reservation expires after 7 days without use.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  # Give port 80 to the ingress
+  systemctl disable --now nginx
+  svcnet ports release 80/TCP")]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
+    /// Output format of the list
+    #[arg(long, short, value_enum, value_name = "FORMAT", default_value_t = Output::Text)]
+    output: Output,
+    /// Configuration file; must exist only if given explicitly
+    #[arg(long, global = true, value_name = "FILE", default_value = crate::settings::DEFAULT_FILE)]
+    config: PathBuf,
+    /// Data directory of the agent; a running agent reports its own
+    #[arg(long, global = true, value_name = "DIR", default_value = DEFAULT_DATA_DIR)]
+    data_dir: PathBuf,
+    /// Run directory of the agent
+    #[arg(long, global = true, value_name = "DIR", default_value = DEFAULT_RUN_DIR)]
+    run_dir: PathBuf,
+    /// Address of the svcnet process on this host
+    #[arg(long, global = true, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249",
+          value_parser = address_and_port, hide = true)]
+    metrics_bind_address: SocketAddr,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Release ports that are reserved for programs which no longer listen
+    Release {
+        /// Ports, such as 80, 443/TCP or 53/UDP
+        #[arg(value_name = "PORT", required = true, value_parser = admin::parse_port)]
+        ports: Vec<Port>,
+    },
+}
+
+pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
+    let data_dir = args.data_dir(given);
+    if let Some(Command::Release { ports }) = &args.command {
+        for port in ports {
+            if admin::release(&data_dir, &args.run_dir, *port)? {
+                println!("released port {port}");
+            } else {
+                println!("port {port} is not reserved for a program");
+            }
+        }
+        return Ok(());
+    }
+
+    let rows = admin::list(&data_dir, &args.run_dir)?;
+    if args.output == Output::Json {
+        println!("{}", serde_json::to_string_pretty(&rows)?);
+        return Ok(());
+    }
+    let mut table = vec![["PORT", "ADDRESS", "STATE", "USER", "DETAIL"].map(str::to_string)];
+    for row in rows {
+        let state = row.state.name().to_string();
+        table.push([row.port.to_string(), row.address, state, row.user, row.detail]);
+    }
+    print!("{}", svcnet_text::table(&table));
+    Ok(())
+}
+
+impl Args {
+    fn data_dir(&self, given: &GivenSettings) -> PathBuf {
+        if !given.has("data-dir")
+            && let Ok(status) = ops::status(self.metrics_bind_address)
+            && let Some(proxy) = reported::<svcnet_proxy::inspect::Facts>(&status, "proxy")
+        {
+            return proxy.data_dir;
+        }
+        self.data_dir.clone()
+    }
+}
+
+/// Starts the arbiter of a process, which adds the listeners that it has opened so far to those of `config`.
+pub(super) fn start_arbiter(
+    process: &Process,
+    ctx: &Context,
+    cluster: &Cluster,
+    mut config: Config,
+) -> Arbiter {
+    for (name, address) in &process.listeners {
+        config.listeners.push(listener(name, *address));
+    }
+    config.cluster_dns = cluster.dns();
+    Arbiter::start(config, ctx)
+}
+
+/// The claim of a TCP listener of svcnet.
+pub(super) fn listener(name: &str, address: SocketAddr) -> Claim {
+    let reach = Reach::of_address(address.ip(), Reach::All);
+    Claim::new(
+        Holder::Svcnet(name.to_string()),
+        reach,
+        [Port(address.port(), Protocol::Tcp)],
+    )
+}

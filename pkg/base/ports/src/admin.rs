@@ -1,0 +1,189 @@
+//! Lists and releases ports for `svcnet ports`. It works on the ledger's file, with or without a running agent.
+
+use std::path::Path;
+
+use anyhow::{Context as _, bail};
+use serde::Serialize;
+use svcnet_api::node_addresses::Port;
+use svcnet_api::types::Protocol;
+use svcnet_sort::CompactSort as _;
+
+use crate::claim::{Holder, Reach};
+use crate::decide::RESERVED_HOURS;
+use crate::ledger::{Entry, Ledger, Reservation, program_text};
+use crate::sockets;
+use crate::storage::Storage;
+
+/// One user of a port.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Row {
+    pub port: Port,
+    /// `*` for all addresses.
+    pub address: String,
+    pub state: State,
+    pub user: String,
+    /// Why a claim waits, or when a reservation expires.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub detail: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum State {
+    /// A program listens on the port.
+    Listening,
+    /// A program has listened on the port.
+    Reserved,
+    /// svcnet or an object of the cluster has the port.
+    Held,
+    Waiting,
+}
+
+impl State {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Listening => "listening",
+            Self::Reserved => "reserved",
+            Self::Held => "held",
+            Self::Waiting => "waiting",
+        }
+    }
+}
+
+/// Parses `80`, `80/tcp` or `53/UDP`.
+pub fn parse_port(text: &str) -> Result<Port, String> {
+    let (number, protocol) = text.split_once('/').unwrap_or((text, "TCP"));
+    match (number.parse(), Protocol::parse(Some(&protocol.to_uppercase()))) {
+        (Ok(number @ 1..), Some(protocol)) => Ok(Port(number, protocol)),
+        _ => Err(format!("{text:?} is not a port such as 80, 80/TCP or 53/UDP")),
+    }
+}
+
+/// The users of all ports, ordered by port.
+pub fn list(data_dir: &Path, run_dir: &Path) -> anyhow::Result<Vec<Row>> {
+    let ledger = load(&mut Storage::new(data_dir, run_dir), data_dir)?;
+    let mut rows: Vec<Row> = ledger.reservations.iter().map(reservation_row).collect();
+    for entry in ledger.entries() {
+        add_claim_rows(entry, &mut rows);
+    }
+
+    rows.compact_sort_by_key(|row| (row.port, row.state, row.user.clone(), row.address.clone()));
+    // A pod claims its ports as an object and as a sandbox.
+    rows.dedup();
+    Ok(rows)
+}
+
+/// Deletes the reservations of a port, and returns whether it had any. Fails while a program still listens.
+pub fn release(data_dir: &Path, run_dir: &Path, port: Port) -> anyhow::Result<bool> {
+    let mut storage = Storage::new(data_dir, run_dir);
+    let lock = storage.lock();
+    let mut ledger = load(&mut storage, data_dir)?;
+    if lock.is_none() {
+        bail!("another process is writing the record of the ports: try again");
+    }
+
+    let open = sockets::addresses().context("list the host's sockets")?;
+    let mut listening = Vec::new();
+    for reservation in ledger.reservations.iter().filter(|one| one.port == port) {
+        let is_open = open
+            .iter()
+            .any(|(id, address)| id.port == port && *address == reservation.address);
+        if is_open {
+            listening.push(reservation.clone());
+        }
+    }
+
+    // One program may have stopped while another listens on a different address, as systemd-resolved does.
+    let count = ledger.reservations.iter().filter(|one| one.port == port).count();
+    if let Some(reservation) = listening.first()
+        && listening.len() == count
+    {
+        let program = program_text(reservation.program.as_deref());
+        bail!("{program} still listens on port {port}: stop it first");
+    }
+    if !ledger.release(port) {
+        return Ok(false);
+    }
+
+    ledger.reservations.extend(listening);
+    ledger
+        .reservations
+        .compact_sort_by_key(|one| (one.port, one.address));
+    ledger.generation = ledger.generation.saturating_add(1);
+    storage.save(&ledger)?;
+    Ok(true)
+}
+
+fn load(storage: &mut Storage, data_dir: &Path) -> anyhow::Result<Ledger> {
+    storage.load()?.with_context(|| {
+        format!(
+            "{} has no record of ports: run this on a node, with the --data-dir of its agent",
+            data_dir.display()
+        )
+    })
+}
+
+fn reservation_row(reservation: &Reservation) -> Row {
+    let mut row = Row {
+        port: reservation.port,
+        address: address_text(&Reach::of_address(reservation.address, Reach::All)),
+        state: State::Listening,
+        user: program_text(reservation.program.as_deref()),
+        detail: String::new(),
+    };
+    if !reservation.is_in_use {
+        row.state = State::Reserved;
+        row.detail = format!(
+            "expires in {}h",
+            RESERVED_HOURS.saturating_sub(reservation.unused_hours)
+        );
+    }
+    row
+}
+
+fn add_claim_rows(entry: &Entry, rows: &mut Vec<Row>) {
+    let claim = &entry.claim;
+    if claim.reach == Reach::Shared && claim.holder == Holder::Ingress {
+        return;
+    }
+
+    for port in &claim.ports {
+        let (state, detail) = match &entry.refusal {
+            _ if entry.held.contains(port) => (State::Held, String::new()),
+            Some(refusal) => (State::Waiting, refusal.to_string()),
+            None => continue,
+        };
+        rows.push(Row {
+            port: *port,
+            address: address_text(&claim.reach),
+            state,
+            user: claim.holder.to_string(),
+            detail,
+        });
+    }
+}
+
+fn address_text(reach: &Reach) -> String {
+    match reach {
+        Reach::All | Reach::HostPort | Reach::Node(_) | Reach::Nothing => "*".to_string(),
+        Reach::One(address) => address.to_string(),
+        Reach::ClusterDns => "cluster-dns".to_string(),
+        Reach::Shared => "ingress".to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_are_parsed_with_or_without_a_protocol() {
+        assert_eq!(parse_port("80"), Ok(Port(80, Protocol::Tcp)));
+        assert_eq!(parse_port("53/udp"), Ok(Port(53, Protocol::Udp)));
+        for text in ["", "0", "65536", "http", "80/quic"] {
+            parse_port(text).unwrap_err();
+        }
+    }
+}

@@ -1,0 +1,307 @@
+//! Decides again whenever a claim, a listener or the file changes, and publishes the result to the roles.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use svcnet_api::node_addresses::Grants;
+use svcnet_handover::{Handover, Keeper, Part, Timeouts};
+use svcnet_runtime::Context;
+use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::task::{spawn, spawn_blocking};
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
+
+use crate::claim::{Claim, Role};
+use crate::decide::{Host, decide};
+use crate::ledger::Ledger;
+use crate::scanner::Scanner;
+use crate::sockets;
+use crate::storage::Storage;
+
+/// The kernel does not notify of new listeners, so they are polled.
+const SCAN_INTERVAL: Duration = Duration::from_secs(2);
+/// How long new LoadBalancer Services wait for a role that has never submitted its claims.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the first claims of the ingress wait for those of the Services.
+const SERVICES_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Describes the process that runs an arbiter.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Config {
+    /// The role under which `listeners` are claimed. It also identifies the process across restarts.
+    pub process: Role,
+    /// The roles that will submit claims. Claims of the process's former roles are dropped.
+    pub roles: Vec<Role>,
+    pub listeners: Vec<Claim>,
+    /// Addresses that are on the host, but belong to the cluster DNS.
+    pub cluster_dns: Vec<IpAddr>,
+}
+
+/// A process's access to the ports of its node. Cheap to clone.
+#[derive(Clone)]
+pub struct Arbiter(Arc<Shared>);
+
+struct Shared {
+    process: Role,
+    /// Includes `process`.
+    roles: Vec<Role>,
+    listeners: Vec<Claim>,
+    /// The parts of a keeper that have sockets for objects of the cluster.
+    keepers: [Handover; 2],
+    started: Instant,
+    pending: Mutex<BTreeMap<Role, (Vec<Claim>, Grants)>>,
+    submitted: Notify,
+    /// Locked for a whole decision.
+    state: Mutex<State>,
+    ledger: watch::Sender<Arc<Ledger>>,
+}
+
+struct State {
+    storage: Storage,
+    scanner: Scanner,
+    is_unsaved: bool,
+    load_failures: Backoff,
+    save_failures: Backoff,
+    scan_failures: Backoff,
+}
+
+impl Config {
+    pub fn new(process: Role, roles: &[Role]) -> Self {
+        Self {
+            process,
+            roles: roles.to_vec(),
+            listeners: Vec::new(),
+            cluster_dns: Vec::new(),
+        }
+    }
+}
+
+impl Arbiter {
+    /// Reads the ledger, and keeps it up to date until shutdown. Must be called in the runtime.
+    pub fn start(mut config: Config, context: &Context) -> Self {
+        config.roles.push(config.process);
+        let timeouts = Timeouts {
+            grace: Duration::ZERO,
+            drain: Duration::ZERO,
+        };
+        let keeper = Keeper::new(&context.run_dir, timeouts);
+        let state = State {
+            storage: Storage::new(&context.data_dir, &context.run_dir),
+            scanner: Scanner::new(config.cluster_dns),
+            is_unsaved: false,
+            load_failures: Backoff::default(),
+            save_failures: Backoff::default(),
+            scan_failures: Backoff::default(),
+        };
+        state.storage.create_directory();
+
+        let arbiter = Self(Arc::new(Shared {
+            process: config.process,
+            roles: config.roles,
+            listeners: config.listeners,
+            keepers: [Part::Ingress, Part::Relays].map(|part| keeper.handover(part)),
+            started: Instant::now(),
+            pending: Mutex::default(),
+            submitted: Notify::new(),
+            state: Mutex::new(state),
+            ledger: watch::Sender::default(),
+        }));
+        arbiter.0.refresh();
+
+        let shutdown = context.shutdown.clone();
+        let running = arbiter.clone().run();
+        spawn(async move { shutdown.run_until_cancelled(running).await });
+        arbiter
+    }
+
+    pub fn ledger(&self) -> Arc<Ledger> {
+        self.0.ledger.borrow().clone()
+    }
+
+    pub fn subscribe(&self) -> watch::Receiver<Arc<Ledger>> {
+        self.0.ledger.subscribe()
+    }
+
+    /// Replaces the claims of a role, which must list the oldest first. They are decided in the background.
+    /// `former` are the grants in the Node's annotation.
+    pub fn submit(&self, role: Role, claims: Vec<Claim>, former: &Grants) {
+        if self.enqueue(role, claims, former) {
+            self.0.submitted.notify_one();
+        }
+    }
+
+    /// Like [`Self::submit`], but blocks until the claims are decided.
+    pub fn claim_blocking(&self, role: Role, claims: Vec<Claim>) -> Arc<Ledger> {
+        if self.enqueue(role, claims, &Grants::new()) {
+            self.0.refresh();
+        }
+        self.ledger()
+    }
+
+    /// Like [`Self::submit`], but returns once the claims are decided.
+    pub async fn claim(&self, role: Role, claims: Vec<Claim>) -> Arc<Ledger> {
+        // In a new ledger, the ports that Services have according to the Node's annotation go first.
+        if !self.ledger().knows(role) && self.0.roles.contains(&Role::Services) {
+            let mut ledger = self.subscribe();
+            _ = timeout(
+                SERVICES_TIMEOUT,
+                ledger.wait_for(|ledger| ledger.knows(Role::Services)),
+            )
+            .await;
+        }
+
+        if self.enqueue(role, claims, &Grants::new()) {
+            self.refresh().await;
+        }
+        self.ledger()
+    }
+
+    /// Returns whether the claims need a decision.
+    fn enqueue(&self, role: Role, claims: Vec<Claim>, former: &Grants) -> bool {
+        let mut pending = lock(&self.0.pending);
+        if !pending.contains_key(&role) && self.ledger().has_claims(role, &claims) {
+            return false;
+        }
+        pending.insert(role, (claims, former.clone()));
+        true
+    }
+
+    async fn run(self) {
+        let mut scans = svcnet_runtime::ticks::every(SCAN_INTERVAL);
+        loop {
+            tokio::select! {
+                _ = scans.tick() => {}
+                () = self.0.submitted.notified() => {}
+            }
+            self.refresh().await;
+        }
+    }
+
+    async fn refresh(&self) {
+        let shared = self.0.clone();
+        _ = spawn_blocking(move || shared.refresh()).await;
+    }
+}
+
+impl Shared {
+    fn refresh(&self) {
+        let mut state = lock(&self.state);
+        let _other_processes = state.storage.lock();
+        let published = self.ledger.borrow().clone();
+        let before = state.load(&published);
+
+        let mut ledger = Ledger::clone(&before);
+        self.take_claims(&mut ledger);
+        let host = self.observe(&mut state, &ledger);
+        decide(&mut ledger, &host);
+
+        if ledger != *before {
+            ledger.generation = ledger.generation.saturating_add(1);
+            state.is_unsaved = true;
+            log_refusals(&before, &ledger);
+        }
+        state.save(&ledger);
+        if ledger != *published {
+            self.ledger.send_replace(Arc::new(ledger));
+        }
+    }
+
+    fn take_claims(&self, ledger: &mut Ledger) {
+        // The process may have been restarted with a role disabled.
+        let sources = &mut ledger.sources;
+        sources.retain(|role, source| source.process != self.process || self.roles.contains(role));
+        for (role, source) in sources {
+            if self.roles.contains(role) {
+                source.process = self.process;
+            }
+        }
+
+        if !ledger.has_claims(self.process, &self.listeners) {
+            ledger.submit(self.process, self.process, self.listeners.clone(), &Grants::new());
+        }
+        let pending = std::mem::take(&mut *lock(&self.pending));
+        for (role, (claims, former)) in pending {
+            ledger.submit(self.process, role, claims, &former);
+        }
+    }
+
+    fn observe(&self, state: &mut State, ledger: &Ledger) -> Host {
+        let has_keeper = self.keepers.iter().any(Handover::has_predecessor);
+        let sockets = state.scanner.scan(ledger, &self.roles, has_keeper);
+        match &sockets {
+            Ok(_) => _ = state.scan_failures.reset(),
+            Err(error) => {
+                let what = "cannot list the host's sockets: no further port of the node is assigned";
+                state.scan_failures.failed(what, &error.to_string());
+            }
+        }
+
+        let is_complete = self.roles.iter().all(|role| ledger.knows(*role));
+        Host {
+            sockets: sockets.ok(),
+            uptime_seconds: sockets::uptime_seconds().unwrap_or(ledger.aged_at_seconds),
+            roles: self.roles.clone(),
+            is_starting: !is_complete && self.started.elapsed() < START_TIMEOUT,
+        }
+    }
+}
+
+impl State {
+    /// Returns the newer of the file's ledger and this process's. A damaged or older file is replaced.
+    fn load(&mut self, own: &Arc<Ledger>) -> Arc<Ledger> {
+        match self.storage.load() {
+            Ok(None) => {}
+            Ok(Some(stored)) if stored.generation >= own.generation => return Arc::new(stored),
+            Ok(Some(_)) => self.is_unsaved = true,
+            Err(error) => {
+                let what =
+                    "the record of the node's ports is unreadable: rebuilding it from the ports in use";
+                self.load_failures.failed(what, &format!("{error:#}"));
+                self.is_unsaved = true;
+            }
+        }
+        own.clone()
+    }
+
+    fn save(&mut self, ledger: &Ledger) {
+        if !self.is_unsaved {
+            return;
+        }
+
+        match self.storage.save(ledger) {
+            Ok(()) => {
+                self.is_unsaved = false;
+                if self.save_failures.reset() {
+                    tracing::info!("saved the record of the node's ports");
+                }
+            }
+            Err(error) => {
+                let what = "cannot save the record of the node's ports, retrying: a reboot would lose recent changes";
+                self.save_failures.failed(what, &format!("{error:#}"));
+            }
+        }
+    }
+}
+
+/// Logs the claims that have begun to wait, or wait for another reason.
+fn log_refusals(before: &Ledger, after: &Ledger) {
+    let known: BTreeMap<_, _> = before
+        .entries()
+        .map(|entry| (&entry.claim, &entry.refusal))
+        .collect();
+    for entry in after.entries() {
+        if let Some(refusal) = &entry.refusal
+            && known.get(&entry.claim) != Some(&&entry.refusal)
+        {
+            tracing::info!(claimant = %entry.claim.holder, reason = %refusal, "waiting for a port of the node");
+        }
+    }
+}
+
+/// Ignores poisoning: a decision changes nothing before it is complete.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,169 @@
+//! Requests for ports.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+use svcnet_api::node_addresses::Port;
+
+/// A source of claims, which replaces all of them at once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum Role {
+    /// The listeners of `svcnet agent` or `svcnet server`.
+    AgentProcess,
+    /// The listeners of `svcnet proxy`.
+    ProxyProcess,
+    /// The listeners of `svcnet ingress`.
+    IngressProcess,
+    /// Node ports and LoadBalancers on the node's addresses. It runs in the process of the proxy.
+    Services,
+    /// The host ports of Pod objects, which keep a port while the pod has no sandbox.
+    Pods,
+    /// The host ports of sandboxes.
+    Cni,
+    Ingress,
+}
+
+/// The owner of a claim. Objects are identified by `namespace/name`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum Holder {
+    /// A listener of svcnet, such as "API server".
+    Svcnet(String),
+    /// A LoadBalancer Service on the node's addresses.
+    Service(String),
+    NodePort(String),
+    Pod(String),
+    /// A container without a Pod object. Only root starts one, and its runtime may bind its ports too.
+    Container(String),
+    Gateway(String),
+    Ingress,
+    /// An ingress of an earlier release or with another data directory, known from the Node's annotation.
+    UnlistedIngress,
+}
+
+/// The addresses of the node at which a claim occupies its ports.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum Reach {
+    All,
+    /// All addresses but that of the cluster DNS. As in Kubernetes, programs on loopback are no obstacle.
+    HostPort,
+    /// These addresses, and every other one that no program uses, except loopback.
+    Node(Vec<IpAddr>),
+    One(IpAddr),
+    ClusterDns,
+    /// A Gateway's share of port 80 or 443, whose socket the ingress holds.
+    Shared,
+    /// The claim only explains a socket.
+    Nothing,
+}
+
+/// A request for ports. A holder gets the ports that it lacks together, or not at all.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Claim {
+    pub holder: Holder,
+    pub reach: Reach,
+    pub ports: BTreeSet<Port>,
+    /// The Service to which the proxy forwards the ports on behalf of the ingress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forward_to: Option<String>,
+}
+
+impl Claim {
+    pub fn new(holder: Holder, reach: Reach, ports: impl IntoIterator<Item = Port>) -> Self {
+        Self {
+            holder,
+            reach,
+            ports: ports.into_iter().collect(),
+            forward_to: None,
+        }
+    }
+
+    /// A listener of svcnet on all addresses.
+    pub fn own(name: &str, port: Port) -> Self {
+        Self::new(Holder::Svcnet(name.to_string()), Reach::All, [port])
+    }
+
+    /// A port that the proxy forwards to a Service on behalf of the ingress.
+    pub fn forwarded(holder: Holder, port: Port, service: String) -> Self {
+        Self {
+            forward_to: Some(service),
+            ..Self::new(holder, Reach::All, [port])
+        }
+    }
+
+    /// Whether the two cannot hold the same port.
+    pub(crate) fn excludes(&self, other: &Self) -> bool {
+        // Containers can share a port by address and by family. The CNI daemon checks that for each sandbox.
+        if self.holder == other.holder || self.holder.is_container() && other.holder.is_container() {
+            return false;
+        }
+
+        match (&self.reach, &other.reach) {
+            (Reach::Shared, Reach::Shared) => true,
+            (Reach::Shared | Reach::Nothing, _) | (_, Reach::Shared | Reach::Nothing) => false,
+            (Reach::ClusterDns, _) => other.displaces_cluster_dns(),
+            (_, Reach::ClusterDns) => self.displaces_cluster_dns(),
+            (Reach::One(own), Reach::One(other)) => own == other,
+            (Reach::One(address), Reach::Node(_)) | (Reach::Node(_), Reach::One(address)) => {
+                !address.is_loopback()
+            }
+            _ => true,
+        }
+    }
+
+    /// Node port 53 needs a range that only the administrator can choose.
+    fn displaces_cluster_dns(&self) -> bool {
+        self.reach == Reach::All && !matches!(self.holder, Holder::NodePort(_))
+    }
+}
+
+impl Holder {
+    fn is_container(&self) -> bool {
+        matches!(self, Self::Pod(_) | Self::Container(_))
+    }
+}
+
+impl Reach {
+    /// The reach of a listener, or of a host port with this `hostIP`.
+    pub fn of_address(address: IpAddr, unspecified: Self) -> Self {
+        if address.is_unspecified() {
+            unspecified
+        } else {
+            Self::One(address)
+        }
+    }
+
+    /// Whether a socket that is bound to `address` is in the way.
+    pub(crate) fn covers(&self, address: IpAddr) -> bool {
+        match self {
+            Self::All => true,
+            Self::HostPort => !address.is_loopback(),
+            Self::Node(required) => address.is_unspecified() || required.contains(&address),
+            Self::One(own) => address.is_unspecified() || address == *own,
+            Self::ClusterDns | Self::Shared | Self::Nothing => false,
+        }
+    }
+}
+
+impl fmt::Display for Holder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Svcnet(name) => write!(f, "svcnet's {name}"),
+            Self::Service(name) => write!(f, "the Service {name}"),
+            Self::NodePort(name) => write!(f, "a node port of the Service {name}"),
+            Self::Pod(name) => write!(f, "a host port of the pod {name}"),
+            Self::Container(name) => write!(f, "a host port of the container {name}"),
+            Self::Gateway(name) => write!(f, "the Gateway {name}"),
+            Self::Ingress | Self::UnlistedIngress => f.write_str("the ingress"),
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! The rules. Pure.
+//!
+//! svcnet's listeners come first, then the host's programs, then the holders of the last decision, and last
+//! the waiting claims in the order of their arrival.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use svcnet_api::node_addresses::Port;
+use svcnet_sort::CompactSort as _;
+
+use crate::claim::{Claim, Holder, Reach, Role};
+use crate::ledger::{Entry, Ledger, Refusal, Reservation};
+
+/// How long a port stays reserved for a program that does not listen on it.
+pub(crate) const RESERVED_HOURS: u32 = 7 * 24;
+/// How long the claims of another process outlive it.
+const ABSENT_HOURS: u32 = 3;
+/// Bounds the reservations that programs with random ports leave behind.
+const UNUSED_MAX: usize = 1024;
+const HOUR_SECONDS: u64 = 3600;
+
+/// What a process observes on its host.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Host {
+    /// `None` if they cannot be listed.
+    pub(crate) sockets: Option<Vec<Socket>>,
+    /// Unlike the time of day, the uptime does not jump when a host without a hardware clock synchronizes.
+    pub(crate) uptime_seconds: u64,
+    /// The roles of the observing process.
+    pub(crate) roles: Vec<Role>,
+    /// Whether one of these roles may serve ports that the ledger does not know yet.
+    pub(crate) is_starting: bool,
+}
+
+/// A listening socket.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Socket {
+    pub(crate) port: Port,
+    pub(crate) address: IpAddr,
+    pub(crate) program: Option<String>,
+    /// Whether it certainly belongs to a server on the host. Any other socket may be svcnet's or a client's:
+    /// it delays new claims, but displaces no holder and leaves no reservation.
+    pub(crate) is_program: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Standing {
+    Holding,
+    Waiting,
+}
+
+/// Everything that can be in the way of a claim.
+struct Obstacles<'a> {
+    host: &'a Host,
+    sockets: BTreeMap<Port, Vec<&'a Socket>>,
+    reservations: BTreeMap<Port, Vec<&'a Reservation>>,
+    /// The claims that hold each port so far, without their lists of ports.
+    holders: BTreeMap<Port, Vec<Claim>>,
+}
+
+pub(crate) fn decide(ledger: &mut Ledger, host: &Host) {
+    if let Some(sockets) = &host.sockets {
+        reserve(ledger, sockets);
+        age(ledger, host);
+    }
+    assign(ledger, host);
+}
+
+fn reserve(ledger: &mut Ledger, sockets: &[Socket]) {
+    let mut all = BTreeMap::new();
+    for mut reservation in std::mem::take(&mut ledger.reservations) {
+        reservation.is_in_use = false;
+        all.insert((reservation.port, reservation.address), reservation);
+    }
+
+    for socket in sockets {
+        let key = (socket.port, socket.address);
+        if socket.is_program {
+            let reservation = Reservation {
+                port: socket.port,
+                address: socket.address,
+                program: socket.program.clone(),
+                is_in_use: true,
+                unused_hours: 0,
+            };
+            all.insert(key, reservation);
+        } else if let Some(reservation) = all.get_mut(&key) {
+            reservation.is_in_use = true;
+            reservation.unused_hours = 0;
+        }
+    }
+
+    // The listeners of an unlisted ingress look like a program until the Node's annotation is known.
+    let of_ingress = ledger
+        .entries()
+        .filter(|entry| entry.claim.reach == Reach::Nothing);
+    let of_ingress: BTreeSet<Port> = of_ingress.flat_map(|entry| entry.held.iter().copied()).collect();
+    all.retain(|(port, _), _| !of_ingress.contains(port));
+
+    let unused = all.iter().filter(|(_, reservation)| !reservation.is_in_use);
+    let mut unused: Vec<_> = unused.map(|(key, one)| (one.unused_hours, *key)).collect();
+    // Among equally old ones the highest ports are dropped, where random ports are.
+    unused.compact_sort();
+    for (_, key) in unused.iter().skip(UNUSED_MAX) {
+        all.remove(key);
+    }
+    ledger.reservations = all.into_values().collect();
+}
+
+/// Counts at most one hour at a time, so that only the time in which svcnet watched the host counts.
+fn age(ledger: &mut Ledger, host: &Host) {
+    let mut counters = Vec::new();
+    for (role, source) in &mut ledger.sources {
+        if host.roles.contains(role) {
+            source.unused_hours = 0;
+        } else {
+            counters.push(&mut source.unused_hours);
+        }
+    }
+    let unused = ledger.reservations.iter_mut().filter(|one| !one.is_in_use);
+    counters.extend(unused.map(|one| &mut one.unused_hours));
+    if counters.is_empty() {
+        return;
+    }
+
+    match host.uptime_seconds.checked_sub(ledger.aged_at_seconds) {
+        Some(elapsed) if elapsed < HOUR_SECONDS => return,
+        Some(_) => counters
+            .into_iter()
+            .for_each(|hours| *hours = hours.saturating_add(1)),
+        // The host has rebooted.
+        None => {}
+    }
+    ledger.aged_at_seconds = host.uptime_seconds;
+    ledger
+        .reservations
+        .retain(|one| one.unused_hours <= RESERVED_HOURS);
+    ledger
+        .sources
+        .retain(|_, source| source.unused_hours <= ABSENT_HOURS);
+}
+
+fn assign(ledger: &mut Ledger, host: &Host) {
+    let has_ingress = ledger.knows(Role::Ingress);
+    let mut obstacles = Obstacles::new(host, &ledger.reservations);
+    let mut queue: Vec<&mut Entry> = Vec::new();
+    for entry in ledger.sources.values_mut().flat_map(|source| &mut source.entries) {
+        entry.refusal = None;
+        match entry.claim.holder {
+            Holder::Svcnet(_) => {
+                entry.adopted.clear();
+                obstacles.grant(entry, entry.claim.ports.clone());
+            }
+            Holder::UnlistedIngress if has_ingress => {
+                entry.adopted.clear();
+                entry.held.clear();
+            }
+            _ => queue.push(entry),
+        }
+    }
+    // The proxy serves a new node port before it is decided, so it goes first.
+    queue.compact_sort_by_key(|entry| (!matches!(entry.claim.holder, Holder::NodePort(_)), entry.since));
+
+    for entry in &mut queue {
+        let held = std::mem::take(&mut entry.held);
+        obstacles.keep(entry, held);
+    }
+    for entry in &mut queue {
+        let adopted = std::mem::take(&mut entry.adopted);
+        obstacles.keep(entry, adopted);
+    }
+    for entry in &mut queue {
+        let missing = &entry.claim.ports - &entry.held;
+        entry.refusal = missing
+            .iter()
+            .find_map(|port| obstacles.find(&entry.claim, *port, Standing::Waiting));
+        if entry.refusal.is_none() {
+            obstacles.grant(entry, missing);
+        }
+    }
+}
+
+impl<'a> Obstacles<'a> {
+    fn new(host: &'a Host, reservations: &'a [Reservation]) -> Self {
+        let mut obstacles = Self {
+            host,
+            sockets: BTreeMap::new(),
+            reservations: BTreeMap::new(),
+            holders: BTreeMap::new(),
+        };
+        for socket in host.sockets.iter().flatten() {
+            obstacles.sockets.entry(socket.port).or_default().push(socket);
+        }
+        for one in reservations {
+            obstacles.reservations.entry(one.port).or_default().push(one);
+        }
+        obstacles
+    }
+
+    /// Grants each of the ports that nothing with a higher rank needs.
+    fn keep(&mut self, entry: &mut Entry, mut ports: BTreeSet<Port>) {
+        ports.retain(|port| self.find(&entry.claim, *port, Standing::Holding).is_none());
+        self.grant(entry, ports);
+    }
+
+    fn grant(&mut self, entry: &mut Entry, ports: BTreeSet<Port>) {
+        for port in ports {
+            let holder = Claim::new(entry.claim.holder.clone(), entry.claim.reach.clone(), []);
+            self.holders.entry(port).or_default().push(holder);
+            entry.held.insert(port);
+        }
+    }
+
+    fn find(&self, claim: &Claim, port: Port, standing: Standing) -> Option<Refusal> {
+        let mut holders = self.holders.get(&port).into_iter().flatten();
+        if let Some(other) = holders.find(|other| other.excludes(claim)) {
+            return Some(Refusal::Held(port, other.holder.clone()));
+        }
+
+        match (&claim.holder, standing) {
+            // As with kube-proxy, a node port stays when a program binds it, perhaps as a random port.
+            (Holder::Container(_), _) | (Holder::NodePort(_), Standing::Holding) => None,
+            (Holder::NodePort(_), Standing::Waiting) | (_, Standing::Holding) => {
+                self.reservation(claim, port)
+            }
+            (_, Standing::Waiting) => self.reservation(claim, port).or_else(|| self.doubt(claim, port)),
+        }
+    }
+
+    fn reservation(&self, claim: &Claim, port: Port) -> Option<Refusal> {
+        let reservations = self.reservations.get(&port)?.iter();
+        let in_the_way = reservations.filter(|one| claim.reach.covers(one.address));
+        let found = in_the_way.max_by_key(|one| one.is_in_use)?;
+        if found.is_in_use {
+            Some(Refusal::Used(port, found.program.clone()))
+        } else {
+            Some(Refusal::Reserved(port, found.program.clone()))
+        }
+    }
+
+    /// Why a port without a holder or a reservation may still not be free.
+    fn doubt(&self, claim: &Claim, port: Port) -> Option<Refusal> {
+        if self.host.sockets.is_none() {
+            return Some(Refusal::Unknown);
+        }
+
+        let mut sockets = self.sockets.get(&port).into_iter().flatten();
+        if let Some(socket) = sockets.find(|socket| claim.reach.covers(socket.address)) {
+            return Some(Refusal::Busy(port, socket.program.clone()));
+        }
+        if self.host.is_starting && matches!(claim.holder, Holder::Service(_)) {
+            return Some(Refusal::Starting);
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod properties;
+#[cfg(test)]
+mod tests;

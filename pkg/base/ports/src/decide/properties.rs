@@ -1,0 +1,180 @@
+//! Random claims, programs, releases and restarts, checked against a model of what each may change.
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::tests::{ANY, Node, program, service, tcp};
+use super::*;
+
+const PORTS: std::ops::Range<u16> = 1..5;
+
+#[derive(Debug, Clone)]
+enum Step {
+    /// Adds a claim, or withdraws it if it exists.
+    Toggle(Role, Claim),
+    /// Starts or stops a program.
+    Program(u16),
+    Release(u16),
+    Restart,
+    Reboot,
+}
+
+/// What the test has done, independently of the ledger.
+#[derive(Default)]
+struct Model {
+    claims: BTreeMap<Role, Vec<Claim>>,
+    listening: BTreeSet<u16>,
+    reserved: BTreeSet<u16>,
+}
+
+fn toggle(kind: u8, name: u8, first: u16, second: u16) -> Step {
+    let name = name.to_string();
+    let port = tcp(first);
+    match kind {
+        0 => Step::Toggle(Role::Services, service(&name, &[first, second])),
+        1 => Step::Toggle(
+            Role::Services,
+            Claim::new(Holder::NodePort(name), Reach::All, [port]),
+        ),
+        2 => Step::Toggle(Role::Ingress, Claim::new(Holder::Ingress, Reach::All, [port])),
+        3 => Step::Toggle(
+            Role::Ingress,
+            Claim::new(Holder::Gateway(name), Reach::All, [port]),
+        ),
+        4 => Step::Toggle(
+            Role::Ingress,
+            Claim::forwarded(Holder::Gateway(name.clone()), port, name),
+        ),
+        // The scheduler and the CNI daemon keep two pods off one port.
+        5 => Step::Toggle(
+            Role::Pods,
+            Claim::new(Holder::Pod(first.to_string()), Reach::HostPort, [port]),
+        ),
+        _ => Step::Toggle(
+            Role::Cni,
+            Claim::new(Holder::Pod(first.to_string()), Reach::HostPort, [port]),
+        ),
+    }
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        8 => (0..7_u8, 0..2_u8, PORTS, PORTS).prop_map(|(kind, name, first, second)| toggle(kind, name, first, second)),
+        2 => PORTS.prop_map(Step::Program),
+        3 => PORTS.prop_map(Step::Release),
+        1 => Just(Step::Restart),
+        1 => Just(Step::Reboot),
+    ]
+}
+
+impl Model {
+    fn apply(&mut self, step: Step, node: &mut Node) {
+        match step {
+            Step::Toggle(role, claim) => {
+                let claims = self.claims.entry(role).or_default();
+                if claims.contains(&claim) {
+                    claims.retain(|other| *other != claim);
+                } else {
+                    // A Service has one claim. A changed or older object comes first in the list.
+                    claims.retain(|other| {
+                        other.holder != claim.holder || !matches!(other.holder, Holder::Service(_))
+                    });
+                    claims.insert(0, claim);
+                }
+                node.claim(role, claims.clone());
+            }
+            Step::Program(number) => {
+                if !self.listening.remove(&number) {
+                    self.listening.insert(number);
+                }
+            }
+            Step::Release(number) => {
+                node.ledger.release(tcp(number));
+                self.reserved.remove(&number);
+            }
+            Step::Restart => self.restart(node),
+            Step::Reboot => {
+                self.listening.clear();
+                node.host.uptime_seconds = 0;
+                self.restart(node);
+            }
+        }
+        self.reserved.extend(&self.listening);
+        node.host.uptime_seconds += 600;
+        node.listen(
+            self.listening
+                .iter()
+                .map(|number| program(ANY, *number))
+                .collect(),
+        );
+    }
+
+    fn restart(&self, node: &mut Node) {
+        node.restart();
+        for (role, claims) in self.claims.iter().rev() {
+            node.claim(*role, claims.iter().rev().cloned().collect());
+        }
+    }
+
+    fn claimants(&self, port: Port) -> BTreeSet<Holder> {
+        let claims = self
+            .claims
+            .values()
+            .flatten()
+            .filter(|claim| claim.ports.contains(&port));
+        claims.map(|claim| claim.holder.clone()).collect()
+    }
+}
+
+fn holders(ledger: &Ledger, port: Port) -> BTreeSet<Holder> {
+    let holding = ledger.entries().filter(|entry| entry.held.contains(&port));
+    holding.map(|entry| entry.claim.holder.clone()).collect()
+}
+
+fn check(before: &Ledger, after: &Ledger, model: &Model) {
+    for number in PORTS {
+        let port = tcp(number);
+        let now = holders(after, port);
+        let claimants = model.claimants(port);
+        assert!(now.len() <= 1 && now.is_subset(&claimants), "{port}: {now:?}");
+
+        let mut kept = &holders(before, port) & &claimants;
+        if model.reserved.contains(&number) {
+            kept.retain(|holder| matches!(holder, Holder::NodePort(_)));
+            assert_eq!(now, kept, "{port} is reserved");
+        } else {
+            assert!(kept.is_subset(&now), "{port}: {now:?} has displaced {kept:?}");
+        }
+    }
+
+    for entry in after.entries() {
+        let is_taken = |port: &Port| {
+            model.reserved.contains(&port.0)
+                || holders(after, *port)
+                    .iter()
+                    .any(|other| *other != entry.claim.holder)
+        };
+        let missing = &entry.claim.ports - &entry.held;
+        assert_eq!(missing.is_empty(), entry.refusal.is_none(), "{entry:?}");
+        assert!(
+            missing.is_empty() || missing.iter().any(is_taken),
+            "{entry:?} waits for a free port"
+        );
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_port_has_one_holder_which_no_object_displaces(steps in vec(step(), 1..100)) {
+        let mut node = Node::new();
+        let mut model = Model::default();
+        for step in steps {
+            let before = node.ledger.clone();
+            model.apply(step, &mut node);
+            check(&before, &node.ledger, &model);
+        }
+    }
+}

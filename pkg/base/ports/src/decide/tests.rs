@@ -1,0 +1,293 @@
+use std::net::Ipv4Addr;
+
+use svcnet_api::node_addresses::{Grant, Grants};
+use svcnet_api::types::Protocol;
+
+use super::*;
+
+pub(super) const ANY: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+const NODE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+const ROLES: [Role; 5] = [
+    Role::AgentProcess,
+    Role::Services,
+    Role::Pods,
+    Role::Cni,
+    Role::Ingress,
+];
+
+/// A node with one process.
+pub(super) struct Node {
+    pub(super) ledger: Ledger,
+    pub(super) host: Host,
+}
+
+impl Node {
+    /// A node whose roles have all started without claims.
+    pub(super) fn new() -> Self {
+        let mut node = Self::upgraded();
+        for role in ROLES {
+            node.claim(role, Vec::new());
+        }
+        node
+    }
+
+    /// A node without a ledger.
+    fn upgraded() -> Self {
+        let host = Host {
+            sockets: Some(Vec::new()),
+            roles: ROLES.to_vec(),
+            ..Host::default()
+        };
+        Self {
+            ledger: Ledger::default(),
+            host,
+        }
+    }
+
+    pub(super) fn claim(&mut self, role: Role, claims: Vec<Claim>) {
+        self.ledger
+            .submit(Role::AgentProcess, role, claims, &Grants::new());
+        self.decide();
+    }
+
+    pub(super) fn decide(&mut self) {
+        decide(&mut self.ledger, &self.host);
+        self.ledger.generation += 1;
+
+        let mut again = self.ledger.clone();
+        decide(&mut again, &self.host);
+        assert_eq!(again, self.ledger, "a decision is a fixed point");
+    }
+
+    pub(super) fn listen(&mut self, sockets: Vec<Socket>) {
+        self.host.sockets = Some(sockets);
+        self.decide();
+    }
+
+    pub(super) fn restart(&mut self) {
+        self.ledger = serde_json::from_slice(&serde_json::to_vec(&self.ledger).unwrap()).unwrap();
+    }
+
+    fn wait_hours(&mut self, hours: u32) {
+        for _ in 0..hours {
+            self.host.uptime_seconds += HOUR_SECONDS;
+            self.decide();
+        }
+    }
+
+    fn holders(&self, number: u16) -> Vec<String> {
+        let holding = self
+            .ledger
+            .entries()
+            .filter(|entry| entry.held.contains(&tcp(number)));
+        holding.map(|entry| entry.claim.holder.to_string()).collect()
+    }
+
+    fn refusals(&self) -> Vec<String> {
+        let refusals = self.ledger.entries().filter_map(|entry| entry.refusal.as_ref());
+        refusals.map(ToString::to_string).collect()
+    }
+}
+
+pub(super) fn tcp(number: u16) -> Port {
+    Port(number, Protocol::Tcp)
+}
+
+pub(super) fn service(name: &str, ports: &[u16]) -> Claim {
+    let ports = ports.iter().copied().map(tcp);
+    Claim::new(Holder::Service(name.into()), Reach::Node(vec![NODE]), ports)
+}
+
+fn everywhere(holder: Holder, number: u16) -> Claim {
+    Claim::new(holder, Reach::All, [tcp(number)])
+}
+
+pub(super) fn program(address: IpAddr, number: u16) -> Socket {
+    Socket {
+        port: tcp(number),
+        address,
+        program: Some("nginx".into()),
+        is_program: true,
+    }
+}
+
+#[test]
+fn a_holder_keeps_its_port_and_waiting_claims_get_it_in_order() {
+    let mut node = Node::new();
+    node.claim(Role::Services, vec![service("new", &[80])]);
+    node.claim(Role::Ingress, vec![everywhere(Holder::Ingress, 80)]);
+    node.claim(
+        Role::Services,
+        vec![service("old", &[80, 81]), service("new", &[80])],
+    );
+    node.restart();
+    node.decide();
+    assert_eq!(node.holders(80), ["the Service new"]);
+    assert_eq!(node.holders(81), [""; 0], "a Service gets its ports together");
+    assert_eq!(node.refusals(), ["port 80/TCP is used by the Service new"; 2]);
+
+    node.claim(Role::Services, vec![service("old", &[80, 81])]);
+    assert_eq!(node.holders(80), ["the ingress"]);
+}
+
+#[test]
+fn a_program_takes_its_port_and_keeps_it_until_it_is_released() {
+    let mut node = Node::new();
+    node.claim(Role::Services, vec![service("a", &[80, 81])]);
+    node.listen(vec![program(ANY, 80)]);
+    assert_eq!(node.holders(81), ["the Service a"]);
+    assert_eq!(
+        node.refusals(),
+        [
+            "port 80/TCP is used by the program nginx: to free it, stop the program and run `svcnet ports release \
+          80/TCP` on the node"
+        ]
+    );
+
+    node.restart();
+    node.listen(Vec::new());
+    assert_eq!(
+        node.refusals(),
+        [
+            "port 80/TCP is reserved for the program nginx, which has stopped listening: to free it, run `svcnet \
+          ports release 80/TCP` on the node"
+        ]
+    );
+    assert!(node.ledger.release(tcp(80)));
+    node.decide();
+    assert_eq!(node.holders(80), ["the Service a"]);
+}
+
+#[test]
+fn a_reservation_expires_only_after_a_week_that_svcnet_has_watched() {
+    let mut node = Node::new();
+    node.listen(vec![program(ANY, 22)]);
+    node.wait_hours(RESERVED_HOURS * 2);
+    node.listen(Vec::new());
+
+    // svcnet was stopped for a year, and then the host rebooted.
+    for uptime_seconds in [365 * 24 * HOUR_SECONDS, 30] {
+        node.host.uptime_seconds = uptime_seconds;
+        node.decide();
+    }
+    node.wait_hours(RESERVED_HOURS - 2);
+    assert_eq!(node.ledger.reservations.len(), 1);
+    node.wait_hours(1);
+    assert_eq!(node.ledger.reservations, []);
+}
+
+#[test]
+fn a_program_on_one_address_blocks_only_claims_that_need_it() {
+    for (address, blocks_pod) in [([127, 0, 0, 53], false), ([192, 168, 122, 1], true)] {
+        let pod = Claim::new(Holder::Pod("p".into()), Reach::HostPort, [tcp(53)]);
+        let gateway = everywhere(Holder::Gateway("g".into()), 53);
+        for (claim, is_blocked) in [(service("a", &[53]), false), (pod, blocks_pod), (gateway, true)] {
+            let mut node = Node::new();
+            node.listen(vec![program(address.into(), 53)]);
+            node.claim(Role::Services, vec![claim.clone()]);
+            assert_eq!(
+                node.holders(53).is_empty(),
+                is_blocked,
+                "{claim:?} and {address:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_doubtful_socket_only_delays_new_claims() {
+    let doubtful = |number| Socket {
+        is_program: false,
+        ..program(ANY, number)
+    };
+    let mut node = Node::new();
+    node.claim(Role::Services, vec![service("a", &[80])]);
+    node.listen(vec![doubtful(80), doubtful(81)]);
+    node.claim(Role::Services, vec![service("a", &[80]), service("b", &[81])]);
+    assert_eq!(node.refusals(), ["port 81/TCP is used by the program nginx"]);
+
+    node.host.sockets = None;
+    node.decide();
+    assert_eq!(node.refusals(), [Refusal::Unknown.to_string()]);
+    node.listen(Vec::new());
+    assert_eq!(node.refusals(), [""; 0]);
+}
+
+#[test]
+fn a_node_port_waits_like_any_claim_but_is_never_displaced() {
+    let node_port = |number| everywhere(Holder::NodePort("n".into()), number);
+    let mut node = Node::new();
+    node.claim(Role::Services, vec![node_port(30001), service("a", &[30002])]);
+    node.listen(vec![program(ANY, 30001), program(ANY, 30003)]);
+
+    let mut claims = [30001, 30002, 30003].map(node_port).to_vec();
+    claims.extend([service("a", &[30002]), service("b", &[30001])]);
+    node.claim(Role::Services, claims);
+    assert_eq!(node.holders(30001), ["a node port of the Service n"]);
+    assert_eq!(
+        node.ledger.closed_to_node_ports(),
+        [tcp(30002), tcp(30003)].into()
+    );
+    assert_eq!(node.refusals().len(), 3);
+}
+
+#[test]
+fn listeners_of_svcnet_come_first() {
+    let dns = Claim::new(Holder::Svcnet("DNS".into()), Reach::ClusterDns, [tcp(53)]);
+    let mut node = Node::new();
+    node.claim(Role::Services, vec![service("a", &[6443]), service("b", &[53])]);
+    node.claim(Role::AgentProcess, vec![Claim::own("API server", tcp(6443)), dns]);
+    assert_eq!(node.refusals(), ["port 6443/TCP is used by svcnet's API server"]);
+}
+
+#[test]
+fn what_is_served_at_an_upgrade_stays_with_its_holder() {
+    let mut node = Node::upgraded();
+    node.host.is_starting = true;
+    let of_keeper = Socket {
+        is_program: false,
+        ..program(ANY, 443)
+    };
+    node.listen(vec![program(ANY, 80), of_keeper]);
+
+    let former = Grants::from([("new".to_string(), Grant::new([tcp(81)].into(), None))]);
+    let claims = vec![
+        Claim::new(Holder::UnlistedIngress, Reach::Nothing, [tcp(80)]),
+        Claim::forwarded(Holder::UnlistedIngress, tcp(82), "db".into()),
+        service("old", &[81]),
+        service("new", &[81]),
+        service("waiting", &[82]),
+        service("early", &[83]),
+    ];
+    node.ledger
+        .submit(Role::AgentProcess, Role::Services, claims, &former);
+    node.decide();
+    node.host.sockets.as_mut().unwrap()[0].is_program = false;
+
+    let gateway = Claim::forwarded(Holder::Gateway("g".into()), tcp(82), "db".into());
+    let mut claims = [80, 443, 83]
+        .map(|number| everywhere(Holder::Ingress, number))
+        .to_vec();
+    claims.push(gateway);
+    node.claim(Role::Ingress, claims);
+    assert_eq!(node.holders(81), ["the Service new"]);
+    assert_eq!(node.holders(82), ["the Gateway g"]);
+    for number in [80, 443, 83] {
+        assert_eq!(node.holders(number), ["the ingress"], "{number}");
+    }
+}
+
+#[test]
+fn unused_reservations_and_claims_of_absent_processes_are_bounded() {
+    let mut node = Node::new();
+    node.listen((2..3000).map(|number| program(ANY, number)).collect());
+    node.listen(Vec::new());
+    assert_eq!(node.ledger.reservations.len(), UNUSED_MAX);
+    assert_eq!(node.ledger.reservations[0].port, tcp(2));
+
+    node.claim(Role::ProxyProcess, vec![Claim::own("health check", tcp(10256))]);
+    node.wait_hours(ABSENT_HOURS);
+    assert_eq!(node.holders(10256).len(), 1);
+    node.wait_hours(1);
+    assert_eq!(node.holders(10256).len(), 0);
+}

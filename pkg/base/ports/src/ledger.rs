@@ -1,0 +1,216 @@
+//! The claims, holders and reservations of a node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+use svcnet_api::node_addresses::{Grants, Port};
+
+use crate::claim::{Claim, Holder, Reach, Role};
+
+/// The state of a node's ports. This is also the format of the file.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Ledger {
+    /// Grows with every change.
+    pub(crate) generation: u64,
+    /// The host's uptime at which unused hours were last counted.
+    pub(crate) aged_at_seconds: u64,
+    pub(crate) sources: BTreeMap<Role, Source>,
+    /// Ordered by port and address.
+    pub(crate) reservations: Vec<Reservation>,
+}
+
+/// The claims of a role.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Source {
+    /// The process that runs the role.
+    pub(crate) process: Role,
+    /// For how long that process has been absent.
+    pub(crate) unused_hours: u32,
+    pub(crate) entries: Vec<Entry>,
+}
+
+/// A claim and its outcome.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Entry {
+    pub claim: Claim,
+    pub held: BTreeSet<Port>,
+    /// Why the claim lacks ports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<Refusal>,
+    /// The generation in which the claim was made, which is its place in the queue.
+    pub(crate) since: u64,
+    /// Ports that were served before the ledger knew the role. The next decision empties it.
+    #[serde(skip)]
+    pub(crate) adopted: BTreeSet<Port>,
+}
+
+/// A port that a program on the host uses, or has used.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Reservation {
+    pub port: Port,
+    /// `0.0.0.0` stands for all addresses of both families.
+    pub address: IpAddr,
+    /// Only for messages.
+    pub(crate) program: Option<String>,
+    pub(crate) is_in_use: bool,
+    pub(crate) unused_hours: u32,
+}
+
+/// Why a claim waits.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum Refusal {
+    Held(Port, Holder),
+    /// A program listens on the port, and has a reservation.
+    Used(Port, Option<String>),
+    /// A program has a reservation, and does not listen now.
+    Reserved(Port, Option<String>),
+    /// A socket without a reservation is open.
+    Busy(Port, Option<String>),
+    /// The host's sockets cannot be listed.
+    Unknown,
+    /// Not all roles have said what they serve.
+    Starting,
+}
+
+impl Ledger {
+    /// Whether the role has ever submitted its claims.
+    pub fn knows(&self, role: Role) -> bool {
+        self.sources.contains_key(&role)
+    }
+
+    /// Whether exactly these claims of the role have been decided.
+    pub fn has_claims(&self, role: Role, claims: &[Claim]) -> bool {
+        self.knows(role) && self.entries_of(role).iter().map(|entry| &entry.claim).eq(claims)
+    }
+
+    /// The claims of a role, in the order in which it submitted them.
+    pub fn entries_of(&self, role: Role) -> &[Entry] {
+        self.sources.get(&role).map_or(&[], |source| &source.entries)
+    }
+
+    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.sources.values().flat_map(|source| &source.entries)
+    }
+
+    pub fn reservations(&self) -> &[Reservation] {
+        &self.reservations
+    }
+
+    /// The ports that a new node port would wait for. The proxy serves all others without awaiting a decision.
+    pub fn closed_to_node_ports(&self) -> BTreeSet<Port> {
+        let node_port = Claim::new(Holder::NodePort(String::new()), Reach::All, []);
+        let mut closed: BTreeSet<Port> = self.reservations.iter().map(|one| one.port).collect();
+        let mut open = BTreeSet::new();
+        for entry in self.entries() {
+            if matches!(entry.claim.holder, Holder::NodePort(_)) {
+                open.extend(entry.held.iter().copied());
+            } else if entry.claim.excludes(&node_port) {
+                closed.extend(&entry.held);
+            }
+        }
+        &closed - &open
+    }
+
+    /// Replaces the claims of a role. A new or changed claim starts with the ports that its holder has.
+    ///
+    /// The first claims of a role, after an upgrade or the loss of the file, describe what it already serves.
+    /// For LoadBalancer Services, only `former`, the Node's annotation, does.
+    pub(crate) fn submit(&mut self, process: Role, role: Role, claims: Vec<Claim>, former: &Grants) {
+        let is_first = !self.knows(role);
+        let known: BTreeMap<&Claim, &Entry> = self
+            .entries_of(role)
+            .iter()
+            .map(|one| (&one.claim, one))
+            .collect();
+        let mut held: BTreeMap<(&Holder, bool), BTreeSet<Port>> = BTreeMap::new();
+        for entry in self.entries() {
+            held.entry(identity(&entry.claim))
+                .or_default()
+                .extend(&entry.held);
+        }
+
+        let mut entries = Vec::new();
+        for claim in claims {
+            if let Some(entry) = known.get(&claim) {
+                entries.push(Entry::clone(entry));
+                continue;
+            }
+
+            let adopted = match &claim.holder {
+                _ if !is_first => BTreeSet::new(),
+                Holder::Service(name) => common(&claim.ports, former.get(name).map(|grant| &grant.ports)),
+                _ => claim.ports.clone(),
+            };
+            let kept = common(&claim.ports, held.get(&identity(&claim)));
+            entries.push(Entry {
+                held: kept,
+                refusal: None,
+                since: self.generation,
+                adopted,
+                claim,
+            });
+        }
+
+        let source = Source {
+            process,
+            unused_hours: 0,
+            entries,
+        };
+        self.sources.insert(role, source);
+    }
+
+    /// Deletes the reservations of a port, and returns whether it had any.
+    pub(crate) fn release(&mut self, port: Port) -> bool {
+        let count = self.reservations.len();
+        self.reservations.retain(|reservation| reservation.port != port);
+        self.reservations.len() < count
+    }
+}
+
+/// Claims with the same identity pass their ports on to each other. A share of a port is not the port.
+fn identity(claim: &Claim) -> (&Holder, bool) {
+    (&claim.holder, claim.reach == Reach::Shared)
+}
+
+fn common(ports: &BTreeSet<Port>, others: Option<&BTreeSet<Port>>) -> BTreeSet<Port> {
+    others.map(|others| ports & others).unwrap_or_default()
+}
+
+/// Describes a program whose name may be unknown.
+pub(crate) fn program_text(name: Option<&str>) -> String {
+    match name {
+        Some(name) => format!("the program {name}"),
+        None => "a program on the host".to_string(),
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Held(port, holder) => write!(f, "port {port} is used by {holder}"),
+            Self::Used(port, name) => write!(
+                f,
+                "port {port} is used by {}: to free it, stop the program and run `svcnet ports release {port}` on \
+                 the node",
+                program_text(name.as_deref())
+            ),
+            Self::Reserved(port, name) => write!(
+                f,
+                "port {port} is reserved for {}, which has stopped listening: to free it, run `svcnet ports \
+                 release {port}` on the node",
+                program_text(name.as_deref())
+            ),
+            Self::Busy(port, name) => write!(f, "port {port} is used by {}", program_text(name.as_deref())),
+            Self::Unknown => f.write_str("the node cannot list its sockets: see the log of its agent"),
+            Self::Starting => f.write_str("the node is starting"),
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! Tells the sockets of the host's programs from those that svcnet opens for the cluster, and from clients.
+//!
+//! Process names prove nothing, and other processes are invisible from a container. A socket is svcnet's if
+//! this process has it open. It may be svcnet's while a keeper runs, or while another process serves its port.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use svcnet_api::node_addresses::Port;
+use svcnet_api::types::Protocol;
+use svcnet_netlink::Rtnl;
+use svcnet_netlink::local::LocalFor;
+
+use crate::claim::{Holder, Reach, Role};
+use crate::decide::Socket;
+use crate::ledger::{Entry, Ledger};
+use crate::sockets::{self, SocketId};
+
+/// How long another process of svcnet may need to close a socket. UDP relays drain for 5 seconds.
+const CLOSE_DELAY: Duration = Duration::from_secs(10);
+/// The age at which a UDP socket on an ephemeral port counts as a server, such as that of a VPN.
+const CLIENT_LIFETIME: Duration = Duration::from_secs(60);
+
+pub(crate) struct Scanner {
+    cluster_dns: Vec<IpAddr>,
+    known: BTreeMap<SocketId, Known>,
+}
+
+/// A socket that has been seen before.
+enum Known {
+    /// A UDP socket on an ephemeral port, first seen at this time.
+    Client(Instant),
+    /// Bound to the address of a Service or of a multicast group.
+    Unrelated,
+    Own(IpAddr),
+    Foreign {
+        address: IpAddr,
+        program: Option<String>,
+        /// When it last may have been svcnet's.
+        doubted: Option<Instant>,
+    },
+}
+
+impl Scanner {
+    pub(crate) fn new(cluster_dns: Vec<IpAddr>) -> Self {
+        Self {
+            cluster_dns,
+            known: BTreeMap::new(),
+        }
+    }
+
+    /// `roles` are those of this process. `has_keeper` must have been determined before the call, because the
+    /// keeper's sockets move to this process.
+    pub(crate) fn scan(
+        &mut self,
+        ledger: &Ledger,
+        roles: &[Role],
+        has_keeper: bool,
+    ) -> io::Result<Vec<Socket>> {
+        let now = Instant::now();
+        self.update(now)?;
+
+        let mut entries: BTreeMap<Port, Vec<&Entry>> = BTreeMap::new();
+        for entry in ledger.entries() {
+            for port in &entry.claim.ports {
+                entries.entry(*port).or_default().push(entry);
+            }
+        }
+
+        let mut found = Vec::new();
+        for (id, known) in &mut self.known {
+            let (address, program, is_program) = match known {
+                Known::Unrelated => continue,
+                Known::Client(_) => (Ipv4Addr::UNSPECIFIED.into(), None, false),
+                Known::Own(address) => (*address, Some("svcnet".to_string()), false),
+                Known::Foreign {
+                    address,
+                    program,
+                    doubted,
+                } => {
+                    let entries = entries.get(&id.port).map_or(&[][..], Vec::as_slice);
+                    if has_keeper || is_explained(id.port, *address, entries, ledger, roles) {
+                        *doubted = Some(now);
+                    }
+                    (*address, program.clone(), doubted.is_none())
+                }
+            };
+            found.push(Socket {
+                port: id.port,
+                address,
+                program,
+                is_program,
+            });
+        }
+        Ok(found)
+    }
+
+    fn update(&mut self, now: Instant) -> io::Result<()> {
+        let open = sockets::list()?;
+        self.known.retain(|id, _| open.contains(id));
+
+        let ephemeral = sockets::ephemeral_ports();
+        let mut new = Vec::new();
+        for id in open {
+            let may_be_client = id.port.1 == Protocol::Udp && id.inode != 0 && ephemeral.contains(&id.port.0);
+            match self.known.get(&id) {
+                None if may_be_client => _ = self.known.insert(id, Known::Client(now)),
+                None => new.push(id),
+                Some(Known::Client(since)) if now - *since >= CLIENT_LIFETIME => new.push(id),
+                // This process may have inherited the socket meanwhile.
+                Some(Known::Foreign {
+                    doubted: Some(at), ..
+                }) if now - *at >= CLOSE_DELAY => new.push(id),
+                Some(_) => {}
+            }
+        }
+        if new.is_empty() {
+            return Ok(());
+        }
+        self.examine(&new)
+    }
+
+    fn examine(&mut self, new: &[SocketId]) -> io::Result<()> {
+        // In this order, a socket that this process closes meanwhile is skipped instead of seeming foreign.
+        let own = sockets::inodes_of(Path::new("/proc/self"));
+        let of_services = relay_addresses();
+        let addresses = sockets::addresses()?;
+
+        let mut foreign = BTreeMap::new();
+        for id in new {
+            let Some(&address) = addresses.get(id) else {
+                continue;
+            };
+            if address.is_multicast() || self.cluster_dns.contains(&address) || of_services.contains(&address)
+            {
+                self.known.insert(*id, Known::Unrelated);
+            } else if own.contains(&id.inode) {
+                self.known.insert(*id, Known::Own(address));
+            } else {
+                foreign.insert(*id, address);
+            }
+        }
+
+        let programs = sockets::programs(foreign.keys().map(|id| id.inode).collect());
+        for (id, address) in foreign {
+            let known = Known::Foreign {
+                address,
+                program: programs.get(&id.inode).cloned(),
+                doubted: None,
+            };
+            self.known.insert(id, known);
+        }
+        Ok(())
+    }
+}
+
+/// Whether a socket of another process may exist for one of the `entries`, the claims to its port.
+fn is_explained(port: Port, address: IpAddr, entries: &[&Entry], ledger: &Ledger, roles: &[Role]) -> bool {
+    let has_proxy = ledger.knows(Role::Services);
+    // A proxy opens the sockets of node ports before it claims them, so only its own process can judge.
+    let mut is_explained = has_proxy && !roles.contains(&Role::Services);
+    for entry in entries {
+        let claim = &entry.claim;
+        let is_forwarded = claim.forward_to.is_some() && has_proxy;
+        match claim.holder {
+            Holder::Svcnet(_) | Holder::Container(_) if claim.reach.covers(address) => return true,
+            Holder::Svcnet(_) | Holder::Container(_) | Holder::Pod(_) => {}
+            _ if !entry.held.contains(&port) || claim.reach == Reach::Shared => {}
+            Holder::NodePort(_) => return true,
+            Holder::Service(_) => {}
+            _ if is_forwarded => {}
+            Holder::UnlistedIngress => return true,
+            Holder::Gateway(_) | Holder::Ingress => is_explained = !roles.contains(&Role::Ingress),
+        }
+    }
+    is_explained
+}
+
+/// The addresses of Services that the proxy has made local in userspace mode.
+fn relay_addresses() -> BTreeSet<IpAddr> {
+    let Ok(mut rt) = Rtnl::open() else {
+        return BTreeSet::new();
+    };
+    let routed = rt.local_addresses(LocalFor::Relays).unwrap_or_default();
+    let mut addresses: BTreeSet<IpAddr> = routed.into_iter().collect();
+    if !addresses.is_empty() {
+        for of_host in rt.addresses(None).unwrap_or_default() {
+            addresses.remove(&of_host.net.addr());
+        }
+    }
+    addresses
+}
+
+#[cfg(test)]
+mod tests {
+    use svcnet_api::node_addresses::Grants;
+
+    use super::*;
+    use crate::claim::Claim;
+    use crate::decide::{Host, decide};
+
+    const PORT: Port = Port(80, Protocol::Tcp);
+    const ANY: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+
+    /// Whether a foreign socket counts as a program in the process of the proxy, and in that of the ingress.
+    fn judges(role: Role, claim: Claim) -> [bool; 2] {
+        let mut ledger = Ledger::default();
+        ledger.submit(Role::ProxyProcess, Role::Services, Vec::new(), &Grants::new());
+        ledger.submit(Role::ProxyProcess, role, vec![claim], &Grants::new());
+        let host = Host {
+            sockets: Some(Vec::new()),
+            ..Host::default()
+        };
+        decide(&mut ledger, &host);
+
+        let entries: Vec<&Entry> = ledger.entries().collect();
+        [Role::Services, Role::Ingress].map(|role| !is_explained(PORT, ANY, &entries, &ledger, &[role]))
+    }
+
+    #[test]
+    fn only_the_process_that_serves_a_port_judges_its_sockets() {
+        let claim = |holder| Claim::new(holder, Reach::All, [PORT]);
+        assert_eq!(judges(Role::Ingress, claim(Holder::Ingress)), [false, true]);
+        assert_eq!(
+            judges(Role::Services, claim(Holder::Service("a/b".into()))),
+            [true, false]
+        );
+        assert_eq!(judges(Role::Cni, claim(Holder::Pod("a/b".into()))), [true, false]);
+
+        let forwarded = Claim::forwarded(Holder::Gateway("a/b".into()), PORT, "a/c".into());
+        assert_eq!(judges(Role::Ingress, forwarded), [true, false]);
+        // Podman binds the host ports of its containers.
+        assert_eq!(
+            judges(Role::Cni, claim(Holder::Container("c".into()))),
+            [false, false]
+        );
+    }
+}

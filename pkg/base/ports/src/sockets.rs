@@ -1,0 +1,168 @@
+//! Reads the host's listening sockets and their processes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, BufRead as _, BufReader};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::RangeInclusive;
+use std::path::Path;
+
+use svcnet_api::node_addresses::Port;
+use svcnet_api::types::Protocol;
+use svcnet_netlink::listeners;
+
+/// The kernel's default of `net.ipv4.ip_local_port_range`.
+const EPHEMERAL: RangeInclusive<u16> = 32_768..=60_999;
+/// `TCP_LISTEN`, and `TCP_CLOSE` for an unconnected UDP socket, as /proc prints them.
+const TABLES: [(&str, Protocol, &str); 4] = [
+    ("tcp", Protocol::Tcp, "0A"),
+    ("tcp6", Protocol::Tcp, "0A"),
+    ("udp", Protocol::Udp, "07"),
+    ("udp6", Protocol::Udp, "07"),
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SocketId {
+    pub(crate) port: Port,
+    /// Zero for the kernel's own sockets.
+    pub(crate) inode: u32,
+}
+
+/// The listening TCP sockets and the unconnected UDP sockets. Cheap, unless the kernel lacks sock_diag.
+pub(crate) fn list() -> io::Result<BTreeSet<SocketId>> {
+    let Ok(listeners) = listeners::list() else {
+        return Ok(addresses()?.into_keys().collect());
+    };
+
+    let mut found = BTreeSet::new();
+    for listener in listeners {
+        let protocol = match listener.protocol {
+            listeners::Protocol::Tcp => Protocol::Tcp,
+            listeners::Protocol::Udp => Protocol::Udp,
+        };
+        found.insert(SocketId {
+            port: Port(listener.port, protocol),
+            inode: listener.inode,
+        });
+    }
+    Ok(found)
+}
+
+/// The address of each socket. Both wildcard addresses are returned as `0.0.0.0`.
+pub(crate) fn addresses() -> io::Result<BTreeMap<SocketId, IpAddr>> {
+    let mut found = BTreeMap::new();
+    for (name, protocol, listening) in TABLES {
+        let file = match File::open(format!("/proc/thread-self/net/{name}")) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && name.ends_with('6') => continue,
+            file => file?,
+        };
+        for line in BufReader::new(file).lines().skip(1) {
+            let line = line?;
+            let words: Vec<&str> = line.split_ascii_whitespace().collect();
+            if words.get(3) == Some(&listening) {
+                found.extend(parse(&words, protocol));
+            } else if protocol == Protocol::Tcp {
+                // Listeners come first, and a busy host has very many connections.
+                break;
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Parses a line whose local address looks like `0100007F:0035`, with 32-bit words in host byte order.
+fn parse(words: &[&str], protocol: Protocol) -> Option<(SocketId, IpAddr)> {
+    let (address, port) = words.get(1)?.split_once(':')?;
+    let mut bytes = Vec::new();
+    for at in (0..address.len()).step_by(8) {
+        let word = u32::from_str_radix(address.get(at..at + 8)?, 16).ok()?;
+        bytes.extend(word.to_ne_bytes());
+    }
+
+    let address = match <[u8; 4]>::try_from(bytes.as_slice()) {
+        Ok(bytes) => IpAddr::from(bytes),
+        Err(_) => Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical(),
+    };
+    let id = SocketId {
+        port: Port(u16::from_str_radix(port, 16).ok()?, protocol),
+        inode: words.get(9)?.parse().ok()?,
+    };
+    if address.is_unspecified() {
+        return Some((id, Ipv4Addr::UNSPECIFIED.into()));
+    }
+    Some((id, address))
+}
+
+/// The inodes of the sockets that a process has open.
+pub(crate) fn inodes_of(process: &Path) -> BTreeSet<u32> {
+    let files = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
+    files.filter_map(|file| inode(&file.path())).collect()
+}
+
+fn inode(descriptor: &Path) -> Option<u32> {
+    let target = fs::read_link(descriptor).ok()?;
+    let number = target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?;
+    number.parse().ok()
+}
+
+/// The names of the processes with these sockets, as far as they are visible. Reads all of /proc.
+pub(crate) fn programs(mut inodes: BTreeSet<u32>) -> BTreeMap<u32, String> {
+    let mut names = BTreeMap::new();
+    inodes.remove(&0);
+    for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        if inodes.is_empty() {
+            break;
+        }
+
+        for inode in &inodes_of(&process.path()) & &inodes {
+            let Ok(name) = fs::read_to_string(process.path().join("comm")) else {
+                continue;
+            };
+            // A process chooses its name, which ends up in terminals.
+            names.insert(inode, name.trim().replace(char::is_control, "?"));
+            inodes.remove(&inode);
+        }
+    }
+    names
+}
+
+/// The ports that the kernel assigns to clients.
+pub(crate) fn ephemeral_ports() -> RangeInclusive<u16> {
+    let text = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
+    let mut numbers = text.split_whitespace().map(str::parse);
+    match (numbers.next(), numbers.next()) {
+        (Some(Ok(first)), Some(Ok(last))) => first..=last,
+        _ => EPHEMERAL,
+    }
+}
+
+pub(crate) fn uptime_seconds() -> Option<u64> {
+    let text = fs::read_to_string("/proc/uptime").ok()?;
+    text.split('.').next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, UdpSocket};
+
+    use super::*;
+
+    #[test]
+    fn a_socket_has_its_address_and_its_process() {
+        let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
+        let udp = UdpSocket::bind("[::1]:0").unwrap();
+        let bound = [
+            (tcp.local_addr().unwrap(), Protocol::Tcp),
+            (udp.local_addr().unwrap(), Protocol::Udp),
+        ];
+
+        let own = inodes_of(Path::new("/proc/self"));
+        for (address, protocol) in bound {
+            let mut listed = list().unwrap().into_iter();
+            let id = listed.find(|id| id.port == Port(address.port(), protocol) && own.contains(&id.inode));
+            let id = id.unwrap();
+            assert_eq!(addresses().unwrap()[&id], address.ip());
+            assert!(programs([id.inode].into()).contains_key(&id.inode));
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! The ledger's file, which the processes of a node share.
+//!
+//! A process locks the directory, reads the file if it has changed, and replaces it atomically. While the disk
+//! is full, the ledger goes to the run directory instead, where it still survives a restart. The copy with the
+//! highest generation applies.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+
+use crate::ledger::Ledger;
+
+/// The directory of the ledger, in the data directory.
+pub const DIRECTORY: &str = "ports";
+/// A process that is stopped while it holds the lock must not block the others.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const LOCK_POLL: Duration = Duration::from_millis(5);
+
+/// Where the ledger is while the data directory cannot be written.
+pub fn fallback_file(run_dir: &Path) -> PathBuf {
+    run_dir.join("ports.json")
+}
+
+pub(crate) struct Storage {
+    directory: PathBuf,
+    durable: Version,
+    fallback: Version,
+}
+
+/// A file, and which version of it has been read.
+struct Version {
+    path: PathBuf,
+    stamp: Option<Stamp>,
+}
+
+/// The inode, the size and the modification time.
+type Stamp = (u64, u64, i64, i64);
+
+impl Storage {
+    pub(crate) fn new(data_dir: &Path, run_dir: &Path) -> Self {
+        let directory = data_dir.join(DIRECTORY);
+        Self {
+            durable: Version::new(directory.join("ledger.json")),
+            fallback: Version::new(fallback_file(run_dir)),
+            directory,
+        }
+    }
+
+    pub(crate) fn create_directory(&self) {
+        // `save` reports the failure.
+        _ = fs::create_dir_all(&self.directory);
+    }
+
+    /// Excludes other processes until the result is dropped. `None` if that is impossible.
+    pub(crate) fn lock(&self) -> Option<File> {
+        let directory = File::open(&self.directory).ok()?;
+        let deadline = Instant::now() + LOCK_TIMEOUT;
+        loop {
+            match directory.try_lock() {
+                Ok(()) => return Some(directory),
+                Err(TryLockError::WouldBlock) if Instant::now() < deadline => std::thread::sleep(LOCK_POLL),
+                Err(_) => return None,
+            }
+        }
+    }
+
+    /// Returns the newest ledger that was written since the last call, if any.
+    pub(crate) fn load(&mut self) -> anyhow::Result<Option<Ledger>> {
+        match (self.durable.load(), self.fallback.load()) {
+            (Ok(Some(durable)), Ok(Some(fallback))) if durable.generation >= fallback.generation => {
+                Ok(Some(durable))
+            }
+            (_, Ok(Some(fallback))) => Ok(Some(fallback)),
+            (durable, _) => durable,
+        }
+    }
+
+    /// Fails unless the ledger will survive a reboot.
+    pub(crate) fn save(&mut self, ledger: &Ledger) -> anyhow::Result<()> {
+        let content = serde_json::to_vec(ledger)?;
+        let saved = self.durable.save(&content);
+        if saved.is_ok() {
+            _ = svcnet_files::remove(&self.fallback.path);
+        } else {
+            _ = self.fallback.save(&content);
+        }
+        saved.with_context(|| format!("write {}", self.durable.path.display()))
+    }
+}
+
+impl Version {
+    fn new(path: PathBuf) -> Self {
+        Self { path, stamp: None }
+    }
+
+    fn current_stamp(&self) -> io::Result<Stamp> {
+        let file = fs::metadata(&self.path)?;
+        Ok((file.ino(), file.size(), file.mtime(), file.mtime_nsec()))
+    }
+
+    fn load(&mut self) -> anyhow::Result<Option<Ledger>> {
+        let failed = format!("read {}", self.path.display());
+        let stamp = match self.current_stamp() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            stamp => stamp.context(failed.clone())?,
+        };
+        if self.stamp.replace(stamp) == Some(stamp) {
+            return Ok(None);
+        }
+
+        let content = fs::read(&self.path).context(failed.clone())?;
+        serde_json::from_slice(&content).map(Some).context(failed)
+    }
+
+    fn save(&mut self, content: &[u8]) -> io::Result<()> {
+        svcnet_files::replace(&self.path, content, svcnet_files::PRIVATE)?;
+        self.stamp = self.current_stamp().ok();
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ledger(generation: u64) -> Ledger {
+        Ledger {
+            generation,
+            ..Ledger::default()
+        }
+    }
+
+    #[test]
+    fn the_ledger_survives_an_unwritable_disk_and_a_damaged_file_is_reported_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || Storage::new(&dir.path().join("data"), &dir.path().join("run"));
+        let mut storage = open();
+        assert_eq!(storage.load().unwrap(), None);
+        storage.save(&ledger(1)).unwrap();
+        assert_eq!(storage.load().unwrap(), None, "its own write is no news");
+
+        let obstacle = svcnet_files::draft(&storage.durable.path);
+        fs::create_dir(&obstacle).unwrap();
+        storage.save(&ledger(2)).unwrap_err();
+        assert_eq!(open().load().unwrap(), Some(ledger(2)));
+
+        fs::remove_dir(&obstacle).unwrap();
+        storage.save(&ledger(3)).unwrap();
+        assert!(!storage.fallback.path.exists());
+        assert_eq!(open().load().unwrap(), Some(ledger(3)));
+
+        fs::write(&storage.durable.path, "{\"generation\":").unwrap();
+        storage.load().unwrap_err();
+        assert_eq!(storage.load().unwrap(), None);
+    }
+}

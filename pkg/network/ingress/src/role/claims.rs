@@ -1,0 +1,155 @@
+//! The ports of the node that the ingress claims, and what the arbiter has made of them. Pure.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::api::networking::v1::Ingress;
+use svcnet_api::forwarded_port::ForwardedPort;
+use svcnet_api::gateway::GROUP;
+use svcnet_api::types::{ObjectKey, Protocol};
+use svcnet_ports::{Claim, Entry, Holder, Ledger, Port, Reach, Refusal, Role};
+use svcnet_runtime::events::reference;
+
+use crate::desired::Desired;
+use crate::gateway::attach::attach;
+use crate::gateway::ports::{PORTS, PortUse, gateway_ports, service_key};
+use crate::view::View;
+
+/// The claims for Gateways and `tcp-services`, oldest first. Without `with_forwarded`, only for listeners.
+pub(super) fn of_gateways(view: &View, with_forwarded: bool) -> Vec<Claim> {
+    let attached = attach(view);
+    let mut claims = Vec::new();
+    for request in gateway_ports(view, &attached).requests() {
+        let holder = request
+            .gateway
+            .map_or(Holder::Ingress, |key| Holder::Gateway(key.to_string()));
+        let port = Port(request.port, request.protocol);
+        match request.usage {
+            PortUse::Listener => claims.push(Claim::new(holder, Reach::All, [port])),
+            PortUse::Shared => claims.push(Claim::new(holder, Reach::Shared, [port])),
+            PortUse::Forwarded if with_forwarded => {
+                claims.push(Claim::forwarded(holder, port, request.service().to_string()));
+            }
+            PortUse::Forwarded => {}
+        }
+    }
+    claims
+}
+
+/// The claims for ports 80 and 443.
+pub(super) fn of_ingresses() -> [Claim; 2] {
+    [80, 443].map(|port| Claim::new(Holder::Ingress, Reach::All, [Port(port, Protocol::Tcp)]))
+}
+
+/// What the ingress holds.
+#[derive(Debug, Default)]
+pub(super) struct Held {
+    /// The ports on which it may listen.
+    pub(super) listeners: BTreeSet<u16>,
+    pub(super) forwarded: Vec<ForwardedPort>,
+    /// The ports of Gateways' listeners that the ingress serves itself, with the Service of each Gateway.
+    pub(super) of_gateways: Vec<ForwardedPort>,
+}
+
+impl Held {
+    pub(super) fn of(ledger: &Ledger) -> Self {
+        let mut held = Self::default();
+        for Entry {
+            claim, held: ports, ..
+        } in ledger.entries_of(Role::Ingress)
+        {
+            let Some(&Port(port, protocol)) = ports.first() else {
+                continue;
+            };
+            let with_service = |service| ForwardedPort {
+                port,
+                protocol,
+                service,
+            };
+
+            if let Some(service) = &claim.forward_to {
+                held.forwarded.extend(key(service).map(with_service));
+                continue;
+            }
+            if claim.reach == Reach::All {
+                held.listeners.insert(port);
+            }
+            if let Holder::Gateway(name) = &claim.holder
+                && !PORTS.contains(&port)
+            {
+                let service = key(name).map(|gateway| service_key(&gateway));
+                held.of_gateways.extend(service.map(with_service));
+            }
+        }
+        held
+    }
+
+    /// The holders of all ports for which Gateways compete.
+    pub(super) fn holders(&self) -> Vec<ForwardedPort> {
+        [&self.forwarded[..], &self.of_gateways].concat()
+    }
+}
+
+/// The Gateways and Ingresses that wait for a port.
+pub(super) fn waiting<'a>(
+    ledger: &'a Ledger,
+    view: &View,
+    desired: &Desired,
+) -> Vec<(ObjectReference, &'a Refusal)> {
+    let entries = ledger.entries_of(Role::Ingress);
+    let mut waiting = Vec::new();
+    let mut of_ingresses = Vec::new();
+    for entry in entries {
+        let Some(refusal) = &entry.refusal else {
+            continue;
+        };
+        let claim = &entry.claim;
+        match &claim.holder {
+            Holder::Gateway(name) => waiting.extend(gateway(view, name).map(|object| (object, refusal))),
+            Holder::Ingress if claim.forward_to.is_some() => {
+                let service = claim.forward_to.as_deref().and_then(key);
+                let object = service.map(|key| reference::<k8s_openapi::api::core::v1::Service>(&key, ""));
+                waiting.extend(object.map(|object| (object, refusal)));
+            }
+            Holder::Ingress if claim.reach == Reach::All => {
+                of_ingresses.push(refusal);
+                for sharing in entries.iter().filter(|other| other.held == claim.ports) {
+                    if let Holder::Gateway(name) = &sharing.claim.holder {
+                        waiting.extend(gateway(view, name).map(|object| (object, refusal)));
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    if !of_ingresses.is_empty() {
+        for (key, ingress) in view
+            .ingresses
+            .iter()
+            .filter(|(key, _)| desired.problems.contains_key(key))
+        {
+            let object = reference::<Ingress>(key, ingress.uid.as_str());
+            waiting.extend(of_ingresses.iter().map(|refusal| (object.clone(), *refusal)));
+        }
+    }
+    waiting
+}
+
+fn gateway(view: &View, name: &str) -> Option<ObjectReference> {
+    let key = key(name)?;
+    let uid = view.gateway.gateways.get(&key)?.spec.uid.clone();
+    Some(ObjectReference {
+        api_version: Some(format!("{GROUP}/v1")),
+        kind: Some("Gateway".to_string()),
+        namespace: Some(key.namespace),
+        name: Some(key.name),
+        uid: Some(uid),
+        ..ObjectReference::default()
+    })
+}
+
+fn key(name: &str) -> Option<ObjectKey> {
+    let (namespace, name) = name.split_once('/')?;
+    Some(ObjectKey::new(namespace, name))
+}

@@ -1,0 +1,322 @@
+//! Turns Services and pods into claims, and the arbiter's decision into reports. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use k8s_openapi::api::core::v1::{Node, ObjectReference, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use svcnet_api::forwarded_port::ForwardedPort;
+use svcnet_api::node_addresses::{self, Grant, Grants, Port};
+use svcnet_api::read::{endpoint_slice, node, pod, service};
+use svcnet_api::types::{ObjectKey, Pod, Protocol};
+use svcnet_api::wellknown::{ANNOTATION_INGRESS_PORTS, LABEL_EXCLUDE_LB};
+use svcnet_ports::{Claim, Entry, Holder, Ledger, Reach, Refusal, Role};
+use svcnet_runtime::events::reference;
+use svcnet_runtime::{Change, Index};
+use svcnet_sort::CompactSort as _;
+
+/// The limits on ports and on Services keep the annotation within the API's limit of 256 kB.
+const PORTS_MAX: usize = 4096;
+const SERVICES_MAX: usize = 400;
+
+#[derive(Default)]
+pub(super) struct View {
+    requests: Index<Request>,
+    node_ports: Index<ObjectPorts>,
+    /// The host ports of this node's pods.
+    pub(super) pods: Index<ObjectPorts>,
+    /// The Service of each slice that has a usable endpoint on this node.
+    local_slices: Index<Box<str>>,
+    pub(super) node: Option<OwnNode>,
+}
+
+/// A Service that uses the nodes' addresses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Request {
+    /// Seconds since the epoch.
+    created: i64,
+    ports: BTreeSet<Port>,
+    /// `externalTrafficPolicy: Local`.
+    is_local: bool,
+}
+
+/// Ports that an object gets one by one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct ObjectPorts {
+    uid: String,
+    ports: BTreeSet<(Port, Reach)>,
+}
+
+#[derive(PartialEq)]
+pub(super) struct OwnNode {
+    addresses: Vec<IpAddr>,
+    is_excluded: bool,
+    /// What the annotation of the ingress lists.
+    of_ingress: Vec<Claim>,
+}
+
+impl View {
+    /// Like the other methods that take a change, returns whether it is relevant.
+    pub(super) fn take_services(&mut self, change: Change<Service>, has_load_balancers: bool) -> bool {
+        let is_list = matches!(change, Change::Reset(_));
+        let ports = self.node_ports.take(change.clone(), node_ports);
+        let has_new_requests = has_load_balancers && !self.requests.take(change, request).is_empty();
+        is_list || has_new_requests || !ports.is_empty()
+    }
+
+    pub(super) fn take_slices(&mut self, change: Change<EndpointSlice>, node: &str) -> bool {
+        let is_list = matches!(change, Change::Reset(_));
+        let updates = self.local_slices.take(change, |slice| local_service(slice, node));
+        is_list || !updates.is_empty() && !self.requests.is_empty()
+    }
+
+    pub(super) fn take_pods(&mut self, change: Change<Pod>, node: &str) -> bool {
+        let is_list = matches!(change, Change::Reset(_));
+        let updates = self.pods.take(change, |pod| host_ports(pod, node));
+        is_list || !updates.is_empty()
+    }
+
+    pub(super) fn pod_claims(&self) -> Vec<Claim> {
+        claims_of(&self.pods, Holder::Pod)
+    }
+
+    /// `None` until all objects are known. `former` are the grants in the Node's annotation.
+    pub(super) fn service_claims(&self, ledger: &Ledger, former: &Grants) -> Option<Vec<Claim>> {
+        let node = self.node.as_ref()?;
+        if !self.node_ports.is_synced() || !self.local_slices.is_synced() {
+            return None;
+        }
+
+        let mut claims = claims_of(&self.node_ports, Holder::NodePort);
+        if !ledger.knows(Role::Ingress) {
+            claims.extend(node.of_ingress.iter().cloned());
+        }
+        if !node.is_excluded {
+            claims.extend(self.load_balancer_claims(node, ledger, former));
+        }
+        Some(claims)
+    }
+
+    /// A Service whose ports exceed the limit claims only those that it holds.
+    fn load_balancer_claims(&self, node: &OwnNode, ledger: &Ledger, former: &Grants) -> Vec<Claim> {
+        let entries = load_balancer_entries(ledger);
+        let mut requests = Vec::new();
+        for (key, request) in self.requests.iter() {
+            let name = key.to_string();
+            let before = if ledger.knows(Role::Services) {
+                entries.get(name.as_str()).map(|entry| &entry.held)
+            } else {
+                former.get(&name).map(|grant| &grant.ports)
+            };
+            let held = before.map(|before| before & &request.ports).unwrap_or_default();
+            requests.push((name, request, held));
+        }
+        requests.compact_sort_by_key(|(_, request, held)| (held.is_empty(), request.created));
+        requests.truncate(SERVICES_MAX);
+        requests.compact_sort_by_key(|(name, request, _)| (request.created, name.clone()));
+
+        let mut count: usize = requests.iter().map(|(_, _, held)| held.len()).sum();
+        let mut claims = Vec::new();
+        for (name, request, mut ports) in requests {
+            let missing = request.ports.len() - ports.len();
+            if count + missing <= PORTS_MAX {
+                count += missing;
+                ports.clone_from(&request.ports);
+            }
+            claims.push(Claim::new(
+                Holder::Service(name),
+                Reach::Node(node.addresses.clone()),
+                ports,
+            ));
+        }
+        claims
+    }
+
+    /// The content of the annotation, for a ledger that has decided the current claims.
+    pub(super) fn grants(&self, ledger: &Ledger) -> Grants {
+        let entries = load_balancer_entries(ledger);
+        let mut local = BTreeSet::new();
+        for (key, service) in self.local_slices.iter() {
+            local.insert(ObjectKey::new(&key.namespace, &**service));
+        }
+
+        let mut grants = Grants::new();
+        for (key, request) in self.requests.iter() {
+            let name = key.to_string();
+            let Some(entry) = entries.get(name.as_str()) else {
+                continue;
+            };
+            let refusal = match &entry.refusal {
+                // The controller says that it waits for the node.
+                Some(Refusal::Starting) => None,
+                Some(refusal) => Some(refusal.to_string()),
+                None if entry.held != request.ports => {
+                    Some(format!("a node forwards at most {PORTS_MAX} ports"))
+                }
+                None if request.is_local && !local.contains(key) => {
+                    Some("externalTrafficPolicy is Local, and the node has no ready endpoint".to_string())
+                }
+                None => None,
+            };
+            grants.insert(name, Grant::new(entry.held.clone(), refusal));
+        }
+        grants
+    }
+
+    /// The pods and the Services that wait for a host port or a node port.
+    pub(super) fn waiting<'a>(&self, ledger: &'a Ledger) -> Vec<(ObjectReference, &'a Refusal)> {
+        let mut waiting = Vec::new();
+        for entry in [Role::Services, Role::Pods]
+            .into_iter()
+            .flat_map(|role| ledger.entries_of(role))
+        {
+            let Some(refusal) = &entry.refusal else {
+                continue;
+            };
+            let object = match &entry.claim.holder {
+                Holder::NodePort(name) => {
+                    find(&self.node_ports, name).map(|(key, uid)| reference::<Service>(&key, uid))
+                }
+                Holder::Pod(name) => find(&self.pods, name).map(|(key, uid)| reference::<Pod>(&key, uid)),
+                _ => None,
+            };
+            waiting.extend(object.map(|object| (object, refusal)));
+        }
+        waiting
+    }
+}
+
+impl OwnNode {
+    pub(super) fn of(node: &Node) -> Self {
+        let mut of_ingress = Vec::new();
+        for forwarded in ForwardedPort::of(node) {
+            let port = Port(forwarded.port, forwarded.protocol);
+            of_ingress.push(Claim::forwarded(
+                Holder::UnlistedIngress,
+                port,
+                forwarded.service.to_string(),
+            ));
+        }
+        let annotations = node.metadata.annotations.as_ref();
+        let text = annotations.and_then(|all| all.get(ANNOTATION_INGRESS_PORTS));
+        for entry in text.into_iter().flat_map(|text| text.split(',')) {
+            if let Ok(number) = entry.parse() {
+                let port = Port(number, Protocol::Tcp);
+                of_ingress.push(Claim::new(Holder::UnlistedIngress, Reach::Nothing, [port]));
+            }
+        }
+
+        let labels = node.metadata.labels.as_ref();
+        Self {
+            addresses: node::internal_ips(node).collect(),
+            is_excluded: labels.is_some_and(|labels| labels.contains_key(LABEL_EXCLUDE_LB)),
+            of_ingress,
+        }
+    }
+}
+
+fn claims_of(objects: &Index<ObjectPorts>, holder: fn(String) -> Holder) -> Vec<Claim> {
+    let mut claims = Vec::new();
+    for (key, object) in objects.iter() {
+        for (port, reach) in &object.ports {
+            claims.push(Claim::new(holder(key.to_string()), reach.clone(), [*port]));
+        }
+    }
+    claims
+}
+
+fn load_balancer_entries(ledger: &Ledger) -> BTreeMap<&str, &Entry> {
+    let mut entries = BTreeMap::new();
+    for entry in ledger.entries_of(Role::Services) {
+        if let Holder::Service(name) = &entry.claim.holder {
+            entries.insert(name.as_str(), entry);
+        }
+    }
+    entries
+}
+
+/// The key and the UID of the object `namespace/name`.
+fn find<'a>(objects: &'a Index<ObjectPorts>, name: &str) -> Option<(ObjectKey, &'a str)> {
+    let (namespace, name) = name.split_once('/')?;
+    let key = ObjectKey::new(namespace, name);
+    let uid = objects.get(&key)?.uid.as_str();
+    Some((key, uid))
+}
+
+fn request(service: &Service) -> Option<Request> {
+    let created = service.metadata.creation_timestamp.as_ref();
+    node_addresses::is_in_use(service).then(|| Request {
+        created: created.map_or(0, |time| time.0.as_second()),
+        ports: node_addresses::ports(service),
+        is_local: service::is_external_local(service),
+    })
+}
+
+fn node_ports(service: &Service) -> Option<ObjectPorts> {
+    let ports = service::ports(service).filter_map(|port| Some(Port(port.node_port?, port.protocol)));
+    let health = service::health_check_node_port(service).map(|port| Port(port, Protocol::Tcp));
+    let ports = ports.chain(health).map(|port| (port, Reach::All));
+    object_ports(service.metadata.uid.as_deref(), ports.collect())
+}
+
+/// A pod on the host's network is a program like any other.
+fn host_ports(pod: &Pod, node: &str) -> Option<ObjectPorts> {
+    if pod::node_name(pod) != Some(node) || pod::has_finished(pod) || pod::is_on_host_network(pod) {
+        return None;
+    }
+
+    let mut ports = BTreeSet::new();
+    for (address, number, port) in pod::host_ports(pod) {
+        ports.insert((
+            Port(number, port.protocol),
+            address.map_or(Reach::HostPort, Reach::One),
+        ));
+    }
+    object_ports(pod.metadata.uid.as_deref(), ports)
+}
+
+fn object_ports(uid: Option<&str>, ports: BTreeSet<(Port, Reach)>) -> Option<ObjectPorts> {
+    if ports.is_empty() {
+        return None;
+    }
+    Some(ObjectPorts {
+        uid: uid.unwrap_or_default().to_string(),
+        ports,
+    })
+}
+
+fn local_service(slice: &EndpointSlice, node: &str) -> Option<Box<str>> {
+    let is_local =
+        endpoint_slice::endpoints(slice).any(|endpoint| endpoint.is_usable() && endpoint.node == Some(node));
+    if !is_local {
+        return None;
+    }
+    endpoint_slice::service(slice).map(Into::into)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_that_exceeds_the_limit_claims_only_what_it_holds() {
+        let tcp = |number| Port(number, Protocol::Tcp);
+        let mut view = View::default();
+        for (name, created, ports) in [("many", 1, 1..=u16::MAX), ("few", 2, 80..=81)] {
+            let request = Request {
+                created,
+                ports: ports.map(tcp).collect(),
+                is_local: false,
+            };
+            view.requests.set(ObjectKey::new("a", name), Some(request));
+        }
+
+        let former = Grants::from([("a/many".to_string(), Grant::new([tcp(22)].into(), None))]);
+        let claims = view.load_balancer_claims(&OwnNode::of(&Node::default()), &Ledger::default(), &former);
+        let ports: Vec<Vec<Port>> = claims
+            .into_iter()
+            .map(|claim| Vec::from_iter(claim.ports))
+            .collect();
+        assert_eq!(ports, [vec![tcp(22)], vec![tcp(80), tcp(81)]]);
+    }
+}

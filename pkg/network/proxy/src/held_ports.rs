@@ -1,0 +1,148 @@
+//! The ports of this node that the proxy may serve, as the node's arbiter has decided, and the addresses of the
+//! host.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use svcnet_netlink::monitor::{Event, Group, Monitor};
+use svcnet_netlink::{Rtnl, rt};
+use svcnet_ports::{Holder, Ledger, Port, Role};
+use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::if_any;
+use tokio::sync::watch;
+
+use crate::ipvs;
+
+/// Addresses often change in bursts.
+const SETTLE: Duration = Duration::from_millis(20);
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct HeldPorts {
+    /// The ports of LoadBalancer Services on the node's addresses, by Service.
+    pub(crate) granted: BTreeMap<String, BTreeSet<Port>>,
+    /// The ports that are forwarded on behalf of the ingress, by Service.
+    pub(crate) forwarded: BTreeMap<String, BTreeSet<Port>>,
+    /// The ports that no node port may take.
+    pub(crate) closed: BTreeSet<Port>,
+    /// The single addresses at which programs have reserved a port.
+    pub(crate) reserved: BTreeSet<(Port, IpAddr)>,
+    /// The addresses of the host's links. Only known while a port is granted.
+    pub(crate) addresses: BTreeSet<IpAddr>,
+}
+
+/// Follows the arbiter's decisions, and the host's addresses while they matter.
+pub(crate) struct Follower {
+    decisions: watch::Receiver<Arc<Ledger>>,
+    monitor: Option<Monitor>,
+    /// The link on which ipvs mode keeps the addresses of Services.
+    ipvs_link: Option<u32>,
+    addresses: BTreeSet<IpAddr>,
+    failures: Backoff,
+    retry: Option<Duration>,
+}
+
+impl HeldPorts {
+    /// `None` until the Services have been claimed for the first time. The Node's annotations apply until then.
+    fn of(ledger: &Ledger) -> Option<Self> {
+        if !ledger.knows(Role::Services) {
+            return None;
+        }
+
+        let mut ports = Self {
+            closed: ledger.closed_to_node_ports(),
+            ..Self::default()
+        };
+        for entry in ledger.entries().filter(|entry| !entry.held.is_empty()) {
+            let of_service = match (&entry.claim.holder, &entry.claim.forward_to) {
+                (Holder::Service(name), _) => ports.granted.entry(name.clone()),
+                (_, Some(name)) => ports.forwarded.entry(name.clone()),
+                _ => continue,
+            };
+            of_service.or_default().extend(&entry.held);
+        }
+        let specific = ledger
+            .reservations()
+            .iter()
+            .filter(|one| !one.address.is_unspecified());
+        ports.reserved = specific.map(|one| (one.port, one.address)).collect();
+        Some(ports)
+    }
+}
+
+impl Follower {
+    pub(crate) fn new(decisions: watch::Receiver<Arc<Ledger>>) -> Self {
+        Self {
+            decisions,
+            monitor: None,
+            ipvs_link: None,
+            addresses: BTreeSet::new(),
+            failures: Backoff::default(),
+            retry: None,
+        }
+    }
+
+    pub(crate) fn current(&mut self) -> Option<HeldPorts> {
+        let ledger = self.decisions.borrow_and_update().clone();
+        let mut ports = HeldPorts::of(&ledger)?;
+        self.retry = None;
+        if ports.granted.is_empty() {
+            self.monitor = None;
+            return Some(ports);
+        }
+
+        match self.read_addresses() {
+            Ok(()) => _ = self.failures.reset(),
+            Err(error) => {
+                let what = "cannot follow the host's addresses for LoadBalancer Services, retrying";
+                self.retry = Some(self.failures.failed(what, &error.to_string()));
+            }
+        }
+        ports.addresses.clone_from(&self.addresses);
+        Some(ports)
+    }
+
+    /// Waits until [`Self::current`] may return something else.
+    pub(crate) async fn changed(&mut self) {
+        loop {
+            let events = tokio::select! {
+                Ok(()) = self.decisions.changed() => return,
+                () = if_any(self.retry.map(tokio::time::sleep)) => return,
+                events = if_any(self.monitor.as_mut().map(Monitor::next)) => events,
+            };
+            match events {
+                Ok(events) if !events.iter().any(|event| self.is_news(event)) => continue,
+                Ok(_) => {}
+                Err(_) => self.monitor = None,
+            }
+            return tokio::time::sleep(SETTLE).await;
+        }
+    }
+
+    fn is_news(&self, event: &Event) -> bool {
+        !matches!(event, Event::Address(_, address) if Some(address.link) == self.ipvs_link)
+    }
+
+    fn read_addresses(&mut self) -> Result<(), rt::Error> {
+        // Subscribes before reading, so that no change is missed.
+        if self.monitor.is_none() {
+            self.monitor = Some(Monitor::open(&[Group::Address])?);
+        }
+
+        let mut rt = Rtnl::open()?;
+        self.ipvs_link = rt.link(ipvs::LINK)?.map(|link| link.index);
+        let mut addresses = rt.addresses(None)?;
+        addresses.retain(|address| Some(address.link) != self.ipvs_link);
+        let addresses = addresses.iter().map(|address| address.net.addr());
+        self.addresses = addresses.filter(is_reachable).collect();
+        Ok(())
+    }
+}
+
+fn is_reachable(address: &IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => !address.is_loopback(),
+        IpAddr::V6(address) => !address.is_loopback() && !address.is_unicast_link_local(),
+    }
+}

@@ -1,0 +1,199 @@
+//! Which Services the node's own addresses and ports serve.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use svcnet_api::node_addresses::Port;
+
+use super::{Name, Service, View};
+use crate::held_ports::HeldPorts;
+use crate::node_ports::NodePortAddresses;
+
+/// The arbiter's decision, which overrides the Node's annotations.
+#[derive(Debug)]
+pub(super) struct Decided {
+    ports: HeldPorts,
+    /// The host's addresses that are LoadBalancer addresses of a Service, as with kube-vip.
+    of_services: BTreeSet<IpAddr>,
+}
+
+impl View {
+    /// Applies a decision, and adds the affected Services to `dirty`.
+    pub(crate) fn change_held_ports(&mut self, ports: HeldPorts, dirty: &mut BTreeSet<Name>) {
+        let mut closed = ports.closed.clone();
+        match &self.decided {
+            Some(decided) if decided.ports == ports => return,
+            Some(decided) => closed = &closed ^ &decided.ports.closed,
+            None => {
+                dirty.extend(self.grants.keys().map(|name| name.as_str().into()));
+                dirty.extend(self.node.forwarded.iter().map(|(name, ..)| name.clone()));
+            }
+        }
+        if !closed.is_empty() {
+            let concerned = self
+                .services
+                .iter()
+                .filter(|(_, service)| has_node_port(service, &closed));
+            dirty.extend(concerned.map(|(name, _)| name.clone()));
+        }
+
+        self.mark_holders(dirty);
+        self.decided = Some(Decided {
+            ports,
+            of_services: BTreeSet::new(),
+        });
+        self.find_service_addresses(dirty);
+    }
+
+    /// Limits the addresses other than those of the Node object to those that serve node ports.
+    pub(crate) fn limit_addresses(&mut self, limit: &NodePortAddresses, dirty: &mut BTreeSet<Name>) {
+        if self.address_limit != *limit {
+            self.address_limit = limit.clone();
+            self.mark_holders(dirty);
+        }
+    }
+
+    /// The addresses of this node that are LoadBalancer addresses of the Service's port.
+    pub(crate) fn granted_addresses(&self, service: &str, port: Port) -> Vec<IpAddr> {
+        let granted = match &self.decided {
+            Some(decided) => decided.ports.granted.get(service),
+            None => self.grants.get(service).map(|grant| &grant.ports),
+        };
+        if !granted.is_some_and(|ports| ports.contains(&port)) {
+            return Vec::new();
+        }
+
+        let mut addresses = self.node.addresses.to_vec();
+        if let Some(Decided { ports, of_services }) = &self.decided {
+            for address in ports.addresses.difference(of_services) {
+                if self.address_limit.answers_on(*address) && !ports.reserved.contains(&(port, *address)) {
+                    addresses.push(*address);
+                }
+            }
+        }
+        addresses
+    }
+
+    /// Whether the Service's port is forwarded on behalf of the ingress.
+    pub(crate) fn is_forwarded(&self, service: &str, port: Port) -> bool {
+        match &self.decided {
+            Some(decided) => decided
+                .ports
+                .forwarded
+                .get(service)
+                .is_some_and(|ports| ports.contains(&port)),
+            None => {
+                let mut forwarded = self.node.forwarded.iter();
+                forwarded
+                    .any(|(name, protocol, number)| **name == *service && Port(*number, *protocol) == port)
+            }
+        }
+    }
+
+    /// Whether something else on this node has the port.
+    pub(crate) fn is_closed_to_node_ports(&self, port: Port) -> bool {
+        self.decided
+            .as_ref()
+            .is_some_and(|decided| decided.ports.closed.contains(&port))
+    }
+
+    /// Whether one of the Service's LoadBalancer addresses is on a link of the host.
+    pub(super) fn has_host_address(&self, service: &str) -> bool {
+        let (Some(decided), Some(service)) = (&self.decided, self.service(service)) else {
+            return false;
+        };
+        service
+            .load_balancer_ips
+            .iter()
+            .any(|ip| decided.ports.addresses.contains(ip))
+    }
+
+    pub(super) fn find_service_addresses(&mut self, dirty: &mut BTreeSet<Name>) {
+        self.mark_holders(dirty);
+        if let Some(Decided { ports, of_services }) = &mut self.decided
+            && !ports.addresses.is_empty()
+        {
+            let all = self
+                .services
+                .values()
+                .flat_map(|service| &service.load_balancer_ips);
+            *of_services = all.filter(|ip| ports.addresses.contains(ip)).copied().collect();
+        }
+    }
+
+    pub(super) fn mark_holders(&self, dirty: &mut BTreeSet<Name>) {
+        if let Some(Decided { ports, .. }) = &self.decided {
+            let names = ports.granted.keys().chain(ports.forwarded.keys());
+            dirty.extend(names.map(|name| name.as_str().into()));
+        }
+    }
+}
+
+fn has_node_port(service: &Service, ports: &BTreeSet<Port>) -> bool {
+    let mut node_ports = service
+        .ports
+        .iter()
+        .filter_map(|port| Some(Port(port.node_port?, port.protocol)));
+    node_ports.any(|port| ports.contains(&port))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::{Value, from_value, json};
+    use svcnet_runtime::Change;
+
+    use super::*;
+    use crate::desired::{Settings, frontends};
+    use crate::model::Protocol;
+
+    const PORT: Port = Port(8080, Protocol::Tcp);
+
+    fn service(name: &str, address: Value) -> Change<k8s_openapi::api::core::v1::Service> {
+        let service = json!({
+            "metadata": {"namespace": "a", "name": name},
+            "spec": {"type": "LoadBalancer", "clusterIPs": ["10.96.0.7"], "ports": [{"port": 8080, "nodePort": 30080}]},
+            "status": {"loadBalancer": {"ingress": address}},
+        });
+        Change::Apply(Arc::new(from_value(service).unwrap()))
+    }
+
+    fn served(view: &View) -> String {
+        let all = frontends("a/web", view, &Settings::default());
+        let all: Vec<String> = all.iter().map(|frontend| frontend.key.to_string()).collect();
+        all.join(", ")
+    }
+
+    #[test]
+    fn a_granted_port_answers_on_the_addresses_that_nothing_else_uses() {
+        let address = |last: u8| IpAddr::from([192, 0, 2, last]);
+        let mut view = View::new("n1");
+        let mut dirty = BTreeSet::new();
+        view.change_services(service("web", json!([])), &mut dirty);
+        let ports = HeldPorts {
+            granted: [("a/web".to_string(), [PORT].into())].into(),
+            closed: [Port(30080, Protocol::Tcp)].into(),
+            reserved: [(PORT, address(3))].into(),
+            addresses: [1, 2, 3].map(address).into(),
+            ..HeldPorts::default()
+        };
+        view.change_held_ports(ports, &mut dirty);
+        assert_eq!(
+            served(&view),
+            "10.96.0.7:8080 tcp, 192.0.2.1:8080 tcp, 192.0.2.2:8080 tcp"
+        );
+
+        dirty.clear();
+        view.change_services(service("pool", json!([{"ip": "192.0.2.2"}])), &mut dirty);
+        assert!(dirty.contains("a/web"));
+        assert_eq!(served(&view), "10.96.0.7:8080 tcp, 192.0.2.1:8080 tcp");
+
+        view.limit_addresses(&"primary".parse().unwrap(), &mut dirty);
+        assert_eq!(served(&view), "10.96.0.7:8080 tcp");
+
+        dirty.clear();
+        view.change_held_ports(HeldPorts::default(), &mut dirty);
+        assert!(dirty.contains("a/web") && served(&view).contains("node port 30080"));
+    }
+}

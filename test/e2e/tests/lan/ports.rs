@@ -1,0 +1,233 @@
+//! Who gets a port of a node: programs on the host, Services, Ingresses, Gateways or pods.
+
+use std::net::TcpListener;
+
+use svcnet_e2e::{Lab, until};
+use svcnet_netlink::netns::NetNs;
+
+use crate::{kubectl, restart, shows, svcnet};
+
+fn service(name: &str, port: u16) -> String {
+    format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: {name}}},
+          spec: {{type: LoadBalancer, loadBalancerClass: svcnet.io/node, ipFamilyPolicy: PreferDualStack,
+                  selector: {{app: one}}, ports: [{{port: {port}, targetPort: 80}}]}}}}"
+    )
+}
+
+/// A Gateway with an HTTP listener, whose route leads to the Service of the same name.
+fn gateway(name: &str, port: u16) -> String {
+    format!(
+        "apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {{name: {name}}}
+spec: {{gatewayClassName: svcnet, listeners: [{{name: http, port: {port}, protocol: HTTP}}]}}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {{name: {name}}}
+spec: {{parentRefs: [{{name: {name}}}], rules: [{{backendRefs: [{{name: {name}, port: 80}}]}}]}}"
+    )
+}
+
+fn listen(lab: &Lab, node: &str, address: &str) -> TcpListener {
+    let netns = NetNs::open(&lab.namespace(node)).unwrap();
+    let listener = netns.run(|| TcpListener::bind(address)).unwrap().unwrap();
+    listener.set_nonblocking(true).unwrap();
+    listener
+}
+
+#[track_caller]
+fn gets_connections(lab: &Lab, program: &TcpListener, url: &str) {
+    until(&format!("the program gets the connections to {url}"), || {
+        lab.exec(
+            "client",
+            &["curl", "-s", "--max-time", "1", "--noproxy", "*", url],
+        );
+        program.accept().ok()
+    });
+}
+
+#[track_caller]
+fn has_event(lab: &Lab, kind: &str, text: &str) {
+    let get =
+        format!("get events --field-selector involvedObject.kind={kind} -o jsonpath={{.items[*].message}}");
+    until(&format!("a {kind} has the Event: {text}"), || {
+        kubectl(lab, &get).contains(text).then_some(())
+    });
+}
+
+fn lab_with_two_pods() -> Lab {
+    let lab = Lab::up(&["--nodes=1"]);
+    for name in ["one", "two"] {
+        lab.pod(name, "n1", &format!("app={name}"));
+        kubectl(&lab, &format!("expose pod {name} --port=80"));
+    }
+    lab
+}
+
+fn an_ingress_waits_for_a_service(lab: &Lab) {
+    lab.apply(&service("proxy", 80));
+    lab.reaches("client", "http://172.30.0.11", &["one"]);
+    kubectl(lab, "create ingress two --rule=/*=two:80");
+    has_event(
+        lab,
+        "Ingress",
+        "Node n1: port 80/TCP is used by the Service default/proxy",
+    );
+    lab.reaches("client", "http://172.30.0.11", &["one"]);
+}
+
+fn a_gateway_waits_for_a_program_that_has_stopped(lab: &Lab) {
+    let program = listen(lab, "n1", "0.0.0.0:22");
+    lab.apply(&gateway("one", 22));
+    has_event(lab, "Gateway", "port 22/TCP is used by ");
+    let refused = svcnet(lab, &["ports", "release", "22"]);
+    assert!(
+        !refused.ok && refused.err.contains("still listens"),
+        "{refused:?}"
+    );
+
+    drop(program);
+    has_event(
+        lab,
+        "Gateway",
+        "has stopped listening: to free it, run `svcnet ports release 22/TCP`",
+    );
+}
+
+fn an_older_gateway_waits_for_a_newer_one(lab: &Lab) {
+    lab.apply(&gateway("two", 8080));
+    lab.reaches("client", "http://172.30.0.11:8080", &["two"]);
+    lab.apply(&gateway("one", 8080));
+    until("the older Gateway reports the holder", || {
+        let message = lab.value(
+            "gateway/one",
+            "{.status.conditions[?(@.type==\"Programmed\")].message}",
+        )?;
+        message.contains("default/two claimed it first").then_some(())
+    });
+    has_event(lab, "Gateway", "port 8080/TCP is used by the Gateway default/two");
+    lab.reaches("client", "http://172.30.0.11:8080", &["two"]);
+}
+
+fn host_ports_and_node_ports_wait(lab: &Lab) {
+    lab.apply(&service("high", 30080));
+    lab.reaches("client", "http://172.30.0.11:30080", &["one"]);
+    lab.apply(
+        "{apiVersion: v1, kind: Service, metadata: {name: node-port},
+          spec: {type: NodePort, selector: {app: two}, ports: [{port: 80, nodePort: 30080}]}}",
+    );
+    lab.apply(
+        "{apiVersion: v1, kind: Pod, metadata: {name: host-port},
+          spec: {containers: [{name: web, image: nginx, ports: [{containerPort: 80, hostPort: 30080}]}]}}",
+    );
+    for kind in ["Service", "Pod"] {
+        has_event(
+            lab,
+            kind,
+            "Node n1: port 30080/TCP is used by the Service default/high",
+        );
+    }
+    lab.reaches("client", "http://172.30.0.11:30080", &["one"]);
+
+    kubectl(lab, "delete service high");
+    lab.reaches("client", "http://172.30.0.11:30080", &["two"]);
+    kubectl(lab, "delete service node-port");
+    let is_served = || {
+        lab.curl("client", "http://172.30.0.11:30080")
+            .out
+            .contains("nginx")
+    };
+    until("the pod has its port", || is_served().then_some(()));
+
+    let program = listen(lab, "n1", "0.0.0.0:30080");
+    gets_connections(lab, &program, "http://172.30.0.11:30080");
+    drop(program);
+    svcnet(lab, &["ports", "release", "30080"]).text();
+    until("the pod has its port again", || is_served().then_some(()));
+}
+
+#[test]
+fn holders_and_programs_keep_their_ports_also_across_a_restart() {
+    let lab = lab_with_two_pods();
+    an_ingress_waits_for_a_service(&lab);
+    a_gateway_waits_for_a_program_that_has_stopped(&lab);
+    an_older_gateway_waits_for_a_newer_one(&lab);
+    host_ports_and_node_ports_wait(&lab);
+
+    restart(&lab, "n1");
+    lab.apply(&gateway("one", 22));
+    let rows = [
+        "22/TCP * reserved",
+        "22/TCP * waiting the Gateway default/one",
+        "80/TCP * held the Service default/proxy",
+        "80/TCP * waiting the ingress",
+        "443/TCP * held the ingress",
+        "6443/TCP * held svcnet's API server",
+        "8080/TCP * held the Gateway default/two",
+    ];
+    shows(&lab, &["ports"], &rows);
+    lab.reaches("client", "http://172.30.0.11", &["one"]);
+    lab.reaches("client", "http://172.30.0.11:8080", &["two"]);
+    drop(listen(&lab, "n1", "0.0.0.0:22"));
+
+    assert_eq!(
+        svcnet(&lab, &["ports", "release", "22/TCP"]).text(),
+        "released port 22/TCP"
+    );
+    lab.reaches("client", "http://172.30.0.11:22", &["one"]);
+    kubectl(&lab, "delete service proxy");
+    lab.reaches("client", "http://172.30.0.11", &["two"]);
+}
+
+#[test]
+fn a_load_balancer_answers_on_every_address_and_yields_to_a_program_without_the_api() {
+    let lab = Lab::up(&[
+        "--nodes=2",
+        "--dual-stack",
+        "--server-arg=--api-address=172.30.0.10",
+    ]);
+    lab.pod("one", "n2", "app=one");
+    lab.apply(&service("web", 2222));
+    lab.reaches("client", "http://172.30.0.12:2222", &["one"]);
+
+    for (node, line) in [
+        ("n2", "ip address add 100.64.0.1/32 dev eth0"),
+        ("n2", "ip address add 100.64.0.2/32 dev eth0"),
+        ("n2", "ip address add fd64::1/64 dev eth0 nodad"),
+        ("client", "ip route add 100.64.0.0/24 via 172.30.0.12"),
+        ("client", "ip address add fd64::100/64 dev eth0 nodad"),
+    ] {
+        lab.exec(node, &line.split(' ').collect::<Vec<_>>()).text();
+    }
+    for mode in ["userspace", "nftables"] {
+        lab.set_proxy_mode(mode);
+        for node in ["n1", "n2"] {
+            until(&format!("{node} reports the mode {mode}"), || {
+                (lab.curl(node, "http://127.0.0.1:10249/proxyMode").out == mode).then_some(())
+            });
+        }
+        for address in ["172.30.0.10", "172.30.0.12", "100.64.0.1", "[fd64::1]"] {
+            lab.reaches("client", &format!("http://{address}:2222"), &["one"]);
+        }
+        assert!(lab.curl("n2", "http://127.0.0.1:2222").is_unreachable());
+    }
+
+    // A program on one address gets only that address. The relays of the former mode may still be closing.
+    let netns = NetNs::open(&lab.namespace("n2")).unwrap();
+    until("the port has no socket", || {
+        netns
+            .run(|| TcpListener::bind("0.0.0.0:2222").map(drop))
+            .unwrap()
+            .ok()
+    });
+    let program = listen(&lab, "n2", "100.64.0.2:2222");
+    gets_connections(&lab, &program, "http://100.64.0.2:2222");
+    lab.reaches("client", "http://100.64.0.1:2222", &["one"]);
+    drop(program);
+
+    lab.lab(&["node", "stop"], &["n1", "--keep-pods"]).text();
+    let program = listen(&lab, "n2", "0.0.0.0:2222");
+    gets_connections(&lab, &program, "http://172.30.0.12:2222");
+}
