@@ -145,7 +145,8 @@ fn reservation_row(reservation: &Reservation) -> Row {
 
 fn add_claim_rows(entry: &Entry, rows: &mut Vec<Row>) {
     let claim = &entry.claim;
-    if claim.reach == Reach::Shared && claim.holder == Holder::Ingress {
+    // These claims occupy nothing of their own.
+    if claim.reach == Reach::Nothing || claim.reach == Reach::Shared && claim.holder == Holder::Ingress {
         return;
     }
 

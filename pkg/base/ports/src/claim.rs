@@ -60,7 +60,7 @@ pub enum Reach {
     ClusterDns,
     /// A Gateway's share of port 80 or 443, whose socket the ingress holds.
     Shared,
-    /// The claim only explains a socket.
+    /// The claim only records that an unlisted ingress listens on the port.
     Nothing,
 }
 

@@ -125,6 +125,10 @@ impl Ledger {
     /// For LoadBalancer Services, only `former`, the Node's annotation, does.
     pub(crate) fn submit(&mut self, process: Role, role: Role, claims: Vec<Claim>, former: &Grants) {
         let is_first = !self.knows(role);
+        if is_first && role == Role::Ingress {
+            self.release_listeners_of_ingress();
+        }
+
         let known: BTreeMap<&Claim, &Entry> = self
             .entries_of(role)
             .iter()
@@ -165,6 +169,17 @@ impl Ledger {
             entries,
         };
         self.sources.insert(role, source);
+    }
+
+    /// An ingress in another process looks like a program until it submits its claims.
+    fn release_listeners_of_ingress(&mut self) {
+        let listeners = self.entries().filter(|entry| entry.claim.reach == Reach::Nothing);
+        let ports: Vec<Port> = listeners
+            .flat_map(|entry| entry.claim.ports.iter().copied())
+            .collect();
+        for port in ports {
+            self.release(port);
+        }
     }
 
     /// Deletes the reservations of a port, and returns whether it had any.

@@ -172,7 +172,7 @@ fn is_explained(port: Port, address: IpAddr, entries: &[&Entry], ledger: &Ledger
             Holder::NodePort(_) => return true,
             Holder::Service(_) => {}
             _ if is_forwarded => {}
-            Holder::UnlistedIngress => return true,
+            Holder::UnlistedIngress => {}
             Holder::Gateway(_) | Holder::Ingress => is_explained = !roles.contains(&Role::Ingress),
         }
     }

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use svcnet_api::node_addresses::Port;
 use svcnet_sort::CompactSort as _;
 
-use crate::claim::{Claim, Holder, Reach, Role};
+use crate::claim::{Claim, Holder, Role};
 use crate::ledger::{Entry, Ledger, Refusal, Reservation};
 
 /// How long a port stays reserved for a program that does not listen on it.
@@ -91,13 +91,6 @@ fn reserve(ledger: &mut Ledger, sockets: &[Socket]) {
         }
     }
 
-    // The listeners of an unlisted ingress look like a program until the Node's annotation is known.
-    let of_ingress = ledger
-        .entries()
-        .filter(|entry| entry.claim.reach == Reach::Nothing);
-    let of_ingress: BTreeSet<Port> = of_ingress.flat_map(|entry| entry.held.iter().copied()).collect();
-    all.retain(|(port, _), _| !of_ingress.contains(port));
-
     let unused = all.iter().filter(|(_, reservation)| !reservation.is_in_use);
     let mut unused: Vec<_> = unused.map(|(key, one)| (one.unused_hours, *key)).collect();
     // Among equally old ones the highest ports are dropped, where random ports are.
@@ -171,13 +164,14 @@ fn assign(ledger: &mut Ledger, host: &Host) {
         obstacles.keep(entry, adopted);
     }
     for entry in &mut queue {
-        let missing = &entry.claim.ports - &entry.held;
-        entry.refusal = missing
-            .iter()
-            .find_map(|port| obstacles.find(&entry.claim, *port, Standing::Waiting));
-        if entry.refusal.is_none() {
-            obstacles.grant(entry, missing);
+        if obstacles.refusal(entry).is_none() {
+            obstacles.grant(entry, &entry.claim.ports - &entry.held);
         }
+    }
+
+    // Only now are all holders known, so the next decision gives the same reasons.
+    for entry in queue {
+        entry.refusal = obstacles.refusal(entry);
     }
 }
 
@@ -210,6 +204,12 @@ impl<'a> Obstacles<'a> {
             self.holders.entry(port).or_default().push(holder);
             entry.held.insert(port);
         }
+    }
+
+    /// Why the claim cannot get the ports that it lacks.
+    fn refusal(&self, entry: &Entry) -> Option<Refusal> {
+        let mut missing = entry.claim.ports.difference(&entry.held);
+        missing.find_map(|port| self.find(&entry.claim, *port, Standing::Waiting))
     }
 
     fn find(&self, claim: &Claim, port: Port, standing: Standing) -> Option<Refusal> {

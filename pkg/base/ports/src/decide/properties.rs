@@ -6,6 +6,7 @@ use proptest::test_runner::RngSeed;
 
 use super::tests::{ANY, Node, program, service, tcp};
 use super::*;
+use crate::claim::Reach;
 
 const PORTS: std::ops::Range<u16> = 1..5;
 

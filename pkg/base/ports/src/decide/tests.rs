@@ -4,6 +4,7 @@ use svcnet_api::node_addresses::{Grant, Grants};
 use svcnet_api::types::Protocol;
 
 use super::*;
+use crate::claim::Reach;
 
 pub(super) const ANY: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const NODE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
