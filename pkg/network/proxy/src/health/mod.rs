@@ -17,9 +17,6 @@ use serde_json::json;
 use socket2::{Domain, Socket, Type};
 use svcnet_netlink::tcp::listen_dual_stack;
 use svcnet_runtime::serve::serve;
-use svcnet_runtime::{Health, reported};
-
-use crate::inspect::Facts;
 
 pub(crate) use service::{Check, Checks, HealthChecks, keep};
 use status::HealthStatus;
@@ -59,22 +56,6 @@ pub(crate) async fn serve_proxy(at: SocketAddr, proxy_health: ProxyHealth) {
         .route("/livez", probe("/livez"))
         .fallback(async || (StatusCode::NOT_FOUND, "try /healthz or /livez\n"));
     serve(listener, router).await;
-}
-
-/// Serves kube-proxy's /proxyMode, the mode in use, for the port of the metrics.
-pub fn mode_router(health: Health) -> Router {
-    Router::new().route("/proxyMode", any(async move || mode(&health)))
-}
-
-fn mode(health: &Health) -> Response {
-    let components = health.components();
-    match reported::<Facts>(&components, "proxy") {
-        Some(facts) => ([(header::X_CONTENT_TYPE_OPTIONS, "nosniff")], facts.mode.name()).into_response(),
-        None if components.contains_key("proxy") => {
-            (StatusCode::SERVICE_UNAVAILABLE, "the proxy is starting\n").into_response()
-        }
-        None => (StatusCode::NOT_FOUND, "this process runs no proxy\n").into_response(),
-    }
 }
 
 fn answer(path: &str, proxy_health: &ProxyHealth, now: Timestamp) -> Response {
