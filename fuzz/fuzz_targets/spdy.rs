@@ -1,4 +1,4 @@
-//! See `svcnet_lab_kubelet::server::fuzzing::spdy`.
+//! See `svcnet_streams::spdy::fuzzing::spdy`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| svcnet_lab_kubelet::server::fuzzing::spdy(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| svcnet_streams::spdy::fuzzing::spdy(data));

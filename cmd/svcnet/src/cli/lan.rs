@@ -26,7 +26,7 @@ pub(crate) struct NameFlags {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value = "false",
           default_missing_value = "true", hide_default_value = true, value_parser = str::parse::<bool>,
           action = clap::ArgAction::Set)]
-    mdns: bool,
+    pub(super) mdns: bool,
     /// Serve the hosts under this domain at the LoadBalancer Service kube-system/lan-dns, for a router to
     /// forward to
     #[arg(long, value_name = "DOMAIN")]

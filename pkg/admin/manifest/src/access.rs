@@ -5,6 +5,8 @@ use k8s_openapi::api::rbac::v1::{
 };
 
 use svcnet_api::gateway::GROUP as GATEWAY;
+use svcnet_api::reserved_addresses;
+use svcnet_api::wellknown::CONFIG_MAP_NAMES;
 
 use crate::meta::{NAMESPACE, named};
 use crate::role::Role::{self, Announcer, Cni, Dns, Ingress, Overlay, Policy, Proxy};
@@ -41,7 +43,7 @@ const ALL: &[Role] = &[Overlay, Policy, Cni, Proxy, Dns, Announcer, Ingress];
 
 /// The permissions of the agent, with the roles that need them.
 #[rustfmt::skip]
-const AGENT: [(&[Role], Permission); 34] = [
+const AGENT: [(&[Role], Permission); 35] = [
     (ALL, right("", &["nodes"], &[], WATCH)),
     // The conditions PodNetworkReady and ProxyMode.
     (ALL, right("", &["nodes/status"], &[], &["patch"])),
@@ -49,7 +51,7 @@ const AGENT: [(&[Role], Permission); 34] = [
     // The proxy is ready when this address routes to the API server.
     (&[Proxy], right("", &["services"], &["kubernetes"], &["get"])),
     (&[Proxy, Dns, Announcer, Ingress], right("discovery.k8s.io", &["endpointslices"], &[], WATCH)),
-    (&[Policy, Dns, Ingress], right("", &["namespaces"], &[], WATCH)),
+    (&[Policy, Dns, Announcer, Ingress], right("", &["namespaces"], &[], WATCH)),
     (&[Policy, Dns], right("", &["pods"], &[], WATCH)),
     // With the pods, `svcnet status` and `svcnet why` explain why a Service has no endpoints.
     (&[Policy, Dns], right("", &["events", "persistentvolumeclaims", "replicationcontrollers"], &[], LIST)),
@@ -68,7 +70,8 @@ const AGENT: [(&[Role], Permission); 34] = [
     (&[Announcer], right("metallb.io", &["bgpadvertisements", "bgppeers", "communities"], &[], WATCH)),
     (&[Announcer], right("metallb.io", &["servicel2statuses"], &[], &["list", "create", "delete"])),
     (&[Announcer], right("metallb.io", &["servicel2statuses/status"], &[], &["patch"])),
-    // The hosts that `--mdns` and `--lan-zone` publish.
+    // The hosts that `--mdns` and `--lan-zone` publish, and who holds them.
+    (&[Announcer], right("", &["configmaps"], &[CONFIG_MAP_NAMES], WATCH)),
     (&[Announcer], right("networking.k8s.io", &["ingresses"], &[], WATCH)),
     (&[Announcer], right(GATEWAY, &["gateways", "grpcroutes", "httproutes", "tlsroutes"], &[], WATCH)),
     (&[Ingress], right("networking.k8s.io", &["ingresses", "ingressclasses"], &[], WATCH)),
@@ -81,17 +84,36 @@ const AGENT: [(&[Role], Permission); 34] = [
     (&[Ingress], right(GATEWAY, &["backendtlspolicies/status", "gatewayclasses/status", "gateways/status", "listenersets/status"], &[], &["patch"])),
     (&[Ingress], right(GATEWAY, &["grpcroutes/status", "httproutes/status", "tcproutes/status", "tlsroutes/status", "udproutes/status"], &[], &["patch"])),
     // The Service behind each Gateway, in its namespace.
-    (&[Ingress], right("", &["services"], &[], &["create", "patch", "delete"])),
+    (&[Ingress], right("", &["services"], &[], &["get", "create", "patch", "delete"])),
     (&[Ingress], right("discovery.k8s.io", &["endpointslices"], &[], &["create", "patch", "delete"])),
 ];
 
-const CONTROLLER: [Permission; 6] = [
+const CONTROLLER: [Permission; 9] = [
     right("", &["namespaces", "nodes", "services"], &[], WATCH),
     right("", &["services/status"], &[], &["patch"]),
-    right("", &["configmaps"], &["config"], WATCH),
+    right(
+        "",
+        &["configmaps"],
+        &["config", reserved_addresses::CONFIG_MAP],
+        WATCH,
+    ),
     right("", &["events"], &[], &["create", "patch"]),
     right("metallb.io", &["ipaddresspools"], &[], WATCH),
     right("metallb.io", &["ipaddresspools/status"], &[], &["patch"]),
+    // The claims to LAN names.
+    right(
+        "",
+        &["configmaps"],
+        &[CONFIG_MAP_NAMES],
+        &["list", "watch", "create", "patch"],
+    ),
+    right("networking.k8s.io", &["ingresses"], &[], WATCH),
+    right(
+        GATEWAY,
+        &["gateways", "grpcroutes", "httproutes", "tlsroutes"],
+        &[],
+        WATCH,
+    ),
 ];
 
 fn strings(all: &[&str]) -> Vec<String> {

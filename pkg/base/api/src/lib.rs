@@ -13,6 +13,7 @@ pub mod forwarded_port;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 pub mod gateway;
+pub mod ingress_class;
 pub mod ingress_names;
 pub mod ingress_node;
 pub mod kind;
@@ -27,6 +28,7 @@ pub mod proxy_mode;
 pub mod quota;
 pub mod read;
 pub mod registry;
+pub mod reserved_addresses;
 mod rules;
 pub mod schema;
 pub mod selector;

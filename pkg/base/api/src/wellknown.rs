@@ -50,6 +50,10 @@ pub const ROLE_SERVER: &str = "server";
 pub const ROLE_LAN_ZONE: &str = "lan-zone";
 /// The port on the nodes' addresses at which they serve that zone.
 pub const LAN_ZONE_PORT: u16 = 10053;
+/// An entry of [`ANNOTATION_ROLES`]: the node answers mDNS queries.
+pub const ROLE_MDNS: &str = "mdns";
+/// The ConfigMap in `kube-system` that records who holds each host name.
+pub const CONFIG_MAP_NAMES: &str = "svcnet-names";
 /// Annotation of a node's Lease: the `svcnet_runtime::HostId` of the host that renews it.
 pub const ANNOTATION_HOST: &str = "svcnet.io/host";
 /// Annotation of a Node: the host ports on which it serves Ingresses, as in `80,443`, and its

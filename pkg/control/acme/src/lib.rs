@@ -1,9 +1,11 @@
 //! Gets and renews the TLS Secrets of Ingresses and Gateways that are annotated `kubernetes.io/tls-acme: "true"`,
 //! from an ACME CA by HTTP-01. It runs with the other controllers, on the server that holds their Lease.
 //!
-//! `view` collects the requests, `plan` decides when each is due, and `order` carries one out. Orders run one
-//! after the other, which is fast enough and keeps within the CA's limits.
+//! `view` collects the requests for hosts that their namespace holds, `plan` decides when each is due, and
+//! `order` carries one out. Orders run one after the other, which is fast enough and keeps within the CA's
+//! limits.
 
+mod classes;
 mod config;
 mod https;
 mod objects;
@@ -30,7 +32,7 @@ pub use crate::config::Config;
 use crate::objects::{Failures, Objects};
 use crate::order::{Order, Outcome};
 use crate::plan::{Cause, Error, Failure, renew_at};
-use crate::view::{Event, Request, View};
+use crate::view::{Event, Request, Requests, View};
 
 const COMPONENT: &str = "acme";
 /// Timers do not follow the wall clock, which may be set or pause during suspend.
@@ -103,10 +105,11 @@ impl Controller {
         loop {
             let requests = self.view.requests();
             let mut next = None;
-            if self.view.is_synced() {
-                self.forget_outdated_failures(&requests);
-                self.report(&requests);
+            if let Some(requests) = &requests {
+                self.forget_outdated_failures(&requests.by_secret);
+                self.report(requests);
                 next = requests
+                    .by_secret
                     .iter()
                     .map(|(key, request)| (self.due_at(key, request), key, request))
                     .min_by_key(|(at, ..)| *at);
@@ -129,6 +132,9 @@ impl Controller {
             tokio::select! {
                 () = changed => {}
                 () = if_any(delay.map(tokio::time::sleep)) => {}
+            }
+            while let Some(Some(event)) = events.next().now_or_never() {
+                self.view.observe(event);
             }
         }
     }
@@ -225,12 +231,9 @@ impl Controller {
     }
 
     /// Each problem with its object, and the times to append to its cause.
-    fn problems<'a>(
-        &'a self,
-        requests: &'a BTreeMap<ObjectKey, Request>,
-    ) -> Vec<(&'a ObjectReference, Problem, String)> {
+    fn problems<'a>(&'a self, requests: &'a Requests) -> Vec<(&'a ObjectReference, Problem, String)> {
         let mut found = Vec::new();
-        for (about, why) in self.view.skipped() {
+        for (about, why) in &requests.skipped {
             found.push((
                 about,
                 problem(
@@ -242,7 +245,7 @@ impl Controller {
                 String::new(),
             ));
         }
-        for (secret, request) in requests {
+        for (secret, request) in &requests.by_secret {
             let Some(failure) = self.failures.get(&secret.to_string()) else {
                 continue;
             };
@@ -275,7 +278,7 @@ impl Controller {
         found
     }
 
-    fn report(&mut self, requests: &BTreeMap<ObjectKey, Request>) {
+    fn report(&mut self, requests: &Requests) {
         let found = self.problems(requests);
         // Logs and Events omit the times, so that a repeated failure appears once.
         for (about, problem, _) in found
@@ -304,8 +307,8 @@ impl Controller {
         let state = format!(
             "certificates from {}: {} of {} valid",
             self.config.server,
-            requests.keys().filter(is_valid).count(),
-            requests.len()
+            requests.by_secret.keys().filter(is_valid).count(),
+            requests.by_secret.len()
         );
         Feature::new(vec![state], problems.collect()).report(&self.context.health, COMPONENT);
         self.reported = reported;

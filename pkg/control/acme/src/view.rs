@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::ObjectReference;
-use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::DynamicObject;
 use rustls_pki_types::CertificateDer;
@@ -14,9 +15,12 @@ use serde_json::Value;
 use svcnet_api::Fields as _;
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::GROUP_GATEWAY;
+use svcnet_names::{Claimant, Holders, Kind, Refusal, Tracker};
 use svcnet_runtime::controller::{Events, changes};
 use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope, WholeObject};
 use x509_parser::extensions::GeneralName;
+
+use crate::classes::{Class, Classes};
 
 const ANNOTATION_REQUEST: &str = "kubernetes.io/tls-acme";
 /// Marks the Secrets that svcnet may overwrite.
@@ -38,19 +42,40 @@ pub(crate) enum Event {
     Ingress(Change<Ingress>),
     Gateway(Change<DynamicObject>),
     Secret(Change<WholeObject>),
+    IngressClass(Change<IngressClass>),
+    GatewayClass(Change<DynamicObject>),
+    Names(svcnet_names::Event),
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct View {
     ingresses: Index<Requester>,
     gateways: Index<Requester>,
+    classes: Classes,
+    names: Tracker,
     pub(crate) issued: Index<Issued>,
+}
+
+/// What the objects request, as far as they are entitled to it.
+#[derive(Debug, Default)]
+pub(crate) struct Requests {
+    pub(crate) by_secret: BTreeMap<ObjectKey, Request>,
+    /// What gets no certificate, and why.
+    pub(crate) skipped: Vec<(ObjectReference, String)>,
+}
+
+/// Why the hosts of one Secret get no certificate.
+enum Obstacle {
+    /// A claim is not recorded yet.
+    Pending,
+    Refused(String),
 }
 
 /// An annotated object.
 #[derive(Debug, PartialEq)]
 struct Requester {
     about: ObjectReference,
+    class: Class,
     /// By name of the Secret.
     secrets: BTreeMap<String, Hosts>,
     /// What gets no certificate, and why.
@@ -96,13 +121,24 @@ pub(crate) fn subscribe(informers: &Informers) -> Events<Event> {
             Event::Gateway,
         ),
         changes(informers, secrets, Event::Secret),
+        changes(informers, Scope::default(), Event::IngressClass),
+        changes(
+            informers,
+            scope(GROUP_GATEWAY, "GatewayClass", "gatewayclasses"),
+            Event::GatewayClass,
+        ),
+        Tracker::subscribe(informers).map(Event::Names).boxed(),
     ];
     all.into_iter().collect()
 }
 
 impl View {
-    pub(crate) fn is_synced(&self) -> bool {
-        self.ingresses.is_synced() && self.gateways.is_synced() && self.issued.is_synced()
+    fn is_synced(&self) -> bool {
+        self.ingresses.is_synced()
+            && self.gateways.is_synced()
+            && self.issued.is_synced()
+            && self.classes.is_synced()
+            && self.names.is_synced()
     }
 
     /// Returns whether anything has changed, or a list has arrived.
@@ -115,34 +151,86 @@ impl View {
                 .issued
                 .take(change, |secret| Issued::of(&serde_json::to_value(secret).ok()?))
                 .len(),
+            Event::IngressClass(change) => self.classes.observe_ingress_classes(change),
+            Event::GatewayClass(change) => self.classes.observe_gateway_classes(change),
+            Event::Names(event) => usize::from(self.names.observe(event)),
         };
         changes > 0 || !was_synced
     }
 
-    pub(crate) fn requests(&self) -> BTreeMap<ObjectKey, Request> {
-        let mut requests = BTreeMap::new();
-        for (key, requester) in self.ingresses.iter().chain(self.gateways.iter()) {
-            for (secret, hosts) in &requester.secrets {
-                let request = requests
-                    .entry(ObjectKey::new(key.namespace.as_str(), secret))
-                    .or_insert_with(|| Request {
-                        hosts: Hosts::new(),
-                        about: requester.about.clone(),
-                    });
-                request.hosts.extend(hosts.iter().cloned());
-            }
+    /// `None` until all lists have arrived and the claims to host names are recorded.
+    pub(crate) fn requests(&mut self) -> Option<Requests> {
+        if !self.is_synced() {
+            return None;
         }
-        requests
+        let holders = self.names.update();
+        if !holders.is_recorded() {
+            return None;
+        }
+        Some(self.entitled(|host, claimant| check_host(&holders, host, claimant)))
     }
 
-    pub(crate) fn skipped(&self) -> impl Iterator<Item = (&ObjectReference, &String)> {
-        let all = self.ingresses.iter().chain(self.gateways.iter());
-        all.flat_map(|(_, requester)| requester.skipped.iter().map(|why| (&requester.about, why)))
+    fn entitled(&self, check: impl Fn(&str, &Claimant) -> Result<(), Obstacle>) -> Requests {
+        let ingresses = self.ingresses.iter().map(|entry| (Kind::Ingress, entry));
+        let gateways = self.gateways.iter().map(|entry| (Kind::Gateway, entry));
+        let mut requests = Requests::default();
+        let mut pending = BTreeSet::new();
+        for (kind, (key, requester)) in ingresses.chain(gateways) {
+            let about = &requester.about;
+            if !self.classes.is_served(&requester.class) {
+                requests
+                    .skipped
+                    .push((about.clone(), "svcnet does not serve its class".to_string()));
+                continue;
+            }
+            requests
+                .skipped
+                .extend(requester.skipped.iter().map(|why| (about.clone(), why.clone())));
+
+            let claimant = Claimant::new(kind, key.clone());
+            for (name, hosts) in &requester.secrets {
+                let secret = ObjectKey::new(key.namespace.as_str(), name);
+                match hosts.iter().try_for_each(|host| check(host, &claimant)) {
+                    Ok(()) => requests.add(secret, hosts, about),
+                    Err(Obstacle::Pending) => _ = pending.insert(secret),
+                    Err(Obstacle::Refused(why)) => requests.skipped.push((
+                        about.clone(),
+                        format!("no certificate for the Secret {name}: {why}"),
+                    )),
+                }
+            }
+        }
+
+        // Otherwise a Secret that several objects share would be ordered twice.
+        requests.by_secret.retain(|secret, _| !pending.contains(secret));
+        requests
+    }
+}
+
+fn check_host(holders: &Holders, host: &str, claimant: &Claimant) -> Result<(), Obstacle> {
+    holders
+        .check_certificate(host, claimant)
+        .map_err(|refusal| match refusal {
+            Refusal::HeldBy(holder) => Obstacle::Refused(format!(
+                "the host {host} is held by {holder}, which claimed it first"
+            )),
+            Refusal::Limit(limit) => Obstacle::Refused(format!("the host {host} cannot be claimed: {limit}")),
+            _ => Obstacle::Pending,
+        })
+}
+
+impl Requests {
+    fn add(&mut self, secret: ObjectKey, hosts: &Hosts, about: &ObjectReference) {
+        let request = self.by_secret.entry(secret).or_insert_with(|| Request {
+            hosts: Hosts::new(),
+            about: about.clone(),
+        });
+        request.hosts.extend(hosts.iter().cloned());
     }
 }
 
 impl Requester {
-    fn new(meta: &ObjectMeta, api_version: String, kind: &str) -> Option<Self> {
+    fn new(meta: &ObjectMeta, api_version: String, kind: &str, class: Class) -> Option<Self> {
         let annotations = meta.annotations.as_ref()?;
         let is_requested = annotations.get(ANNOTATION_REQUEST)?.eq_ignore_ascii_case("true");
         let is_delegated = CERT_MANAGER.iter().any(|name| annotations.contains_key(*name));
@@ -155,13 +243,19 @@ impl Requester {
                 uid: meta.uid.clone(),
                 ..ObjectReference::default()
             },
+            class,
             secrets: BTreeMap::new(),
             skipped: Vec::new(),
         })
     }
 
     fn of_ingress(ingress: &Ingress) -> Option<Self> {
-        let mut requester = Self::new(&ingress.metadata, "networking.k8s.io/v1".to_string(), "Ingress")?;
+        let mut requester = Self::new(
+            &ingress.metadata,
+            "networking.k8s.io/v1".to_string(),
+            "Ingress",
+            Class::of_ingress(ingress),
+        )?;
         for (index, tls) in ingress.spec.as_ref()?.tls.iter().flatten().enumerate() {
             let hosts = tls.hosts.iter().flatten().map(String::as_str);
             requester.add(
@@ -174,7 +268,12 @@ impl Requester {
     }
 
     fn of_gateway(gateway: &DynamicObject) -> Option<Self> {
-        let mut requester = Self::new(&gateway.metadata, format!("{GROUP_GATEWAY}/v1"), "Gateway")?;
+        let mut requester = Self::new(
+            &gateway.metadata,
+            format!("{GROUP_GATEWAY}/v1"),
+            "Gateway",
+            Class::of_gateway(gateway),
+        )?;
         for (index, listener) in gateway.data["spec"].list("listeners").iter().enumerate() {
             let (path, tls) = (format!("spec.listeners[{index}]"), &listener["tls"]);
             let Some(secret) = tls
@@ -210,6 +309,9 @@ impl Requester {
             Some(wildcard) => format!("HTTP-01 cannot validate the wildcard {wildcard}: list each host"),
             None if hosts.is_empty() || secret.is_empty() => {
                 "it needs both a host and the name of a Secret".to_string()
+            }
+            None if !hosts.iter().all(|host| svcnet_names::is_host(host)) => {
+                "it has an invalid host name".to_string()
             }
             None if hosts.len() > HOSTS_MAX => {
                 format!("it has more than {HOSTS_MAX} hosts: use several Secrets")
@@ -271,12 +373,67 @@ mod tests {
 
     use super::*;
 
+    fn with_classes() -> View {
+        let mut view = View::default();
+        for (name, controller) in [
+            ("nginx", "k8s.io/ingress-nginx"),
+            ("private", "k8s.io/internal-ingress-nginx"),
+            ("traefik", "traefik.io/ingress-controller"),
+        ] {
+            let class = json!({"metadata": {"name": name}, "spec": {"controller": controller}});
+            view.observe(Event::IngressClass(Change::Apply(Arc::new(
+                from_value(class).unwrap(),
+            ))));
+        }
+        let class = json!({"metadata": {"name": "svcnet"}, "spec": {"controllerName": "svcnet.io/gateway"}});
+        view.observe(Event::GatewayClass(Change::Apply(Arc::new(
+            from_value(class).unwrap(),
+        ))));
+        view
+    }
+
+    #[test]
+    fn other_classes_and_hosts_of_others_get_no_certificate() {
+        let mut view = with_classes();
+        for (name, class) in [
+            ("held", "nginx"),
+            ("missing", "missing"),
+            ("own", "nginx"),
+            ("pending", "nginx"),
+            ("private", "private"),
+            ("traefik", "traefik"),
+        ] {
+            let ingress = json!({
+                "metadata": {"namespace": "a", "name": name, "annotations": {ANNOTATION_REQUEST: "true"}},
+                "spec": {"ingressClassName": class, "tls": [{"hosts": ["a.test", name], "secretName": name}]},
+            });
+            view.observe(Event::Ingress(Change::Apply(Arc::new(
+                from_value(ingress).unwrap(),
+            ))));
+        }
+
+        let requests = view.entitled(|host, _| match host {
+            "held" => Err(Obstacle::Refused(String::new())),
+            "pending" => Err(Obstacle::Pending),
+            _ => Ok(()),
+        });
+        assert_eq!(
+            Vec::from_iter(requests.by_secret.keys()),
+            [&ObjectKey::new("a", "own")]
+        );
+        let skipped = requests
+            .skipped
+            .iter()
+            .filter_map(|(about, _)| about.name.as_deref());
+        assert_eq!(Vec::from_iter(skipped), ["held", "missing", "private", "traefik"]);
+    }
+
     #[test]
     fn objects_share_a_secret_and_impossible_requests_are_reported() {
         let meta =
             |name: &str| json!({"namespace": "a", "name": name, "annotations": {ANNOTATION_REQUEST: "true"}});
         let tls = json!([{"hosts": ["a.test"], "secretName": "shared"}, {"hosts": ["*.a.test"], "secretName": "wild"}]);
-        let ingress = json!({"metadata": meta("web"), "spec": {"tls": tls}});
+        let ingress = json!({"metadata": meta("web"), "spec": {"ingressClassName": "nginx", "tls": tls}});
         let mut delegated =
             json!({"metadata": meta("other"), "spec": {"tls": [{"hosts": ["c.test"], "secretName": "c"}]}});
         delegated["metadata"]["annotations"]["cert-manager.io/issuer"] = "ca".into();
@@ -285,9 +442,10 @@ mod tests {
             listener(json!({"name": "shared"})),
             listener(json!({"name": "x", "namespace": "kube-system"})),
         ];
-        let gateway = json!({"metadata": meta("gw"), "spec": {"listeners": listeners}});
+        let gateway =
+            json!({"metadata": meta("gw"), "spec": {"gatewayClassName": "svcnet", "listeners": listeners}});
 
-        let mut view = View::default();
+        let mut view = with_classes();
         view.observe(Event::Ingress(Change::Reset(
             [ingress, delegated]
                 .map(|one| Arc::new(from_value(one).unwrap()))
@@ -297,13 +455,16 @@ mod tests {
             from_value(gateway).unwrap(),
         ))));
 
-        let requests = view.requests();
+        let Requests {
+            by_secret: requests,
+            skipped,
+        } = view.entitled(|_, _| Ok(()));
         assert_eq!(Vec::from_iter(requests.keys()), [&ObjectKey::new("a", "shared")]);
         assert_eq!(
             Vec::from_iter(requests.values().flat_map(|request| &request.hosts)),
             ["a.test", "b.test"]
         );
-        let paths = view.skipped().map(|(_, why)| why.split(':').next().unwrap());
+        let paths = skipped.iter().map(|(_, why)| why.split(':').next().unwrap());
         assert_eq!(Vec::from_iter(paths), ["spec.tls[1]", "spec.listeners[1]"]);
     }
 }

@@ -12,11 +12,11 @@ use svcnet_api::registry::{by_resource, stored_kinds};
 use svcnet_api::wellknown::{
     DEFAULT_SERVICE_CIDR_NAME, LABEL_SERVICE_NAME, NAMESPACE_METALLB, NAMESPACE_NODE_LEASE, NAMESPACE_SYSTEM,
 };
-use svcnet_api::{ApiError, Kind, Reason};
+use svcnet_api::{ApiError, Kind, Reason, reserved_addresses};
 
 use crate::object;
 use crate::pki;
-use crate::registry::{DeleteOptions, Registry, WriteRequest};
+use crate::registry::{DeleteOptions, Registry, WriteRequest, address_pools};
 use crate::server::Server;
 
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
@@ -171,6 +171,12 @@ fn desired(registry: &Registry, port: u16) -> Vec<Desired<'static>> {
         desired.push(service(NAMESPACE_SYSTEM, "kube-dns", *dns, dns_service()));
     }
     desired.push(proxy_config());
+    desired.push(Desired::new(
+        ("", "configmaps"),
+        NAMESPACE_SYSTEM,
+        reserved_addresses::CONFIG_MAP,
+        address_pools::reservation(registry),
+    ));
     desired
 }
 

@@ -115,9 +115,8 @@ impl ApiServer {
         mut config: Config,
         virtual_address: Option<std::net::IpAddr>,
     ) -> Result<Self, Error> {
-        config
-            .tls_sans
-            .extend(virtual_address.map(|address| address.to_string()));
+        let virtual_name = virtual_address.map(|address| address.to_string());
+        config.tls_sans.extend(virtual_name);
         let mut listeners = Vec::new();
         for address in &config.listen {
             listeners.push(listen(*address, &config.listen)?);
@@ -152,6 +151,7 @@ impl ApiServer {
             tokens,
             signing_key,
         )?);
+        _ = server.registry.servers.virtual_address.set(virtual_address);
         let restored = server.registry.restore_admissions();
         restored.map_err(|(resource, path)| {
             anyhow!(

@@ -29,6 +29,8 @@ pub struct Config {
 pub struct Options {
     /// `--node-load-balancer`: LoadBalancer Services without a class get the nodes' addresses.
     pub node_load_balancer: bool,
+    /// Whether one of the tasks orders certificates, and so needs to know who holds each host name.
+    pub orders_certificates: bool,
     /// Like a [`Companion`](crate::Companion), for tasks that have settings.
     pub tasks: Vec<Arc<TaskFactory>>,
 }

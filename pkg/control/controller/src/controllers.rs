@@ -18,7 +18,8 @@ use crate::addresses::AddressController;
 use crate::config::{Config, Options};
 use crate::endpoints::EndpointsController;
 use crate::lan_zone::LanZoneController;
-use crate::loadbalancer::{LoadBalancerController, UsageController};
+use crate::loadbalancer::{LoadBalancerController, NodeDefault, UsageController};
+use crate::names;
 use crate::namespaces::NamespaceController;
 use crate::node_addresses::NodeAddressController;
 use crate::node_lifecycle::NodeLifecycleController;
@@ -95,14 +96,18 @@ impl Controllers {
         all.add(TaintController::default());
         all.add(SchedulerController::default());
         let (class, is_guest) = (config.load_balancer_class, config.selection.is_guest());
+        let node_default = NodeDefault::new(options.node_load_balancer, is_guest);
         if class.as_deref() != Some(crate::config::NO_LOAD_BALANCER) {
             let pools = LoadBalancerController::new(recorder, class.clone(), is_guest);
-            all.add(pools.with_node_load_balancer(options.node_load_balancer));
+            all.add(pools.with_node_default(node_default));
             all.add(UsageController::new(class));
         }
-        all.add(NodeAddressController::new(options.node_load_balancer));
+        all.add(NodeAddressController::new(node_default));
         all.add(LanZoneController::default());
         all.add(NamespaceController::default());
+        if options.orders_certificates || all.selection.runs(names::NAME) {
+            all.add_task(names::start(context, options.orders_certificates));
+        }
         Ok(all)
     }
 

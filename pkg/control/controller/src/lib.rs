@@ -16,6 +16,7 @@ mod leader;
 mod lease_handover;
 mod loadbalancer;
 mod multimap;
+mod names;
 mod namespaces;
 mod node_addresses;
 mod node_lifecycle;

@@ -20,7 +20,7 @@ use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::events::reference;
 use svcnet_runtime::{Change, Index, Informers, Scope};
 
-use crate::loadbalancer::ANNOTATION_POOL;
+use crate::loadbalancer::{ANNOTATION_POOL, NodeDefault};
 use crate::requests::{condition, patch_status};
 use crate::versioned_index::{Version, VersionedIndex};
 
@@ -37,8 +37,7 @@ pub(crate) enum Event {
 }
 
 pub(crate) struct NodeAddressController {
-    /// `--node-load-balancer`.
-    by_default: bool,
+    by_default: NodeDefault,
     services: VersionedIndex<Balanced>,
     /// The ready nodes that have grants.
     nodes: Index<Granting>,
@@ -86,7 +85,7 @@ impl fmt::Display for Plan {
 }
 
 impl NodeAddressController {
-    pub(crate) fn new(by_default: bool) -> Self {
+    pub(crate) fn new(by_default: NodeDefault) -> Self {
         Self {
             by_default,
             services: VersionedIndex::default(),
@@ -133,8 +132,8 @@ impl NodeAddressController {
 }
 
 impl Balanced {
-    fn of(object: &Service, by_default: bool) -> Option<Self> {
-        let request = node_addresses::is_requested(object, by_default).then(|| Request {
+    fn of(object: &Service, by_default: NodeDefault) -> Option<Self> {
+        let request = by_default.is_requested(object).then(|| Request {
             ports: node_addresses::ports(object),
             families: service::cluster_ips(object).map(|ip| ip.is_ipv6()).collect(),
         });
@@ -269,7 +268,7 @@ mod tests {
                 },
             })).unwrap())
         };
-        let mut controller = NodeAddressController::new(false);
+        let mut controller = NodeAddressController::new(NodeDefault::default());
         let nodes = vec![
             node(1, "True", json!({"ports": ["80/TCP"]})),
             node(2, "Unknown", json!({"ports": ["80/TCP"]})),

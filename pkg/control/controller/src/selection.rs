@@ -52,7 +52,7 @@ impl Selection {
     }
 
     pub(crate) fn runs(&self, controller: &str) -> bool {
-        let name = if [POOL_USAGE, crate::node_addresses::NAME].contains(&controller) {
+        let name = if [POOL_USAGE, crate::names::NAME, crate::node_addresses::NAME].contains(&controller) {
             LOADBALANCER
         } else {
             controller

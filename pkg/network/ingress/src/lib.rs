@@ -65,7 +65,7 @@ pub const NAMESPACE: &str = svcnet_api::ingress_names::NAMESPACE;
 /// The Service through which external clients reach the ingress, and the ConfigMap with its defaults.
 pub const CONTROLLER: &str = svcnet_api::ingress_names::CONTROLLER;
 /// `spec.controller` of the IngressClasses of ingress-nginx.
-const NGINX_CONTROLLER: &str = "k8s.io/ingress-nginx";
+const NGINX_CONTROLLER: &str = svcnet_api::ingress_class::CONTROLLER_NGINX;
 /// The prefix of all files in the run directory.
 const FILE_PREFIX: &str = svcnet_api::ingress_names::FILE_PREFIX;
 

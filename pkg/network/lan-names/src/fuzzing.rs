@@ -15,11 +15,10 @@ pub fn lan_names(data: &[u8]) {
     let entry = Entry {
         addresses: addresses.clone(),
         owner: ("Ingress", String::new()),
-        rival: None,
     };
     let names = Names {
         entries: [("*.apps.lab.test".to_string(), entry)].into(),
-        own: Vec::new(),
+        ..Names::default()
     };
     if let Some(reply) = Zone::new("lab.test", Some(&names)).respond(data, true) {
         assert!(reply.len() <= 1232);

@@ -1,7 +1,7 @@
 //! Names for clients on the local network: the hosts of Ingresses and Gateways, and of annotated Services.
 //!
-//! `view` collects the names and their addresses. `mdns` answers for those under `.local`, on the node that
-//! has the address. `zone` serves those under one domain, to which a router forwards queries.
+//! `view` gets the names and their holders from `svcnet_names`. `mdns` answers for those under `.local`, on
+//! the node that has the address. `zone` serves those under one domain, to which a router forwards queries.
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
@@ -17,10 +17,11 @@ use std::sync::Arc;
 
 use futures::{FutureExt as _, StreamExt as _};
 use svcnet_runtime::controller::Events;
+use svcnet_runtime::events::Recorder;
 use svcnet_runtime::{Context, if_any};
 use tokio::sync::watch;
 
-use crate::view::{Event, Names, View};
+use crate::view::{Event, NameService, Names, View};
 pub use crate::zone::ZoneName;
 
 #[derive(Debug, Clone, Default)]
@@ -56,15 +57,18 @@ impl LanNames {
             events,
         } = self;
         let names = watch::Sender::new(None);
+        let (recorder, notices) = Recorder::new("svcnet-lan-names");
         let mdns = config
             .mdns
-            .then(|| mdns::run(&context, names.subscribe(), config.announced));
+            .then(|| mdns::run(&context, names.subscribe(), config.announced.clone()));
         let zone = config
             .zone
+            .clone()
             .map(|zone| zone::run(&context, zone, names.subscribe()));
         let all = async {
             tokio::join!(
-                follow(events, &context.node_name, &names),
+                follow(events, &config, &context.node_name, &recorder, &names),
+                notices.write(context.client.clone(), Some(context.node_name.clone())),
                 if_any(mdns),
                 if_any(zone)
             )
@@ -74,16 +78,51 @@ impl LanNames {
     }
 }
 
-async fn follow(mut events: Events<Event>, node: &str, names: &watch::Sender<Option<Arc<Names>>>) {
+impl Config {
+    fn service_of(&self, name: &str) -> Option<NameService> {
+        if self.mdns && mdns::is_local(name) {
+            Some(NameService::Mdns)
+        } else if self.zone.as_ref().is_some_and(|zone| zone.contains(name)) {
+            Some(NameService::Zone)
+        } else {
+            None
+        }
+    }
+}
+
+async fn follow(
+    mut events: Events<Event>,
+    config: &Config,
+    node: &str,
+    recorder: &Recorder,
+    names: &watch::Sender<Option<Arc<Names>>>,
+) {
     let mut view = View::default();
+    let mut reported = BTreeSet::new();
     while let Some(event) = events.next().await {
         let mut is_changed = view.observe(event, node) || names.borrow().is_none();
         while let Some(Some(event)) = events.next().now_or_never() {
             is_changed |= view.observe(event, node);
         }
         if is_changed && view.is_synced() {
-            let new = Some(Arc::new(view.names()));
+            let new = view.names(|name| config.service_of(name));
+            reported = record_refusals(&new, &reported, recorder);
+            let new = Some(Arc::new(new));
             names.send_if_modified(|old| std::mem::replace(old, new) != *old);
         }
     }
+}
+
+/// Writes an Event for each refusal whose cause is not in `reported`, and returns all causes.
+fn record_refusals(names: &Names, reported: &BTreeSet<String>, recorder: &Recorder) -> BTreeSet<String> {
+    let mut causes = BTreeSet::new();
+    for refused in &names.refused {
+        let problem = &refused.problem;
+        if !reported.contains(&problem.cause) {
+            let message = format!("{}; {}", problem.cause, problem.remedy);
+            recorder.warning(refused.about.clone(), "NameNotPublished", message);
+        }
+        causes.insert(problem.cause.clone());
+    }
+    causes
 }

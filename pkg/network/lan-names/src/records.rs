@@ -1,11 +1,11 @@
-//! What both servers need: conversions between the view and DNS records, and the report of duplicate names.
+//! What both servers need: conversions between the view and DNS records, and the report of refused names.
 
 use std::net::IpAddr;
 
 use hickory_proto::rr::{Name, RData, Record};
-use svcnet_runtime::feature::{Problem, ProblemId};
+use svcnet_runtime::feature::Problem;
 
-use crate::view::Entry;
+use crate::view::{NameService, Names};
 
 /// The limit on the problems of one kind in a report.
 pub(crate) const PROBLEMS_MAX: usize = 20;
@@ -23,19 +23,11 @@ pub(crate) fn address_record(name: &Name, ttl: u32, address: IpAddr) -> Record {
     Record::from_rdata(name.clone(), ttl, RData::from(address))
 }
 
-/// The names that two objects request for different addresses.
-pub(crate) fn duplicates<'a>(entries: impl Iterator<Item = (&'a String, &'a Entry)>) -> Vec<Problem> {
-    let problems = entries.filter_map(|(host, entry)| {
-        let ((kind, name), (owner_kind, owner)) = (entry.rival.as_ref()?, &entry.owner);
-        let cause = format!(
-            "{kind} {name}: the name {host} resolves to the addresses of the older {owner_kind} {owner}"
-        );
-        Some(Problem::new(
-            ProblemId::LanNameConflict,
-            (kind, name),
-            cause,
-            "give one of them another name",
-        ))
-    });
-    problems.take(PROBLEMS_MAX).collect()
+/// The problems of the objects that do not get a name.
+pub(crate) fn refusals(names: &Names, service: NameService) -> Vec<Problem> {
+    let refused = names.refused.iter().filter(|refused| refused.service == service);
+    refused
+        .take(PROBLEMS_MAX)
+        .map(|refused| refused.problem.clone())
+        .collect()
 }

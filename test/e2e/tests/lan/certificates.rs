@@ -156,6 +156,22 @@ fn certificates_are_issued_after_an_outage_and_failures_are_explained() {
         "dGhlaXJz"
     );
     assert!(kubectl(&lab, "events --for ingress/shop").contains("CertificateIssued"));
+
+    kubectl(&lab, "create namespace red");
+    for (class, reason) in [
+        ("nginx", "is held by Ingress default/shop"),
+        ("other", "does not serve its class"),
+    ] {
+        kubectl(
+            &lab,
+            &format!(
+                "-n red create ingress {class} --class {class} --rule shop.test/red=web:80,tls=stolen \
+             --annotation kubernetes.io/tls-acme=true"
+            ),
+        );
+        shows(&lab, &["status"], &[&format!("Ingress red/{class}"), reason]);
+    }
+    assert_eq!(kubectl(&lab, "-n red get secrets -o name"), "");
 }
 
 #[test]

@@ -9,6 +9,7 @@
 mod api_address;
 mod bgp;
 mod certificates;
+mod claims;
 mod dns_entries;
 mod guides;
 #[expect(dead_code, reason = "shared with the churn tests")]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use svcnet_agent_api::NoParameters;
 use svcnet_api::types::NodeIps;
-use svcnet_api::wellknown::{OWN_LINKS, ROLE_LAN_ZONE, ROLE_SERVER};
+use svcnet_api::wellknown::{OWN_LINKS, ROLE_LAN_ZONE, ROLE_MDNS, ROLE_SERVER};
 use svcnet_check::cluster_ranges::{RangesOf, gateways_stay_reachable};
 use svcnet_cleanup::HostRecord;
 use svcnet_cni::CniDaemon;
@@ -73,6 +73,9 @@ impl Agent<'_> {
             roles.push(ROLE_SERVER);
         }
         roles.extend(flags.names.lan_zone.as_ref().map(|_| ROLE_LAN_ZONE));
+        if flags.names.mdns {
+            roles.push(ROLE_MDNS);
+        }
         process.spawn("roles", RolesNote::new(ctx, &roles).run());
         if self.follows.is_some() || self.ranges_of == RangesOf::ThisServer {
             process.spawn("servers", discover_servers(ctx, self.kubeconfig));

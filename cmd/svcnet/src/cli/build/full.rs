@@ -94,6 +94,7 @@ pub(in crate::cli) fn add_acme(
     ca_file: Option<&Path>,
 ) -> Result<(), String> {
     let config = Arc::new(svcnet_acme::Config::new(account.0, account.1, ca_file)?);
+    options.orders_certificates = true;
     options
         .tasks
         .push(Arc::new(move |ctx| svcnet_acme::start(&config, ctx)));

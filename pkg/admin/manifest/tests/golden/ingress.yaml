@@ -190,6 +190,7 @@ rules:
   resources:
   - services
   verbs:
+  - get
   - create
   - patch
   - delete

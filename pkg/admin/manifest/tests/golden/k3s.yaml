@@ -1304,6 +1304,15 @@ rules:
   verbs:
   - patch
 - apiGroups:
+  - ""
+  resourceNames:
+  - svcnet-names
+  resources:
+  - configmaps
+  verbs:
+  - list
+  - watch
+- apiGroups:
   - networking.k8s.io
   resources:
   - ingresses
@@ -1494,6 +1503,7 @@ rules:
   - ""
   resourceNames:
   - config
+  - svcnet-reserved-addresses
   resources:
   - configmaps
   verbs:
@@ -1519,6 +1529,34 @@ rules:
   - ipaddresspools/status
   verbs:
   - patch
+- apiGroups:
+  - ""
+  resourceNames:
+  - svcnet-names
+  resources:
+  - configmaps
+  verbs:
+  - list
+  - watch
+  - create
+  - patch
+- apiGroups:
+  - networking.k8s.io
+  resources:
+  - ingresses
+  verbs:
+  - list
+  - watch
+- apiGroups:
+  - gateway.networking.k8s.io
+  resources:
+  - gateways
+  - grpcroutes
+  - httproutes
+  - tlsroutes
+  verbs:
+  - list
+  - watch
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

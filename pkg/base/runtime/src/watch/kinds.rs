@@ -50,7 +50,7 @@ watched!(
     IPAddress;
     IPAddressPool, without it: "no LoadBalancer addresses: the API does not serve metallb.io/v1beta1";
     Ingress, trimmed by trim::annotated;
-    IngressClass, trimmed by trim::annotated;
+    IngressClass;
     L2Advertisement, without it: "no LoadBalancer addresses: the API does not serve metallb.io/v1beta1";
     Lease;
     Namespace, trimmed by trim::annotated;

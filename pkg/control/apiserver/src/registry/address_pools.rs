@@ -1,14 +1,16 @@
 //! Conflicts of LoadBalancer address pools with other addresses of the cluster: the checks of MetalLB's
-//! webhook, and those against ranges that this server knows.
+//! webhook, and those against the addresses that servers reserve.
 
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use serde::Deserialize as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 use svcnet_api::metallb::{AddressRange, IPAddressPool, NamespaceEffect, Neighbours, Rank};
 use svcnet_api::registry::by_resource;
-use svcnet_api::{FieldError, FieldPath};
+use svcnet_api::reserved_addresses::{self, Reserved};
+use svcnet_api::wellknown::NAMESPACE_SYSTEM;
+use svcnet_api::{FieldError, FieldPath, Fields as _};
 use svcnet_sort::CompactSort as _;
 
 use super::Registry;
@@ -105,23 +107,56 @@ fn neighbours(registry: &Registry, pool: &IPAddressPool) -> Neighbours {
         let parsed = internal.filter_map(|a| a["address"].as_str()?.parse::<IpAddr>().ok());
         parsed.map(|address| (name.clone(), address)).collect::<Vec<_>>()
     });
-    let stored = objects("networking.k8s.io", "v1", "servicecidrs").flat_map(|cidr| {
-        let nets = cidr["spec"]["cidrs"].as_array().cloned().unwrap_or_default();
-        nets.into_iter()
-            .filter_map(|net| net.as_str()?.parse::<IpNet>().ok())
-    });
-    let pods = registry.config.cluster_cidr.split(',');
-    Neighbours {
+    let mut neighbours = Neighbours {
         pools: pools.collect(),
         nodes: nodes.collect(),
         servers: registry.servers.all(0).iter().map(SocketAddr::ip).collect(),
-        services: registry
-            .config
-            .service_cidrs
-            .iter()
-            .copied()
-            .chain(stored)
-            .collect(),
-        pods: pods.filter_map(|net| net.trim().parse().ok()).collect(),
+        ..Neighbours::default()
+    };
+
+    // With an invalid entry, the allocator assigns no address from any pool.
+    let of_all_servers = reserved_by_servers(registry).unwrap_or_default();
+    for reserved in [reserved_here(registry), of_all_servers] {
+        neighbours
+            .servers
+            .extend(reserved.api.into_iter().chain(reserved.servers));
+        neighbours.services.extend(reserved.services);
+        neighbours.pods.extend(reserved.pods);
     }
+    neighbours
+}
+
+/// This server's part of the ConfigMap from which the allocator learns the reserved addresses.
+pub(crate) fn reservation(registry: &Registry) -> Value {
+    let shared_by = registry.store.is_shared().then_some(registry.servers.address());
+    json!({"data": {reserved_addresses::key(shared_by): reserved_here(registry).to_string()}})
+}
+
+fn reserved_here(registry: &Registry) -> Reserved {
+    let mut reserved = Reserved::default();
+    reserved
+        .api
+        .extend(registry.servers.virtual_address.get().copied().flatten());
+    reserved.servers.insert(registry.servers.address());
+
+    let pods = registry.config.cluster_cidr.split(',');
+    reserved
+        .pods
+        .extend(pods.filter_map(|net| net.trim().parse::<IpNet>().ok()));
+
+    reserved.services.extend(&registry.config.service_cidrs);
+    for cidr in registry.objects(by_resource("networking.k8s.io", "v1", "servicecidrs"), None) {
+        let nets = cidr["spec"].list("cidrs").iter();
+        reserved
+            .services
+            .extend(nets.filter_map(|net| net.as_str()?.parse::<IpNet>().ok()));
+    }
+    reserved
+}
+
+fn reserved_by_servers(registry: &Registry) -> Option<Reserved> {
+    let kind = by_resource("", "v1", "configmaps")?;
+    let entry = registry.get(kind, NAMESPACE_SYSTEM, reserved_addresses::CONFIG_MAP)?;
+    let map = object::parse(&entry).ok()?;
+    Reserved::read(map.entries("data")).ok()
 }

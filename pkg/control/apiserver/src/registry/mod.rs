@@ -1,7 +1,7 @@
 //! The registry of objects. A write passes defaulting, field ownership, admission and validation before it is
 //! committed. No step knows a kind by name: its special cases are fields of [`Kind`].
 
-mod address_pools;
+pub(crate) mod address_pools;
 mod attempt;
 pub(crate) mod catalog;
 mod certificates;

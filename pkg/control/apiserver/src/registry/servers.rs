@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 use serde_json::{Value, json};
 use svcnet_store::{Store, Watcher};
@@ -33,6 +33,8 @@ pub(crate) struct Servers {
     records: Records,
     /// This server's advertised address.
     pub(crate) advertised: watch::Sender<IpAddr>,
+    /// `--api-address`.
+    pub(crate) virtual_address: OnceLock<Option<IpAddr>>,
     /// Withdraws this server's record when cancelled.
     announced: Mutex<Option<CancellationToken>>,
     is_leaving: AtomicBool,
@@ -43,6 +45,7 @@ impl Servers {
         Self {
             records: Records::new(store, COLLECTION),
             advertised: watch::Sender::new(advertised),
+            virtual_address: OnceLock::new(),
             announced: Mutex::default(),
             is_leaving: AtomicBool::new(false),
         }

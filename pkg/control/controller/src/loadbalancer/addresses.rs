@@ -11,6 +11,7 @@ use svcnet_api::types::{ObjectKey, Protocol};
 
 use super::pool::Pool;
 use super::pools::PoolSet;
+use super::reservations::Holder;
 use crate::multimap::remove_member;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,8 +57,8 @@ pub(super) enum UnassignedReason {
     PoolIdle(String, String),
     #[error("{} is not allowed in config", listed(.0))]
     NotInConfig(Vec<IpAddr>),
-    #[error("{address} is the address of node {node:?}")]
-    OfANode { address: IpAddr, node: String },
+    #[error("{address} is the address of {holder}")]
+    Reserved { address: IpAddr, holder: Holder },
     #[error("can't change sharing key for {service:?}, address also in use by {others}: {why}")]
     NotShared {
         service: String,
@@ -208,7 +209,7 @@ impl Addresses {
         usage: &Usage,
     ) -> Option<IpAddr> {
         let name = pool.name();
-        let is_usable = |address: IpAddr| pool.holds(address) && pools.node_at(address).is_none();
+        let is_usable = |address: IpAddr| pool.holds(address) && pools.reserved_for(address).is_none();
         if !usage.key.sharing.is_empty() {
             let has_same_key = |address| self.users(address).any(|(_, other)| other.key == usage.key);
             let addresses = self.services_at.keys().copied().filter(|address| {

@@ -4,21 +4,27 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::api::DynamicObject;
+use svcnet_api::Fields as _;
 use svcnet_api::metallb::{CONFIG_MAP_NAME, LegacyConfig};
 use svcnet_api::read::node;
+use svcnet_api::reserved_addresses::{self, Reserved};
 use svcnet_api::types::ObjectKey;
-use svcnet_api::wellknown::NAMESPACE_METALLB;
-use svcnet_runtime::{Index, Scope};
+use svcnet_api::wellknown::{NAMESPACE_METALLB, NAMESPACE_SYSTEM};
+use svcnet_runtime::{Change, Index, ResourceName, Scope};
 
 use super::Event;
 use super::pool::Pool;
 use super::pools::PoolSet;
+use super::reservations::Reservations;
 
 #[derive(Default)]
 pub(super) struct Configuration {
     pools: Index<Configured<Pool>>,
     nodes: Index<Vec<IpAddr>>,
     config_map: Index<Configured<Vec<Pool>>>,
+    /// What the servers reserve.
+    reserved: Index<Result<Reserved, String>>,
 }
 
 /// The last valid state of an object, and the error in the current one.
@@ -57,8 +63,26 @@ impl Configuration {
         }
     }
 
+    /// Another Kubernetes has no such ConfigMap. Without a type, a watch that it forbids is an empty list.
+    pub(super) fn reserved_scope() -> Scope {
+        Scope {
+            namespace: Some(NAMESPACE_SYSTEM.to_string()),
+            fields: Some(format!("metadata.name={}", reserved_addresses::CONFIG_MAP)),
+            resource: Some(ResourceName {
+                group: "",
+                version: "v1",
+                kind: "ConfigMap",
+                plural: "configmaps",
+            }),
+            ..Scope::default()
+        }
+    }
+
     pub(super) fn is_synced(&self) -> bool {
-        self.pools.is_synced() && self.nodes.is_synced() && self.config_map.is_synced()
+        self.pools.is_synced()
+            && self.nodes.is_synced()
+            && self.config_map.is_synced()
+            && self.reserved.is_synced()
     }
 
     pub(super) fn pool_set(&self) -> PoolSet {
@@ -66,7 +90,19 @@ impl Configuration {
         let nodes: BTreeMap<IpAddr, String> = nodes
             .flat_map(|(key, addresses)| addresses.iter().map(|address| (*address, key.name.clone())))
             .collect();
-        PoolSet::new(&self.pools, self.config_map.get(&config_map_key()), nodes)
+        let reservations = Reservations::new(self.reserved_by_servers(), nodes);
+        PoolSet::new(&self.pools, self.config_map.get(&config_map_key()), reservations)
+    }
+
+    fn reserved_by_servers(&self) -> Result<Reserved, String> {
+        let key = ObjectKey::new(NAMESPACE_SYSTEM, reserved_addresses::CONFIG_MAP);
+        if self.reserved.is_unknown(&key) {
+            return Err(format!("the ConfigMap {key} cannot be decoded"));
+        }
+        self.reserved
+            .get(&key)
+            .cloned()
+            .unwrap_or_else(|| Ok(Reserved::default()))
     }
 
     /// The uid of an IPAddressPool or of the ConfigMap, which `kubectl describe` needs to find its Events.
@@ -100,7 +136,17 @@ impl Configuration {
                     .take(change, |node| Some(node::internal_ips(node).collect()));
                 !updates.is_empty()
             }
+            // The addresses stay in use, and the servers restore the ConfigMap.
+            Event::Reserved(Change::Delete(_)) => false,
+            Event::Reserved(change) => !self
+                .reserved
+                .take(change, |map| Some(read_reserved(map)))
+                .is_empty(),
             Event::Service(_) | Event::Namespace(_) => false,
         }
     }
+}
+
+fn read_reserved(map: &DynamicObject) -> Result<Reserved, String> {
+    Reserved::read(map.data.entries("data")).map_err(|error| error.to_string())
 }

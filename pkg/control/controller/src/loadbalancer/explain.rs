@@ -140,8 +140,8 @@ impl State {
             return Some(explained(cause, "add the address to one, or request another"));
         };
         let pool = owner.pool.name();
-        if let Some(node) = self.pools.node_at(address) {
-            let cause = format!("it requests {address}, which is the address of node {node:?}");
+        if let Some(holder) = self.pools.reserved_for(address) {
+            let cause = format!("it requests {address}, which is the address of {holder}");
             return Some(explained(cause, "request another address"));
         }
         if let Some(why) = &owner.idle {
@@ -252,7 +252,7 @@ impl State {
         let used: BTreeSet<&IpAddr> = records
             .filter(|address| address.is_ipv6() == v6 && pool.holds(**address))
             .collect();
-        let used = used.len() + self.pools.nodes_in(pool, v6);
+        let used = used.len() + self.pools.reserved_in(pool, v6);
         pool.size(v6)
             .saturating_sub(u128::try_from(used).unwrap_or(u128::MAX))
     }

@@ -8,9 +8,11 @@ mod addresses;
 mod apply;
 mod configuration;
 mod explain;
+mod node_default;
 mod pool;
 mod pool_warnings;
 mod pools;
+mod reservations;
 mod service;
 mod usage;
 
@@ -20,8 +22,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
+use kube::api::DynamicObject;
 use svcnet_api::metallb::IPAddressPool;
-use svcnet_api::node_addresses;
 use svcnet_api::types::ObjectKey;
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::events::{Recorder, reference};
@@ -32,9 +34,11 @@ use crate::versioned_index::{Version, VersionedIndex};
 use addresses::{Addresses, UnassignedReason, listed};
 use configuration::{Configuration, config_map_key};
 pub use explain::{AddressObjects, MissingAddress, missing_addresses};
+pub(crate) use node_default::NodeDefault;
 use pool::{Pool, Requester};
 pub use pool_warnings::{Note, notes};
 use pools::{INVALID, Member, PoolSet, ReportedObject, Warning};
+use reservations::Holder;
 pub(crate) use service::ANNOTATION_POOL;
 use service::{AddressRequest, LbService, Record, Request};
 use svcnet_sort::CompactSort as _;
@@ -46,6 +50,8 @@ pub(crate) enum Event {
     ConfigMap(Change<ConfigMap>),
     Namespace(Change<Namespace>),
     Node(Change<Node>),
+    /// The ConfigMap with the addresses that servers reserve.
+    Reserved(Change<DynamicObject>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -90,8 +96,7 @@ pub(crate) struct LoadBalancerController {
     class: Option<String>,
     /// Whether other controllers also write Service statuses.
     is_guest: bool,
-    /// `--node-load-balancer`.
-    node_load_balancer: bool,
+    node_default: NodeDefault,
     services: VersionedIndex<LbService>,
     /// The labels of each namespace.
     namespaces: Index<BTreeMap<String, String>>,
@@ -125,7 +130,7 @@ impl LoadBalancerController {
             recorder,
             class,
             is_guest,
-            node_load_balancer: false,
+            node_default: NodeDefault::default(),
             services: VersionedIndex::default(),
             namespaces: Index::default(),
             configuration: Configuration::default(),
@@ -138,11 +143,8 @@ impl LoadBalancerController {
         }
     }
 
-    pub(crate) fn with_node_load_balancer(self, node_load_balancer: bool) -> Self {
-        Self {
-            node_load_balancer,
-            ..self
-        }
+    pub(crate) fn with_node_default(self, node_default: NodeDefault) -> Self {
+        Self { node_default, ..self }
     }
 
     /// Applies changed pools, and decides which Services keep their addresses.
@@ -268,7 +270,7 @@ impl LoadBalancerController {
         let class = self.class.as_deref();
         let read = |object: &Service| {
             let mut service = LbService::from_object(object, class);
-            if node_addresses::is_requested(object, self.node_load_balancer) {
+            if self.node_default.is_requested(object) {
                 service.request = Request::OtherClass;
             }
             Some(service)
@@ -288,7 +290,8 @@ impl LoadBalancerController {
     }
 }
 
-/// Whether a Service may keep its addresses: they match its request, and a pool still provides them.
+/// Whether a Service may keep its addresses: they match its request, and a pool still provides them. The
+/// API takes its address from any Service, because administrators would lose their access otherwise.
 fn may_keep(service: &LbService, requester: &Requester<'_>, addresses: &[IpAddr], pools: &PoolSet) -> bool {
     let is_open = |address: &IpAddr| {
         pools
@@ -301,7 +304,10 @@ fn may_keep(service: &LbService, requester: &Requester<'_>, addresses: &[IpAddr]
         Request::Invalid(_) => true,
         Request::Nothing | Request::OtherClass => false,
     };
-    is_requested && addresses.iter().all(is_open)
+    let has_api_address = addresses
+        .iter()
+        .any(|address| pools.reserved_for(*address) == Some(&Holder::Api));
+    is_requested && !has_api_address && addresses.iter().all(is_open)
 }
 
 /// Whether addresses are what a Service requests.
@@ -384,9 +390,8 @@ fn assign(
 ) -> Result<Vec<IpAddr>, String> {
     for address in request.addresses.iter().copied() {
         let Some(owner) = pools.of(address) else { continue };
-        if let Some(node) = pools.node_at(address) {
-            let node = node.to_string();
-            return Err(UnassignedReason::OfANode { address, node }.to_string());
+        if let Some(holder) = pools.reserved_for(address).cloned() {
+            return Err(UnassignedReason::Reserved { address, holder }.to_string());
         }
         check(owner, requester).map_err(|refusal| refusal.to_string())?;
     }

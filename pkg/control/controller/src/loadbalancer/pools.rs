@@ -4,7 +4,6 @@
 //! state. If two pools overlap, the first ([`svcnet_api::metallb::Rank`]) stays in use, and the other is
 //! idle: it assigns no new addresses, but Services keep theirs.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
@@ -16,6 +15,7 @@ use svcnet_sort::CompactSort as _;
 
 use super::configuration::Configured;
 use super::pool::{Pool, Requester};
+use super::reservations::{Holder, Reservations};
 use super::service::{LbService, Request};
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -38,13 +38,15 @@ pub(super) const INVALID: &str = "InvalidConfig";
 /// The pool is not in `metallb-system`.
 pub(super) const WRONG_NAMESPACE: &str = "WrongNamespace";
 /// A node has the address.
-pub(super) const NODE_ADDRESS: &str = "NodeAddress";
+const NODE_ADDRESS: &str = "NodeAddress";
+/// The API or a server has the address.
+const RESERVED_ADDRESS: &str = "ReservedAddress";
 
 /// All pools, in order of precedence.
 #[derive(Debug, Clone, Default)]
 pub(super) struct PoolSet {
     pools: Vec<Member>,
-    nodes: BTreeMap<IpAddr, String>,
+    reservations: Reservations,
     warnings: Vec<Warning>,
     /// Whether an object never had a valid state.
     incomplete: bool,
@@ -58,14 +60,13 @@ pub(super) struct Member {
 }
 
 impl PoolSet {
-    /// Builds the set. `nodes` are the node addresses, which are never assigned to Services.
     pub(super) fn new(
         objects: &Index<Configured<Pool>>,
         config_map: Option<&Configured<Vec<Pool>>>,
-        nodes: BTreeMap<IpAddr, String>,
+        reservations: Reservations,
     ) -> Self {
         let mut set = Self {
-            nodes,
+            reservations,
             ..Self::default()
         };
         let mut pools: Vec<&Pool> = Vec::new();
@@ -105,7 +106,7 @@ impl PoolSet {
     }
 
     fn add(&mut self, pool: &Pool, about: ReportedObject) {
-        let idle = self.conflict(pool);
+        let idle = self.conflict(pool).or_else(|| self.reservations.conflict(pool));
         let standing = pool.rank.standing();
         let (reason, message) = match (standing, &idle) {
             (NamespaceEffect::Ignored, _) => (WRONG_NAMESPACE, ignored()),
@@ -130,13 +131,11 @@ impl PoolSet {
         if standing == NamespaceEffect::Ignored {
             return;
         }
-        for (address, node) in self.nodes.iter().filter(|(address, _)| pool.holds(**address)) {
+        for (address, holder) in self.reservations.within(pool) {
             self.warnings.push(Warning {
                 about: about.clone(),
-                reason: NODE_ADDRESS,
-                message: format!(
-                    "{address} is the address of node {node:?}: it is not assigned to any Service"
-                ),
+                reason: reason_of(holder),
+                message: format!("{address} is the address of {holder}: it is not assigned to any Service"),
             });
         }
         self.pools.push(Member {
@@ -174,23 +173,31 @@ impl PoolSet {
         &self.warnings
     }
 
-    /// Warns about addresses of a Service that a node also has. The Service keeps them: it may have been
-    /// first, and a node must not be able to take them over.
+    /// Warns about reserved addresses that a Service has. It keeps that of a node or a server: it may have
+    /// been first, and a node must not be able to take an address over.
     pub(super) fn warnings_for(&self, key: &ObjectKey, service: &LbService) -> Vec<Warning> {
-        let is_ours = matches!(service.request, Request::Address(_));
-        let addresses = service.record.addresses.iter().filter(|_| is_ours);
-        let warning = |address: &IpAddr| {
-            let node = self.node_at(*address)?;
-            Some(Warning {
-                about: ReportedObject::Service(key.clone()),
-                reason: NODE_ADDRESS,
-                message: format!(
-                    "{address} is also the address of node {node:?}, which is unreachable on this Service's \
-                        ports: give the Service another address (annotation metallb.io/loadBalancerIPs)"
+        let mut warnings = Vec::new();
+        if !matches!(service.request, Request::Address(_)) {
+            return warnings;
+        }
+        for address in &service.record.addresses {
+            let Some(holder) = self.reserved_for(*address) else {
+                continue;
+            };
+            let message = match holder {
+                Holder::Api => format!("{address} is the address of {holder}: the Service loses it"),
+                Holder::Node(_) | Holder::Server => format!(
+                    "{address} is also the address of {holder}, which is unreachable on this Service's \
+                     ports: give the Service another address (annotation metallb.io/loadBalancerIPs)"
                 ),
-            })
-        };
-        addresses.filter_map(warning).collect()
+            };
+            warnings.push(Warning {
+                about: ReportedObject::Service(key.clone()),
+                reason: reason_of(holder),
+                message,
+            });
+        }
+        warnings
     }
 
     /// Whether the address may belong to an object that never had a valid state.
@@ -198,9 +205,8 @@ impl PoolSet {
         self.incomplete && self.of(address).is_none()
     }
 
-    /// The node that has the address.
-    pub(super) fn node_at(&self, address: IpAddr) -> Option<&str> {
-        self.nodes.get(&address).map(String::as_str)
+    pub(super) fn reserved_for(&self, address: IpAddr) -> Option<&Holder> {
+        self.reservations.holder(address)
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&Member> {
@@ -211,10 +217,12 @@ impl PoolSet {
         self.pools.iter().find(|member| member.pool.holds(address))
     }
 
-    /// Number of a pool's addresses that nodes have.
-    pub(super) fn nodes_in(&self, pool: &Pool, v6: bool) -> usize {
-        let nodes = self.nodes.keys().filter(|address| address.is_ipv6() == v6);
-        nodes.filter(|address| pool.holds(**address)).count()
+    /// Number of a pool's addresses that are reserved.
+    pub(super) fn reserved_in(&self, pool: &Pool, v6: bool) -> usize {
+        self.reservations
+            .within(pool)
+            .filter(|(address, _)| address.is_ipv6() == v6)
+            .count()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Member> {
@@ -231,6 +239,13 @@ impl PoolSet {
         found.compact_sort_by_key(|(priority, pool)| (*priority, pool.name()));
         let (certain, all): (Vec<_>, Vec<_>) = found.into_iter().partition(|(_, pool)| pool.is_restricted());
         [certain, all].map(|group| group.into_iter().map(|(_, pool)| pool).collect())
+    }
+}
+
+fn reason_of(holder: &Holder) -> &'static str {
+    match holder {
+        Holder::Node(_) => NODE_ADDRESS,
+        Holder::Api | Holder::Server => RESERVED_ADDRESS,
     }
 }
 
@@ -264,6 +279,8 @@ pub(super) fn set_of(objects: &[svcnet_api::metallb::IPAddressPool]) -> PoolSet 
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use serde_json::{Value, json};
     use svcnet_api::metallb::{ANNOTATION_IGNORED, IPAddressPool};
 

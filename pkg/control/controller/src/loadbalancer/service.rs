@@ -116,7 +116,7 @@ fn request(object: &core::Service, annotations: &BTreeMap<String, String>, class
     if service::load_balancer_class(object) != class || svcnet_api::node_addresses::is_in_use(object) {
         return Request::OtherClass;
     }
-    let v6: Vec<bool> = service::cluster_ips(object).map(|ip| ip.is_ipv6()).collect();
+    let mut v6: Vec<bool> = service::cluster_ips(object).map(|ip| ip.is_ipv6()).collect();
     if v6.is_empty() {
         return Request::Nothing;
     }
@@ -134,6 +134,11 @@ fn request(object: &core::Service, annotations: &BTreeMap<String, String>, class
         return Request::Invalid(format!("invalid loadBalancerIPs {:?}", list.unwrap_or_default()));
     };
     let families: Vec<bool> = addresses.iter().map(IpAddr::is_ipv6).collect();
+    let prefers = service::prefers_dual_stack(object);
+    // A Service that only prefers two families may request an address of either one.
+    if prefers && matches!(families[..], [family] if v6.contains(&family)) {
+        v6.clone_from(&families);
+    }
     let fits = addresses.is_empty() || same_set(&families, &v6);
     if !fits {
         let list = super::addresses::listed(&addresses);
@@ -143,7 +148,7 @@ fn request(object: &core::Service, annotations: &BTreeMap<String, String>, class
     }
     Request::Address(AddressRequest {
         v6,
-        prefers: service::prefers_dual_stack(object),
+        prefers,
         addresses,
         pool: annotation(annotations, "address-pool").map(ToString::to_string),
     })

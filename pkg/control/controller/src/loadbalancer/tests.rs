@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::*;
 
 mod fixed_point;
+mod reserved;
 
 struct World {
     controller: LoadBalancerController,
@@ -32,6 +33,11 @@ impl World {
         world.hear(Event::ConfigMap(Change::Reset(vec![])));
         world.hear(Event::Pool(Change::Reset(vec![])));
         world.hear(Event::Node(Change::Reset(vec![])));
+        assert!(
+            !world.controller.is_synced(),
+            "the reserved addresses are unknown"
+        );
+        world.hear(Event::Reserved(Change::Reset(vec![])));
         assert!(world.controller.is_synced());
         world
     }

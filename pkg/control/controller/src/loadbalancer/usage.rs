@@ -94,7 +94,7 @@ fn usage<'a>(pools: &'a PoolSet, addresses: &BTreeSet<IpAddr>) -> Vec<(&'a Membe
             .iter()
             .filter(|(family, owner)| *family == v6 && std::ptr::eq(*owner, member));
         let assigned = owned.count();
-        let taken = assigned + pools.nodes_in(&member.pool, v6);
+        let taken = assigned + pools.reserved_in(&member.pool, v6);
         let size = if member.idle.is_some() {
             0
         } else {
@@ -147,6 +147,7 @@ pub(super) fn watch(informers: &Informers) -> Events<Event> {
         changes(informers, Scope::default(), Event::Pool),
         changes(informers, Configuration::config_map_scope(), Event::ConfigMap),
         changes(informers, Scope::default(), Event::Node),
+        changes(informers, Configuration::reserved_scope(), Event::Reserved),
     ])
 }
 
@@ -175,7 +176,7 @@ impl Controller for UsageController {
                 let status = |pool: &IPAddressPool| Some(pool.status.unwrap_or(UNKNOWN));
                 self.statuses.take(change.clone(), status).len()
             }
-            Event::ConfigMap(_) | Event::Namespace(_) | Event::Node(_) => 0,
+            Event::ConfigMap(_) | Event::Namespace(_) | Event::Node(_) | Event::Reserved(_) => 0,
         };
         let is_configured = self.configuration.observe(event);
         self.is_current &= updates == 0 && !is_configured;

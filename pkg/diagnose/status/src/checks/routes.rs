@@ -363,6 +363,7 @@ fn missing_class(view: &View, key: &ObjectKey, ingress: &Ingress, own: &BTreeSet
             let is_claimed = ingress.addresses.iter().any(|address| !own.contains(address));
             (name == OWN_CLASS || !is_claimed).then(|| format!("its IngressClass {name} does not exist"))?
         }
+        ClassName::Spec(_) if ingress.addresses.is_empty() => view.withheld(&ingress.class)?,
         ClassName::Default if ingress.addresses.is_empty() => {
             let mut classes = view.classes.iter().map(|(_, class)| class);
             let may_serve =

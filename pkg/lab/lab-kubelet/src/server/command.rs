@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::json;
+use svcnet_streams::spdy::Stream;
+use svcnet_streams::stream::{Input, Output, copy_in, copy_out};
+use svcnet_streams::websocket::{self, ERROR, RESIZE, STDERR, STDIN, STDOUT};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::spdy::Stream;
-use super::streams::{Input, Output, copy_in, copy_out};
-use super::websocket::{self, ERROR, RESIZE, STDERR, STDIN, STDOUT};
 use crate::container::{self, AccessError, ContainerRef, Exit, Io, PodAccess, Session, TerminalSize};
 
 /// How long a client may take to open its streams.

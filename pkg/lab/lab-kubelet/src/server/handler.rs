@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
-use http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
@@ -16,12 +16,14 @@ use hyper_util::rt::TokioIo;
 use jiff::Timestamp;
 use serde_json::json;
 use svcnet_runtime::connections;
+use svcnet_streams::{NegotiationError, Protocols, port_forward, spdy, websocket};
+use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use super::authorization::{Authorizer, User};
 use super::command::{self, ClientStreams, Version};
 use super::request::{ErrorResponse, Request, Session};
-use super::{port_forward, spdy, summary, websocket};
+use super::summary;
 use crate::container::{AccessError, PodAccess};
 
 type Body = UnsyncBoxBody<Bytes, io::Error>;
@@ -38,11 +40,6 @@ const COMMANDS_SPDY: [&str; 5] = [
     "v2.channel.k8s.io",
     "channel.k8s.io",
 ];
-const PORT_FORWARD: &str = "SPDY/3.1+portforward.k8s.io";
-const PORT_FORWARD_SPDY: &str = "portforward.k8s.io";
-
-const SPDY: &str = "SPDY/3.1";
-const SPDY_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 
 #[derive(Clone)]
 pub(super) struct Handler {
@@ -157,82 +154,42 @@ impl Session {
                 spdy::serve(client, session).await;
             }
             Self::PortForward { namespace, pod } => {
-                let session = async |opened| port_forward::run(pods, &namespace, &pod, opened).await;
-                match is_websocket {
-                    true => websocket::serve_tunnel(client, session).await,
-                    false => spdy::serve(client, session).await,
-                }
+                let connect = |port| connect(pods, &namespace, &pod, port);
+                port_forward::serve(client, is_websocket, &pod, connect).await;
             }
         }
     }
 }
 
-/// Negotiates a protocol that both sides support. kubectl tries another one after any error.
+pub(super) async fn connect(
+    pods: &dyn PodAccess,
+    namespace: &str,
+    pod: &str,
+    port: u16,
+) -> Result<TcpStream, String> {
+    let connected = pods.connect(namespace, pod, port).await;
+    connected.map_err(|error| format!("{error:#}"))
+}
+
 fn negotiate<B>(
     request: &http::Request<B>,
     is_port_forward: bool,
 ) -> Result<NegotiatedProtocol, ErrorResponse> {
-    let headers = request.headers();
-    let handshake = svcnet_websocket::handshake(request.method(), headers);
-    if let Some(handshake) = handshake.map_err(|error| ErrorResponse::bad_request(error.to_string()))? {
-        let ours = if is_port_forward {
-            &[PORT_FORWARD][..]
-        } else {
-            &COMMANDS
-        };
-        let offered: Vec<&str> = handshake.protocols.iter().map(String::as_str).collect();
-        let protocol = choose(&offered, ours)?;
-        return Ok(NegotiatedProtocol {
-            headers: handshake.accept(protocol),
-            is_websocket: true,
-            version: Version::of(protocol.unwrap_or_default()),
-        });
-    }
-    let upgrade = headers.get(UPGRADE).and_then(|value| value.to_str().ok());
-    if !upgrade.is_some_and(|protocol| protocol.eq_ignore_ascii_case(SPDY)) {
-        let why = "this request requires a connection upgrade to WebSocket or SPDY/3.1";
-        return Err(ErrorResponse::bad_request(why));
-    }
-    let offered = headers.get_all(SPDY_PROTOCOL).into_iter();
-    let offered = offered
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(','));
-    let offered: Vec<&str> = offered.map(str::trim).collect();
-    let ours = if is_port_forward {
-        &[PORT_FORWARD_SPDY][..]
+    let supported = if is_port_forward {
+        port_forward::PROTOCOLS
     } else {
-        &COMMANDS_SPDY
+        Protocols::new(&COMMANDS, &COMMANDS_SPDY)
     };
-    let protocol = choose(&offered, ours)?;
-    let mut headers = HeaderMap::new();
-    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-    headers.insert(UPGRADE, HeaderValue::from_static(SPDY));
-    if let Some(protocol) = protocol {
-        headers.insert(SPDY_PROTOCOL, HeaderValue::from_static(protocol));
-    }
-    Ok(NegotiatedProtocol {
-        headers,
-        is_websocket: false,
-        version: Version::of(protocol.unwrap_or_default()),
-    })
-}
-
-/// The client's first protocol that the server supports. `None` if the client offers none.
-fn choose(offered: &[&str], ours: &[&'static str]) -> Result<Option<&'static str>, ErrorResponse> {
-    let mut common = offered
-        .iter()
-        .filter_map(|name| ours.iter().find(|ours| *ours == name));
-    match common.next() {
-        Some(protocol) => Ok(Some(protocol)),
-        None if offered.is_empty() => Ok(None),
-        None => {
-            let why = format!(
-                "unable to negotiate protocol: client supports {}, server accepts {}",
-                offered.join(", "),
-                ours.join(", ")
-            );
-            Err(ErrorResponse::new(StatusCode::FORBIDDEN, why))
+    match svcnet_streams::negotiate(request, supported) {
+        Ok(negotiated) => Ok(NegotiatedProtocol {
+            headers: negotiated.headers,
+            is_websocket: negotiated.is_websocket,
+            version: Version::of(negotiated.protocol.unwrap_or_default()),
+        }),
+        Err(error @ NegotiationError::NoCommonProtocol { .. }) => {
+            Err(ErrorResponse::new(StatusCode::FORBIDDEN, error.to_string()))
         }
+        Err(error) => Err(ErrorResponse::bad_request(error.to_string())),
     }
 }
 
@@ -322,7 +279,7 @@ mod tests {
         assert_eq!(spdy("portforward.k8s.io", true), found("portforward.k8s.io"));
         assert_eq!(
             websocket("SPDY/3.1+portforward.k8s.io", true).unwrap().0,
-            PORT_FORWARD
+            "SPDY/3.1+portforward.k8s.io"
         );
         assert_eq!(spdy("", false), found(""));
         assert!(Version::of("channel.k8s.io") < Version::of("v4.channel.k8s.io"));

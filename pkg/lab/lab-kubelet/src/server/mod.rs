@@ -16,17 +16,10 @@ mod command;
 mod handler;
 mod identity;
 pub mod logs;
-mod port_forward;
 mod request;
-mod spdy;
-mod streams;
 mod summary;
 #[cfg(test)]
 mod tests;
-mod websocket;
-
-#[cfg(any(test, fuzzing))]
-pub use self::spdy::fuzzing;
 
 use std::net::Ipv4Addr;
 use std::path::Path;

@@ -10,13 +10,15 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
-use kube::api::{ApiResource, DeleteParams, DynamicObject, Patch, PatchParams};
+use kube::api::{ApiResource, DeleteParams, DynamicObject, GetParams, Patch, PatchParams};
+use kube::core::Request;
 use serde::Deserialize as _;
 use serde_json::Value;
+use svcnet_api::Fields as _;
 use svcnet_api::read::endpoint_slice::service;
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::LABEL_MANAGED_BY;
-use svcnet_runtime::{Change, Index, Reconciler, SyncError, Trigger};
+use svcnet_runtime::{Change, Index, Reconciler, SyncError, Trigger, lenient};
 use tokio::sync::mpsc::Receiver;
 use tokio::sync::watch;
 
@@ -130,12 +132,26 @@ impl Reconciler for ObjectWriter {
         };
         // The previous leader may have left slices that are outdated or no longer needed.
         let written = self.written.get_or_insert_with(|| {
-            let keys = self
-                .slices
-                .iter()
-                .map(|(key, _)| (Kind::EndpointSlice, key.clone()));
-            keys.map(|key| (key, Value::Null)).collect()
+            let mut written = Objects::new();
+            for (key, slice) in self.slices.iter() {
+                let id = (Kind::EndpointSlice, key.clone());
+                let current = desired
+                    .objects
+                    .get(&id)
+                    .filter(|object| has_content(slice, object));
+                written.insert(id, current.cloned().unwrap_or_default());
+            }
+            written
         });
+
+        // Even a write that changes nothing passes the webhooks, which may refuse it.
+        for (id, object) in &desired.objects {
+            let is_existing_service = id.0 == Kind::Service && !desired.missing.contains(&id.1);
+            if is_existing_service && !written.contains_key(id) {
+                let is_current = is_applied(&self.client, &id.1, object).await;
+                written.insert(id.clone(), if is_current { object.clone() } else { Value::Null });
+            }
+        }
 
         // An API error concerns one object, and must not block the others.
         let mut result = Ok(());
@@ -215,6 +231,44 @@ async fn write(
     }
 }
 
+/// Whether applying the Service would change nothing. False if it cannot be read.
+async fn is_applied(client: &kube::Client, key: &ObjectKey, desired: &Value) -> bool {
+    let services = Api::<Service>::namespaced(client.clone(), &key.namespace);
+    let request = Request::new(services.resource_url()).get(&key.name, &GetParams::default());
+    let stored = lenient::request::<Value>(client, request).await;
+    stored.is_ok_and(|stored| contains(&stored, desired) && !has_former_entries(&stored, desired))
+}
+
+/// Whether an object has labels or annotations that svcnet applied earlier, and no longer desires.
+fn has_former_entries(stored: &Value, desired: &Value) -> bool {
+    let mut managers = stored["metadata"].list("managedFields").iter();
+    let Some(own) = managers.find(|entry| entry["manager"] == MANAGER) else {
+        return true;
+    };
+    ["labels", "annotations"].into_iter().any(|map| {
+        let owned = own["fieldsV1"]["f:metadata"][format!("f:{map}")].as_object();
+        let mut keys = owned
+            .into_iter()
+            .flatten()
+            .filter_map(|(key, _)| key.strip_prefix("f:"));
+        keys.any(|key| !desired["metadata"][map].has(key))
+    })
+}
+
+/// Whether a stored value has everything that is desired. Maps may have more keys, such as defaults.
+pub(crate) fn contains(stored: &Value, desired: &Value) -> bool {
+    match (stored, desired) {
+        (_, Value::Object(fields)) => fields.iter().all(|(name, value)| contains(&stored[name], value)),
+        (Value::Array(stored), Value::Array(desired)) => {
+            stored.len() == desired.len()
+                && desired
+                    .iter()
+                    .all(|item| stored.iter().any(|other| contains(other, item)))
+        }
+        _ => stored == desired,
+    }
+}
+
 /// Whether a slice still has the Service, ports and endpoints with which it was written.
 fn has_content(observed: &EndpointSlice, written: &Value) -> bool {
     EndpointSlice::deserialize(written).is_ok_and(|written| {
@@ -239,6 +293,32 @@ mod tests {
             "metadata": {"name": name, "namespace": "d", "labels": {LABEL_MANAGED_BY: MANAGER}},
             "endpoints": [{"addresses": [address]}],
         })
+    }
+
+    #[test]
+    fn a_service_is_current_unless_an_applied_field_differs_or_remains() {
+        let owned = json!({"f:metadata": {"f:labels": {"f:own": {}}}});
+        let stored = json!({
+            "metadata": {
+                "labels": {"own": "1", "other": "1"},
+                "managedFields": [{"manager": MANAGER, "fieldsV1": owned}],
+            },
+            "spec": {"ports": [{"port": 80, "nodePort": 30080}]},
+        });
+        for (labels, ports, is_current) in [
+            (json!({"own": "1"}), json!([{"port": 80}]), true),
+            (json!({"own": "2"}), json!([{"port": 80}]), false),
+            (json!({}), json!([{"port": 80}]), false),
+            (json!({"own": "1"}), json!([]), false),
+        ] {
+            let desired =
+                json!({"metadata": {"labels": labels, "annotations": {}}, "spec": {"ports": ports}});
+            assert_eq!(
+                contains(&stored, &desired) && !has_former_entries(&stored, &desired),
+                is_current,
+                "{desired}"
+            );
+        }
     }
 
     #[tokio::test]
@@ -272,7 +352,10 @@ mod tests {
             ..DesiredObjects::default()
         }));
         assert!(writer.sync().await.is_err());
-        assert_eq!(sent(), ["PATCH failing", "PATCH s", "DELETE orphan"]);
+        assert_eq!(
+            sent(),
+            ["GET failing", "PATCH failing", "PATCH s", "DELETE orphan"]
+        );
 
         for drift in [Change::Delete, Change::Apply] {
             assert!(

@@ -18,7 +18,7 @@ use crate::nginx::annotations::{Effect, Finding};
 use crate::routing::defaults::Defaults;
 use crate::routing::path::PathMatch;
 use crate::status::built_in::INGRESS_CLASS;
-use crate::view::{Class, ClassName, Ingress, PathType, SECOND_CONTROLLER, View};
+use crate::view::{Class, ClassName, Ingress, PathType, View};
 use crate::{CONTROLLER, NAMESPACE};
 
 /// The kinds that a report reads.
@@ -135,9 +135,15 @@ impl Objects {
     }
 
     fn without_class(&self) -> BTreeMap<ObjectKey, String> {
-        let all = self.view.ingresses.iter().filter(|_| self.has_all_classes);
-        all.filter_map(|(key, ingress)| Some((key.clone(), missing_class(&self.view, &ingress.class)?)))
-            .collect()
+        let mut found = BTreeMap::new();
+        for (key, ingress) in self.view.ingresses.iter() {
+            let mut why = self.view.withheld(&ingress.class);
+            if self.has_all_classes {
+                why = why.or_else(|| missing_class(&self.view, &ingress.class));
+            }
+            found.extend(why.map(|why| (key.clone(), why)));
+        }
+        found
     }
 
     pub fn report(mut self) -> Report {
@@ -293,15 +299,6 @@ fn differences(view: &View, served: &BTreeMap<ObjectKey, Item>) -> Vec<(ObjectKe
             )),
         };
         found.extend(redirected.map(|text| (key.clone(), text)));
-        let class = match &ingress.class {
-            ClassName::Spec(name) => view.classes.get(&ObjectKey::new("", name)),
-            ClassName::Annotation(_) | ClassName::Default => None,
-        };
-        if class.is_some_and(|class| class.controller == SECOND_CONTROLLER) {
-            let text = "is reachable at the same addresses as all other Ingresses; in ingress-nginx, at those of \
-                 a second controller";
-            found.push((key.clone(), text.to_string()));
-        }
         let canary = &ingress.annotations.settings.canary;
         if let Some(total) = canary.weight_total.filter(|total| canary.enabled && *total < 100) {
             let text = format!("canary-weight is relative to {total}; in ingress-nginx, to 100");

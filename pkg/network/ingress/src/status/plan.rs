@@ -75,13 +75,24 @@ pub(crate) fn plan(
                 addresses: wanted.to_vec(),
             });
         }
-        for problem in served.into_iter().flatten() {
-            let message = problem.to_string();
+
+        let mut reports = Vec::from_iter(
+            served
+                .into_iter()
+                .flatten()
+                .map(|problem| (problem.reason(), problem.to_string())),
+        );
+        // A second installation that runs writes its own addresses.
+        if ingress.addresses.is_empty()
+            && let Some(why) = view.withheld(&ingress.class)
+        {
+            reports.push(("ClassNotServed", format!("not served: {why}")));
+        }
+        for (reason, message) in reports {
             if !reported.contains(&(key.clone(), message.clone())) {
-                let (uid, reason) = (ingress.uid.clone(), problem.reason());
                 ops.push(Operation::Report {
                     ingress: key.clone(),
-                    uid,
+                    uid: ingress.uid.clone(),
                     reason,
                     message,
                 });

@@ -8,9 +8,11 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::Api;
-use kube::api::{Patch, PatchParams};
+use kube::api::{GetParams, Patch, PatchParams};
 use kube::core::Request;
 use serde_json::{Value, json};
+use svcnet_api::Fields as _;
+use svcnet_api::forwarded_port::APP_PROTOCOL;
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::{LEASE_INGRESS, NAMESPACE_SYSTEM};
 use svcnet_runtime::events::{Notices, Recorder, reference};
@@ -23,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use crate::desired::Desired;
 use crate::gateway;
 use crate::gateway::forwards::{self, Forward};
-use crate::gateway::object_writer::{DesiredObjects, ObjectWriter, WriterHandle};
+use crate::gateway::object_writer::{DesiredObjects, ObjectWriter, WriterHandle, contains};
 use crate::gateway::retry_support::RetrySupport;
 use crate::gateway::services::Kind;
 use crate::gateway::status::{Addresses, Write};
@@ -38,6 +40,8 @@ use crate::{CONTROLLER, NAMESPACE};
 
 /// The source of the Events.
 const COMPONENT: &str = "svcnet-ingress";
+/// How long readiness waits for the creation of the built-in objects, which a webhook can delay.
+const CREATION_WAIT: Duration = Duration::from_secs(5);
 
 pub struct Publisher {
     feed: Feed,
@@ -107,12 +111,14 @@ impl Publisher {
     }
 
     pub async fn run(mut self) -> Result<(), std::convert::Infallible> {
-        let (component, shutdown) = (self.component.clone(), self.shutdown.clone());
+        let shutdown = self.shutdown.clone();
         let events = self
             .notices
             .take()
             .map(|notices| notices.write(self.client.clone(), None));
-        // Its failures are logged, and concern single Gateways rather than the readiness of this process.
+        // A webhook or a policy can refuse any write. That is logged, and concerns single objects rather than
+        // the readiness of this process.
+        let component = Health::default().component("ingress-status");
         let writer_component = Health::default().component("gateway-services");
         let mut writer = self.writer.take();
         let writing = writer
@@ -185,10 +191,18 @@ impl Publisher {
             return Ok(());
         }
 
+        let services = Api::<Service>::namespaced(self.client.clone(), &self.service.namespace);
+        let request = Request::new(services.resource_url()).get(&self.service.name, &GetParams::default());
+        // Under another API server, the permission to get a Service may be missing.
+        let stored = lenient::request::<Value>(&self.client, request).await;
+        if stored.is_ok_and(|stored| has_forwarded_ports(&stored, &ports)) {
+            self.ports = Some(ports);
+            return Ok(());
+        }
+
         let service = json!({
             "apiVersion": "v1", "kind": "Service", "metadata": {"name": self.service.name}, "spec": {"ports": ports},
         });
-        let services = Api::<Service>::namespaced(self.client.clone(), &self.service.namespace);
         let parameters = PatchParams::apply("svcnet-ports").force();
         let request = Request::new(services.resource_url()).patch(
             &self.service.name,
@@ -293,6 +307,27 @@ impl Publisher {
     }
 }
 
+/// Whether a Service has these forwarded ports, and no others.
+fn has_forwarded_ports(stored: &Value, desired: &[Value]) -> bool {
+    let ports = stored["spec"].list("ports").iter();
+    let forwarded: Vec<&Value> = ports.filter(|port| port["appProtocol"] == APP_PROTOCOL).collect();
+    forwarded.len() == desired.len()
+        && desired
+            .iter()
+            .all(|port| forwarded.iter().any(|stored| contains(stored, port)))
+}
+
+/// Reports readiness after `work` or after [`CREATION_WAIT`], whatever its result.
+async fn ready_after<T>(component: &Component, work: impl Future<Output = T>) -> T {
+    tokio::pin!(work);
+    let in_time = tokio::time::timeout(CREATION_WAIT, &mut work).await;
+    component.ready();
+    match in_time {
+        Ok(result) => result,
+        Err(_) => work.await,
+    }
+}
+
 /// The first error response of a sync. It concerns one object, and must not block the others.
 #[derive(Default)]
 struct Failure(Option<kube::Error>);
@@ -346,6 +381,7 @@ impl Reconciler for Publisher {
             .is_some_and(|is_leader| !*is_leader.borrow())
         {
             self.writer_handle.set(None);
+            self.component.ready();
             return Ok(());
         }
 
@@ -360,7 +396,7 @@ impl Reconciler for Publisher {
         let created = self
             .built_in
             .create_missing(&self.client, &self.feed.view, needs_service);
-        failure.defer(created.await)?;
+        failure.defer(ready_after(&self.component, created).await)?;
 
         self.write_statuses(&addresses, &mut failure).await?;
         failure.defer(self.add_ports(forwards::service_ports(&ports)).await)?;
@@ -456,5 +492,24 @@ mod tests {
             _ = tokio::time::timeout(Duration::from_secs(60), both) => {}
         }
         assert_eq!((has_status, has_service), (true, true));
+        assert_eq!(
+            context.health.reason("ingress-status"),
+            None,
+            "readiness waits for no write"
+        );
+    }
+
+    #[test]
+    fn ports_are_written_only_if_they_differ() {
+        let http = json!({"name": "http", "port": 80});
+        let desired = [json!({"name": "tcp-53", "port": 53, "appProtocol": APP_PROTOCOL})];
+        let stored = json!({"name": "tcp-53", "port": 53, "appProtocol": APP_PROTOCOL, "nodePort": 30053});
+        let plain = json!({"spec": {"ports": [http]}});
+        let extended = json!({"spec": {"ports": [http, stored]}});
+
+        assert!(has_forwarded_ports(&plain, &[]));
+        assert!(has_forwarded_ports(&extended, &desired));
+        assert!(!has_forwarded_ports(&plain, &desired));
+        assert!(!has_forwarded_ports(&extended, &[]));
     }
 }

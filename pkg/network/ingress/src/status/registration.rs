@@ -8,6 +8,7 @@
 //! object of an earlier release, and `patch` for `nodes/status`.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use jiff::Timestamp;
@@ -19,14 +20,20 @@ use serde_json::json;
 use svcnet_api::types;
 use svcnet_api::wellknown::ANNOTATION_INGRESS_PORTS;
 use svcnet_runtime::backoff::Backoff;
-use svcnet_runtime::{Change, Context, NodePart, Scope, foreign, one_node};
+use svcnet_runtime::{Change, Context, NodePart, Scope, foreign, if_any, one_node, reason};
 use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::NAMESPACE;
+use crate::status::built_in::lacks_namespace;
 use crate::status::pod::{Pod, PodChange, name};
 
 /// The capacity of the queue of observed Pod states.
 const QUEUE_LENGTH: usize = 16;
+/// Bounds how long a hanging webhook delays the routes.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long after its start the ingress waits for the server to create the Pod's namespace.
+const NAMESPACE_WAIT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Registration {
     pods: Api<types::Pod>,
@@ -37,6 +44,10 @@ pub(crate) struct Registration {
     seen: ObservedPod,
     news: mpsc::Receiver<ObservedPod>,
     ports: watch::Sender<Option<String>>,
+    started: Instant,
+    backoff: Backoff,
+    /// When to repeat a write of the Pod that failed.
+    retry_at: Option<Instant>,
 }
 
 /// The observed state in the API.
@@ -77,6 +88,9 @@ impl Registration {
             seen: ObservedPod::Nothing,
             news,
             ports,
+            started: Instant::now(),
+            backoff: Backoff::default(),
+            retry_at: None,
         }
     }
 
@@ -85,17 +99,23 @@ impl Registration {
         self.seen == ObservedPod::Foreign
     }
 
-    /// Waits until the state in the API changes. Cancel-safe.
+    /// Waits until the state in the API changes, or a write is due again. Cancel-safe.
     pub(crate) async fn next(&mut self) -> bool {
-        match self.news.recv().await {
-            Some(seen) => std::mem::replace(&mut self.seen, seen) != self.seen,
-            // The state does not change under another API server.
-            None => std::future::pending().await,
+        tokio::select! {
+            // The channel is closed under another API server, where the state does not change.
+            Some(seen) = self.news.recv() => std::mem::replace(&mut self.seen, seen) != self.seen,
+            () = if_any(self.retry_at.map(sleep_until)) => {
+                self.retry_at = None;
+                true
+            }
         }
     }
 
     /// Updates the open ports and readiness. Ports of Gateways are not part of the Pod, because a change
     /// would replace it.
+    ///
+    /// A webhook or a policy can refuse the Pod or its namespace, which must not affect the node's readiness.
+    /// So failures are logged and retried, and only a missing namespace right after the start is returned.
     pub(crate) async fn keep(
         &mut self,
         ports: Vec<(String, u16)>,
@@ -104,7 +124,29 @@ impl Registration {
     ) -> Result<(), kube::Error> {
         (self.pod.ports, self.pod.ready) = (ports, ready);
         self.of_gateways = of_gateways;
-        self.publish().await
+        if self.retry_at.is_some() {
+            self.annotate();
+            return Ok(());
+        }
+
+        let failure = match timeout(WRITE_TIMEOUT, self.publish()).await {
+            Ok(Ok(())) => {
+                self.backoff.reset();
+                return Ok(());
+            }
+            Ok(Err(kube::Error::Api(status)))
+                if lacks_namespace(&status) && self.started.elapsed() < NAMESPACE_WAIT =>
+            {
+                return Err(kube::Error::Api(status));
+            }
+            Ok(Err(error)) => reason(&error),
+            Err(_) => "the API server does not respond".to_string(),
+        };
+        let delay = self
+            .backoff
+            .failed_quietly("cannot write the ingress Pod, retrying", &failure);
+        self.retry_at = Some(Instant::now() + delay);
+        Ok(())
     }
 
     /// Withdraws the registration, so that new clients go to other nodes.
@@ -125,11 +167,15 @@ impl Registration {
         }
     }
 
-    async fn publish(&self) -> Result<(), kube::Error> {
+    fn annotate(&self) {
         let of_gateways = self.of_gateways.iter().filter(|_| self.pod.ready);
         let ports = self.pod.host_ports().map(|port| port.to_string());
         let ports: Vec<String> = ports.chain(of_gateways.cloned()).collect();
         self.ports.send_replace(Some(ports.join(",")));
+    }
+
+    async fn publish(&self) -> Result<(), kube::Error> {
+        self.annotate();
         match &self.seen {
             ObservedPod::Nothing | ObservedPod::Foreign => Ok(()),
             ObservedPod::Pod(observed) => self.write(observed.as_ref()).await,
@@ -369,7 +415,30 @@ mod tests {
             seen: ObservedPod::Nothing,
             news,
             ports: watch::Sender::new(None),
+            started: Instant::now(),
+            backoff: Backoff::default(),
+            retry_at: None,
         }
+    }
+
+    #[tokio::test]
+    async fn a_refused_pod_is_no_error_and_is_written_again() {
+        let refusing = tower::service_fn(async |_: http::Request<Body>| {
+            let status = json!({"kind": "Status", "status": "Failure", "code": 422, "reason": "Invalid"});
+            let body = Body::from(status.to_string().into_bytes());
+            Ok::<_, Infallible>(http::Response::builder().status(422).body(body).unwrap())
+        });
+        let mut registration = registration(&kube::Client::new(refusing, "default"));
+        registration.seen = ObservedPod::Pod(None);
+
+        let ports = vec![("http-host".to_string(), 80)];
+        registration.keep(ports, Vec::new(), true).await.unwrap();
+        assert_eq!(registration.ports.borrow().as_deref(), Some("80"));
+        assert!(registration.retry_at.is_some());
+
+        registration.news.close();
+        assert!(registration.next().await);
+        assert_eq!(registration.retry_at, None);
     }
 
     #[tokio::test]

@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 use k8s_openapi::api::networking::v1 as networking;
+use svcnet_api::ingress_class::{self, CONTROLLER_INTERNAL, CONTROLLER_NGINX, CONTROLLER_SVCNET, Owner};
 use svcnet_api::read::endpoint_slice;
 use svcnet_api::read::service::{self, TargetPort};
 use svcnet_api::types::{Family, ObjectKey, Protocol};
@@ -25,10 +26,10 @@ use crate::view::gateway::{LABEL_GATEWAY, SERVICE_PREFIX};
 pub use crate::routing::secret::{Secret, Users};
 pub use crate::routing::table::PortRef;
 
-/// Controllers of the classes that svcnet serves.
-pub const CONTROLLERS: [&str; 3] = [crate::NGINX_CONTROLLER, "svcnet.io/ingress", SECOND_CONTROLLER];
+/// The controllers that svcnet knows. It serves the classes of all but [`SECOND_CONTROLLER`].
+pub const CONTROLLERS: [&str; 3] = [CONTROLLER_NGINX, CONTROLLER_SVCNET, SECOND_CONTROLLER];
 /// The usual name of a second controller, for hosts that are not public.
-pub const SECOND_CONTROLLER: &str = "k8s.io/internal-ingress-nginx";
+pub const SECOND_CONTROLLER: &str = CONTROLLER_INTERNAL;
 /// The class that is served when an Ingress uses the legacy class annotation.
 const ANNOTATED_CLASS: &str = "nginx";
 const ANNOTATION_CLASS: &str = "kubernetes.io/ingress.class";
@@ -120,6 +121,8 @@ pub struct Tls {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Class {
+    /// The controller that is responsible: [`SECOND_CONTROLLER`] for any second installation of
+    /// ingress-nginx.
     pub controller: String,
     pub is_default: bool,
 }
@@ -168,15 +171,32 @@ pub struct Endpoint {
 
 impl View {
     pub fn serves(&self, class: &ClassName) -> bool {
-        let is_ours = |class: &Class| CONTROLLERS.contains(&class.controller.as_str());
         match class {
-            ClassName::Spec(name) => self.classes.get(&ObjectKey::new("", name)).is_some_and(is_ours),
+            ClassName::Spec(name) => self
+                .classes
+                .get(&ObjectKey::new("", name))
+                .is_some_and(Class::is_served),
             ClassName::Annotation(name) => name == ANNOTATED_CLASS,
             ClassName::Default => self
                 .classes
                 .iter()
-                .any(|(_, class)| class.is_default && is_ours(class)),
+                .any(|(_, class)| class.is_default && class.is_served()),
         }
+    }
+
+    /// Why an Ingress that is meant for a second installation of ingress-nginx is not served, with the
+    /// remedy. `None` for other classes.
+    pub fn withheld(&self, class: &ClassName) -> Option<String> {
+        let mut second = self
+            .classes
+            .iter()
+            .filter(|(_, class)| class.controller == SECOND_CONTROLLER);
+        let (key, _) = match class {
+            ClassName::Spec(name) => second.find(|(key, _)| key.name == *name)?,
+            ClassName::Default if !self.serves(class) => second.find(|(_, class)| class.is_default)?,
+            ClassName::Annotation(_) | ClassName::Default => return None,
+        };
+        Some(ingress_class::why_not_served(&key.name))
     }
 
     /// The Secrets that routes and certificates need.
@@ -338,14 +358,20 @@ impl Tls {
 }
 
 impl Class {
+    fn is_served(&self) -> bool {
+        [CONTROLLER_NGINX, CONTROLLER_SVCNET].contains(&self.controller.as_str())
+    }
+
     pub fn of(object: &networking::IngressClass) -> Self {
         let annotations = object.metadata.annotations.as_ref();
+        let written = object.spec.as_ref().and_then(|spec| spec.controller.as_deref());
+        let controller = match (ingress_class::owner(object), written.unwrap_or_default()) {
+            (Owner::SecondInstallation, _) => SECOND_CONTROLLER,
+            (Owner::BuiltIn, SECOND_CONTROLLER) => CONTROLLER_SVCNET,
+            (_, written) => written,
+        };
         Self {
-            controller: object
-                .spec
-                .as_ref()
-                .and_then(|spec| spec.controller.clone())
-                .unwrap_or_default(),
+            controller: controller.to_string(),
             is_default: annotations
                 .and_then(|all| all.get(ANNOTATION_DEFAULT_CLASS))
                 .is_some_and(|value| value == "true"),

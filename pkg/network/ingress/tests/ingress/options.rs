@@ -362,17 +362,55 @@ fn some_paths_need_no_password() {
 }
 
 #[test]
-fn the_class_of_a_second_controller_is_served() {
-    let mut cluster = Cluster::new();
-    let class =
-        json!({"metadata": {"name": "internal"}, "spec": {"controller": "k8s.io/internal-ingress-nginx"}});
-    let class = Class::of(&serde_json::from_value(class).unwrap());
-    cluster
-        .view
-        .classes
-        .set(ObjectKey::new("", "internal"), Some(class));
-    cluster.ingress_with("w", &[], ROOT, json!({"ingressClassName": "internal"}));
-    assert_eq!(cluster.get(&["http://w.test/"]), "a");
+fn the_class_of_a_second_installation_is_served_only_on_request() {
+    let release = |name: &str, namespace: &str| {
+        json!({
+            "labels": {"app.kubernetes.io/name": "ingress-nginx", "app.kubernetes.io/instance": name},
+            "annotations": {"meta.helm.sh/release-namespace": namespace},
+        })
+    };
+    let requested = json!({"annotations": {"svcnet.io/serve": "true"}});
+    for (name, controller, mut metadata, is_served) in [
+        ("private", "k8s.io/internal-ingress-nginx", json!({}), false),
+        (
+            "private",
+            "k8s.io/ingress-nginx",
+            release("private", "ingress-nginx"),
+            false,
+        ),
+        (
+            "private",
+            "k8s.io/ingress-nginx",
+            release("ingress-nginx", "private"),
+            false,
+        ),
+        ("private", "k8s.io/internal-ingress-nginx", requested, true),
+        (
+            "alias",
+            "k8s.io/ingress-nginx",
+            release("ingress-nginx", "ingress-nginx"),
+            true,
+        ),
+        ("alias", "k8s.io/ingress-nginx", json!({}), true),
+        ("nginx", "k8s.io/ingress-nginx", release("other", "other"), true),
+    ] {
+        metadata["name"] = name.into();
+        let object = json!({"metadata": metadata, "spec": {"controller": controller}});
+        let class = Class::of(&serde_json::from_value(object.clone()).unwrap());
+        let mut cluster = Cluster::new();
+        cluster.view.classes.set(ObjectKey::new("", name), Some(class));
+        cluster.ingress_with("w", &[], ROOT, json!({"ingressClassName": name}));
+
+        assert_eq!(
+            cluster.get(&["http://w.test/"]),
+            if is_served { "a" } else { "404" },
+            "{object}"
+        );
+        let why = cluster
+            .view
+            .withheld(&svcnet_ingress::view::ClassName::Spec(name.to_string()));
+        assert_eq!(why.is_none(), is_served, "{object}");
+    }
 }
 
 #[test]

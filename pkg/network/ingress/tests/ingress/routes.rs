@@ -347,7 +347,15 @@ fn a_restriction_that_cannot_be_served_closes_its_paths() {
         "503"
     );
     assert_eq!(with(&[("auth-tls-secret", "default/ca")], ROOT, url), "503");
-    assert_eq!(with(&[("auth-url", "http://169.254.169.254/")], ROOT, url), "503");
+    for invalid in [
+        "http://169.254.169.254/",
+        "https://invalid..auth.url",
+        "http://",
+        "http:///$uri",
+        "http://a:b/",
+    ] {
+        assert_eq!(with(&[("auth-url", invalid)], ROOT, url), "503", "{invalid}");
+    }
     assert_eq!(
         with(&[("whitelist-source-range", "10.0.0.0/8,x")], ROOT, url),
         "503"

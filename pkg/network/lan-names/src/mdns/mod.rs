@@ -20,11 +20,9 @@ use tokio::sync::{mpsc, watch};
 
 use self::responder::{Addresses, Responder};
 use self::socket::{Received, Sockets};
-use crate::records::{PROBLEMS_MAX, duplicates};
-use crate::view::{Entry, Names};
+use crate::records::{PROBLEMS_MAX, refusals};
+use crate::view::{Entry, NameService, Names};
 
-/// Bounds the multicast traffic when a link comes up.
-const NAMES_MAX: usize = 1000;
 const QUEUE_LENGTH: usize = 64;
 /// The minimum interval between unicast replies, whose recipient a query can forge.
 const UNICAST_INTERVAL: Duration = Duration::from_millis(1);
@@ -115,11 +113,12 @@ async fn links_changed(monitor: &mut Monitor) {
 }
 
 /// mDNS has no wildcards.
+pub(crate) fn is_local(name: &str) -> bool {
+    name.ends_with(".local") && !name.starts_with('*')
+}
+
 fn local_names(names: &Names) -> impl Iterator<Item = (&String, &Entry)> {
-    names
-        .entries
-        .iter()
-        .filter(|(name, _)| name.ends_with(".local") && !name.starts_with('*'))
+    names.entries.iter().filter(|(name, _)| is_local(name))
 }
 
 /// The names for each link: those with a held address in its network. Routed addresses belong to the links
@@ -137,7 +136,7 @@ fn desired(
     };
 
     let mut desired = BTreeMap::<LinkId, BTreeMap<String, Addresses>>::new();
-    for (name, entry) in local_names(names).take(NAMES_MAX) {
+    for (name, entry) in local_names(names) {
         for address in entry.addresses.intersection(held) {
             let links = Some(links_of(&[*address])).filter(|links| !links.is_empty());
             for link in links.unwrap_or_else(|| links_of(&names.own)) {
@@ -195,7 +194,7 @@ impl Mdns<'_> {
 
     fn report(&mut self) {
         let node = &self.context.node_name;
-        let mut feature = Feature::new(Vec::new(), duplicates(local_names(&self.names)));
+        let mut feature = Feature::new(Vec::new(), refusals(&self.names, NameService::Mdns));
         for ((_, link), (responder, _)) in &self.links {
             feature.states.push(format!(
                 "{node}: names published by mDNS on {link}: {}",
@@ -216,26 +215,13 @@ impl Mdns<'_> {
             }
         }
 
-        let mut unavailable = |cause: &str, remedy| {
-            let cause = format!("{node}: cannot answer mDNS queries: {cause}");
+        if let Some(error) = &self.error {
             feature.problems.push(Problem::new(
                 ProblemId::LanNamesUnavailable,
                 ("Node", node),
-                cause,
-                remedy,
-            ));
-        };
-        if let Some(error) = &self.error {
-            unavailable(
-                error,
+                format!("{node}: cannot answer mDNS queries: {error}"),
                 "let the other responder share the port: for Avahi, set disallow-other-stacks=no",
-            );
-        }
-        if local_names(&self.names).nth(NAMES_MAX).is_some() {
-            unavailable(
-                &format!("only the first {NAMES_MAX} names are published"),
-                "use --lan-zone for more",
-            );
+            ));
         }
 
         if feature != self.reported {

@@ -140,7 +140,6 @@ mod tests {
         let entry = |count: u8| Entry {
             addresses: (1..=count).map(|last| [10, 0, 0, last].into()).collect(),
             owner: ("Ingress", String::new()),
-            rival: None,
         };
         let entries = [
             ("a.b.lab.test", 1),
@@ -152,7 +151,7 @@ mod tests {
             entries: entries
                 .map(|(name, count)| (name.to_string(), entry(count)))
                 .into(),
-            own: Vec::new(),
+            ..Names::default()
         };
         let ask = |zone: &Zone, name: &str| {
             let mut query = Message::query();

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use svcnet_api::wellknown::LAN_ZONE_PORT;
+use svcnet_names::is_host;
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 use svcnet_runtime::{Context, if_any};
@@ -19,8 +20,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use self::answer::{Zone, is_within};
-use crate::records::duplicates;
-use crate::view::{Names, is_host};
+use crate::records::refusals;
+use crate::view::{NameService, Names};
 
 /// Queries are far shorter.
 const QUERY_LENGTH_MAX: usize = 1024;
@@ -32,6 +33,12 @@ const ERROR_DELAY: Duration = Duration::from_millis(100);
 /// The domain of `--lan-zone`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ZoneName(String);
+
+impl ZoneName {
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        is_within(name, &self.0)
+    }
+}
 
 impl FromStr for ZoneName {
     type Err = String;
@@ -83,10 +90,10 @@ pub(crate) async fn run(
             .as_ref()
             .map(|error| backoff.failed("cannot serve the LAN zone, retrying", &error.to_string()));
 
-        let entries = || names.entries.iter().filter(|(name, _)| is_within(name, &apex));
+        let entries = names.entries.iter().filter(|(name, _)| is_within(name, &apex));
         let mut feature = Feature::new(
-            vec![format!("names in the LAN zone {apex}: {}", entries().count())],
-            duplicates(entries()),
+            vec![format!("names in the LAN zone {apex}: {}", entries.count())],
+            refusals(&names, NameService::Zone),
         );
         let node = &context.node_name;
         feature.problems.extend(error.map(|error| {

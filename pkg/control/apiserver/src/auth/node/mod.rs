@@ -17,8 +17,8 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 use svcnet_api::wellknown::{
-    CLAIMS_DIR, CONFIG_MAP_CUSTOM_DNS, GROUP_GATEWAY, NAMESPACE_METALLB, NAMESPACE_NODE_LEASE,
-    NAMESPACE_SYSTEM,
+    CLAIMS_DIR, CONFIG_MAP_CUSTOM_DNS, CONFIG_MAP_NAMES, GROUP_GATEWAY, NAMESPACE_METALLB,
+    NAMESPACE_NODE_LEASE, NAMESPACE_SYSTEM,
 };
 use svcnet_api::{Fields as _, metallb};
 use svcnet_store::{Key, Range, Store};
@@ -217,11 +217,11 @@ impl NodeAuthorizer {
             )
     }
 
-    /// Whether the proxy, the DNS server, the announcer or the ingress reads the ConfigMap.
+    /// Whether the proxy, the DNS server, the announcer, LAN names or the ingress read the ConfigMap.
     fn configures_agents(&self, namespace: &str, name: &str) -> bool {
         match (namespace, name) {
             (NAMESPACE_METALLB | ingress_config_maps::NAMESPACE, _)
-            | (NAMESPACE_SYSTEM, "kube-proxy" | CONFIG_MAP_CUSTOM_DNS) => true,
+            | (NAMESPACE_SYSTEM, "kube-proxy" | CONFIG_MAP_CUSTOM_DNS | CONFIG_MAP_NAMES) => true,
             ("", _) | (_, "") => false,
             _ => ingress_config_maps::is_referenced(self, namespace, name),
         }

@@ -64,7 +64,10 @@ impl Runner {
     pub(super) fn unsupported(self, pod: &str, instead: &str) -> ApiError {
         let why = match self {
             Self::Ingress => {
-                format!("pod {pod} represents the ingress in svcnet's agent, and supports only logs")
+                format!(
+                    "pod {pod} represents the ingress in svcnet's agent, and supports only logs and \
+                     port-forward"
+                )
             }
             Self::Process | Self::Runtime => {
                 format!("pod {pod} was not started by a kubelet, which this request requires: {instead}")

@@ -177,7 +177,7 @@ fn standby_headers() -> HeaderMap {
     HeaderMap::from_iter(headers.map(|(name, value)| (name, HeaderValue::from_static(value))))
 }
 
-fn switching(headers: HeaderMap) -> Response {
+pub(super) fn switching(headers: HeaderMap) -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *response.headers_mut() = headers;

@@ -16,7 +16,7 @@ use svcnet_api::{ApiError, Fields as _, Kind, Reason};
 use super::agent_logs::{self, Runner};
 use super::kubelet::{self, TlsVerification};
 use super::tunnel::Client;
-use super::{agents, outgoing, requests_upgrade};
+use super::{agents, ingress_pod, outgoing, requests_upgrade};
 use crate::auth::{LOG, agent_of};
 use crate::http::response::notes;
 use crate::http::{Query, RequestInfo};
@@ -64,6 +64,9 @@ pub(in crate::handlers) async fn serve(
             agent_logs::request(server, route, &pod, options).await?,
         )
         .await;
+    }
+    if runner == Some(Runner::Ingress) && info.subresource == "portforward" && ingress_pod::is_genuine(&pod) {
+        return ingress_pod::forward(server, &pod, client, &request);
     }
     if let Some(runner) = runner {
         return Err(runner.unsupported(&info.name, alternative(&info.subresource)));

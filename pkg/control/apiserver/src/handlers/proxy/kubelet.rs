@@ -77,10 +77,14 @@ pub(super) fn of_name(
     trust: TlsVerification,
     instead: &str,
 ) -> Result<Upstream, ApiError> {
+    of_node(server, &node(server, name)?, trust, instead)
+}
+
+pub(super) fn node(server: &Server, name: &str) -> Result<Value, ApiError> {
     let nodes = by_resource("", "v1", "nodes");
     let node = nodes.and_then(|nodes| server.registry.get(nodes, "", name));
     let gone = || ApiError::new(Reason::ServiceUnavailable, format!("there is no node {name}"));
-    of_node(server, &object::parse(&node.ok_or_else(gone)?)?, trust, instead)
+    object::parse(&node.ok_or_else(gone)?)
 }
 
 fn of_node(
@@ -123,7 +127,7 @@ fn in_tunnel(node: &Value) -> Option<IpAddr> {
 }
 
 /// The addresses of a node in order: tunnel, internal, external.
-fn addresses(node: &Value, port: u16) -> Result<Vec<SocketAddr>, ApiError> {
+pub(super) fn addresses(node: &Value, port: u16) -> Result<Vec<SocketAddr>, ApiError> {
     let all = node["status"].list("addresses");
     let of = |type_: &'static str| {
         let some = all.iter().filter(move |address| address.text("type") == type_);

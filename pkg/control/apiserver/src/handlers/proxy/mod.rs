@@ -10,6 +10,7 @@ pub(super) mod agents;
 pub(super) mod aggregated;
 mod containers;
 mod html;
+mod ingress_pod;
 mod kubelet;
 mod links;
 mod target;

@@ -3,6 +3,7 @@
 
 use svcnet_admission::{Operation, Policy};
 use svcnet_api::metallb;
+use svcnet_api::wellknown::{CONFIG_MAP_NAMES, NAMESPACE_SYSTEM};
 
 use crate::auth::{Role, User};
 use crate::registry::WriteRequest;
@@ -47,6 +48,9 @@ impl Exemption {
             (("", "pods" | "services"), "status") => true,
             // Nodes register the Pods that already run on them, such as that of the ingress.
             (("", "pods"), "") => is_node && operation != Operation::Delete,
+            (("", "configmaps"), "") => {
+                request.namespace == NAMESPACE_SYSTEM && request.name == CONFIG_MAP_NAMES
+            }
             _ => is_infrastructure,
         };
         if is_exempt {

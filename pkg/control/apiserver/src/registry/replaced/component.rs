@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use svcnet_api::Fields as _;
+use svcnet_api::ingress_class::CONTROLLER_NGINX;
 use svcnet_api::wellknown::NAMESPACE_METALLB;
 
 use crate::object::meta_text;
@@ -9,8 +10,9 @@ use crate::registry::Registry;
 
 /// The namespace and the Helm release of the installation that the built-in ingress stands in for.
 const INGRESS_NGINX: &str = "ingress-nginx";
-/// The controller classes whose Ingresses the built-in ingress serves.
-const CONTROLLER_CLASSES: [&str; 2] = ["k8s.io/ingress-nginx", "k8s.io/internal-ingress-nginx"];
+/// How the names of MetalLB's Services end. Its manifests and charts prefix them with the component and
+/// release.
+const METALLB_SERVICES: [&str; 3] = ["webhook-service", "metrics-service", "monitor-service"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Component {
@@ -100,8 +102,10 @@ impl Component {
             (INGRESS_NGINX, "ingress-nginx-controller-admission" | "ingress-nginx-controller-metrics") => {
                 Some(Self::Ingress)
             }
-            (_, "metallb-webhook-service")
-            | (NAMESPACE_METALLB, "webhook-service" | "frr-k8s-webhook-service") => Some(Self::LoadBalancer),
+            (_, "metallb-webhook-service") => Some(Self::LoadBalancer),
+            (NAMESPACE_METALLB, name) if METALLB_SERVICES.iter().any(|suffix| name.ends_with(suffix)) => {
+                Some(Self::LoadBalancer)
+            }
             _ => None,
         }
     }
@@ -152,7 +156,7 @@ fn has_served_class(container: &Value) -> bool {
         Some(rest) => rest.strip_prefix('='),
         None => None,
     };
-    class.is_none_or(|class| CONTROLLER_CLASSES.contains(&class))
+    class.is_none_or(|class| class == CONTROLLER_NGINX)
 }
 
 #[cfg(test)]
@@ -162,6 +166,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_services_of_all_variants_of_metallb_are_recognized() {
+        for (namespace, name, is_replaced) in [
+            (NAMESPACE_METALLB, "webhook-service", true),
+            (NAMESPACE_METALLB, "frr-k8s-metrics-service", true),
+            (NAMESPACE_METALLB, "metallb-speaker-monitor-service", true),
+            (NAMESPACE_METALLB, "web", false),
+            ("default", "frr-k8s-metrics-service", false),
+        ] {
+            let service = json!({"metadata": {"namespace": namespace, "name": name}});
+            assert_eq!(
+                Component::of_service(&service).is_some(),
+                is_replaced,
+                "{namespace}/{name}"
+            );
+        }
+    }
+
+    #[test]
     fn workloads_are_recognized_by_image_and_class() {
         let nginx = "registry.k8s.io/ingress-nginx/controller:v1.15.1@sha256:59";
         let (ingress, balancer) = (Some(Component::Ingress), Some(Component::LoadBalancer));
@@ -169,6 +191,11 @@ mod tests {
             (nginx, json!([]), ingress),
             (nginx, json!(["--controller-class=k8s.io/ingress-nginx"]), ingress),
             (nginx, json!(["--controller-class=example.org/second"]), None),
+            (
+                nginx,
+                json!(["--controller-class=k8s.io/internal-ingress-nginx"]),
+                None,
+            ),
             (nginx, json!(["--controller-class", "example.org/second"]), None),
             (
                 "registry.k8s.io/ingress-nginx/kube-webhook-certgen:v1",

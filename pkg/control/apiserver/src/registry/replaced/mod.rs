@@ -17,7 +17,9 @@ mod workloads;
 
 use std::sync::OnceLock;
 
+use serde::Deserialize;
 use serde_json::{Value, json};
+use svcnet_api::ingress_class::{self, Owner};
 use svcnet_api::metallb::GROUP as GROUP_METALLB;
 use svcnet_api::registry::by_resource;
 use svcnet_api::{ApiError, Fields as _, Kind, Reason};
@@ -54,6 +56,7 @@ pub(super) fn admit(
             mark_service(registry, new);
             None
         }
+        ("networking.k8s.io", "ingressclasses") => second_class(registry, new),
         (storage_class::GROUP, storage_class::PLURAL) => storage_class::admit(registry, request, old, new)?,
         _ => unread_kind(registry, request.kind),
     };
@@ -136,6 +139,26 @@ fn mark_service(registry: &Registry, service: &mut Value) {
         Some(component) if component.is_built_in(registry) => mark(service, component),
         Some(_) => unmark(service),
         None => {}
+    }
+}
+
+/// The warning for an additional class of ingress-nginx, whose author may expect separate addresses.
+fn second_class(registry: &Registry, class: &Value) -> Option<String> {
+    let name = meta_text(class, "name");
+    if !Component::Ingress.is_built_in(registry) {
+        return None;
+    }
+    let is_alias =
+        name != ingress_class::BUILT_IN && class["spec"]["controller"] == ingress_class::CONTROLLER_NGINX;
+    match ingress_class::owner(&Deserialize::deserialize(class).ok()?) {
+        Owner::SecondInstallation => Some(format!(
+            "svcnet does not serve this class: {}",
+            ingress_class::why_not_served(name)
+        )),
+        Owner::BuiltIn if is_alias => Some(format!(
+            "the built-in ingress serves the class {name} at the same addresses as all other Ingresses"
+        )),
+        _ => None,
     }
 }
 

@@ -51,7 +51,8 @@ pub(super) fn admit(
 
     // The Service of any other installation has no endpoints.
     let entry = if component == Component::Ingress && !is_default_ingress(new) {
-        " Ingresses are served by the Service ingress-nginx/ingress-nginx-controller."
+        " Ingresses of the class nginx are served by the Service ingress-nginx/ingress-nginx-controller. \
+         A second installation runs if it has a --controller-class of its own."
     } else {
         ""
     };

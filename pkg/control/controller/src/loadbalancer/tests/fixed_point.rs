@@ -226,6 +226,7 @@ impl Cluster {
         let pools = self.pools.keys().map(|n| self.pool(*n)).collect();
         self.hear(Event::Pool(Change::Reset(pools)));
         self.hear(Event::ConfigMap(Change::Reset(Vec::new())));
+        self.hear(Event::Reserved(Change::Reset(Vec::new())));
         self.hear(Event::Node(Change::Reset(self.nodes())));
     }
 

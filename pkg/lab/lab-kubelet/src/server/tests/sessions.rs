@@ -7,6 +7,9 @@ use bytes::Bytes;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
+use svcnet_streams::spdy::client::{Event, HeaderWriter, Reader, encode, open};
+use svcnet_streams::stream::Frame;
+use svcnet_streams::{port_forward, spdy, websocket};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -15,9 +18,7 @@ use tokio::time::timeout;
 use super::Processes;
 use crate::container::{ContainerRef, Io, PodAccess as _, TerminalSize};
 use crate::server::command::{self, ClientStreams, Command, Version};
-use crate::server::spdy::tests::{Event, HeaderWriter, Reader, encode, open};
-use crate::server::streams::Frame;
-use crate::server::{port_forward, spdy, websocket};
+use crate::server::handler::connect;
 
 /// A generous limit for what should happen at once.
 const SOON: Duration = Duration::from_secs(60);
@@ -285,10 +286,7 @@ async fn ports_are_forwarded_each_by_itself() {
     let (client, server) = duplex(SMALL);
     let task = tokio::spawn(async move {
         let pods = Processes::new();
-        spdy::serve(server, async |opened| {
-            port_forward::run(&pods, "d", "web", opened).await
-        })
-        .await;
+        port_forward::serve(server, false, "web", |port| connect(&pods, "d", "web", port)).await;
     });
     let mut spdy = Spdy::new(client);
     let mut streams = Vec::new();

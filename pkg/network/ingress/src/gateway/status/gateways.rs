@@ -116,7 +116,7 @@ fn programmed(gateway: &Gateway, all: &Listeners<'_>, reach: &Reach) -> Conditio
     {
         (
             Err("AddressNotUsable"),
-            "spec.addresses: the addresses are in no address pool, or are used by another Service",
+            "spec.addresses: the Gateway's Service has not got these addresses; its Events give the reason",
         )
     } else if !all.iter().any(|bound| bound.is_programmed()) {
         (Err("Invalid"), "no listener is programmed")

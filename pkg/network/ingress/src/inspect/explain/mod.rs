@@ -351,7 +351,7 @@ fn admitted(
 
 /// Why svcnet does not serve the Ingresses of a class.
 fn unserved_class(view: &View, class: &ClassName) -> String {
-    if let Some(why) = missing_class(view, class) {
+    if let Some(why) = view.withheld(class).or_else(|| missing_class(view, class)) {
         return why;
     }
     match class {

@@ -200,15 +200,38 @@ impl Settings {
 
 /// Whether svcnet may send its own requests to a URL.
 pub(crate) fn service_url(url: &Template) -> Result<(), String> {
+    let is_constant = *url == Template::literal(url.prefix());
     let url = url.prefix();
     if !url.starts_with("http://") && !url.starts_with("https://") {
         return Err("it must start with http:// or https://".to_string());
     }
-    blocked_literal(url).map_or(Ok(()), |address| {
-        Err(format!(
+    if let Some(address) = blocked_literal(url) {
+        return Err(format!(
             "{address} belongs to the node or its network, not to the cluster"
-        ))
-    })
+        ));
+    }
+
+    // A variable may complete the host.
+    let rest = url.split_once("://").map_or("", |(_, rest)| rest);
+    match rest.split_once(['/', '?', '#']) {
+        Some((authority, _)) => check_authority(authority),
+        None if is_constant => check_authority(rest),
+        None => Ok(()),
+    }
+}
+
+/// ingress-nginx also refuses an empty host, and one with consecutive dots.
+fn check_authority(text: &str) -> Result<(), String> {
+    let is_valid = text.parse::<http::uri::Authority>().is_ok_and(|authority| {
+        let host = authority.host();
+        let has_port = !text.trim_end_matches(':').ends_with(host);
+        !host.is_empty() && !host.contains("..") && (!has_port || authority.port_u16().is_some())
+    });
+    if is_valid {
+        Ok(())
+    } else {
+        Err(format!("{text:?} is not a valid host with an optional port"))
+    }
 }
 
 /// Suggests the nearest known annotation, because a typo may have removed a restriction.

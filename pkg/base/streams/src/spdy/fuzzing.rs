@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use super::frames::{Event, Reader};
-use crate::server::streams::CHUNK_MAX;
+use crate::stream::CHUNK_MAX;
 
 /// A client's frames give the same events wherever TCP splits them. The first byte selects the position of
 /// the split.

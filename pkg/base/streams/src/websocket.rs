@@ -11,32 +11,32 @@ use svcnet_websocket::{Frame as Message, Input as Received, NORMAL, Reader, head
 use tokio::io::{AsyncRead, AsyncWrite, duplex, split};
 use tokio::sync::{mpsc, watch};
 
-use super::spdy;
-use super::streams::{self, CHUNK_MAX, Frame, Input, Output, WAITING_MAX, copy_in, copy_out, send_frames};
+use crate::spdy;
+use crate::stream::{self, CHUNK_MAX, Frame, Input, Output, WAITING_MAX, copy_in, copy_out, send_frames};
 
-pub(super) const STDIN: u32 = 0;
-pub(super) const STDOUT: u32 = 1;
-pub(super) const STDERR: u32 = 2;
-pub(super) const ERROR: u32 = 3;
-pub(super) const RESIZE: u32 = 4;
+pub const STDIN: u32 = 0;
+pub const STDOUT: u32 = 1;
+pub const STDERR: u32 = 2;
+pub const ERROR: u32 = 3;
+pub const RESIZE: u32 = 4;
 const STREAMS: usize = 5;
 /// A pseudo stream: the client closes the streams whose numbers follow. Only `v5.channel.k8s.io` supports it.
 const END: u8 = 255;
 
 /// The streams of a command.
 #[derive(Debug)]
-pub(super) struct Streams {
+pub struct Streams {
     inputs: [Option<Input>; STREAMS],
     frames: mpsc::Sender<Frame>,
 }
 
 impl Streams {
     /// Takes the client's input for a stream.
-    pub(super) fn input(&mut self, stream: u32) -> Option<Input> {
+    pub fn input(&mut self, stream: u32) -> Option<Input> {
         self.inputs.get_mut(stream as usize)?.take()
     }
 
-    pub(super) fn output(&self, stream: u32) -> Output {
+    pub fn output(&self, stream: u32) -> Output {
         Output {
             stream,
             frames: self.frames.clone(),
@@ -57,7 +57,7 @@ enum Receiver {
 }
 
 /// Serves the streams of a command until the session finishes or the client disconnects.
-pub(super) async fn serve<S, F>(client: S, session: impl FnOnce(Streams) -> F)
+pub async fn serve<S, F>(client: S, session: impl FnOnce(Streams) -> F)
 where
     S: AsyncRead + AsyncWrite,
     F: Future<Output = ()>,
@@ -80,11 +80,11 @@ where
     };
     let receiving = receive(reader, receiver, frames.clone());
     let sending = send_frames(writer, outgoing, |frame| encode(frame, true));
-    streams::serve(receiving, sending, session(streams), frames).await;
+    stream::serve(receiving, sending, session(streams), frames).await;
 }
 
 /// Serves a SPDY connection within a WebSocket.
-pub(super) async fn serve_tunnel<S, F>(client: S, session: impl FnOnce(mpsc::Receiver<spdy::Stream>) -> F)
+pub(crate) async fn serve_tunnel<S, F>(client: S, session: impl FnOnce(mpsc::Receiver<spdy::Stream>) -> F)
 where
     S: AsyncRead + AsyncWrite,
     F: Future<Output = ()>,
@@ -107,7 +107,7 @@ where
     };
     let receiving = receive(reader, Receiver::Tunnel(sender), frames.clone());
     let sending = send_frames(writer, outgoing, |frame| encode(frame, false));
-    streams::serve(receiving, sending, tunnel, frames.clone()).await;
+    stream::serve(receiving, sending, tunnel, frames.clone()).await;
 }
 
 /// Dispatches the client's messages until it closes the connection.

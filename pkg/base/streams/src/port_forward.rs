@@ -7,19 +7,34 @@ use std::collections::HashMap;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
-use super::spdy::Stream;
-use super::streams::{copy_in, copy_out};
-use crate::container::PodAccess;
+use crate::spdy::Stream;
+use crate::stream::{copy_in, copy_out};
+use crate::{Protocols, spdy, websocket};
 
-/// Forwards connections to a pod until the client disconnects.
-pub(super) async fn run(
-    pods: &dyn PodAccess,
-    namespace: &str,
-    pod: &str,
-    mut opened: mpsc::Receiver<Stream>,
-) {
+pub const PROTOCOLS: Protocols = Protocols::new(&["SPDY/3.1+portforward.k8s.io"], &["portforward.k8s.io"]);
+
+/// Serves an upgraded connection until the client disconnects. `connect` opens a port of the pod.
+pub async fn serve<S, F>(client: S, is_websocket: bool, pod: &str, connect: impl Fn(u16) -> F)
+where
+    S: AsyncRead + AsyncWrite,
+    F: Future<Output = Result<TcpStream, String>>,
+{
+    let session = |opened| run(pod, &connect, opened);
+    if is_websocket {
+        websocket::serve_tunnel(client, session).await;
+    } else {
+        spdy::serve(client, session).await;
+    }
+}
+
+async fn run<F>(pod: &str, connect: &impl Fn(u16) -> F, mut opened: mpsc::Receiver<Stream>)
+where
+    F: Future<Output = Result<TcpStream, String>>,
+{
     // The first stream of each connection, by the client's request ID.
     let mut first: HashMap<String, Stream> = HashMap::new();
     let mut connections = FuturesUnordered::new();
@@ -36,14 +51,17 @@ pub(super) async fn run(
         };
         let number = stream.headers.get("requestid").to_string();
         match first.remove(&number) {
-            Some(other) if is_data => connections.push(forward(pods, namespace, pod, stream, other)),
-            Some(other) => connections.push(forward(pods, namespace, pod, other, stream)),
+            Some(other) if is_data => connections.push(forward(pod, connect, stream, other)),
+            Some(other) => connections.push(forward(pod, connect, other, stream)),
             None => _ = first.insert(number, stream),
         }
     }
 }
 
-async fn forward(pods: &dyn PodAccess, namespace: &str, pod: &str, data: Stream, error: Stream) {
+async fn forward<F>(pod: &str, connect: &impl Fn(u16) -> F, data: Stream, error: Stream)
+where
+    F: Future<Output = Result<TcpStream, String>>,
+{
     let Stream {
         headers,
         input,
@@ -51,10 +69,7 @@ async fn forward(pods: &dyn PodAccess, namespace: &str, pod: &str, data: Stream,
     } = data;
     let port = headers.get("port");
     let connection = match port.parse() {
-        Ok(number @ 1..) => pods
-            .connect(namespace, pod, number)
-            .await
-            .map_err(|error| format!("{error:#}")),
+        Ok(number @ 1..) => connect(number).await,
         _ => Err("not a port number".to_string()),
     };
     match connection {

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use super::headers::{HeaderReader, Headers};
-use crate::server::streams::{CHUNK_MAX, Frame};
+use crate::stream::{CHUNK_MAX, Frame};
 
 /// Limit on the content of a control frame, in bytes.
 const CONTROL_MAX: usize = 16 << 10;
@@ -17,7 +17,7 @@ const LENGTH: u32 = 0x00ff_ffff;
 /// The FIN flag: the sender closes the stream with this frame.
 const LAST: u8 = 1;
 
-const OPEN: u32 = 1;
+pub(super) const OPEN: u32 = 1;
 const REPLY: u32 = 2;
 const RESET: u32 = 3;
 const PING: u32 = 6;
@@ -34,7 +34,7 @@ const ZLIB: [u8; 2] = [0x78, 1];
 
 /// An event from the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::server) enum Event {
+pub enum Event {
     /// `SYN_STREAM`
     Open {
         stream: u32,
@@ -58,7 +58,7 @@ pub(in crate::server) enum Event {
 
 /// Reads the frames of a client.
 #[derive(Debug)]
-pub(in crate::server) struct Reader<R> {
+pub struct Reader<R> {
     client: R,
     buffer: BytesMut,
     headers: HeaderReader,
@@ -69,7 +69,7 @@ pub(in crate::server) struct Reader<R> {
 }
 
 impl<R: AsyncRead + Unpin> Reader<R> {
-    pub(in crate::server) fn new(client: R) -> Self {
+    pub fn new(client: R) -> Self {
         Self {
             client,
             buffer: BytesMut::new(),
@@ -81,7 +81,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     }
 
     /// Fails at the end of the connection, and at the first invalid frame. It must not be cancelled.
-    pub(in crate::server) async fn next(&mut self) -> io::Result<Event> {
+    pub async fn next(&mut self) -> io::Result<Event> {
         if self.left > 0 {
             return self.data().await;
         }
@@ -155,7 +155,7 @@ fn control(first: u32, is_last: bool, content: &[u8], headers: &mut HeaderReader
     }
 }
 
-fn frame(kind: u32, words: &[u32], rest: &[u8]) -> Vec<u8> {
+pub(super) fn frame(kind: u32, words: &[u32], rest: &[u8]) -> Vec<u8> {
     let length = u32::try_from(words.len() * 4 + rest.len()).unwrap_or_default();
     let words = [CONTROL | kind, length].into_iter().chain(words.iter().copied());
     let mut frame: Vec<u8> = words.flat_map(u32::to_be_bytes).collect();
@@ -177,7 +177,7 @@ pub(super) fn ping(id: u32) -> Vec<u8> {
     frame(PING, &[id], &[])
 }
 
-pub(in crate::server) fn encode(frame: Frame) -> Vec<u8> {
+pub fn encode(frame: Frame) -> Vec<u8> {
     let data = |stream: u32, last: u8, bytes: &[u8]| {
         let length = u32::try_from(bytes.len()).unwrap_or_default();
         let head = [stream, u32::from(last) << 24 | length];
@@ -197,25 +197,12 @@ pub(in crate::server) fn encode(frame: Frame) -> Vec<u8> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
 
-    use super::super::headers::tests::HeaderWriter;
+    use super::super::client::{HeaderWriter, open};
     use super::*;
-
-    /// The frame with which a client opens a stream.
-    pub(in crate::server) fn open(
-        stream: u32,
-        headers: &[(&str, &str)],
-        writer: &mut HeaderWriter,
-    ) -> Vec<u8> {
-        frame(
-            OPEN,
-            &[stream, 0],
-            &[&[0, 0][..], &writer.write(headers)].concat(),
-        )
-    }
 
     /// Returns all events in the input, and why the reader stopped.
     fn read(bytes: &[u8]) -> (Vec<Event>, io::ErrorKind) {

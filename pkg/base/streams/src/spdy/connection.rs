@@ -8,22 +8,22 @@ use tokio::sync::{mpsc, watch};
 
 use super::frames::{Event, Reader, encode, ping, refuse, reply};
 use super::headers::Headers;
-use crate::server::streams::{self, Frame, Input, Output, WAITING_MAX, send_frames};
+use crate::stream::{self, Frame, Input, Output, WAITING_MAX, send_frames};
 
 /// Limit on the open streams of a connection. Port-forward has two for each connection that it forwards.
 const STREAMS_MAX: usize = 2000;
 
 /// A stream that the client has opened.
 #[derive(Debug)]
-pub(in crate::server) struct Stream {
-    pub(in crate::server) headers: Headers,
-    pub(in crate::server) input: Input,
-    pub(in crate::server) output: Output,
+pub struct Stream {
+    pub headers: Headers,
+    pub input: Input,
+    pub output: Output,
 }
 
 /// Passes the streams that the client opens to a session, until the session finishes or the client
 /// disconnects.
-pub(in crate::server) async fn serve<S, F>(client: S, session: impl FnOnce(mpsc::Receiver<Stream>) -> F)
+pub async fn serve<S, F>(client: S, session: impl FnOnce(mpsc::Receiver<Stream>) -> F)
 where
     S: AsyncRead + AsyncWrite,
     F: Future<Output = ()>,
@@ -39,7 +39,7 @@ where
     };
     let receiving = open.receive(Reader::new(reader));
     let sending = send_frames(writer, outgoing, encode);
-    streams::serve(receiving, sending, session(streams), frames).await;
+    stream::serve(receiving, sending, session(streams), frames).await;
 }
 
 struct OpenStreams {

@@ -1,7 +1,7 @@
 //! Streams that share one client connection, over SPDY or a WebSocket.
 //!
 //! Neither has flow control that clients honour. A stream whose reader falls behind therefore blocks the
-//! others on its connection, as in a kubelet, and none buffers more than [`WAITING_MAX`] chunks.
+//! others on its connection, as in a kubelet, and none buffers more than `WAITING_MAX` chunks.
 
 use std::io;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{self, Instant, MissedTickBehavior, interval_at};
 
 /// Limit on a chunk, in bytes.
-pub(super) const CHUNK_MAX: usize = 32 << 10;
+pub const CHUNK_MAX: usize = 32 << 10;
 /// The queue length for the chunks of a stream, and for frames to the client.
-pub(super) const WAITING_MAX: usize = 8;
+pub(crate) const WAITING_MAX: usize = 8;
 /// Heartbeat interval. Heartbeats keep kubectl from timing out while it waits for a program to read its
 /// input, and detect dead clients.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
@@ -22,11 +22,11 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The data that a client sends on a stream. Closed when the client closes the stream.
-pub(super) type Input = mpsc::Receiver<Bytes>;
+pub type Input = mpsc::Receiver<Bytes>;
 
 /// A frame to the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Frame {
+pub enum Frame {
     Data(u32, Bytes),
     /// The end of a stream.
     End(u32),
@@ -40,19 +40,19 @@ pub(super) enum Frame {
 /// The client has closed the stream or the connection.
 #[derive(Debug, thiserror::Error)]
 #[error("the client has disconnected")]
-pub(super) struct StreamClosed;
+pub struct StreamClosed;
 
 /// The sending half of a stream.
 #[derive(Debug, Clone)]
-pub(super) struct Output {
-    pub(super) stream: u32,
-    pub(super) frames: mpsc::Sender<Frame>,
+pub struct Output {
+    pub(crate) stream: u32,
+    pub(crate) frames: mpsc::Sender<Frame>,
     /// Whether the client has reset the stream.
-    pub(super) is_reset: watch::Receiver<bool>,
+    pub(crate) is_reset: watch::Receiver<bool>,
 }
 
 impl Output {
-    pub(super) async fn send(&self, bytes: impl Into<Bytes>) -> Result<(), StreamClosed> {
+    pub async fn send(&self, bytes: impl Into<Bytes>) -> Result<(), StreamClosed> {
         if *self.is_reset.borrow() {
             return Err(StreamClosed);
         }
@@ -60,18 +60,18 @@ impl Output {
         self.frames.send(frame).await.map_err(|_| StreamClosed)
     }
 
-    pub(super) async fn end(&self) {
+    pub async fn end(&self) {
         _ = self.frames.send(Frame::End(self.stream)).await;
     }
 
     /// Waits until the client resets the stream.
-    pub(super) async fn reset(&self) {
+    pub async fn reset(&self) {
         _ = self.is_reset.clone().wait_for(|is_reset| *is_reset).await;
     }
 }
 
 /// Forwards the client's input, including EOF.
-pub(super) async fn copy_in(mut input: Input, mut to: impl AsyncWrite + Unpin) {
+pub async fn copy_in(mut input: Input, mut to: impl AsyncWrite + Unpin) {
     while let Some(bytes) = input.recv().await {
         if to.write_all(&bytes).await.is_err() || to.flush().await.is_err() {
             return;
@@ -82,7 +82,7 @@ pub(super) async fn copy_in(mut input: Input, mut to: impl AsyncWrite + Unpin) {
 
 /// Copies to the client until EOF, a failure of either side, or until no data arrives before `timeout`
 /// completes.
-pub(super) async fn copy_out<F: Future<Output = ()>>(
+pub async fn copy_out<F: Future<Output = ()>>(
     mut from: impl AsyncRead + Unpin,
     output: &Output,
     timeout: impl Fn() -> F,
@@ -101,7 +101,7 @@ pub(super) async fn copy_out<F: Future<Output = ()>>(
 }
 
 /// Sends frames, as `encode` writes them, until the last one.
-pub(super) async fn send_frames(
+pub(crate) async fn send_frames(
     mut client: impl AsyncWrite + Unpin,
     mut frames: mpsc::Receiver<Frame>,
     mut encode: impl FnMut(Frame) -> Vec<u8>,
@@ -123,7 +123,7 @@ pub(super) async fn send_frames(
 }
 
 /// Serves a connection until the session finishes or the client disconnects.
-pub(super) async fn serve(
+pub(crate) async fn serve(
     receiving: impl Future<Output = ()>,
     sending: impl Future<Output = io::Result<()>>,
     session: impl Future<Output = ()>,

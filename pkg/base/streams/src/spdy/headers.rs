@@ -38,10 +38,10 @@ fn dictionary() -> Vec<u8> {
 
 /// Headers, with names in lower case.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::server) struct Headers(Vec<(String, String)>);
+pub struct Headers(Vec<(String, String)>);
 
 impl Headers {
-    pub(in crate::server) fn get(&self, name: &str) -> &str {
+    pub fn get(&self, name: &str) -> &str {
         let found = self.0.iter().find(|(known, _)| known == name);
         found.map_or("", |(_, value)| value)
     }
@@ -143,35 +143,11 @@ fn string(text: &mut &[u8]) -> Option<String> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use flate2::{Compress, Compression, FlushCompress};
 
+    use super::super::client::HeaderWriter;
     use super::*;
-
-    /// Compresses headers as a client does, in one zlib stream.
-    pub(in crate::server) struct HeaderWriter(Option<Compress>);
-
-    impl HeaderWriter {
-        pub(in crate::server) fn new() -> Self {
-            Self(None)
-        }
-
-        pub(in crate::server) fn write(&mut self, headers: &[(&str, &str)]) -> Vec<u8> {
-            let mut text = u32::try_from(headers.len()).unwrap().to_be_bytes().to_vec();
-            for part in headers.iter().flat_map(|(name, value)| [name, value]) {
-                text.extend(u32::try_from(part.len()).unwrap().to_be_bytes());
-                text.extend(part.as_bytes());
-            }
-            let deflate = self
-                .0
-                .get_or_insert_with(|| Compress::new(Compression::best(), true));
-            let mut block = Vec::with_capacity(4 << 10);
-            deflate
-                .compress_vec(&text, &mut block, FlushCompress::Sync)
-                .unwrap();
-            block
-        }
-    }
 
     #[test]
     fn the_dictionary_is_that_of_the_protocol() {

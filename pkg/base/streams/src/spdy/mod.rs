@@ -3,17 +3,13 @@
 //! The other side is always moby/spdystream. It sends no WINDOW_UPDATE and expects none, opens all streams
 //! itself, and waits for the reply to each.
 
+#[doc(hidden)]
+pub mod client;
 mod connection;
 mod frames;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod headers;
 
-pub(super) use connection::{Stream, serve};
-
-#[cfg(test)]
-pub(super) mod tests {
-    pub(in crate::server) use super::frames::tests::open;
-    pub(in crate::server) use super::frames::{Event, Reader, encode};
-    pub(in crate::server) use super::headers::tests::HeaderWriter;
-}
+pub use connection::{Stream, serve};
+pub use headers::Headers;

@@ -1,0 +1,147 @@
+//! The claims to each name, in their order.
+//!
+//! The stored form has one line for each name, with the holder first:
+//! `shop.local Service/blue/web Ingress/red/shop`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use svcnet_api::types::ObjectKey;
+
+/// The suffix of a claim with [`Claim::may_renew`].
+const MAY_RENEW: &str = "+certificate";
+
+/// The kinds that request names. Of two objects with the same age, the earlier kind comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Kind {
+    Service,
+    Ingress,
+    Gateway,
+    HttpRoute,
+    GrpcRoute,
+    TlsRoute,
+}
+
+/// An object that requests names.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Claimant {
+    pub kind: Kind,
+    pub key: ObjectKey,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Claim {
+    pub(crate) claimant: Claimant,
+    /// Whether the object got certificates for the name before claims were recorded. It keeps getting them,
+    /// even if another namespace holds the name.
+    pub(crate) may_renew: bool,
+}
+
+/// By name. No list is empty.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Claims(pub(crate) BTreeMap<String, Vec<Claim>>);
+
+impl Kind {
+    const ALL: [Self; 6] = [
+        Self::Service,
+        Self::Ingress,
+        Self::Gateway,
+        Self::HttpRoute,
+        Self::GrpcRoute,
+        Self::TlsRoute,
+    ];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Service => "Service",
+            Self::Ingress => "Ingress",
+            Self::Gateway => "Gateway",
+            Self::HttpRoute => "HTTPRoute",
+            Self::GrpcRoute => "GRPCRoute",
+            Self::TlsRoute => "TLSRoute",
+        }
+    }
+}
+
+impl Claimant {
+    pub fn new(kind: Kind, key: ObjectKey) -> Self {
+        Self { kind, key }
+    }
+
+    /// An upper bound on the stored size of a claim to the name.
+    pub(crate) fn stored_bytes(&self, name: &str) -> usize {
+        const SEPARATORS: usize = 4;
+        name.len() + self.kind.name().len() + self.key.namespace.len() + self.key.name.len() + SEPARATORS
+    }
+}
+
+impl fmt::Display for Claimant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.kind.name(), self.key)
+    }
+}
+
+impl Claim {
+    fn parse(word: &str) -> Option<Self> {
+        let object = word.strip_suffix(MAY_RENEW);
+        let (kind, key) = object.unwrap_or(word).split_once('/')?;
+        let (namespace, name) = key.split_once('/')?;
+        let kind = Kind::ALL.into_iter().find(|known| known.name() == kind)?;
+        Some(Self {
+            claimant: Claimant::new(kind, ObjectKey::new(namespace, name)),
+            may_renew: object.is_some(),
+        })
+    }
+}
+
+impl Claims {
+    /// Skips invalid words, so that a typing error affects only one claim.
+    pub(crate) fn parse(text: &str) -> Self {
+        let mut claims = Self::default();
+        for line in text.lines() {
+            let mut words = line.split_whitespace();
+            let Some(name) = words.next() else { continue };
+            for claim in words.filter_map(Claim::parse) {
+                claims.append(name, claim);
+            }
+        }
+        claims
+    }
+
+    pub(crate) fn of(&self, name: &str) -> &[Claim] {
+        self.0.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    pub(crate) fn find(&self, name: &str, claimant: &Claimant) -> Option<&Claim> {
+        self.of(name).iter().find(|claim| claim.claimant == *claimant)
+    }
+
+    /// Adds a claim after all others, unless its object already has one.
+    pub(crate) fn append(&mut self, name: &str, claim: Claim) {
+        if self.find(name, &claim.claimant).is_none() {
+            self.0.entry(name.to_string()).or_default().push(claim);
+        }
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &Claim)> {
+        self.0
+            .iter()
+            .flat_map(|(name, claims)| claims.iter().map(move |claim| (name.as_str(), claim)))
+    }
+}
+
+impl fmt::Display for Claims {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (name, claims) in &self.0 {
+            f.write_str(name)?;
+            for Claim { claimant, may_renew } in claims {
+                let suffix = if *may_renew { MAY_RENEW } else { "" };
+                write!(f, " {}/{}{suffix}", claimant.kind.name(), claimant.key)?;
+            }
+            f.write_str("\n")?;
+        }
+        Ok(())
+    }
+}

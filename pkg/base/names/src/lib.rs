@@ -1,0 +1,29 @@
+//! Decides who holds each host name. The first claim wins, and the holder's namespace keeps the name as long
+//! as one of its objects requests it.
+//!
+//! | module | job |
+//! |---|---|
+//! | `view` | the names that Services, Ingresses, Gateways and routes request |
+//! | `claims` | the claims to each name in their order, and their stored form |
+//! | `decide` | the next claims, from the previous ones and the requests. Pure |
+//! | `tracker` | follows the watches, and tells LAN names and ACME who holds a name |
+//! | `recorder` | stores the claims; it runs with the controllers |
+//!
+//! Objects do not show when they began to request a name, and their authors could forge anything written
+//! into them. So the order is stored in the ConfigMap `kube-system/svcnet-names`, and a claim takes effect
+//! only when it is there. Nodes watch it, and their journal keeps it while the API is down. The ConfigMap's
+//! size limits a cluster to about 15,000 claims.
+
+mod claims;
+mod decide;
+mod recorder;
+#[cfg(test)]
+mod tests;
+mod tracker;
+mod view;
+
+pub use claims::{Claimant, Kind};
+pub use decide::Limit;
+pub use recorder::record;
+pub use tracker::{Event, Holders, Refusal, Tracker};
+pub use view::{Request, is_host};

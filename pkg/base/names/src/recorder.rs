@@ -1,0 +1,126 @@
+//! Stores the claims in their ConfigMap.
+
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use kube::core::Request;
+use serde_json::{Value, json};
+use svcnet_api::wellknown::{CONFIG_MAP_NAMES, NAMESPACE_SYSTEM};
+use svcnet_api::{acme, ingress_names};
+use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::{Context, Health, Reconciler, SyncError, Trigger, lenient, reason, reconcile};
+
+use crate::tracker::{Event, Holders, KEY, Tracker};
+
+const MANAGER: &str = "svcnet-names";
+
+struct Recorder {
+    client: kube::Client,
+    events: BoxStream<'static, Event>,
+    tracker: Tracker,
+    is_changed: bool,
+    holders: Holders,
+}
+
+/// Records the claims until shutdown. It starts its own watches, so it can be called at any time.
+pub async fn record(context: &Context) {
+    let Some(has_certificates) = context
+        .shutdown
+        .run_until_cancelled(has_certificates(&context.client))
+        .await
+    else {
+        return;
+    };
+    let mut tracker = Tracker::default();
+    tracker.has_certificates = has_certificates;
+
+    let informers = context.informers.without_journal(context.shutdown.clone());
+    let mut recorder = Recorder {
+        client: context.client.clone(),
+        events: Tracker::subscribe(&informers).boxed(),
+        tracker,
+        is_changed: false,
+        holders: Holders::default(),
+    };
+    informers.start();
+
+    // Failures are logged, and do not affect the readiness of this process.
+    let component = Health::default().component("names");
+    reconcile(&mut recorder, &component, &context.shutdown).await;
+}
+
+/// ACME creates its ConfigMap with the first order. Secrets are no evidence, because tenants can forge them.
+async fn has_certificates(client: &kube::Client) -> bool {
+    let maps = Api::<ConfigMap>::namespaced(client.clone(), ingress_names::NAMESPACE);
+    let mut backoff = Backoff::default();
+    loop {
+        match maps.get_opt(acme::CONFIG_MAP).await {
+            Ok(map) => return map.is_some(),
+            // ACME does not work without this permission.
+            Err(kube::Error::Api(status)) if status.is_forbidden() => return false,
+            Err(error) => {
+                let delay =
+                    backoff.failed_quietly("cannot start recording host names, retrying", &reason(&error));
+                tokio::time::sleep(delay).await;
+            }
+        }
+    }
+}
+
+impl Reconciler for Recorder {
+    const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+
+    async fn next(&mut self) -> Option<Trigger> {
+        let event = self.events.next().await?;
+        self.is_changed |= self.tracker.observe(event);
+        Some(Trigger::Nothing)
+    }
+
+    /// Also runs while writes fail, so that the claims of that time keep their order.
+    async fn apply_pending(&mut self) -> Trigger {
+        if !self.tracker.is_synced() || !std::mem::take(&mut self.is_changed) {
+            return Trigger::Nothing;
+        }
+        self.holders = self.tracker.update();
+        Trigger::Sync
+    }
+
+    fn is_listed(&self) -> bool {
+        self.tracker.is_synced()
+    }
+
+    async fn sync(&mut self) -> Result<(), SyncError> {
+        let desired = &self.holders.decision.claims;
+        let record = self.holders.record.as_ref();
+        if record.is_some_and(|record| record.claims == *desired) {
+            return Ok(());
+        }
+
+        let mut map = json!({
+            "apiVersion": "v1", "kind": "ConfigMap",
+            "metadata": {"name": CONFIG_MAP_NAMES}, "data": {KEY: desired.to_string()},
+        });
+        if let Some(version) = record.and_then(|record| record.version.as_deref()) {
+            map["metadata"]["resourceVersion"] = version.into();
+        }
+        let request = Request::new(format!("/api/v1/namespaces/{NAMESPACE_SYSTEM}/configmaps")).patch(
+            CONFIG_MAP_NAMES,
+            &PatchParams::apply(MANAGER).force(),
+            &Patch::Apply(&map),
+        );
+        match lenient::request::<Value>(&self.client, request).await {
+            Ok(_) => Ok(()),
+            // The watch will report the newer version, which leads to a new decision.
+            Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn check(&mut self) -> Trigger {
+        Trigger::Nothing
+    }
+}

@@ -1,0 +1,311 @@
+use std::sync::Arc;
+
+use k8s_openapi::serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use svcnet_api::types::ObjectKey;
+use svcnet_runtime::Change;
+
+use crate::tracker::Source;
+use crate::view::Event as Watched;
+use crate::{Claimant, Event, Holders, Kind, Limit, Refusal, Tracker};
+
+/// Objects and the recorded claims. Each step uses a new tracker, as after a restart.
+#[derive(Default)]
+struct Cluster {
+    objects: Vec<Value>,
+    recorded: Option<String>,
+    has_certificates: bool,
+}
+
+impl Cluster {
+    fn list<K: DeserializeOwned>(&self, kind: &str) -> Change<K> {
+        let objects = self.objects.iter().filter(|object| object["kind"] == kind);
+        Change::Reset(
+            objects
+                .map(|object| Arc::new(serde_json::from_value(object.clone()).unwrap()))
+                .collect(),
+        )
+    }
+
+    fn tracker(&self) -> Tracker {
+        let mut tracker = Tracker::default();
+        tracker.has_certificates = self.has_certificates;
+        for event in [
+            Watched::Namespace(self.list("Namespace")),
+            Watched::Service(self.list("Service")),
+            Watched::Ingress(self.list("Ingress")),
+            Watched::Gateway(self.list("Gateway")),
+            Watched::Route(0, self.list("HTTPRoute")),
+            Watched::Route(1, self.list("GRPCRoute")),
+            Watched::Route(2, self.list("TLSRoute")),
+        ] {
+            tracker.observe(Event(Source::View(event)));
+        }
+
+        let maps = self.recorded.iter().map(|text| {
+            let metadata = json!({"namespace": "kube-system", "name": "svcnet-names"});
+            Arc::new(serde_json::from_value(json!({"metadata": metadata, "data": {"claims": text}})).unwrap())
+        });
+        tracker.observe(Event(Source::Record(Change::Reset(maps.collect()))));
+        assert!(tracker.is_synced());
+        tracker
+    }
+
+    /// Records the claims, and returns what a node then sees.
+    fn record(&mut self) -> Holders {
+        self.recorded = Some(self.tracker().update().decision.claims.to_string());
+        let holders = self.tracker().update();
+        assert_eq!(
+            self.recorded,
+            Some(holders.decision.claims.to_string()),
+            "a fixed point"
+        );
+        holders
+    }
+
+    fn put(&mut self, object: Value) {
+        self.delete(&object);
+        self.objects.push(object);
+    }
+
+    fn apply(&mut self, object: Value) -> Holders {
+        self.put(object);
+        self.record()
+    }
+
+    fn delete(&mut self, object: &Value) {
+        let key = |object: &Value| ["namespace", "name"].map(|field| object["metadata"][field].clone());
+        self.objects
+            .retain(|other| other["kind"] != object["kind"] || key(other) != key(object));
+    }
+}
+
+/// Objects of `red` are the oldest, and those of `blue` the newest.
+fn metadata(namespace: &str) -> Value {
+    let year = match namespace {
+        "red" => 2020,
+        "blue" => 2024,
+        _ => 2022,
+    };
+    json!({"namespace": namespace, "name": "web", "creationTimestamp": format!("{year}-01-01T00:00:00Z")})
+}
+
+fn service(namespace: &str, names: &str, address: &str) -> Value {
+    let mut metadata = metadata(namespace);
+    metadata["annotations"] = json!({"svcnet.io/hostname": names});
+    json!({
+        "apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"type": "LoadBalancer"},
+        "status": {"loadBalancer": {"ingress": [{"ip": address}]}},
+    })
+}
+
+fn ingress(namespace: &str, host: &str) -> Value {
+    let mut metadata = metadata(namespace);
+    metadata["annotations"] = json!({"kubernetes.io/tls-acme": "true"});
+    json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": metadata,
+        "spec": {"rules": [{"host": host}], "tls": [{"hosts": [host]}]},
+        "status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.80"}]}},
+    })
+}
+
+fn gateway(listeners: &Value) -> Value {
+    json!({
+        "apiVersion": "gateway.networking.k8s.io/v1", "kind": "Gateway", "metadata": metadata("infra"),
+        "spec": {"listeners": listeners}, "status": {"addresses": [{"value": "10.0.0.81"}]},
+    })
+}
+
+fn route(namespace: &str, hostnames: &[&str], accepted: &str) -> Value {
+    let parent = json!({
+        "parentRef": {"namespace": "infra", "name": "web"},
+        "conditions": [{"type": "Accepted", "status": accepted}],
+    });
+    json!({
+        "apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute", "metadata": metadata(namespace),
+        "spec": {"hostnames": hostnames}, "status": {"parents": [parent]},
+    })
+}
+
+fn object(kind: Kind, namespace: &str) -> Claimant {
+    Claimant::new(kind, ObjectKey::new(namespace, "web"))
+}
+
+fn published(holders: &Holders) -> Vec<String> {
+    holders
+        .published()
+        .map(|(name, claimant, _)| format!("{name}: {claimant}"))
+        .collect()
+}
+
+#[test]
+fn the_first_claim_wins_and_passes_to_the_next_one() {
+    let mut cluster = Cluster::default();
+    cluster.apply(service("red", "not a name", "10.0.0.1"));
+    cluster.apply(service("blue", "Shop.local.", "10.0.0.2"));
+    cluster.apply(service("green", "shop.local", "10.0.0.3"));
+    let holders = cluster.apply(service("red", "shop.local", "10.0.0.1"));
+    assert_eq!(published(&holders), ["shop.local: Service blue/web"]);
+    assert_eq!(
+        holders.check_address("shop.local", &object(Kind::Service, "red")),
+        Err(Refusal::HeldBy(&object(Kind::Service, "blue")))
+    );
+
+    let without_address = cluster.apply(service("blue", "shop.local", ""));
+    assert_eq!(published(&without_address), [""; 0], "the holder keeps its name");
+
+    cluster.apply(ingress("blue", "shop.local"));
+    let replaced = cluster.apply(service("blue", "", "10.0.0.2"));
+    assert_eq!(published(&replaced), ["shop.local: Ingress blue/web"]);
+
+    cluster.delete(&ingress("blue", ""));
+    assert_eq!(published(&cluster.record()), ["shop.local: Service green/web"]);
+}
+
+#[test]
+fn a_claim_has_no_effect_until_it_is_recorded() {
+    let mut cluster = Cluster::default();
+    cluster.record();
+    cluster.put(ingress("blue", "shop.local"));
+
+    let holders = cluster.tracker().update();
+    assert_eq!(published(&holders), [""; 0]);
+    let verdict = holders.check_certificate("shop.local", &object(Kind::Ingress, "blue"));
+    assert_eq!(verdict, Err(Refusal::Pending));
+}
+
+#[test]
+fn without_a_record_a_node_keeps_the_order_that_it_has_seen() {
+    let mut cluster = Cluster::default();
+    cluster.put(service("blue", "shop.local", "10.0.0.2"));
+    let mut tracker = cluster.tracker();
+    tracker.update();
+
+    cluster.put(service("red", "shop.local", "10.0.0.1"));
+    tracker.observe(Event(Source::View(Watched::Service(cluster.list("Service")))));
+    assert_eq!(published(&tracker.update()), ["shop.local: Service blue/web"]);
+}
+
+#[test]
+fn limits_refuse_only_new_claims_of_one_namespace() {
+    let many =
+        |suffix: &str| Vec::from_iter((0..5000).map(|number| format!("a{number:04}.{suffix}"))).join(",");
+    let red = object(Kind::Service, "red");
+    let mut cluster = Cluster::default();
+    cluster.apply(service("red", "z.local", "10.0.0.1"));
+
+    let names = format!("z.local,{},{}", many("local"), many("test"));
+    cluster.apply(service("red", &names, "10.0.0.1"));
+    let holders = cluster.apply(service("blue", "shop.local", "10.0.0.2"));
+    assert_eq!(
+        holders.check_address("shop.local", &object(Kind::Service, "blue")),
+        Ok(())
+    );
+    assert_eq!(holders.check_address("z.local", &red), Ok(()));
+    assert_eq!(
+        holders.check_address("a4999.local", &red),
+        Err(Refusal::Limit(Limit::LocalNames))
+    );
+    assert_eq!(
+        holders.check_address("a4999.test", &red),
+        Err(Refusal::Limit(Limit::Namespace))
+    );
+
+    for tenant in 0..10 {
+        cluster.put(service(
+            &format!("t{tenant}"),
+            &many(&format!("t{tenant}")),
+            "10.0.0.3",
+        ));
+    }
+    let holders = cluster.record();
+    assert!(holders.decision.claims.to_string().len() < 1_000_000);
+    assert_eq!(
+        holders.check_address("shop.local", &object(Kind::Service, "blue")),
+        Ok(())
+    );
+}
+
+#[test]
+fn names_and_certificates_stay_with_their_holders_at_the_upgrade() {
+    for has_certificates in [true, false] {
+        let mut cluster = Cluster {
+            has_certificates,
+            ..Cluster::default()
+        };
+        let many = Vec::from_iter((0..5000).map(|number| format!("a{number}.test"))).join(",");
+        cluster.put(service("green", &many, "10.0.0.3"));
+        cluster.put(service("red", "shop.test", ""));
+        cluster.put(ingress("green", "shop.test"));
+        cluster.put(ingress("blue", "shop.test"));
+
+        let holders = cluster.record();
+        assert_eq!(holders.published().count(), 5001);
+        assert_eq!(
+            published(&holders).last().unwrap(),
+            "shop.test: Ingress green/web"
+        );
+        let renewal = holders.check_certificate("shop.test", &object(Kind::Ingress, "blue"));
+        assert_eq!(renewal.is_ok(), has_certificates);
+    }
+}
+
+#[test]
+fn ingresses_share_a_host_but_only_its_holder_gets_a_certificate() {
+    let mut cluster = Cluster {
+        has_certificates: true,
+        ..Cluster::default()
+    };
+    cluster.apply(ingress("blue", "shop.test"));
+    let holders = cluster.apply(ingress("red", "shop.test"));
+
+    let blue = object(Kind::Ingress, "blue");
+    let red = object(Kind::Ingress, "red");
+    assert_eq!(holders.check_address("shop.test", &red), Ok(()));
+    assert_eq!(holders.check_certificate("shop.test", &blue), Ok(()));
+    assert_eq!(
+        holders.check_certificate("shop.test", &red),
+        Err(Refusal::HeldBy(&blue))
+    );
+}
+
+#[test]
+fn a_route_has_only_the_names_that_a_listener_admits() {
+    let selected = json!({"namespaces": {"from": "Selector", "selector": {"matchLabels": {"team": "blue"}}}});
+    let all = json!({"namespaces": {"from": "All"}});
+    let mut cluster = Cluster::default();
+    cluster.put(json!({
+        "apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "blue", "labels": {"team": "blue"}},
+    }));
+    cluster.put(gateway(&json!([
+        {"protocol": "HTTP", "hostname": "*.apps.test", "allowedRoutes": all},
+        {"protocol": "HTTP", "hostname": "*.blue.test", "allowedRoutes": selected},
+        {"protocol": "TLS", "allowedRoutes": all},
+        {"protocol": "HTTP"},
+    ])));
+    cluster.put(route(
+        "red",
+        &["red.apps.test", "red.blue.test", "bank.test"],
+        "True",
+    ));
+    cluster.put(route("green", &["green.apps.test"], "False"));
+    cluster.put(route("blue", &["shop.blue.test"], "True"));
+
+    assert_eq!(
+        published(&cluster.record()),
+        [
+            "*.apps.test: Gateway infra/web",
+            "*.blue.test: Gateway infra/web",
+            "red.apps.test: HTTPRoute red/web",
+            "shop.blue.test: HTTPRoute blue/web",
+        ]
+    );
+
+    let https = json!([{"protocol": "HTTPS", "hostname": "red.apps.test", "allowedRoutes": all}]);
+    let holders = cluster.apply(gateway(&https));
+    assert_eq!(published(&holders), ["red.apps.test: HTTPRoute red/web"]);
+    assert_eq!(
+        holders.check_certificate("red.apps.test", &object(Kind::Gateway, "infra")),
+        Ok(())
+    );
+}

@@ -1,0 +1,228 @@
+//! Follows the requests and the recorded claims, and answers who holds a name.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use futures::StreamExt as _;
+use kube::api::DynamicObject;
+use svcnet_api::Fields as _;
+use svcnet_api::types::ObjectKey;
+use svcnet_api::wellknown::{CONFIG_MAP_NAMES, NAMESPACE_SYSTEM};
+use svcnet_runtime::controller::changes;
+use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope};
+
+use crate::claims::{Claimant, Claims, Kind};
+use crate::decide::{Decision, Limit, Past, decide};
+use crate::view::{self, Request, Requests, View};
+
+/// The key of the claims in the ConfigMap.
+pub(crate) const KEY: &str = "claims";
+
+/// A change for [`Tracker::observe`].
+pub struct Event(pub(crate) Source);
+
+pub(crate) enum Source {
+    View(view::Event),
+    Record(Change<DynamicObject>),
+}
+
+#[derive(Debug, Default)]
+pub struct Tracker {
+    view: View,
+    records: Index<Record>,
+    /// The result of the last decision, which may not be recorded yet.
+    decided: Option<Claims>,
+    /// Whether ACME has ordered certificates in this cluster.
+    pub(crate) has_certificates: bool,
+}
+
+/// The content of the ConfigMap.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Record {
+    pub(crate) version: Option<String>,
+    pub(crate) claims: Claims,
+}
+
+/// Who holds which name at one moment.
+#[derive(Debug, Default)]
+pub struct Holders {
+    requests: Requests,
+    pub(crate) record: Option<Record>,
+    pub(crate) decision: Decision,
+}
+
+/// Why an object does not get a name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Refusal<'a> {
+    /// The claim is not recorded yet.
+    Pending,
+    HeldBy(&'a Claimant),
+    Limit(Limit),
+}
+
+impl Tracker {
+    pub fn subscribe(informers: &Informers) -> impl futures::Stream<Item = Event> + Send + use<> {
+        // Without a type, a watch that an earlier server or RBAC role forbids is an empty list.
+        let scope = Scope {
+            namespace: Some(NAMESPACE_SYSTEM.to_string()),
+            fields: Some(format!("metadata.name={CONFIG_MAP_NAMES}")),
+            resource: Some(ResourceName {
+                group: "",
+                version: "v1",
+                kind: "ConfigMap",
+                plural: "configmaps",
+            }),
+            ..Scope::default()
+        };
+        let requests = view::subscribe(informers).map(Source::View);
+        futures::stream::select(requests, changes(informers, scope, Source::Record)).map(Event)
+    }
+
+    pub fn is_synced(&self) -> bool {
+        self.view.is_synced() && self.records.is_synced()
+    }
+
+    /// Returns whether the holders may have changed, or a list has arrived.
+    pub fn observe(&mut self, event: Event) -> bool {
+        let was_synced = self.is_synced();
+        let is_changed = match event.0 {
+            Source::View(event) => self.view.observe(event),
+            Source::Record(change) => !self.records.take(change, |map| Some(Record::of(map))).is_empty(),
+        };
+        is_changed || !was_synced
+    }
+
+    /// Decides the requests that have changed since the last call. The tracker must be synced.
+    pub fn update(&mut self) -> Holders {
+        let record = self
+            .records
+            .get(&ObjectKey::new(NAMESPACE_SYSTEM, CONFIG_MAP_NAMES))
+            .cloned();
+        let previous = match (&record, self.decided.take()) {
+            // The recorded order comes first, so that an administrator can change it.
+            (Some(record), decided) => {
+                let mut claims = record.claims.clone();
+                for (name, claim) in decided.iter().flat_map(Claims::iter) {
+                    claims.append(name, claim.clone());
+                }
+                Some(claims)
+            }
+            (None, decided) => decided,
+        };
+        let unrecorded = Past::Unrecorded {
+            has_certificates: self.has_certificates,
+        };
+        let past = previous.as_ref().map_or(unrecorded, Past::Claims);
+
+        let requests = self.view.requests();
+        let decision = decide(past, &requests, |claimant| self.view.is_unknown(claimant));
+        self.decided = Some(decision.claims.clone());
+        Holders {
+            requests,
+            record,
+            decision,
+        }
+    }
+}
+
+impl Record {
+    fn of(map: &DynamicObject) -> Self {
+        Self {
+            version: map.metadata.resource_version.clone(),
+            claims: Claims::parse(map.data["data"].text(KEY)),
+        }
+    }
+}
+
+impl Holders {
+    /// Whether a controller records the claims. Otherwise, they are those that this process has seen.
+    pub fn is_recorded(&self) -> bool {
+        self.record.is_some()
+    }
+
+    pub fn requests(&self) -> impl Iterator<Item = (&Claimant, &Request)> {
+        self.requests.iter()
+    }
+
+    /// The names that resolve, each with its object and addresses.
+    pub fn published(&self) -> impl Iterator<Item = (&str, &Claimant, &BTreeSet<IpAddr>)> {
+        self.claims().0.keys().filter_map(|name| {
+            let (claimant, addresses) = self.resolve(name)?;
+            Some((name.as_str(), claimant, addresses))
+        })
+    }
+
+    /// Whether the name resolves to the object's addresses. Objects with the same addresses share a name.
+    pub fn check_address(&self, name: &str, claimant: &Claimant) -> Result<(), Refusal<'_>> {
+        let resolved = self.resolve(name);
+        if resolved.is_some_and(|(_, addresses)| Some(addresses) == self.addresses(name, claimant)) {
+            return Ok(());
+        }
+
+        let holder = self.holder(name, claimant)?;
+        match resolved {
+            Some((publisher, _)) => Err(Refusal::HeldBy(publisher)),
+            None if holder.key.namespace != claimant.key.namespace => Err(Refusal::HeldBy(holder)),
+            None => Err(Refusal::Pending),
+        }
+    }
+
+    /// Whether the object may get a certificate for the name.
+    pub fn check_certificate(&self, name: &str, claimant: &Claimant) -> Result<(), Refusal<'_>> {
+        let holder = self.holder(name, claimant)?;
+        let may_renew = self
+            .claims()
+            .find(name, claimant)
+            .is_some_and(|claim| claim.may_renew);
+        // A route leaves TLS to its Gateway, which may be in another namespace.
+        let serves_holder = claimant.kind == Kind::Gateway
+            && self
+                .requests
+                .get(holder)
+                .is_some_and(|route| route.gateways.contains(&claimant.key));
+
+        if holder.key.namespace == claimant.key.namespace || may_renew || serves_holder {
+            Ok(())
+        } else {
+            Err(Refusal::HeldBy(holder))
+        }
+    }
+
+    fn claims(&self) -> &Claims {
+        self.record
+            .as_ref()
+            .map_or(&self.decision.claims, |record| &record.claims)
+    }
+
+    /// The holder of a name, if the object's own claim to it is in effect.
+    fn holder(&self, name: &str, claimant: &Claimant) -> Result<&Claimant, Refusal<'_>> {
+        let claims = self.claims();
+        if let Some(first) = claims.of(name).first()
+            && claims.find(name, claimant).is_some()
+        {
+            return Ok(&first.claimant);
+        }
+        let limit = self
+            .decision
+            .refused
+            .get(claimant)
+            .and_then(|names| names.get(name));
+        Err(limit.map_or(Refusal::Pending, |limit| Refusal::Limit(*limit)))
+    }
+
+    /// The first object in the holder's namespace that has an address for the name.
+    fn resolve(&self, name: &str) -> Option<(&Claimant, &BTreeSet<IpAddr>)> {
+        let claims = self.claims().of(name);
+        let namespace = &claims.first()?.claimant.key.namespace;
+        claims
+            .iter()
+            .filter(|claim| claim.claimant.key.namespace == *namespace)
+            .filter_map(|claim| Some((&claim.claimant, self.addresses(name, &claim.claimant)?)))
+            .find(|(_, addresses)| !addresses.is_empty())
+    }
+
+    fn addresses(&self, name: &str, claimant: &Claimant) -> Option<&BTreeSet<IpAddr>> {
+        self.requests.get(claimant)?.names.get(name)
+    }
+}

@@ -1,0 +1,209 @@
+//! The names of Gateways and routes. A route has only those that a listener admits: the condition `Accepted`
+//! is true as soon as one of its names matches one listener.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use kube::api::DynamicObject;
+use serde_json::Value;
+use svcnet_api::Fields as _;
+use svcnet_api::selector::LabelSelector;
+use svcnet_api::types::ObjectKey;
+use svcnet_runtime::Index;
+
+use super::{Request, parse_addresses, requests_certificates};
+use crate::claims::{Claimant, Kind};
+
+type Labels = BTreeMap<String, String>;
+
+#[derive(Debug, PartialEq)]
+pub(super) struct Gateway {
+    pub(super) request: Request,
+    addresses: Vec<IpAddr>,
+    listeners: Vec<Listener>,
+}
+
+#[derive(Debug, PartialEq)]
+struct Listener {
+    name: String,
+    port: i64,
+    /// Empty for any host.
+    hostname: String,
+    kinds: Vec<Kind>,
+    namespaces: Namespaces,
+}
+
+/// The namespaces whose routes a listener admits.
+#[derive(Debug, PartialEq)]
+enum Namespaces {
+    Same,
+    All,
+    /// `None` for an invalid selector.
+    Selected(Option<LabelSelector>),
+}
+
+#[derive(Debug, PartialEq)]
+pub(super) struct Route {
+    /// The names that do not depend on a Gateway's listeners.
+    request: Request,
+    hostnames: Vec<String>,
+    /// The Gateways that have accepted the route.
+    parents: Vec<Parent>,
+}
+
+#[derive(Debug, PartialEq)]
+struct Parent {
+    gateway: ObjectKey,
+    section: Option<String>,
+    port: Option<i64>,
+}
+
+impl Gateway {
+    pub(super) fn of(gateway: &DynamicObject) -> Self {
+        let entries = gateway.data["status"].list("addresses").iter();
+        let addresses = parse_addresses(entries.map(|address| address.text("value")));
+        let listeners = gateway.data["spec"].list("listeners");
+
+        let mut request = Request::new(&gateway.metadata);
+        for listener in listeners {
+            request.add(listener.text("hostname"), &addresses);
+            if listener.has("tls") && requests_certificates(&gateway.metadata) {
+                request
+                    .certified
+                    .insert(listener.text("hostname").to_ascii_lowercase());
+            }
+        }
+        Self {
+            request,
+            addresses,
+            listeners: listeners.iter().map(Listener::of).collect(),
+        }
+    }
+}
+
+impl Listener {
+    fn of(listener: &Value) -> Self {
+        let allowed = &listener["allowedRoutes"];
+        let mut kinds = match listener.text("protocol") {
+            "HTTP" | "HTTPS" => vec![Kind::HttpRoute, Kind::GrpcRoute],
+            "TLS" => vec![Kind::TlsRoute],
+            _ => Vec::new(),
+        };
+        let listed = allowed.list("kinds");
+        if !listed.is_empty() {
+            kinds.retain(|kind| listed.iter().any(|entry| entry.text("kind") == kind.name()));
+        }
+
+        let namespaces = match allowed["namespaces"].text("from") {
+            "All" => Namespaces::All,
+            "Selector" => {
+                let selector = allowed["namespaces"].get("selector");
+                Namespaces::Selected(selector.and_then(|selector| LabelSelector::from_json(selector).ok()))
+            }
+            _ => Namespaces::Same,
+        };
+        Self {
+            name: listener.text("name").to_string(),
+            port: listener.number("port"),
+            hostname: listener.text("hostname").to_string(),
+            kinds,
+            namespaces,
+        }
+    }
+
+    fn admits(&self, route: &Claimant, labels: Option<&Labels>, parent: &Parent) -> bool {
+        let is_allowed = match &self.namespaces {
+            Namespaces::Same => route.key.namespace == parent.gateway.namespace,
+            Namespaces::All => true,
+            Namespaces::Selected(selector) => selector
+                .as_ref()
+                .is_some_and(|selector| selector.matches_labels(labels)),
+        };
+        is_allowed
+            && self.kinds.contains(&route.kind)
+            && parent
+                .section
+                .as_ref()
+                .is_none_or(|section| *section == self.name)
+            && parent.port.is_none_or(|port| port == self.port)
+    }
+
+    /// If the route's name is wider than the listener's, they have the listener's in common, which the
+    /// Gateway requests itself.
+    fn covers(&self, host: &str) -> bool {
+        match self.hostname.strip_prefix('*') {
+            Some(suffix) => host.len() > suffix.len() && host.ends_with(suffix),
+            None => self.hostname.is_empty() || self.hostname == host,
+        }
+    }
+}
+
+impl Route {
+    pub(super) fn of(route: &DynamicObject) -> Option<Self> {
+        let hostnames = route.data["spec"]
+            .list("hostnames")
+            .iter()
+            .filter_map(Value::as_str);
+        let hostnames: Vec<String> = hostnames.map(str::to_string).collect();
+        let namespace = route.metadata.namespace.as_deref()?;
+
+        let mut request = Request::new(&route.metadata);
+        let mut parents = Vec::new();
+        for status in route.data["status"]
+            .list("parents")
+            .iter()
+            .filter(|status| is_accepted(status))
+        {
+            let parent = &status["parentRef"];
+            match parent.text("kind") {
+                "" | "Gateway" => parents.push(Parent {
+                    gateway: ObjectKey::new(
+                        parent["namespace"].as_str().unwrap_or(namespace),
+                        parent.text("name"),
+                    ),
+                    section: parent["sectionName"].as_str().map(str::to_string),
+                    port: parent["port"].as_i64(),
+                }),
+                // These names are not published, but other namespaces must not get certificates for them.
+                "ListenerSet" => hostnames.iter().for_each(|host| request.add(host, &[])),
+                _ => {}
+            }
+        }
+        Some(Self {
+            request,
+            hostnames,
+            parents,
+        })
+    }
+
+    /// `labels` are those of the route's namespace.
+    pub(super) fn request(
+        &self,
+        route: &Claimant,
+        labels: Option<&Labels>,
+        gateways: &Index<Gateway>,
+    ) -> Request {
+        let mut request = self.request.clone();
+        for parent in &self.parents {
+            let Some(gateway) = gateways.get(&parent.gateway) else {
+                continue;
+            };
+            for listener in gateway
+                .listeners
+                .iter()
+                .filter(|listener| listener.admits(route, labels, parent))
+            {
+                request.gateways.insert(parent.gateway.clone());
+                for host in self.hostnames.iter().filter(|host| listener.covers(host)) {
+                    request.add(host, &gateway.addresses);
+                }
+            }
+        }
+        request
+    }
+}
+
+fn is_accepted(status: &Value) -> bool {
+    let mut conditions = status.list("conditions").iter();
+    conditions.any(|condition| condition.text("type") == "Accepted" && condition.text("status") == "True")
+}

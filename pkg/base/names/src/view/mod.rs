@@ -1,0 +1,287 @@
+//! The names that objects request, and their addresses.
+
+mod gateway;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use k8s_openapi::api::core::v1::{Namespace, ObjectReference, Service};
+use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::api::DynamicObject;
+use svcnet_api::read::service;
+use svcnet_api::types::ObjectKey;
+use svcnet_api::wellknown::GROUP_GATEWAY;
+use svcnet_runtime::controller::{Events, changes};
+use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope};
+
+use self::gateway::{Gateway, Route};
+use crate::claims::{Claimant, Kind};
+
+/// Annotations of a Service with its names, comma-separated.
+const ANNOTATIONS: [&str; 2] = ["svcnet.io/hostname", "external-dns.alpha.kubernetes.io/hostname"];
+const ANNOTATION_ALIASES: &str = "nginx.ingress.kubernetes.io/server-alias";
+const ANNOTATION_ACME: &str = "kubernetes.io/tls-acme";
+/// More addresses would not fit into one packet.
+const ADDRESSES_MAX: usize = 32;
+const ROUTES: [(Kind, &str); 3] = [
+    (Kind::HttpRoute, "httproutes"),
+    (Kind::GrpcRoute, "grpcroutes"),
+    (Kind::TlsRoute, "tlsroutes"),
+];
+
+pub(crate) type Requests = BTreeMap<Claimant, Request>;
+
+/// What one object requests.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Request {
+    uid: Option<String>,
+    /// Seconds since the epoch.
+    pub(crate) created: i64,
+    /// By name in lower case, without a trailing dot. The first label may be `*`. A name without addresses is
+    /// claimed, but not published.
+    pub(crate) names: BTreeMap<String, BTreeSet<IpAddr>>,
+    /// The names for which the object requests a certificate.
+    pub(crate) certified: BTreeSet<String>,
+    /// The Gateways that serve a route.
+    pub(crate) gateways: BTreeSet<ObjectKey>,
+}
+
+pub(crate) enum Event {
+    Namespace(Change<Namespace>),
+    Service(Change<Service>),
+    Ingress(Change<Ingress>),
+    Gateway(Change<DynamicObject>),
+    /// An index into [`ROUTES`].
+    Route(usize, Change<DynamicObject>),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct View {
+    /// The labels of each namespace.
+    namespaces: Index<BTreeMap<String, String>>,
+    services: Index<Request>,
+    ingresses: Index<Request>,
+    gateways: Index<Gateway>,
+    routes: [Index<Route>; ROUTES.len()],
+}
+
+pub(crate) fn subscribe(informers: &Informers) -> Events<Event> {
+    let mut events = Events::from_iter([
+        changes(informers, Scope::default(), Event::Namespace),
+        changes(informers, Scope::default(), Event::Service),
+        changes(informers, Scope::default(), Event::Ingress),
+        changes(
+            informers,
+            gateway_scope(Kind::Gateway, "gateways"),
+            Event::Gateway,
+        ),
+    ]);
+    for (index, (kind, plural)) in ROUTES.into_iter().enumerate() {
+        events.push(changes(informers, gateway_scope(kind, plural), move |change| {
+            Event::Route(index, change)
+        }));
+    }
+    events
+}
+
+fn gateway_scope(kind: Kind, plural: &'static str) -> Scope {
+    Scope {
+        resource: Some(ResourceName {
+            group: GROUP_GATEWAY,
+            version: "v1",
+            kind: kind.name(),
+            plural,
+        }),
+        ..Scope::default()
+    }
+}
+
+impl View {
+    pub(crate) fn is_synced(&self) -> bool {
+        self.namespaces.is_synced()
+            && self.services.is_synced()
+            && self.ingresses.is_synced()
+            && self.gateways.is_synced()
+            && self.routes.iter().all(Index::is_synced)
+    }
+
+    /// Returns whether the requests may have changed.
+    pub(crate) fn observe(&mut self, event: Event) -> bool {
+        let updates = match event {
+            Event::Namespace(change) => self
+                .namespaces
+                .take(change, |namespace| namespace.metadata.labels.clone())
+                .len(),
+            Event::Service(change) => self.services.take(change, Request::of_service).len(),
+            Event::Ingress(change) => self.ingresses.take(change, Request::of_ingress).len(),
+            Event::Gateway(change) => self
+                .gateways
+                .take(change, |gateway| Some(Gateway::of(gateway)))
+                .len(),
+            Event::Route(index, change) => self.routes[index].take(change, Route::of).len(),
+        };
+        updates > 0
+    }
+
+    /// Whether the object exists, but cannot be decoded. The other kinds have no fixed types.
+    pub(crate) fn is_unknown(&self, claimant: &Claimant) -> bool {
+        match claimant.kind {
+            Kind::Service => self.services.is_unknown(&claimant.key),
+            Kind::Ingress => self.ingresses.is_unknown(&claimant.key),
+            Kind::Gateway | Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute => false,
+        }
+    }
+
+    pub(crate) fn requests(&self) -> Requests {
+        let mut requests = Requests::new();
+        for (kind, index) in [(Kind::Service, &self.services), (Kind::Ingress, &self.ingresses)] {
+            for (key, request) in index.iter() {
+                requests.insert(Claimant::new(kind, key.clone()), request.clone());
+            }
+        }
+        for (key, gateway) in self.gateways.iter() {
+            requests.insert(Claimant::new(Kind::Gateway, key.clone()), gateway.request.clone());
+        }
+
+        for ((kind, _), index) in ROUTES.into_iter().zip(&self.routes) {
+            for (key, route) in index.iter() {
+                let claimant = Claimant::new(kind, key.clone());
+                let labels = self.namespaces.get(&ObjectKey::new("", &key.namespace));
+                let request = route.request(&claimant, labels, &self.gateways);
+                requests.insert(claimant, request);
+            }
+        }
+        requests
+    }
+}
+
+impl Request {
+    /// The requested names with their addresses.
+    pub fn names(&self) -> impl Iterator<Item = (&str, &BTreeSet<IpAddr>)> {
+        self.names
+            .iter()
+            .map(|(name, addresses)| (name.as_str(), addresses))
+    }
+
+    /// The object, for an Event.
+    pub fn reference(&self, claimant: &Claimant) -> ObjectReference {
+        let api_version = match claimant.kind {
+            Kind::Service => "v1".to_string(),
+            Kind::Ingress => "networking.k8s.io/v1".to_string(),
+            Kind::Gateway | Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute => {
+                format!("{GROUP_GATEWAY}/v1")
+            }
+        };
+        ObjectReference {
+            api_version: Some(api_version),
+            kind: Some(claimant.kind.name().to_string()),
+            namespace: Some(claimant.key.namespace.clone()),
+            name: Some(claimant.key.name.clone()),
+            uid: self.uid.clone(),
+            ..ObjectReference::default()
+        }
+    }
+
+    fn new(meta: &ObjectMeta) -> Self {
+        Self {
+            uid: meta.uid.clone(),
+            created: meta
+                .creation_timestamp
+                .as_ref()
+                .map_or(0, |time| time.0.as_second()),
+            names: BTreeMap::new(),
+            certified: BTreeSet::new(),
+            gateways: BTreeSet::new(),
+        }
+    }
+
+    /// Ignores a text that is not a host name.
+    fn add(&mut self, host: &str, addresses: &[IpAddr]) {
+        let name = host.trim().trim_end_matches('.').to_ascii_lowercase();
+        if is_host(name.strip_prefix("*.").unwrap_or(&name)) {
+            let known = self.names.entry(name).or_default();
+            let room = ADDRESSES_MAX - known.len();
+            known.extend(addresses.iter().take(room));
+        }
+    }
+
+    fn of_service(object: &Service) -> Option<Self> {
+        let hosts = ANNOTATIONS
+            .iter()
+            .find_map(|name| annotation(&object.metadata, name))?;
+        if !service::is_load_balancer(object) {
+            return None;
+        }
+
+        let ingress = service::load_balancer_ingress(object).iter();
+        let addresses = parse_addresses(ingress.filter_map(|ingress| ingress.ip.as_deref()));
+        let mut request = Self::new(&object.metadata);
+        for host in hosts.split(',') {
+            request.add(host, &addresses);
+        }
+        Some(request)
+    }
+
+    fn of_ingress(ingress: &Ingress) -> Option<Self> {
+        let spec = ingress.spec.as_ref()?;
+        let status = ingress
+            .status
+            .as_ref()
+            .and_then(|status| status.load_balancer.as_ref());
+        let entries = status.iter().flat_map(|status| status.ingress.iter().flatten());
+        let addresses = parse_addresses(entries.filter_map(|entry| entry.ip.as_deref()));
+
+        let mut request = Self::new(&ingress.metadata);
+        for host in spec
+            .rules
+            .iter()
+            .flatten()
+            .filter_map(|rule| rule.host.as_deref())
+        {
+            request.add(host, &addresses);
+        }
+        for alias in annotation(&ingress.metadata, ANNOTATION_ALIASES)
+            .unwrap_or_default()
+            .split(',')
+        {
+            request.add(alias, &[]);
+        }
+        for host in spec
+            .tls
+            .iter()
+            .flatten()
+            .flat_map(|tls| tls.hosts.iter().flatten())
+        {
+            request.add(host, &[]);
+            if requests_certificates(&ingress.metadata) {
+                request.certified.insert(host.to_ascii_lowercase());
+            }
+        }
+        Some(request)
+    }
+}
+
+fn annotation<'a>(meta: &'a ObjectMeta, name: &str) -> Option<&'a str> {
+    meta.annotations.as_ref()?.get(name).map(String::as_str)
+}
+
+fn requests_certificates(meta: &ObjectMeta) -> bool {
+    annotation(meta, ANNOTATION_ACME).is_some_and(|value| value.eq_ignore_ascii_case("true"))
+}
+
+fn parse_addresses<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<IpAddr> {
+    texts.filter_map(|text| text.parse().ok()).collect()
+}
+
+/// Whether the text is a DNS name without a wildcard or a trailing dot.
+pub fn is_host(name: &str) -> bool {
+    name.len() <= 253 && name.split('.').all(is_label)
+}
+
+fn is_label(label: &str) -> bool {
+    (1..=63).contains(&label.len())
+        && label
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+}

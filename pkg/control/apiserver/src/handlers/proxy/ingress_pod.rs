@@ -1,0 +1,68 @@
+//! `kubectl port-forward` to the Pod that represents a node's ingress. No kubelet runs it, so this server
+//! serves the streams itself, and connects to the ingress at the node's address.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::response::Response;
+use http::Request;
+use serde_json::Value;
+use svcnet_api::ingress_names::{CONTROLLER, NAMESPACE};
+use svcnet_api::{ApiError, Fields as _};
+use svcnet_streams::port_forward;
+use tokio::net::TcpStream;
+
+use super::tunnel::{self, Client};
+use super::{agents, kubelet};
+use crate::object::meta_text;
+use crate::outbound::dial;
+use crate::server::Server;
+
+/// The addresses of each of the Pod's ports.
+type Ports = BTreeMap<u16, Vec<SocketAddr>>;
+
+/// Anyone can give a Pod the annotations of the ingress, and must not reach the node's ports with it.
+pub(super) fn is_genuine(pod: &Value) -> bool {
+    meta_text(pod, "namespace") == NAMESPACE
+        && meta_text(pod, "name") == format!("{CONTROLLER}-{}", pod["spec"].text("nodeName"))
+}
+
+/// Serves an authorized request.
+pub(super) fn forward(
+    server: &Arc<Server>,
+    pod: &Value,
+    client: Client,
+    request: &Request<Body>,
+) -> Result<Response, ApiError> {
+    let negotiated = svcnet_streams::negotiate(request, port_forward::PROTOCOLS);
+    let negotiated = negotiated.map_err(|error| ApiError::bad_request(error.to_string()))?;
+
+    let node = kubelet::node(server, pod["spec"].text("nodeName"))?;
+    let mut ports = Ports::new();
+    for port in pod["spec"]["containers"][0].list("ports") {
+        if let Ok(number) = u16::try_from(port.number("containerPort")) {
+            ports.insert(number, kubelet::addresses(&node, number)?);
+        }
+    }
+
+    let name = meta_text(pod, "name").to_string();
+    let is_websocket = negotiated.is_websocket;
+    tunnel::serve(server, client, async move |socket| {
+        port_forward::serve(socket, is_websocket, &name, |port| connect(&ports, port)).await;
+    })?;
+    Ok(agents::switching(negotiated.headers))
+}
+
+async fn connect(ports: &Ports, port: u16) -> Result<TcpStream, String> {
+    let addresses = ports.get(&port).map_or(&[][..], Vec::as_slice);
+    match dial::first(addresses).await {
+        Ok((_, stream)) => Ok(stream),
+        Err(Some((address, why))) => Err(format!("{address}: {why}")),
+        Err(None) => Err(format!(
+            "the ingress listens only on the ports {:?}",
+            ports.keys()
+        )),
+    }
+}

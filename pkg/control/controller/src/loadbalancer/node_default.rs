@@ -1,0 +1,56 @@
+//! Decides between a pool and the nodes' addresses.
+
+use k8s_openapi::api::core::v1::Service;
+use svcnet_api::node_addresses;
+use svcnet_api::read::service;
+
+use super::service::ANNOTATION_POOL;
+
+/// Whether Services without a class get the nodes' addresses (`--node-load-balancer`).
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct NodeDefault {
+    is_enabled: bool,
+    /// Whether other controllers also write Service statuses.
+    is_guest: bool,
+}
+
+impl NodeDefault {
+    pub(crate) fn new(is_enabled: bool, is_guest: bool) -> Self {
+        Self { is_enabled, is_guest }
+    }
+
+    /// Whether the Service should get the nodes' addresses. The default does not move it off a pool's
+    /// address.
+    pub(crate) fn is_requested(self, object: &Service) -> bool {
+        let has_address = !service::load_balancer_ingress(object).is_empty();
+        let annotations = object.metadata.annotations.as_ref();
+        let is_ours = !self.is_guest || annotations.is_some_and(|all| all.contains_key(ANNOTATION_POOL));
+        let has_pool_address = has_address && is_ours && !node_addresses::is_in_use(object);
+        node_addresses::is_requested(object, self.is_enabled && !has_pool_address)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+    use svcnet_api::node_addresses::CONDITION;
+
+    use super::*;
+    use crate::requests::condition;
+
+    #[test]
+    fn the_default_does_not_move_a_service_off_its_pool_address() {
+        let service = |status: Value| -> Service {
+            serde_json::from_value(json!({"spec": {"type": "LoadBalancer"}, "status": status})).unwrap()
+        };
+        let address = json!({"ingress": [{"ip": "10.0.0.1"}]});
+        let on_nodes = condition(CONDITION, "True", Some("Assigned"), Some(""));
+
+        let default = NodeDefault::new(true, false);
+        assert!(default.is_requested(&service(json!({}))));
+        assert!(default.is_requested(&service(
+            json!({"loadBalancer": address, "conditions": [on_nodes]})
+        )));
+        assert!(!default.is_requested(&service(json!({"loadBalancer": address}))));
+    }
+}
