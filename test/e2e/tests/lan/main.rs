@@ -9,6 +9,7 @@
 mod api_address;
 mod bgp;
 mod certificates;
+mod claims;
 mod diagnosis;
 mod dns_entries;
 mod guides;
