@@ -8,9 +8,6 @@ use std::fmt;
 
 use svcnet_api::types::ObjectKey;
 
-/// The suffix of a claim with [`Claim::may_renew`].
-const MAY_RENEW: &str = "+certificate";
-
 /// The kinds that request names. Of two objects with the same age, the earlier kind comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
@@ -34,9 +31,18 @@ pub struct Claimant {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Claim {
     pub(crate) claimant: Claimant,
-    /// Whether the object got certificates for the name before claims were recorded. It keeps getting them,
-    /// even if another namespace holds the name.
-    pub(crate) may_renew: bool,
+    pub(crate) standing: Standing,
+}
+
+/// What a claim implies for certificates. It is decided when the claim is made.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Standing {
+    Plain,
+    /// The object got certificates for the name before claims were recorded. It keeps getting them, even if
+    /// another namespace holds the name.
+    Certified,
+    /// Another namespace already served the name with a wildcard.
+    BelowWildcard,
 }
 
 /// By name. No list is empty.
@@ -73,7 +79,8 @@ impl Claimant {
     /// An upper bound on the stored size of a claim to the name.
     pub(crate) fn stored_bytes(&self, name: &str) -> usize {
         const SEPARATORS: usize = 4;
-        name.len() + self.kind.name().len() + self.key.namespace.len() + self.key.name.len() + SEPARATORS
+        let object = self.kind.name().len() + self.key.namespace.len() + self.key.name.len();
+        name.len() + object + SEPARATORS + Standing::Certified.suffix().len()
     }
 }
 
@@ -83,15 +90,28 @@ impl fmt::Display for Claimant {
     }
 }
 
+impl Standing {
+    const ALL: [Self; 3] = [Self::Plain, Self::Certified, Self::BelowWildcard];
+
+    fn suffix(self) -> &'static str {
+        match self {
+            Self::Plain => "",
+            Self::Certified => "+certificate",
+            Self::BelowWildcard => "+wildcard",
+        }
+    }
+}
+
 impl Claim {
     fn parse(word: &str) -> Option<Self> {
-        let object = word.strip_suffix(MAY_RENEW);
-        let (kind, key) = object.unwrap_or(word).split_once('/')?;
+        let (object, suffix) = word.split_at(word.find('+').unwrap_or(word.len()));
+        let standing = Standing::ALL.into_iter().find(|known| known.suffix() == suffix);
+        let (kind, key) = object.split_once('/')?;
         let (namespace, name) = key.split_once('/')?;
         let kind = Kind::ALL.into_iter().find(|known| known.name() == kind)?;
         Some(Self {
             claimant: Claimant::new(kind, ObjectKey::new(namespace, name)),
-            may_renew: object.is_some(),
+            standing: standing.unwrap_or(Standing::Plain),
         })
     }
 }
@@ -112,6 +132,15 @@ impl Claims {
 
     pub(crate) fn of(&self, name: &str) -> &[Claim] {
         self.0.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    /// The holder of the wildcard directly above a name. One for a whole top-level domain does not count.
+    pub(crate) fn wildcard_holder(&self, name: &str) -> Option<&Claimant> {
+        let (_, parent) = name.split_once('.')?;
+        if !parent.contains('.') {
+            return None;
+        }
+        Some(&self.of(&format!("*.{parent}")).first()?.claimant)
     }
 
     pub(crate) fn find(&self, name: &str, claimant: &Claimant) -> Option<&Claim> {
@@ -136,8 +165,8 @@ impl fmt::Display for Claims {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (name, claims) in &self.0 {
             f.write_str(name)?;
-            for Claim { claimant, may_renew } in claims {
-                let suffix = if *may_renew { MAY_RENEW } else { "" };
+            for Claim { claimant, standing } in claims {
+                let suffix = standing.suffix();
                 write!(f, " {}/{}{suffix}", claimant.kind.name(), claimant.key)?;
             }
             f.write_str("\n")?;

@@ -5,12 +5,12 @@ use std::fmt;
 
 use svcnet_sort::CompactSort as _;
 
-use crate::claims::{Claim, Claimant, Claims};
+use crate::claims::{Claim, Claimant, Claims, Standing};
 use crate::view::{Request, Requests};
 
 /// Bounds the multicast traffic that one namespace causes when a link comes up.
 const LOCAL_NAMES_PER_NAMESPACE_MAX: usize = 1000;
-/// About 2000 claims.
+/// About 1500 claims.
 const NAMESPACE_BYTES_MAX: usize = 100_000;
 /// Keeps the ConfigMap within its limit of 1 MiB.
 const TOTAL_BYTES_MAX: usize = 900_000;
@@ -75,8 +75,7 @@ pub(crate) fn decide(
     if let Past::Claims(previous) = past {
         for (name, claim) in previous.iter() {
             let request = requests.get(&claim.claimant);
-            if request.is_some_and(|request| request.names.contains_key(name)) || is_unknown(&claim.claimant)
-            {
+            if request.is_some_and(|request| request.keeps(name)) || is_unknown(&claim.claimant) {
                 usage.add(name, &claim.claimant);
                 decision
                     .claims
@@ -94,12 +93,6 @@ pub(crate) fn decide(
         usage.admit(&mut candidates, usize::MAX, FIRST_BYTES_MAX);
     }
 
-    let has_certificates = matches!(
-        past,
-        Past::Unrecorded {
-            has_certificates: true
-        }
-    );
     for candidate in candidates {
         let name = candidate.name.to_string();
         let claimant = candidate.claimant.clone();
@@ -107,14 +100,13 @@ pub(crate) fn decide(
             decision.refused.entry(claimant).or_default().insert(name, limit);
             continue;
         }
-        let may_renew =
-            has_certificates && candidate.has_address && candidate.request.certified.contains(&name);
+        let standing = standing(&candidate, past, &decision.claims);
         decision
             .claims
             .0
             .entry(name)
             .or_default()
-            .push(Claim { claimant, may_renew });
+            .push(Claim { claimant, standing });
     }
 
     // An object can then be replaced by another one of its namespace, although other namespaces are waiting.
@@ -128,6 +120,30 @@ pub(crate) fn decide(
         }
     }
     decision
+}
+
+/// `earlier` are the claims that precede the candidate's.
+fn standing(candidate: &Candidate<'_>, past: Past<'_>, earlier: &Claims) -> Standing {
+    let name = candidate.name;
+    let namespace = &candidate.claimant.key.namespace;
+    let previous = match past {
+        Past::Unrecorded { has_certificates } => {
+            if has_certificates && candidate.has_address && candidate.request.certified.contains(name) {
+                return Standing::Certified;
+            }
+            earlier
+        }
+        Past::Claims(previous) => previous,
+    };
+
+    let precedes_wildcard = previous
+        .of(name)
+        .iter()
+        .any(|claim| claim.claimant.key.namespace == *namespace && claim.standing != Standing::BelowWildcard);
+    match earlier.wildcard_holder(name) {
+        Some(holder) if holder.key.namespace != *namespace && !precedes_wildcard => Standing::BelowWildcard,
+        _ => Standing::Plain,
+    }
 }
 
 /// Requests that appear together have no order of their own, so the age of their objects decides.

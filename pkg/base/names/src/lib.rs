@@ -12,7 +12,7 @@
 //! Objects do not show when they began to request a name, and their authors could forge anything written
 //! into them. So the order is stored in the ConfigMap `kube-system/svcnet-names`, and a claim takes effect
 //! only when it is there. Nodes watch it, and their journal keeps it while the API is down. The ConfigMap's
-//! size limits a cluster to about 15,000 claims.
+//! size limits a cluster to about 12,000 claims.
 
 mod claims;
 mod decide;

@@ -12,14 +12,19 @@ use serde_json::{Value, json};
 use svcnet_api::wellknown::{CONFIG_MAP_NAMES, NAMESPACE_SYSTEM};
 use svcnet_api::{acme, ingress_names};
 use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 use svcnet_runtime::{Context, Health, Reconciler, SyncError, Trigger, lenient, reason, reconcile};
 
 use crate::tracker::{Event, Holders, KEY, Tracker};
 
 const MANAGER: &str = "svcnet-names";
+const COMPONENT: &str = "names";
+/// Bounds the rate of writes, each of which sends all claims to all nodes.
+const WRITE_DELAY: Duration = Duration::from_secs(1);
 
 struct Recorder {
     client: kube::Client,
+    health: Health,
     events: BoxStream<'static, Event>,
     tracker: Tracker,
     is_changed: bool,
@@ -41,6 +46,7 @@ pub async fn record(context: &Context) {
     let informers = context.informers.without_journal(context.shutdown.clone());
     let mut recorder = Recorder {
         client: context.client.clone(),
+        health: context.health.clone(),
         events: Tracker::subscribe(&informers).boxed(),
         tracker,
         is_changed: false,
@@ -48,8 +54,8 @@ pub async fn record(context: &Context) {
     };
     informers.start();
 
-    // Failures are logged, and do not affect the readiness of this process.
-    let component = Health::default().component("names");
+    // Failures are reported, but do not affect the readiness of this process.
+    let component = Health::default().component(COMPONENT);
     reconcile(&mut recorder, &component, &context.shutdown).await;
 }
 
@@ -86,7 +92,7 @@ impl Reconciler for Recorder {
             return Trigger::Nothing;
         }
         self.holders = self.tracker.update();
-        Trigger::Sync
+        Trigger::SyncWithin(WRITE_DELAY)
     }
 
     fn is_listed(&self) -> bool {
@@ -94,6 +100,19 @@ impl Reconciler for Recorder {
     }
 
     async fn sync(&mut self) -> Result<(), SyncError> {
+        let result = self.write().await;
+        let problems = result.as_ref().err().map(problem).into_iter().collect();
+        Feature::new(Vec::new(), problems).report(&self.health, COMPONENT);
+        Ok(result?)
+    }
+
+    fn check(&mut self) -> Trigger {
+        Trigger::Nothing
+    }
+}
+
+impl Recorder {
+    async fn write(&mut self) -> Result<(), kube::Error> {
         let desired = &self.holders.decision.claims;
         let record = self.holders.record.as_ref();
         if record.is_some_and(|record| record.claims == *desired) {
@@ -116,11 +135,29 @@ impl Reconciler for Recorder {
             Ok(_) => Ok(()),
             // The watch will report the newer version, which leads to a new decision.
             Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
-            Err(error) => Err(error.into()),
+            Err(error) => Err(error),
         }
     }
+}
 
-    fn check(&mut self) -> Trigger {
-        Trigger::Nothing
+/// A process that loses the controllers' Lease reports no problem any more.
+impl Drop for Recorder {
+    fn drop(&mut self) {
+        Feature::default().report(&self.health, COMPONENT);
     }
+}
+
+fn problem(error: &kube::Error) -> Problem {
+    let name = format!("{NAMESPACE_SYSTEM}/{CONFIG_MAP_NAMES}");
+    let cause = format!(
+        "new LAN names and certificates wait, because the ConfigMap {name} cannot be written: {}",
+        reason(error)
+    );
+    let remedy = "allow svcnet's controllers to write it: check policies, quotas and RBAC";
+    Problem::new(
+        ProblemId::LanNamesUnavailable,
+        ("ConfigMap", &name),
+        cause,
+        remedy,
+    )
 }

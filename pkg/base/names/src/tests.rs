@@ -309,3 +309,59 @@ fn a_route_has_only_the_names_that_a_listener_admits() {
         Ok(())
     );
 }
+
+#[test]
+fn a_route_keeps_its_name_while_it_is_not_accepted() {
+    let mut cluster = Cluster::default();
+    cluster.put(gateway(
+        &json!([{"protocol": "HTTP", "allowedRoutes": {"namespaces": {"from": "All"}}}]),
+    ));
+    cluster.apply(route("blue", &["shop.test"], "True"));
+    cluster.put(ingress("red", "shop.test"));
+
+    let holders = cluster.apply(route("blue", &["shop.test"], "False"));
+    assert_eq!(published(&holders), [""; 0]);
+    assert_eq!(
+        holders.check_certificate("shop.test", &object(Kind::Ingress, "red")),
+        Err(Refusal::HeldBy(&object(Kind::HttpRoute, "blue")))
+    );
+}
+
+#[test]
+fn a_wildcard_reserves_the_certificates_of_later_names_below_it() {
+    let mut cluster = Cluster::default();
+    cluster.apply(ingress("green", "old.blue.test"));
+    cluster.apply(ingress("blue", "*.blue.test"));
+    let holders = cluster.apply(ingress("red", "login.blue.test"));
+
+    let blue = object(Kind::Ingress, "blue");
+    let red = object(Kind::Ingress, "red");
+    assert_eq!(
+        holders.check_certificate("old.blue.test", &object(Kind::Ingress, "green")),
+        Ok(())
+    );
+    assert_eq!(
+        holders.check_certificate("login.blue.test", &red),
+        Err(Refusal::HeldBy(&blue))
+    );
+
+    let holders = cluster.apply(ingress("blue", "*.test"));
+    assert_eq!(holders.check_certificate("login.blue.test", &red), Ok(()));
+    let holders = cluster.apply(ingress("red", "red.test"));
+    assert_eq!(holders.check_certificate("red.test", &red), Ok(()));
+}
+
+#[test]
+fn an_ingress_also_holds_the_host_that_it_redirects() {
+    let mut redirecting = ingress("blue", "shop.test");
+    redirecting["metadata"]["annotations"]["nginx.ingress.kubernetes.io/from-to-www-redirect"] =
+        "true".into();
+    let mut cluster = Cluster::default();
+    cluster.apply(redirecting);
+
+    let holders = cluster.apply(ingress("red", "www.shop.test"));
+    assert_eq!(
+        holders.check_certificate("www.shop.test", &object(Kind::Ingress, "red")),
+        Err(Refusal::HeldBy(&object(Kind::Ingress, "blue")))
+    );
+}

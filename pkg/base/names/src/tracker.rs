@@ -11,7 +11,7 @@ use svcnet_api::wellknown::{CONFIG_MAP_NAMES, NAMESPACE_SYSTEM};
 use svcnet_runtime::controller::changes;
 use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope};
 
-use crate::claims::{Claimant, Claims, Kind};
+use crate::claims::{Claimant, Claims, Kind, Standing};
 use crate::decide::{Decision, Limit, Past, decide};
 use crate::view::{self, Request, Requests, View};
 
@@ -170,11 +170,18 @@ impl Holders {
 
     /// Whether the object may get a certificate for the name.
     pub fn check_certificate(&self, name: &str, claimant: &Claimant) -> Result<(), Refusal<'_>> {
-        let holder = self.holder(name, claimant)?;
-        let may_renew = self
-            .claims()
+        let mut holder = self.holder(name, claimant)?;
+        let claims = self.claims();
+        if claims
+            .find(name, holder)
+            .is_some_and(|claim| claim.standing == Standing::BelowWildcard)
+        {
+            holder = claims.wildcard_holder(name).unwrap_or(holder);
+        }
+
+        let may_renew = claims
             .find(name, claimant)
-            .is_some_and(|claim| claim.may_renew);
+            .is_some_and(|claim| claim.standing == Standing::Certified);
         // A route leaves TLS to its Gateway, which may be in another namespace.
         let serves_holder = claimant.kind == Kind::Gateway
             && self

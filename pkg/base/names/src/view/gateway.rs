@@ -148,6 +148,7 @@ impl Route {
         let namespace = route.metadata.namespace.as_deref()?;
 
         let mut request = Request::new(&route.metadata);
+        request.listed = hostnames.iter().cloned().collect();
         let mut parents = Vec::new();
         for status in route.data["status"]
             .list("parents")

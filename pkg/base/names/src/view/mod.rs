@@ -21,9 +21,12 @@ use crate::claims::{Claimant, Kind};
 /// Annotations of a Service with its names, comma-separated.
 const ANNOTATIONS: [&str; 2] = ["svcnet.io/hostname", "external-dns.alpha.kubernetes.io/hostname"];
 const ANNOTATION_ALIASES: &str = "nginx.ingress.kubernetes.io/server-alias";
+const ANNOTATION_WWW: &str = "nginx.ingress.kubernetes.io/from-to-www-redirect";
 const ANNOTATION_ACME: &str = "kubernetes.io/tls-acme";
 /// More addresses would not fit into one packet.
 const ADDRESSES_MAX: usize = 32;
+/// Bounds the work for one object. A whole cluster has no room for more claims.
+const NAMES_MAX: usize = 12_000;
 const ROUTES: [(Kind, &str); 3] = [
     (Kind::HttpRoute, "httproutes"),
     (Kind::GrpcRoute, "grpcroutes"),
@@ -41,6 +44,9 @@ pub struct Request {
     /// By name in lower case, without a trailing dot. The first label may be `*`. A name without addresses is
     /// claimed, but not published.
     pub(crate) names: BTreeMap<String, BTreeSet<IpAddr>>,
+    /// The names of a route's spec. A claim to one of them outlasts a time in which no Gateway accepts the
+    /// route, which another tenant may be able to cause.
+    listed: BTreeSet<String>,
     /// The names for which the object requests a certificate.
     pub(crate) certified: BTreeSet<String>,
     /// The Gateways that serve a route.
@@ -183,6 +189,11 @@ impl Request {
         }
     }
 
+    /// Whether an existing claim to the name stays.
+    pub(crate) fn keeps(&self, name: &str) -> bool {
+        self.names.contains_key(name) || self.listed.contains(name)
+    }
+
     fn new(meta: &ObjectMeta) -> Self {
         Self {
             uid: meta.uid.clone(),
@@ -191,6 +202,7 @@ impl Request {
                 .as_ref()
                 .map_or(0, |time| time.0.as_second()),
             names: BTreeMap::new(),
+            listed: BTreeSet::new(),
             certified: BTreeSet::new(),
             gateways: BTreeSet::new(),
         }
@@ -199,7 +211,7 @@ impl Request {
     /// Ignores a text that is not a host name.
     fn add(&mut self, host: &str, addresses: &[IpAddr]) {
         let name = host.trim().trim_end_matches('.').to_ascii_lowercase();
-        if is_host(name.strip_prefix("*.").unwrap_or(&name)) {
+        if self.names.len() < NAMES_MAX && is_host(name.strip_prefix("*.").unwrap_or(&name)) {
             let known = self.names.entry(name).or_default();
             let room = ADDRESSES_MAX - known.len();
             known.extend(addresses.iter().take(room));
@@ -240,6 +252,12 @@ impl Request {
             .filter_map(|rule| rule.host.as_deref())
         {
             request.add(host, &addresses);
+            if annotation(&ingress.metadata, ANNOTATION_WWW) == Some("true") {
+                let redirected = host
+                    .strip_prefix("www.")
+                    .map_or_else(|| format!("www.{host}"), str::to_string);
+                request.add(&redirected, &[]);
+            }
         }
         for alias in annotation(&ingress.metadata, ANNOTATION_ALIASES)
             .unwrap_or_default()

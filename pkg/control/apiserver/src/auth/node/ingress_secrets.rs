@@ -7,7 +7,8 @@ use svcnet_api::gateway::{self, Reference};
 
 /// The class that the legacy annotation selects.
 const CLASS: &str = "nginx";
-/// Controllers whose Ingresses the nodes serve.
+/// Controllers whose Ingresses the nodes may serve. Agents of earlier releases also serve the classes of a
+/// second installation of ingress-nginx.
 const CONTROLLERS: [&str; 3] = [
     "k8s.io/ingress-nginx",
     "k8s.io/internal-ingress-nginx",

@@ -10,6 +10,7 @@ use axum::response::Response;
 use http::Request;
 use serde_json::Value;
 use svcnet_api::ingress_names::{CONTROLLER, NAMESPACE};
+use svcnet_api::wellknown::ANNOTATION_ROLES;
 use svcnet_api::{ApiError, Fields as _};
 use svcnet_streams::port_forward;
 use tokio::net::TcpStream;
@@ -19,6 +20,9 @@ use super::{agents, kubelet};
 use crate::object::meta_text;
 use crate::outbound::dial;
 use crate::server::Server;
+
+/// The ports of the ingress. Users who can write Pods in its namespace must not reach others of the node.
+const PORTS: [u16; 4] = [80, 443, 10080, 10443];
 
 /// The addresses of each of the Pod's ports.
 type Ports = BTreeMap<u16, Vec<SocketAddr>>;
@@ -41,10 +45,8 @@ pub(super) fn forward(
 
     let node = kubelet::node(server, pod["spec"].text("nodeName"))?;
     let mut ports = Ports::new();
-    for port in pod["spec"]["containers"][0].list("ports") {
-        if let Ok(number) = u16::try_from(port.number("containerPort")) {
-            ports.insert(number, kubelet::addresses(&node, number)?);
-        }
+    for port in allowed_ports(pod, &node) {
+        ports.insert(port, kubelet::addresses(&node, port)?);
     }
 
     let name = meta_text(pod, "name").to_string();
@@ -55,14 +57,42 @@ pub(super) fn forward(
     Ok(agents::switching(negotiated.headers))
 }
 
+fn allowed_ports(pod: &Value, node: &Value) -> Vec<u16> {
+    let roles = node["metadata"]["annotations"].text(ANNOTATION_ROLES);
+    if !roles.split(',').any(|role| role == "ingress") {
+        return Vec::new();
+    }
+    let declared = pod["spec"]["containers"][0].list("ports");
+    PORTS
+        .into_iter()
+        .filter(|port| declared.iter().any(|entry| entry["containerPort"] == *port))
+        .collect()
+}
+
 async fn connect(ports: &Ports, port: u16) -> Result<TcpStream, String> {
     let addresses = ports.get(&port).map_or(&[][..], Vec::as_slice);
     match dial::first(addresses).await {
         Ok((_, stream)) => Ok(stream),
         Err(Some((address, why))) => Err(format!("{address}: {why}")),
         Err(None) => Err(format!(
-            "the ingress listens only on the ports {:?}",
+            "only the ports {:?} of this ingress are forwarded",
             ports.keys()
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_ports_of_a_running_ingress_are_forwarded() {
+        let pod =
+            json!({"spec": {"containers": [{"ports": [{"containerPort": 22}, {"containerPort": 10080}]}]}});
+        let node = |roles: &str| json!({"metadata": {"annotations": {ANNOTATION_ROLES: roles}}});
+        assert_eq!(allowed_ports(&pod, &node("proxy,ingress")), [10080]);
+        assert_eq!(allowed_ports(&pod, &node("proxy")), [0_u16; 0]);
     }
 }

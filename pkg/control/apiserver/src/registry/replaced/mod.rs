@@ -96,16 +96,9 @@ pub(crate) fn skipped_webhooks(registry: &Registry) -> Vec<String> {
     skipped
 }
 
-/// Reverts the changes to the objects of disabled components. Attempts every write, and returns the first
-/// error.
+/// Reverts the changes to the objects of disabled components, and to workloads that no longer compete with a
+/// built-in one. Attempts every write, and returns the first error.
 pub(crate) async fn resume(registry: &Registry) -> Result<(), ApiError> {
-    if Component::ALL
-        .iter()
-        .all(|component| component.is_built_in(registry))
-    {
-        return Ok(());
-    }
-
     let mut result = Ok(());
     for (group, plural) in [
         ("apps", "deployments"),
@@ -117,12 +110,19 @@ pub(crate) async fn resume(registry: &Registry) -> Result<(), ApiError> {
             continue;
         };
         for stored in registry.objects(Some(kind), None) {
-            if marked(&stored).is_some_and(|component| !component.is_built_in(registry)) {
+            if marked(&stored)
+                .is_some_and(|component| !component.is_built_in(registry) || is_released(kind, &stored))
+            {
                 result = result.and(ignore_race(workloads::resume(registry, kind, &stored).await));
             }
         }
     }
     result.and(ignore_race(storage_class::resume(registry).await))
+}
+
+/// Whether a workload that an earlier release suspended may run, such as a second ingress controller.
+fn is_released(kind: &Kind, stored: &Value) -> bool {
+    kind.group == "apps" && Component::of_workload(stored).is_none()
 }
 
 /// Ignores the error of a write that lost against a client or another server.
@@ -284,5 +284,24 @@ fn unmark(object: &mut Value) {
     if let Some(annotations) = annotations.and_then(Value::as_object_mut) {
         annotations.remove(ANNOTATION_REPLACED);
         annotations.remove(ANNOTATION_ORIGINAL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_ingress_controller_is_released() {
+        let deployments = by_resource("apps", "v1", "deployments").unwrap();
+        for (class, expected) in [
+            ("k8s.io/internal-ingress-nginx", true),
+            ("k8s.io/ingress-nginx", false),
+        ] {
+            let container =
+                json!({"image": "ingress-nginx/controller", "args": ["--controller-class", class]});
+            let workload = json!({"spec": {"template": {"spec": {"containers": [container]}}}});
+            assert_eq!(is_released(deployments, &workload), expected, "{class}");
+        }
     }
 }
