@@ -74,6 +74,28 @@ pub enum Opaque {
 }
 
 impl Type {
+    /// What `type()` returns for the values of this type, if that is known.
+    pub(crate) fn runtime_name(&self) -> Option<&str> {
+        Some(match self {
+            Self::Null => "null_type",
+            Self::Bool => "bool",
+            Self::Int => "int",
+            Self::Uint => "uint",
+            Self::Double => "double",
+            Self::String => "string",
+            Self::Bytes => "bytes",
+            Self::Duration => "google.protobuf.Duration",
+            Self::Timestamp => "google.protobuf.Timestamp",
+            Self::List(..) => "list",
+            Self::Map(..) => "map",
+            Self::Optional(_) => "optional_type",
+            Self::Type(_) => "type",
+            Self::Object(object) => object.name(),
+            Self::Opaque(opaque) => opaque.name(),
+            _ => return None,
+        })
+    }
+
     /// The type of the variable `authorizer`.
     pub const AUTHORIZER: Self = Self::Opaque(Opaque::Authorizer);
     /// The type of the variable `authorizer.requestResource`.

@@ -6,8 +6,9 @@ use crate::functions::{Function, Library};
 use crate::library;
 use crate::pattern::Pattern;
 use crate::scalar::{self, Piece, Timestamp};
-use crate::syntax::{Expr, Kind, Literal};
+use crate::syntax::{Call, Expr, Kind, Literal};
 use crate::types::Type;
+use crate::value::{List, Map, Value};
 
 /// For all regular expressions of one expression, which the program retains.
 const PATTERN_BYTES_MAX: usize = 32 << 20;
@@ -16,15 +17,21 @@ const PATTERN_BYTES_MAX: usize = 32 << 20;
 pub(super) fn validate(root: &mut Expr) -> Vec<Issue> {
     let mut validator = Validator {
         issues: Vec::new(),
+        late_issue: None,
         pattern_bytes: 0,
     };
     validator.visit(root, false);
+    if validator.issues.is_empty() {
+        validator.issues.extend(validator.late_issue);
+    }
     validator.issues.truncate(ISSUES_MAX);
     validator.issues
 }
 
 struct Validator {
     issues: Vec<Issue>,
+    /// cel-go finds these when it builds the program, so it reports only the first, and only if there are no others.
+    late_issue: Option<Issue>,
     pattern_bytes: usize,
 }
 
@@ -37,7 +44,6 @@ impl Validator {
                 self.homogeneous(&expr.operands, 2, &[]);
                 self.homogeneous(&expr.operands[1..], 2, optional);
             }
-            Kind::Call(call) if call.declaration.library == Library::Regex => self.pattern(expr),
             Kind::Call(call) if call.declaration.function == Function::Format => {
                 is_in_format = true;
                 self.format(expr);
@@ -48,6 +54,29 @@ impl Validator {
 
         for operand in &mut expr.operands {
             self.visit(operand, is_in_format);
+        }
+
+        match &expr.kind {
+            Kind::Call(call) if call.declaration.library == Library::Regex => self.pattern(expr),
+            Kind::Call(call) => self.constant_operand(call, &expr.operands),
+            _ => {}
+        }
+    }
+
+    /// cel-go converts constants and prepares constant keys in advance, and rejects the expression if that fails.
+    fn constant_operand(&mut self, call: &Call, operands: &[Expr]) {
+        let Some(operand) = operands.last() else { return };
+        let error = match call.declaration.function {
+            Function::Index | Function::OptionalIndex => {
+                constant(operand).and_then(|key| library::check_key(&key).err())
+            }
+            _ if call.is_free => {
+                constant(operand).and_then(|value| library::convert_constant(call, value).err())
+            }
+            _ => None,
+        };
+        if let Some(error) = error {
+            self.report_late(operand, error.to_string());
         }
     }
 
@@ -83,13 +112,6 @@ impl Validator {
             (Function::ToTimestamp, Literal::Int(seconds)) if Timestamp::from_seconds(*seconds).is_none() => {
                 "timestamp"
             }
-            // cel-go converts constants in advance, and rejects the expression if that fails.
-            (Function::ToBool | Function::ToDouble | Function::ToInt | Function::ToUint, _) => {
-                if let Err(error) = library::convert(function, &literal_value(literal)) {
-                    self.report(argument, error.to_string());
-                }
-                return;
-            }
             _ => return,
         };
         self.report(argument, format!("invalid {name} argument"));
@@ -113,10 +135,10 @@ impl Validator {
                 self.report(argument, "the regular expressions are too large".into());
             }
             Ok(pattern) => call.pattern = Some(pattern),
-            Err(_) if call.declaration.function == Function::Matches => {
+            Err(_) if call.declaration.function == Function::Matches && call.is_member => {
                 self.report(argument, "invalid matches argument".into());
             }
-            Err(message) => self.report(argument, message),
+            Err(message) => self.report_late(argument, message),
         }
     }
 
@@ -142,7 +164,7 @@ impl Validator {
             let Some(argument) = list.operands.get(used) else {
                 return self.report(expr, format!("index {used} out of range"));
             };
-            if let Some(name) = runtime_name(&argument.checked)
+            if let Some(name) = argument.checked.runtime_name()
                 && let Err(message) = scalar::check_clause(verb, name)
             {
                 return self.report(argument, message);
@@ -159,6 +181,13 @@ impl Validator {
         }
     }
 
+    fn report_late(&mut self, expr: &Expr, message: String) {
+        self.late_issue.get_or_insert(Issue {
+            offset: expr.offset,
+            message,
+        });
+    }
+
     fn report(&mut self, expr: &Expr, message: String) {
         self.issues.push(Issue {
             offset: expr.offset,
@@ -167,24 +196,16 @@ impl Validator {
     }
 }
 
-/// What `type()` returns for the values of a type, if that is known.
-fn runtime_name(checked: &Type) -> Option<&str> {
-    Some(match checked {
-        Type::Null => "null_type",
-        Type::Bool => "bool",
-        Type::Int => "int",
-        Type::Uint => "uint",
-        Type::Double => "double",
-        Type::String => "string",
-        Type::Bytes => "bytes",
-        Type::Duration => "google.protobuf.Duration",
-        Type::Timestamp => "google.protobuf.Timestamp",
-        Type::List(..) => "list",
-        Type::Map(..) => "map",
-        Type::Optional(_) => "optional_type",
-        Type::Type(_) => "type",
-        Type::Object(object) => object.name(),
-        Type::Opaque(opaque) => opaque.name(),
-        _ => return None,
-    })
+/// The value of a constant, as far as conversions and indexing depend on it: lists and maps are left empty.
+fn constant<'a>(expr: &Expr) -> Option<Value<'a>> {
+    if !expr.is_constant {
+        return None;
+    }
+    match &expr.kind {
+        Kind::Literal(literal) => Some(literal_value(literal)),
+        Kind::List(_) => List::value(Vec::new()).ok(),
+        Kind::Map(_) => Some(Value::Map(Map::empty())),
+        Kind::Call(call) => library::convert_constant(call, constant(expr.operands.first()?)?).ok(),
+        _ => None,
+    }
 }

@@ -352,7 +352,11 @@ impl Checker<'_> {
         if self.types.assign(&value.checked, &Type::optional(inner.clone())) {
             return self.types.resolve(&inner, false);
         }
-        self.no_overload(offset, "hasValue", true, std::slice::from_ref(&value.checked))
+
+        // In cel-go, the macro expands to calls of both functions.
+        let receiver = std::slice::from_ref(&value.checked);
+        self.no_overload(offset, "hasValue", true, receiver);
+        self.no_overload(offset, "value", true, receiver)
     }
 
     fn expect(&mut self, expr: &Expr, expected: &Type) -> bool {

@@ -57,6 +57,10 @@ impl<'e> Estimate<'_, 'e> {
         match self.call.declaration.function {
             F::Equal => match (&self.expr.operands[0].checked, &self.expr.operands[1].checked) {
                 (Type::Opaque(Opaque::Format), Type::Opaque(_)) => (7, None),
+                // Kubernetes considers only the right operand.
+                (Type::Opaque(Opaque::Url), Type::Opaque(_)) => {
+                    (traversal(self.operands[1].size.map_or(1, |size| size.max)), None)
+                }
                 (Type::Opaque(_), Type::Opaque(_)) => (1, None),
                 _ => comparison,
             },

@@ -33,12 +33,21 @@ pub(crate) fn select<'a>(
     }
 }
 
+/// No container can be indexed with a value of another type, not even with `[?key]`.
+pub(crate) fn check_key(key: &Value<'_>) -> Result<()> {
+    match key {
+        Value::Bool(_) | Value::Int(_) | Value::Uint(_) | Value::Double(_) | Value::String(_) => Ok(()),
+        _ => fail!("invalid qualifier type: {}", key.go_type()),
+    }
+}
+
 pub(super) fn index<'a>(
     container: &Value<'a>,
     key: &Value<'a>,
     is_optional: bool,
     meter: &mut Meter,
 ) -> Result<Value<'a>> {
+    check_key(key)?;
     let found = match container {
         Value::Optional(None) => return Ok(Value::Optional(None)),
         Value::Optional(Some(inner)) => return index(inner, key, true, meter),

@@ -6,7 +6,9 @@ use crate::functions::Function as F;
 use crate::scalar::{self, SECOND, Timestamp};
 use crate::value::{Extension, Value};
 
-pub(crate) fn convert<'a>(function: F, value: &Value<'a>) -> Result<Value<'a>> {
+const CALENDAR_CYCLE_SECONDS: i64 = 146_097 * 86_400;
+
+pub(super) fn convert<'a>(function: F, value: &Value<'a>) -> Result<Value<'a>> {
     use Value::{Bool, Bytes, Double, Duration, Int, String, Uint};
 
     let in_range = |converted: Option<Value<'a>>, name: &str| {
@@ -63,10 +65,7 @@ fn parse<'a>(function: F, text: &str) -> Result<Value<'a>> {
                 .map(Value::Uint),
             "uint",
         ),
-        (F::ToDouble, _) => {
-            let is_in_range = |value: &f64| !value.is_infinite() || text.contains(['i', 'I']);
-            (text.parse().ok().filter(is_in_range).map(Value::Double), "double")
-        }
+        (F::ToDouble, _) => (scalar::parse_double(text).map(Value::Double), "double"),
         (F::ToDuration, _) => (
             scalar::parse_duration(text).map(Value::Duration),
             "google.protobuf.Duration",
@@ -104,20 +103,24 @@ pub(super) fn time_part<'a>(
     arguments: &[Value<'a>],
     context: &mut Context,
 ) -> Result<Value<'a>> {
-    let time = match (function, arguments) {
+    let (timestamp, offset) = match (function, arguments) {
         (F::Hours, [Value::Duration(nanoseconds)]) => return Ok(Value::Int(nanoseconds / (3600 * SECOND))),
         (F::Minutes, [Value::Duration(nanoseconds)]) => return Ok(Value::Int(nanoseconds / (60 * SECOND))),
         (F::Seconds, [Value::Duration(nanoseconds)]) => return Ok(Value::Int(nanoseconds / SECOND)),
         (F::Milliseconds, [Value::Duration(nanoseconds)]) => return Ok(Value::Int(nanoseconds / 1_000_000)),
-        (_, [Value::Timestamp(timestamp)]) => timestamp.civil(0),
+        (_, [Value::Timestamp(timestamp)]) => (*timestamp, 0),
         (_, [Value::Timestamp(timestamp), Value::String(zone)]) => {
-            timestamp.civil(offset_seconds(*timestamp, zone, context)?)
+            (*timestamp, offset_seconds(*timestamp, zone, context)?)
         }
         _ => return Err(EvalError::no_overload()),
     };
 
+    // An offset can lead into the year 10000, which `jiff` lacks. The calendar repeats after 400 years.
+    let cycles = i64::from(timestamp.seconds() > 0);
+    let time = timestamp.civil(offset - cycles * CALENDAR_CYCLE_SECONDS);
+
     Ok(Value::Int(match function {
-        F::Year => time.year().into(),
+        F::Year => i64::from(time.year()) + cycles * 400,
         F::Month => (time.month() - 1).into(),
         F::DayOfYear => (time.day_of_year() - 1).into(),
         F::DayOfMonth => (time.day() - 1).into(),

@@ -46,7 +46,12 @@ impl Output<'_> {
         let text = match (verb, value) {
             ('s', Value::List(_) | Value::Map(_) | Value::Null) => return self.item(value),
             ('s', Value::Type(name)) => (*name).to_owned(),
-            ('s', _) => to_string(value)?,
+            ('s', _) => match to_string(value) {
+                Ok(text) => text,
+                Err(error) => {
+                    fail!("error during formatting: could not convert argument \"{error}\" to string")
+                }
+            },
             ('f' | 'e', Value::Double(value)) => decimal(verb, precision, *value),
             ('f' | 'e', Value::String(text)) => match &**text {
                 "NaN" | "Infinity" | "-Infinity" => {

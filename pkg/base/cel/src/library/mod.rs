@@ -5,6 +5,7 @@ mod authorization;
 mod context;
 mod conversions;
 mod cost;
+mod dispatch;
 mod formatting;
 mod kubernetes;
 mod lists;
@@ -12,19 +13,38 @@ mod network;
 mod operators;
 mod strings;
 
-pub(crate) use access::{accumulate, build_list, build_map, select};
+pub(crate) use access::{accumulate, build_list, build_map, check_key, select};
 pub(crate) use context::{Context, TimeZones};
-pub(crate) use conversions::convert;
 
-use crate::error::Result;
+use crate::budget::Meter;
+use crate::error::{EvalError, Result};
 use crate::functions::{Function, Library};
 use crate::syntax::Call;
 use crate::value::Value;
 
 pub(crate) fn call<'a>(call: &Call, arguments: &[Value<'a>], context: &mut Context) -> Result<Value<'a>> {
-    let function = call.declaration.function;
     cost::charge(call, arguments, &mut context.meter)?;
 
+    match apply(call, arguments, context) {
+        Err(error) if error == EvalError::no_overload() => {
+            Err(dispatch::no_overload(call, arguments, &mut context.meter)?)
+        }
+        other => other,
+    }
+}
+
+/// Like [`call`], for the conversion of a constant at compile time.
+pub(crate) fn convert_constant<'a>(call: &Call, value: Value<'a>) -> Result<Value<'a>> {
+    match conversions::convert(call.declaration.function, &value) {
+        Err(error) if error == EvalError::no_overload() => {
+            Err(dispatch::no_overload(call, &[value], &mut Meter::new(u64::MAX))?)
+        }
+        other => other,
+    }
+}
+
+fn apply<'a>(call: &Call, arguments: &[Value<'a>], context: &mut Context) -> Result<Value<'a>> {
+    let function = call.declaration.function;
     let meter = &mut context.meter;
     match (call.declaration.library, arguments) {
         (Library::Operator, _) => operators::call(function, arguments, meter),

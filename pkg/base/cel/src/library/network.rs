@@ -68,13 +68,49 @@ fn parse_ip(text: &str) -> Result<IpAddr> {
             fail!("IP address {} with zone value is not allowed", quote(text))
         }
         Ok(parsed) if address == text => unmapped(parsed, text),
-        _ => {
-            let quoted = quote(text);
-            fail!(
-                "IP Address {quoted} parse error during conversion from string: ParseAddr({quoted}): unable to parse IP"
-            )
+        _ => fail!(
+            "IP Address {} parse error during conversion from string: {}",
+            quote(text),
+            address_error(text)
+        ),
+    }
+}
+
+/// The error of Go's `netip.ParseAddr`, without its details for IPv6.
+fn address_error(text: &str) -> String {
+    let problem = match text.chars().find(|c| matches!(c, '.' | ':' | '%')) {
+        Some('.') => ipv4_problem(text),
+        Some('%') => "missing IPv6 address".to_owned(),
+        _ => "unable to parse IP".to_owned(),
+    };
+    format!("ParseAddr({}): {problem}", quote(text))
+}
+
+fn ipv4_problem(text: &str) -> String {
+    let mut dots = 0;
+    let mut field: Option<u32> = None;
+    for (position, character) in text.char_indices() {
+        let rest = &text[position..];
+        if let Some(digit) = character.to_digit(10) {
+            if field == Some(0) {
+                return "IPv4 field has octet with leading zero".to_owned();
+            }
+            field = Some(field.unwrap_or(0) * 10 + digit);
+            if field > Some(255) {
+                return "IPv4 field has value >255".to_owned();
+            }
+        } else if character != '.' {
+            return format!("unexpected character (at {})", quote(rest));
+        } else if field.is_none() || rest == "." {
+            return format!("IPv4 field must have at least one digit (at {})", quote(rest));
+        } else if dots == 3 {
+            return "IPv4 address too long".to_owned();
+        } else {
+            dots += 1;
+            field = None;
         }
     }
+    "IPv4 address too short".to_owned()
 }
 
 fn parse_cidr(text: &str) -> Result<IpNet> {
@@ -83,7 +119,7 @@ fn parse_cidr(text: &str) -> Result<IpNet> {
     let problem = match text.rsplit_once('/') {
         None => "no '/'".to_owned(),
         Some((address, bits)) => match (address.parse(), bits.parse::<u32>()) {
-            (Err(_), _) => format!("ParseAddr({}): unable to parse IP", quote(address)),
+            (Err(_), _) => address_error(address),
             (Ok(address), Ok(length)) if length.to_string() == bits => {
                 match IpNet::new(address, length.try_into().unwrap_or(u8::MAX)) {
                     Ok(network) => {

@@ -24,7 +24,6 @@ pub(super) fn call<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) 
             meter.scan(value.as_str().map_or(0, str::len))?;
             return Ok(Value::Int(value.size() as i64));
         }
-        (F::Size, _) => fail!("no such overload: size"),
         (F::Negate, [Value::Double(value)]) => return Ok(Value::Double(-value)),
         (F::Negate, [value @ Value::Int(_)]) => return arithmetic(F::Subtract, &Value::Int(0), value),
         (F::Add, [left, right]) => return add(left, right, meter),

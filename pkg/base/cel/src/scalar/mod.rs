@@ -1,5 +1,6 @@
 //! Parsing and printing the scalars of CEL and of Kubernetes' libraries, with the rules of their Go packages.
 
+mod double;
 mod format;
 mod quantity;
 mod semver;
@@ -7,6 +8,7 @@ mod text;
 mod time;
 mod url;
 
+pub(crate) use double::parse_double;
 pub(crate) use format::{Format, is_dns_label, is_dns_subdomain};
 pub(crate) use quantity::Quantity;
 pub(crate) use semver::Semver;

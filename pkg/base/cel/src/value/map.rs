@@ -153,6 +153,8 @@ impl<'a> Map<'a> {
                 Ok(entry.map(|(_, value)| value.clone()))
             }
             (_, Value::String(name)) => self.field(name, meter),
+            // In Kubernetes, only a map with a schema refuses other keys.
+            (Storage::Json(_, Type::Map(..) | Type::Object(_)), _) => Err(EvalError::no_overload()),
             _ => Ok(None),
         }
     }
@@ -161,6 +163,7 @@ impl<'a> Map<'a> {
     pub(crate) fn entry(&self, key: &Value<'a>, meter: &mut Meter) -> Result<Option<Value<'a>>> {
         match (&self.0, key) {
             (Storage::Json(..), Value::String(name)) => self.property(name, meter),
+            (Storage::Json(..), _) => Ok(None),
             _ => self.get(key, meter),
         }
     }
