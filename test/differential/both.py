@@ -1,6 +1,7 @@
 """Both sides, which get the same requests."""
 
 from functools import partial
+from pathlib import Path
 from typing import Any, Protocol
 
 from .client import JSON, Answer, Client
@@ -13,6 +14,7 @@ from .svcnet import Svcnet
 class Side(Protocol):
     name: str
     client: Client
+    kubeconfig: Path
 
     def start_controllers(self) -> None: ...
 

@@ -4,7 +4,7 @@ import json
 from collections import Counter
 from collections.abc import Generator
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any, Protocol, runtime_checkable
 
 from .difference import Difference
 
@@ -44,3 +44,11 @@ class Part(Protocol):
 
     def play(self, case: Case, counts: Counter[str]) -> Comparisons:
         """Gives the steps to both sides, and counts what it compares."""
+
+
+@runtime_checkable
+class Closing(Protocol):
+    """A part whose last case could affect the next part."""
+
+    def close(self) -> None:
+        """Waits until that case has no effect any more."""

@@ -2,10 +2,12 @@
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
-from typing import Any
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any
 
-from .client import Answer
+# The tests in test/runner run without the packages that the client needs.
+if TYPE_CHECKING:
+    from .client import Answer
 
 
 @dataclass(frozen=True)
@@ -19,6 +21,11 @@ class Difference:
     svcnet: str
     target: str = ""
     """Of the steps that probably cause it."""
+    facts: frozenset[str] = frozenset()
+    """What the part has established about the input or about Kubernetes. A row of intended.toml can require one."""
+
+    def given(self, *facts: str) -> "Difference":
+        return replace(self, facts=self.facts.union(facts))
 
     @property
     def sort(self) -> tuple[str, str, str]:
@@ -63,7 +70,7 @@ def unequal(left: Any, right: Any, path: str = "") -> Iterator[tuple[str, Any, A
         yield path, left, right
 
 
-def acceptance(subject: str, reference: Answer, svcnet: Answer) -> list[Difference]:
+def acceptance(subject: str, reference: "Answer", svcnet: "Answer") -> list[Difference]:
     """A difference if only one side accepts the request. The other one's error names the field."""
     if reference.accepted == svcnet.accepted:
         return []

@@ -2,8 +2,10 @@
 
 import time
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
+from itertools import count
 
 from .case import Case, Part
 from .difference import Difference
@@ -36,30 +38,37 @@ class Result:
     """The number of differences that the table explains."""
     counts: Counter[str] = field(default_factory=Counter)
     findings: dict[tuple[str, str, str], Finding] = field(default_factory=dict)
+    unrepeated: int = 0
+    """The number of cases with a difference that the same input did not show again."""
 
 
-def run(part: Part, seconds: float, seed: int, only: int | None, table: Table) -> Result:
-    """Plays cases 0, 1, 2, …, or `only` that one."""
+def run(part: Part, seconds: float, seed: int, only: Sequence[int] | None, table: Table) -> Result:
+    """Plays cases 0, 1, 2, … until the time is over, or `only` those, however long they take."""
     result = Result(part.name)
     begin, explained = time.monotonic(), table.times
-    number = only or 0
-    while time.monotonic() < begin + seconds:
+    for number in count() if only is None else only:
+        if only is None and time.monotonic() > begin + seconds:
+            break
         case = part.case(f"{seed} {part.name} {number}")
         known: dict[int, Finding] = {}
         for difference in new(part, case, table, result.counts):
-            if finding := result.findings.get(difference.sort):
+            finding = result.findings.get(difference.sort)
+            # A difference that did not repeat must not hide a later one of its sort that does.
+            if finding and (finding.repeats or id(finding) in known):
                 known[id(finding)] = finding
             else:
                 is_late = time.monotonic() > begin + 2 * seconds
                 timeout = 0 if is_late else max(SHRINKING, seconds * SHRINKING_SHARE)
                 finding = smallest(part, case, difference, number, table, timeout)
-                result.findings |= {shown.sort: finding for shown in finding.differences if shown.sort not in result.findings}
+                for shown in finding.differences:
+                    earlier = result.findings.get(shown.sort)
+                    if earlier is None or not earlier.repeats:
+                        result.findings[shown.sort] = finding
                 known[id(finding)] = finding
         for finding in known.values():
             finding.times += 1
-        if only is not None:
-            break
-        number += 1
+        if any(not finding.repeats for finding in known.values()):
+            result.unrepeated += 1
     result.seconds, result.intended = time.monotonic() - begin, table.times - explained
     return result
 
@@ -72,7 +81,7 @@ def new(part: Part, case: Case, table: Table, counts: Counter[str]) -> list[Diff
             for difference in differences:
                 row = table.row(part.name, difference)
                 if row:
-                    row.times += 1
+                    row.record(difference)
                 else:
                     found.append(difference)
             if found:

@@ -2,12 +2,19 @@
 
 import re
 import tomllib
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from .difference import Difference
 
 FILE = Path(__file__).parent / "intended.toml"
+# Differences that a row keeps for `--intended`.
+EXAMPLES = 200
+
+
+def lines(difference: Difference) -> tuple[str, str]:
+    """What `where` and `what` of a row are matched against."""
+    return f"{difference.subject}: {difference.field}", f"{difference.what}: {difference.reference} | {difference.svcnet}"
 
 
 @dataclass
@@ -16,12 +23,21 @@ class Row:
     where: str
     what: str
     reason: str
+    given: str = ""
+    """A fact that the difference must have."""
     times: int = 0
     """How often it has matched in this run."""
+    examples: set[str] = field(default_factory=set)
+
+    def record(self, difference: Difference) -> None:
+        self.times += 1
+        if len(self.examples) < EXAMPLES:
+            self.examples.add(" ".join(lines(difference)))
 
     def matches(self, part: str, difference: Difference) -> bool:
-        where = f"{difference.subject}: {difference.field}"
-        what = f"{difference.what}: {difference.reference} | {difference.svcnet}"
+        if self.given and self.given not in difference.facts:
+            return False
+        where, what = lines(difference)
         return bool(re.fullmatch(self.part, part) and re.search(self.where, where) and re.search(self.what, what, re.DOTALL))
 
 

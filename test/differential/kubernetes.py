@@ -5,6 +5,7 @@ import subprocess
 from . import node
 from .client import Client
 from .programs import Programs, listening, scratch
+from .retries import Retries
 
 NAMESPACE = "kubernetes-node"
 KUBECONFIG = """\
@@ -57,6 +58,7 @@ class Kubernetes:
         self.files = scratch(self.name)
         self.kubeconfig = self.files / "kubeconfig"
         self.kubeconfig.write_text(KUBECONFIG)
+        self.retries = Retries(programs.logs / "kube-controller-manager.log")
         node.create(self.name)
         self.start_api()
         self.client = Client(NAMESPACE, self.kubeconfig)

@@ -24,6 +24,14 @@ def show(result: Result, seed: int, rows: list[Row]) -> None:
                 print(f"\nThis row of {FILE.name} matched nothing. If svcnet has changed, delete it:\n  {row.where}: {row.what}")
 
 
+def show_intended(rows: list[Row]) -> None:
+    for row in rows:
+        if row.times:
+            print(f"\n{row.times:,} times: {row.reason}")
+            for example in sorted(row.examples):
+                print(f"  {example}")
+
+
 def show_finding(finding: Finding, part: str, seed: int) -> None:
     times = f", in {finding.times} cases" if finding.times > 1 else ""
     for difference in finding.differences[:SHOWN]:
@@ -31,6 +39,8 @@ def show_finding(finding: Finding, part: str, seed: int) -> None:
         print(
             f"\n{where}{difference.what}{times}\n  {'expected:':<10}{difference.reference}\n  {'svcnet:':<10}{difference.svcnet}"
         )
+        for fact in sorted(difference.facts):
+            print(f"  {'given:':<10}{fact}")
     if len(finding.differences) > SHOWN:
         print(f"  and {len(finding.differences) - SHOWN} more differences with this input")
     if finding.repeats:

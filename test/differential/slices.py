@@ -12,6 +12,8 @@ from .pace import slowness
 # Seconds without a change on either side after which no more is expected.
 QUIET = 2.0
 TIMEOUT = 15.0
+# Seconds to wait for retries of kube-controller-manager: seven failures in a row.
+RETRY_TIMEOUT = 130.0
 TRIGGER = "endpoints.kubernetes.io/last-change-trigger-time"
 
 View = dict[tuple[str, str], dict[str, Any]]
@@ -19,7 +21,7 @@ View = dict[tuple[str, str], dict[str, Any]]
 
 
 def settle(both: Both, namespace: Namespace) -> list[Difference]:
-    """Waits until both sides agree, or until neither changes any more."""
+    """Waits until both sides agree, or until neither changes any more and Kubernetes has no retry pending."""
     begin = changed = time.monotonic()
     last = None
     while True:
@@ -28,7 +30,11 @@ def settle(both: Both, namespace: Namespace) -> list[Difference]:
         now = time.monotonic()
         if views != last:
             last, changed = views, now
-        if not found or now - changed > QUIET * slowness() or now - begin > TIMEOUT * slowness():
+        if not found:
+            return found
+
+        retry = min(both.kubernetes.retries.deadline(namespace.name), begin + RETRY_TIMEOUT)
+        if now - max(changed, retry) > QUIET * slowness() or now - max(begin, retry) > TIMEOUT * slowness():
             return found
         time.sleep(0.1)
 

@@ -3,14 +3,33 @@
 from copy import deepcopy
 from typing import Any
 
-from .difference import leaves
+from . import facts
+from .difference import Difference, leaves, without_indices
 
 CHOSEN = ("uid", "resourceVersion", "creationTimestamp", "managedFields", "selfLink", "generateName")
+# In a change: removes the field.
+REMOVED = "(removed)"
+EMPTY = ("''", "[]", "{}", "0", "False")
 
 
 def words(document: Any) -> set[str]:
     """Every value that the input contains, as text."""
     return {str(value) for _, value in leaves(document)}
+
+
+def with_facts(differences: list[Difference], inputs: list[Any]) -> list[Difference]:
+    """`inputs` are the documents and changes that the client has sent so far."""
+    sent = {(without_indices(path), repr(value)) for document in inputs for path, value in leaves(document)}
+    # A field whose members the client removed is empty too.
+    sent |= {(path.rpartition(".")[0], "{}") for path, value in sent if value in ("None", repr(REMOVED))}
+    has_empty = any(value in EMPTY for _, value in sent)
+
+    found = []
+    for difference in differences:
+        if (difference.field, difference.svcnet) in sent:
+            difference = difference.given(facts.SENT)
+        found.append(difference.given(facts.SENT_EMPTY) if has_empty else difference)
+    return found
 
 
 def comparable(document: dict[str, Any], given: set[str]) -> dict[str, Any]:

@@ -99,6 +99,12 @@ class Request:
             rest = rest[2:]
         return f"{self.verb} {qualified(group, rest[0], ''.join(rest[2:3]))}"
 
+    @property
+    def namespace(self) -> str:
+        if self.verb in REVIEWS:
+            return (self.body or {}).get("namespace", "")
+        return self.path.partition("/namespaces/")[2].partition("/")[0]
+
 
 def qualified(group: str, resource: str, subresource: str) -> str:
     return resource + (f".{group}" if group else "") + (f"/{subresource}" if subresource else "")

@@ -15,11 +15,15 @@ PATCHED = re.compile(r'^(patch: .*?Invalid value: )".*"(?=: strict decoding erro
 MISTYPED = re.compile(r"^(failed to create typed \w+ object \(.*?\)): .*", re.DOTALL)
 # kube-apiserver appends the current nanosecond to the name of a rule's type.
 SELF_TYPE = re.compile(r"selfType\d+")
+# CEL names the Go type of a value that cannot be an index.
+QUALIFIER = re.compile(r"(invalid qualifier type): (map\[string\]interface \{\}|\[\]interface \{\}|[\w.*]+)")
 AGE = re.compile(r"(\d+[smhdy]){1,2}")
 
 
-def compare(subject: str, answers: tuple[Answer, Answer], group: str) -> list[Difference]:
-    answers = kubernetes, svcnet = without_group(answers[0], group), without_group(answers[1], group)
+def compare(subject: str, answers: tuple[Answer, Answer], group: str = "") -> list[Difference]:
+    if group:
+        answers = without_group(answers[0], group), without_group(answers[1], group)
+    kubernetes, svcnet = answers
     if kubernetes.accepted != svcnet.accepted:
         return acceptance(subject, kubernetes, svcnet)
     if kubernetes.status == 500 and svcnet.status != 500:
@@ -44,11 +48,15 @@ def without_group(answer: Answer, group: str) -> Answer:
     return Answer(answer.status, body, tuple(text.replace(label, "group") for text in answer.warnings))
 
 
+def without_go_names(text: str) -> str:
+    return QUALIFIER.sub(r"\1", SELF_TYPE.sub("selfType", text))
+
+
 def refusal(answer: Answer) -> Json:
     """Kubernetes reports errors in the order of Go's maps, and some of them twice."""
     causes = (answer.body.get("details") or {}).get("causes") or []
     texts = {f"{cause.get('field')}: {cause.get('reason')}: {cause.get('message')}" for cause in causes}
-    texts = {SELF_TYPE.sub("selfType", PATCHED.sub(r"\1(the patched object)", text)) for text in texts}
+    texts = {without_go_names(PATCHED.sub(r"\1(the patched object)", text)) for text in texts}
     message = "" if texts else MISTYPED.sub(r"\1", answer.body.get("message", ""))
     return {"code": answer.status, "reason": answer.body.get("reason"), "message": message, "causes": sorted(texts)}
 

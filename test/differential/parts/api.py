@@ -5,15 +5,13 @@ from copy import deepcopy
 from random import Random
 from typing import Any
 
-from .. import kinds
+from .. import facts, kinds
 from ..both import Both
 from ..case import Case, Comparisons, Step
 from ..client import MERGE, STRATEGIC, Answer
 from ..difference import Difference, acceptance, fields
-from ..stored import comparable, words
+from ..stored import REMOVED, comparable, with_facts, words
 
-# In a step: removes the field.
-REMOVED = "(removed)"
 PATCHES = {"merge patch": MERGE, "strategic merge patch": STRATEGIC}
 
 
@@ -50,15 +48,20 @@ class Api:
         stored = created = self.both.ask("POST", kind.path, case[0].body)
         counts["objects"] += 1
         given = words(case[0].body)
+        inputs = [case[0].body]
+        known = []
         try:
-            yield compare(name, created, given)
+            yield with_facts(compare(name, created, given), inputs)
             for step in case[1:]:
                 if not all(answer.accepted for answer in stored):
                     break
                 after = self.change(kind.path, step, stored)
                 counts["changes"] += 1
                 given |= words(step.body)
-                yield compare(name, after, given)
+                inputs.append(step.body)
+                if is_idle_write(stored[0], after[0], given):
+                    known.append(facts.IDLE_WRITE)
+                yield [found.given(*known) for found in with_facts(compare(name, after, given), inputs)]
                 if any(answer.accepted for answer in after):
                     stored = after
         finally:
@@ -92,6 +95,11 @@ def compare(subject: str, answers: tuple[Answer, Answer], given: set[str]) -> li
     if answers[0].accepted and answers[1].accepted:
         return fields(subject, *(comparable(answer.body, given) for answer in answers))
     return acceptance(subject, *answers)
+
+
+def is_idle_write(before: Answer, after: Answer, given: set[str]) -> bool:
+    changes = fields("", comparable(before.body, given), comparable(after.body, given))
+    return [change.field for change in changes] == ["metadata.generation"]
 
 
 def edited(stored: dict[str, Any], change: dict[str, Any]) -> dict[str, Any]:

@@ -4,12 +4,13 @@ from collections import Counter
 from random import Random
 from typing import Any
 
+from .. import facts
 from ..both import Both
 from ..case import Case, Comparisons, Step
 from ..client import APPLY, MERGE, Answer
 from ..difference import Difference, acceptance, fields
 from ..manifests import MANIFESTS, part
-from ..stored import comparable, words
+from ..stored import comparable, with_facts, words
 
 NAME = "applied"
 
@@ -35,12 +36,17 @@ class Apply:
 
     def play(self, case: Case, counts: Counter[str]) -> Comparisons:
         given = {NAME}
+        inputs = []
         try:
             for step in case:
                 counts["requests"] += 1
                 given |= words(step.body)
                 answers = self.send(step)
-                yield compare(step, answers, given)
+                inputs.append(filled(step.body))
+                differences = with_facts(compare(step, answers, given), inputs)
+                if any(not endpoint.get("conditions") for endpoint in step.body.get("endpoints", [])):
+                    differences = [difference.given(facts.NO_CONDITIONS) for difference in differences]
+                yield differences
                 if answers[0].accepted != answers[1].accepted:
                     break
         finally:

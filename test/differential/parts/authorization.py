@@ -2,12 +2,13 @@
 
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from random import Random
 
+from .. import facts
 from ..authorization import nodes, pod_security, rbac, verdict
-from ..authorization.request import ACCOUNTS, GUARDED, NAMESPACES, Request, dry
+from ..authorization.request import ACCOUNTS, GUARDED, NAMESPACES, NODE_PREFIX, REVIEWS, Request, dry
 from ..authorization.resources import RBAC, Catalog, catalog
 from ..authorization.server import Reply, Server
 from ..both import Both
@@ -29,6 +30,13 @@ SUBJECTS: tuple[Callable[[Random, Catalog], list[Step]], ...] = (
     nodes.any_resource_case,
 )
 WEBSOCKETS = ("get pods/attach", "get pods/exec", "get pods/portforward")
+# svcnet's default roles have the resources of these API groups wherever Kubernetes' have the resource on the right.
+ANALOGOUS = {
+    "gateway.networking.k8s.io": {"group": "networking.k8s.io", "resource": "ingresses"},
+    "metallb.io": {"group": "networking.k8s.io", "resource": "ingresses"},
+    "metrics.k8s.io": {"resource": "pods"},
+    "events.k8s.io": {"resource": "events"},
+}
 # kube-apiserver authorizes and admits from caches, so a difference counts only if it lasts this many seconds.
 SETTLE_TIMEOUT = 2.0
 # The same for a difference that has lasted twice. Shrinking reproduces it many times.
@@ -90,7 +98,8 @@ class Authorization:
         start, pause = time.monotonic(), 0.005
         while True:
             replies = [server.send(request) for server in self.servers]
-            differences = [self.with_context(request, found) for found in verdict.compare(request, *replies)]
+            differences = verdict.compare(request, *replies)
+            differences = [self.with_context(request, found).given(*self.facts(request)) for found in differences]
             if self.both.table.explains(self.name, differences):
                 return replies, differences
 
@@ -101,6 +110,20 @@ class Authorization:
                 return replies, differences
             time.sleep(pause)
             pause = min(2 * pause, timeout / 4)
+
+    def facts(self, request: Request) -> Iterator[str]:
+        caller = request.impersonated or request.caller
+        if request.namespace == "kube-node-lease":
+            yield facts.NODE_LEASES
+        if request.verb in REVIEWS and (request.body or {}).get("name") != caller.user.removeprefix(NODE_PREFIX):
+            yield facts.OTHER_NAME
+
+        verb, _, resource = request.action.partition(" ")
+        if analogous := ANALOGOUS.get(resource.partition("/")[0].partition(".")[2]):
+            attributes = analogous | {"verb": verb.replace("apply", "patch"), "namespace": request.namespace}
+            review = Request(caller, None, "review", "", attributes)
+            if verdict.succeeded(review, self.servers[0].send(review)):
+                yield facts.HAS_ANALOGOUS_RIGHT
 
     def with_context(self, request: Request, difference: Difference) -> Difference:
         """Adds kube-apiserver's decision on `create` to a WebSocket request, so that intended.toml can require it."""

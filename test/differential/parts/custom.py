@@ -6,7 +6,7 @@ from random import Random
 
 from ..both import Both
 from ..case import Case, Comparisons, Json, Step
-from ..custom import definitions, schemas
+from ..custom import circumstances, definitions, schemas
 from ..custom.answers import compare
 from ..custom.served import Answers, Served
 
@@ -56,10 +56,13 @@ class Custom:
                 if step.action == "apply as S" and step.body == {"spec": {"replicas": 0}} and served.is_scaled_to_zero(step):
                     continue
                 is_definition = step.action in ABOUT_DEFINITION
+                before = {} if is_definition else circumstances.stored(served, step)
                 for answers in about_definition(served, step, number) if is_definition else [served.request(step)]:
                     outcome = "accepted" if answers[0].accepted else "refused"
                     counts[f"{outcome} requests for {'definitions' if is_definition else 'objects'}"] += 1
                     differences = compare(subject(step), answers, served.group)
+                    if not is_definition:
+                        differences = circumstances.explained(differences, served, step, before)
                     yield differences
                     # Once the servers have stored different objects or owners, later differences are consequences.
                     if any("managedFields" in each.field for each in differences) and "dryRun" not in step.target:

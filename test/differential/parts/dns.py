@@ -9,7 +9,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from .. import nodes, svcnet
+from .. import facts, nodes, svcnet
 from ..both import Both
 from ..case import COMPARE, Case, Comparisons, Step
 from ..cluster import Namespace
@@ -29,8 +29,6 @@ EXTERNAL_NAMES = (
 
 # Seconds for both servers to follow a change.
 TIMEOUT = 3.0
-# CoreDNS answers them as if every name existed.
-OTHER_TYPES = ("TXT", "SOA", "CNAME", "MX", "NS")
 
 
 class Dns:
@@ -106,10 +104,10 @@ def start_servers(both: Both) -> None:
 
 
 def compare(question: Question, missing: set[str], coredns: dict[str, Any], own: dict[str, Any]) -> list[Difference]:
-    """The first field that differs: the others follow from it."""
-    unknown = " without addresses" if question.name in missing and question.type in OTHER_TYPES else ""
-    found = fields(f"{question.type} of {question.what}{unknown}", coredns, own, target=question.name.split(".")[0])
-    return [replace(found[0], reference=f"{found[0].reference} for {question.name}")] if found else []
+    """Reports every field, so that an intended difference in one does not hide another."""
+    found = fields(f"{question.type} of {question.what}", coredns, own, target=question.name.split(".")[0])
+    known = [facts.NO_NAME] if question.name in missing else []
+    return [replace(one, reference=f"{one.reference} for {question.name}").given(*known) for one in found]
 
 
 def with_addresses(step: Step, random: Random) -> Step:

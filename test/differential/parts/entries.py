@@ -2,19 +2,18 @@
 
 import time
 from collections import Counter
-from dataclasses import replace
 from random import Random
 
 from .. import svcnet
 from ..both import Both
 from ..case import Case, Comparisons, Step
-from ..difference import Difference, fields
+from ..difference import Difference
 from ..kubernetes import NAMESPACE
 from ..pace import slowness
 from ..programs import Failure, listening
 from ..questions import Question
 from ..resolver import Resolver
-from .dns import TIMEOUT, start_servers
+from .dns import TIMEOUT, compare, start_servers
 
 PORT = 5354
 # k3s imports the keys at these places.
@@ -82,10 +81,12 @@ class Entries:
         end = time.monotonic() + TIMEOUT * slowness()
         while True:
             found: list[Difference] = []
+            missing: set[str] = set()
             for question, *answers in zip(QUESTIONS, *[resolver.ask(QUESTIONS) for resolver in self.resolvers], strict=True):
-                coredns, own = ({"code": answer["code"], "records": answer.get("answer")} for answer in answers)
-                first = fields(f"{question.type} of {question.what}", coredns, own)[:1]
-                found += [replace(one, reference=f"{one.reference} for {question.name}") for one in first]
+                coredns, own = ({"code": answer["code"], "records": answer.get("answer", [])} for answer in answers)
+                if question.type == "A" and coredns["code"] == "NXDOMAIN":
+                    missing.add(question.name)
+                found += compare(question, missing, coredns, own)
             if self.both.table.explains(self.name, found) or time.monotonic() > end:
                 return found
             # svcnet may not have seen the ConfigMap yet.

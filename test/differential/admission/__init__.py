@@ -1,0 +1,1 @@
+"""Random admission policies and webhooks, and the requests that they intercept."""

@@ -1,0 +1,1 @@
+"""Random CEL expressions, and the schemas whose values they read."""

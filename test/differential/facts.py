@@ -1,0 +1,19 @@
+"""The facts that parts attach to a difference, and that the field `given` of a row in intended.toml requires."""
+
+SENT = "the client sent svcnet's value"
+SENT_EMPTY = "the client sent an empty or zero value"
+IDLE_WRITE = "Kubernetes has counted a write that changed nothing"
+NO_CONDITIONS = "the client sent an endpoint without conditions"
+
+HAS_ANALOGOUS_RIGHT = "Kubernetes grants the caller the analogous right of a default role"
+NODE_LEASES = "the namespace is kube-node-lease"
+OTHER_NAME = "the object does not have the node's name"
+
+OTHER_VERSION = "the manager wrote in another version"
+OTHER_VERSIONS = "a manager wrote in another version"
+MISMATCH = "the object or the discarded status does not match the schema of a version"
+NO_SPEC = "the stored object has no spec"
+SENT_NULL = "the client sent null"
+SENT_UNKNOWN = "the client sent an unknown field"
+
+NO_NAME = "CoreDNS answers NXDOMAIN for the name's addresses"
