@@ -78,11 +78,8 @@ pub fn list(data_dir: &Path, run_dir: &Path) -> anyhow::Result<Vec<Row>> {
 /// Deletes the reservations of a port, and returns whether it had any. Fails while a program still listens.
 pub fn release(data_dir: &Path, run_dir: &Path, port: Port) -> anyhow::Result<bool> {
     let mut storage = Storage::new(data_dir, run_dir);
-    let lock = storage.lock();
+    let _lock = storage.lock()?;
     let mut ledger = load(&mut storage, data_dir)?;
-    if lock.is_none() {
-        bail!("another process is writing the record of the ports: try again");
-    }
 
     let open = sockets::addresses().context("list the host's sockets")?;
     let mut listening = Vec::new();

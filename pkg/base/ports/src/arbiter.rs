@@ -1,6 +1,8 @@
 //! Decides again whenever a claim, a listener or the file changes, and publishes the result to the roles.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -13,8 +15,8 @@ use svcnet_runtime::task::{spawn, spawn_blocking};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-use crate::claim::{Claim, Role};
-use crate::decide::{Host, decide};
+use crate::claim::{Claim, Holder, Role};
+use crate::decide::{Host, Socket, decide};
 use crate::ledger::Ledger;
 use crate::scanner::Scanner;
 use crate::sockets;
@@ -22,6 +24,10 @@ use crate::storage::Storage;
 
 /// The kernel does not notify of new listeners, so they are polled.
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
+/// While no object could lose a port to a program, only every fifth scan is made.
+const IDLE_SCANS: u32 = 5;
+/// The precision of the uptime. An unchanged node is decided again at this interval, for its reservations to age.
+const UPTIME_STEP_SECONDS: u64 = 60;
 /// How long new LoadBalancer Services wait for a role that has never submitted its claims.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the first claims of the ingress wait for those of the Services.
@@ -62,6 +68,8 @@ struct Shared {
 struct State {
     storage: Storage,
     scanner: Scanner,
+    /// The input of the last decision, unless the ledger has changed since.
+    decided: Option<Host>,
     is_unsaved: bool,
     load_failures: Backoff,
     save_failures: Backoff,
@@ -91,6 +99,7 @@ impl Arbiter {
         let state = State {
             storage: Storage::new(&context.data_dir, &context.run_dir),
             scanner: Scanner::new(config.cluster_dns),
+            decided: None,
             is_unsaved: false,
             load_failures: Backoff::default(),
             save_failures: Backoff::default(),
@@ -171,11 +180,18 @@ impl Arbiter {
 
     async fn run(self) {
         let mut scans = svcnet_runtime::ticks::every(SCAN_INTERVAL);
+        let mut skipped = 0;
         loop {
             tokio::select! {
-                _ = scans.tick() => {}
+                _ = scans.tick() => {
+                    skipped += 1;
+                    if skipped < IDLE_SCANS && is_idle(&self.ledger()) {
+                        continue;
+                    }
+                }
                 () = self.0.submitted.notified() => {}
             }
+            skipped = 0;
             self.refresh().await;
         }
     }
@@ -189,23 +205,35 @@ impl Arbiter {
 impl Shared {
     fn refresh(&self) {
         let mut state = lock(&self.state);
-        let _other_processes = state.storage.lock();
+        let has_keeper = self.keepers.iter().any(Handover::has_predecessor);
+        // Other processes do not wait for this slow step.
+        let updated = state.scanner.update();
+
+        let file_lock = state.storage.lock();
         let published = self.ledger.borrow().clone();
         let before = state.load(&published);
-
-        let mut ledger = Ledger::clone(&before);
-        self.take_claims(&mut ledger);
-        let host = self.observe(&mut state, &ledger);
-        decide(&mut ledger, &host);
-
-        if ledger != *before {
-            ledger.generation = ledger.generation.saturating_add(1);
-            state.is_unsaved = true;
-            log_refusals(&before, &ledger);
+        let mut ledger = before.clone();
+        if state.decided.is_none() || !Arc::ptr_eq(&before, &published) || !lock(&self.pending).is_empty() {
+            state.decided = None;
+            self.take_claims(Arc::make_mut(&mut ledger));
         }
-        state.save(&ledger);
-        if ledger != *published {
-            self.ledger.send_replace(Arc::new(ledger));
+
+        let sockets = updated.and_then(|()| state.scanner.scan(&ledger, &self.roles, has_keeper));
+        let host = self.observe(&mut state, &ledger, sockets);
+        if state.decided.as_ref() != Some(&host) {
+            let changed = Arc::make_mut(&mut ledger);
+            decide(changed, &host);
+            if *changed != *before {
+                changed.generation = changed.generation.saturating_add(1);
+                state.is_unsaved = true;
+                log_refusals(&before, changed);
+            }
+            state.decided = Some(host);
+        }
+
+        state.save(&ledger, &file_lock);
+        if !Arc::ptr_eq(&ledger, &published) && ledger != published {
+            self.ledger.send_replace(ledger);
         }
     }
 
@@ -228,9 +256,7 @@ impl Shared {
         }
     }
 
-    fn observe(&self, state: &mut State, ledger: &Ledger) -> Host {
-        let has_keeper = self.keepers.iter().any(Handover::has_predecessor);
-        let sockets = state.scanner.scan(ledger, &self.roles, has_keeper);
+    fn observe(&self, state: &mut State, ledger: &Ledger, sockets: io::Result<Vec<Socket>>) -> Host {
         match &sockets {
             Ok(_) => _ = state.scan_failures.reset(),
             Err(error) => {
@@ -240,9 +266,10 @@ impl Shared {
         }
 
         let is_complete = self.roles.iter().all(|role| ledger.knows(*role));
+        let uptime_seconds = sockets::uptime_seconds().unwrap_or(ledger.aged_at_seconds);
         Host {
             sockets: sockets.ok(),
-            uptime_seconds: sockets::uptime_seconds().unwrap_or(ledger.aged_at_seconds),
+            uptime_seconds: uptime_seconds - uptime_seconds % UPTIME_STEP_SECONDS,
             roles: self.roles.clone(),
             is_starting: !is_complete && self.started.elapsed() < START_TIMEOUT,
         }
@@ -266,12 +293,16 @@ impl State {
         own.clone()
     }
 
-    fn save(&mut self, ledger: &Ledger) {
+    fn save(&mut self, ledger: &Ledger, file_lock: &anyhow::Result<Option<File>>) {
         if !self.is_unsaved {
             return;
         }
 
-        match self.storage.save(ledger) {
+        let saved = match file_lock {
+            Ok(_) => self.storage.save(ledger),
+            Err(error) => Err(anyhow::anyhow!("{error}")),
+        };
+        match saved {
             Ok(()) => {
                 self.is_unsaved = false;
                 if self.save_failures.reset() {
@@ -284,6 +315,13 @@ impl State {
             }
         }
     }
+}
+
+/// Whether no claim waits, and no holder yields to programs.
+fn is_idle(ledger: &Ledger) -> bool {
+    ledger.entries().all(|entry| {
+        entry.refusal.is_none() && matches!(entry.claim.holder, Holder::Svcnet(_) | Holder::NodePort(_))
+    })
 }
 
 /// Logs the claims that have begun to wait, or wait for another reason.

@@ -75,6 +75,9 @@ pub struct Claim {
     /// The Service to which the proxy forwards the ports on behalf of the ingress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forward_to: Option<String>,
+    /// Whether a LoadBalancer Service explicitly requests all addresses of the node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unconfined: bool,
 }
 
 impl Claim {
@@ -84,6 +87,7 @@ impl Claim {
             reach,
             ports: ports.into_iter().collect(),
             forward_to: None,
+            is_unconfined: false,
         }
     }
 

@@ -42,6 +42,10 @@ pub struct Entry {
     /// Why the claim lacks ports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<Refusal>,
+    /// Whether the LoadBalancer Service is older than the ledger, and so answers only on the Node's InternalIPs:
+    /// an upgrade must not expose it on other addresses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_confined: bool,
     /// The generation in which the claim was made, which is its place in the queue.
     pub(crate) since: u64,
     /// Ports that were served before the ledger knew the role. The next decision empties it.
@@ -59,6 +63,9 @@ pub struct Reservation {
     /// Only for messages.
     pub(crate) program: Option<String>,
     pub(crate) is_in_use: bool,
+    /// Whether it ends with its socket: a loopback listener, such as a tunnel, only borrows a forwarded port.
+    #[serde(default)]
+    pub(crate) is_borrowed: bool,
     pub(crate) unused_hours: u32,
 }
 
@@ -141,6 +148,9 @@ impl Ledger {
                 .extend(&entry.held);
         }
 
+        let confined = self.entries_of(role).iter().filter(|entry| entry.is_confined);
+        let confined: BTreeSet<&Holder> = confined.map(|entry| &entry.claim.holder).collect();
+
         let mut entries = Vec::new();
         for claim in claims {
             if let Some(entry) = known.get(&claim) {
@@ -151,12 +161,18 @@ impl Ledger {
             let adopted = match &claim.holder {
                 _ if !is_first => BTreeSet::new(),
                 Holder::Service(name) => common(&claim.ports, former.get(name).map(|grant| &grant.ports)),
+                Holder::Gateway(_) | Holder::Ingress if !self.is_served(&claim) => BTreeSet::new(),
                 _ => claim.ports.clone(),
+            };
+            let is_confined = match &claim.holder {
+                Holder::Service(name) if is_first => former.contains_key(name),
+                holder => confined.contains(holder),
             };
             let kept = common(&claim.ports, held.get(&identity(&claim)));
             entries.push(Entry {
                 held: kept,
                 refusal: None,
+                is_confined: is_confined && !claim.is_unconfined,
                 since: self.generation,
                 adopted,
                 claim,
@@ -169,6 +185,14 @@ impl Ledger {
             entries,
         };
         self.sources.insert(role, source);
+    }
+
+    /// Whether a first claim of the ingress may describe what it serves. A listener cannot take the port of a
+    /// program, but a forwarded port can, so the Node's annotation must confirm it.
+    fn is_served(&self, claim: &Claim) -> bool {
+        let mut annotated = self.entries_of(Role::Services).iter();
+        claim.forward_to.is_none()
+            || annotated.any(|entry| entry.claim.forward_to == claim.forward_to && entry.held == claim.ports)
     }
 
     /// An ingress in another process looks like a program until it submits its claims.

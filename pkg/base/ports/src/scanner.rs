@@ -52,8 +52,8 @@ impl Scanner {
         }
     }
 
-    /// `roles` are those of this process. `has_keeper` must have been determined before the call, because the
-    /// keeper's sockets move to this process.
+    /// Classifies the sockets of the last [`Self::update`] that are still open. `roles` are those of this process.
+    /// `has_keeper` must have been determined before that update, because the keeper's sockets move to this process.
     pub(crate) fn scan(
         &mut self,
         ledger: &Ledger,
@@ -61,12 +61,16 @@ impl Scanner {
         has_keeper: bool,
     ) -> io::Result<Vec<Socket>> {
         let now = Instant::now();
-        self.update(now)?;
+        // The administrator may have stopped a program and released its port since the update.
+        let open = sockets::list()?;
+        self.known.retain(|id, _| open.contains(id));
 
-        let mut entries: BTreeMap<Port, Vec<&Entry>> = BTreeMap::new();
+        let mut entries: BTreeMap<Port, Vec<&Entry>> = open.iter().map(|id| (id.port, Vec::new())).collect();
         for entry in ledger.entries() {
             for port in &entry.claim.ports {
-                entries.entry(*port).or_default().push(entry);
+                if let Some(of_port) = entries.get_mut(port) {
+                    of_port.push(entry);
+                }
             }
         }
 
@@ -98,7 +102,9 @@ impl Scanner {
         Ok(found)
     }
 
-    fn update(&mut self, now: Instant) -> io::Result<()> {
+    /// Examines new sockets, which may read all of /proc.
+    pub(crate) fn update(&mut self) -> io::Result<()> {
+        let now = Instant::now();
         let open = sockets::list()?;
         self.known.retain(|id, _| open.contains(id));
 
@@ -125,7 +131,7 @@ impl Scanner {
 
     fn examine(&mut self, new: &[SocketId]) -> io::Result<()> {
         // In this order, a socket that this process closes meanwhile is skipped instead of seeming foreign.
-        let own = sockets::inodes_of(Path::new("/proc/self"));
+        let own = sockets::inodes_of(Path::new("/proc/self"))?;
         let of_services = relay_addresses();
         let addresses = sockets::addresses()?;
 

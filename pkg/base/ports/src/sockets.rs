@@ -94,9 +94,12 @@ fn parse(words: &[&str], protocol: Protocol) -> Option<(SocketId, IpAddr)> {
 }
 
 /// The inodes of the sockets that a process has open.
-pub(crate) fn inodes_of(process: &Path) -> BTreeSet<u32> {
-    let files = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
-    files.filter_map(|file| inode(&file.path())).collect()
+pub(crate) fn inodes_of(process: &Path) -> io::Result<BTreeSet<u32>> {
+    let mut inodes = BTreeSet::new();
+    for file in fs::read_dir(process.join("fd"))? {
+        inodes.extend(inode(&file?.path()));
+    }
+    Ok(inodes)
 }
 
 fn inode(descriptor: &Path) -> Option<u32> {
@@ -114,7 +117,7 @@ pub(crate) fn programs(mut inodes: BTreeSet<u32>) -> BTreeMap<u32, String> {
             break;
         }
 
-        for inode in &inodes_of(&process.path()) & &inodes {
+        for inode in &inodes_of(&process.path()).unwrap_or_default() & &inodes {
             let Ok(name) = fs::read_to_string(process.path().join("comm")) else {
                 continue;
             };
@@ -156,7 +159,7 @@ mod tests {
             (udp.local_addr().unwrap(), Protocol::Udp),
         ];
 
-        let own = inodes_of(Path::new("/proc/self"));
+        let own = inodes_of(Path::new("/proc/self")).unwrap();
         for (address, protocol) in bound {
             let mut listed = list().unwrap().into_iter();
             let id = listed.find(|id| id.port == Port(address.port(), protocol) && own.contains(&id.inode));

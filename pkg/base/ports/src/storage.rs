@@ -55,15 +55,24 @@ impl Storage {
         _ = fs::create_dir_all(&self.directory);
     }
 
-    /// Excludes other processes until the result is dropped. `None` if that is impossible.
-    pub(crate) fn lock(&self) -> Option<File> {
-        let directory = File::open(&self.directory).ok()?;
+    /// Excludes other processes until the result is dropped. Without the directory there is nothing to lock.
+    pub(crate) fn lock(&self) -> anyhow::Result<Option<File>> {
+        let Ok(directory) = File::open(&self.directory) else {
+            return Ok(None);
+        };
         let deadline = Instant::now() + LOCK_TIMEOUT;
         loop {
             match directory.try_lock() {
-                Ok(()) => return Some(directory),
+                Ok(()) => return Ok(Some(directory)),
                 Err(TryLockError::WouldBlock) if Instant::now() < deadline => std::thread::sleep(LOCK_POLL),
-                Err(_) => return None,
+                Err(TryLockError::WouldBlock) => {
+                    anyhow::bail!(
+                        "another process has locked {}: try again",
+                        self.directory.display()
+                    )
+                }
+                // The file system has no locks.
+                Err(TryLockError::Error(_)) => return Ok(None),
             }
         }
     }

@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use svcnet_netlink::listeners::{self, Listener, Protocol};
 use svcnet_ports::{Holder, Ledger};
 
+use crate::load_balancer_ports::NODE_PORTS;
+
 /// Lower ports belong to the system's services and are never node ports.
 const PORT_MIN: u16 = 1024;
 /// The range from which the kernel assigns ports itself. UDP sockets in it appear and disappear with every
@@ -54,7 +56,7 @@ fn text(
     let mut ports: BTreeSet<u16> = taken.map(|l| l.port).collect();
 
     // Tenants can hold many ports, which must not crowd out those of programs.
-    for port in recorded.range(PORT_MIN..) {
+    for port in recorded.range(NODE_PORTS).chain(recorded.range(PORT_MIN..)) {
         if ports.len() < PORTS_MAX {
             ports.insert(*port);
         }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use svcnet_netlink::monitor::{Event, Group, Monitor};
+use svcnet_netlink::monitor::{ChangeKind, Event, Group, Monitor};
 use svcnet_netlink::{Rtnl, rt};
 use svcnet_ports::{Holder, Ledger, Port, Role};
 use svcnet_runtime::backoff::Backoff;
@@ -22,6 +22,8 @@ const SETTLE: Duration = Duration::from_millis(20);
 pub(crate) struct HeldPorts {
     /// The ports of LoadBalancer Services on the node's addresses, by Service.
     pub(crate) granted: BTreeMap<String, BTreeSet<Port>>,
+    /// The Services among them that answer only on the addresses of the Node object.
+    pub(crate) confined: BTreeSet<String>,
     /// The ports that are forwarded on behalf of the ingress, by Service.
     pub(crate) forwarded: BTreeMap<String, BTreeSet<Port>>,
     /// The ports that no node port may take.
@@ -41,6 +43,8 @@ pub(crate) struct Follower {
     addresses: BTreeSet<IpAddr>,
     failures: Backoff,
     retry: Option<Duration>,
+    /// Whether `addresses` must be read again.
+    is_stale: bool,
 }
 
 impl HeldPorts {
@@ -61,6 +65,11 @@ impl HeldPorts {
                 _ => continue,
             };
             of_service.or_default().extend(&entry.held);
+            if let Holder::Service(name) = &entry.claim.holder
+                && entry.is_confined
+            {
+                ports.confined.insert(name.clone());
+            }
         }
         let specific = ledger
             .reservations()
@@ -80,23 +89,25 @@ impl Follower {
             addresses: BTreeSet::new(),
             failures: Backoff::default(),
             retry: None,
+            is_stale: true,
         }
     }
 
-    pub(crate) fn current(&mut self) -> Option<HeldPorts> {
+    pub(crate) async fn current(&mut self) -> Option<HeldPorts> {
         let ledger = self.decisions.borrow_and_update().clone();
         let mut ports = HeldPorts::of(&ledger)?;
         self.retry = None;
         if ports.granted.is_empty() {
             self.monitor = None;
+            self.is_stale = true;
             return Some(ports);
         }
 
-        match self.read_addresses() {
+        match self.update_addresses().await {
             Ok(()) => _ = self.failures.reset(),
             Err(error) => {
                 let what = "cannot follow the host's addresses for LoadBalancer Services, retrying";
-                self.retry = Some(self.failures.failed(what, &error.to_string()));
+                self.retry = Some(self.failures.failed(what, &format!("{error:#}")));
             }
         }
         ports.addresses.clone_from(&self.addresses);
@@ -116,28 +127,43 @@ impl Follower {
                 Ok(_) => {}
                 Err(_) => self.monitor = None,
             }
+            self.is_stale = true;
             return tokio::time::sleep(SETTLE).await;
         }
     }
 
+    /// A leased address, such as that of the API, is set again and again.
     fn is_news(&self, event: &Event) -> bool {
-        !matches!(event, Event::Address(_, address) if Some(address.link) == self.ipvs_link)
+        match event {
+            Event::Address(_, address) if Some(address.link) == self.ipvs_link => false,
+            Event::Address(ChangeKind::Set, address) => !self.addresses.contains(&address.net.addr()),
+            _ => true,
+        }
     }
 
-    fn read_addresses(&mut self) -> Result<(), rt::Error> {
+    async fn update_addresses(&mut self) -> anyhow::Result<()> {
+        if !self.is_stale {
+            return Ok(());
+        }
         // Subscribes before reading, so that no change is missed.
         if self.monitor.is_none() {
             self.monitor = Some(Monitor::open(&[Group::Address])?);
         }
 
-        let mut rt = Rtnl::open()?;
-        self.ipvs_link = rt.link(ipvs::LINK)?.map(|link| link.index);
-        let mut addresses = rt.addresses(None)?;
-        addresses.retain(|address| Some(address.link) != self.ipvs_link);
-        let addresses = addresses.iter().map(|address| address.net.addr());
-        self.addresses = addresses.filter(is_reachable).collect();
+        (self.ipvs_link, self.addresses) = svcnet_runtime::task::spawn_blocking(read_addresses).await??;
+        self.is_stale = false;
         Ok(())
     }
+}
+
+/// Returns the link of ipvs mode, which may have very many addresses, and the addresses of all other links.
+fn read_addresses() -> Result<(Option<u32>, BTreeSet<IpAddr>), rt::Error> {
+    let mut rt = Rtnl::open()?;
+    let ipvs_link = rt.link(ipvs::LINK)?.map(|link| link.index);
+    let mut addresses = rt.addresses(None)?;
+    addresses.retain(|address| Some(address.link) != ipvs_link);
+    let addresses = addresses.iter().map(|address| address.net.addr());
+    Ok((ipvs_link, addresses.filter(is_reachable).collect()))
 }
 
 fn is_reachable(address: &IpAddr) -> bool {

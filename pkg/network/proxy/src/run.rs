@@ -137,7 +137,7 @@ impl Proxy {
         let proxy_health = ProxyHealth::default();
         let checks = self.serve_health(&mut tasks, &proxy_health);
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
-        self.follow_arbiter(&mut tasks, &sender);
+        follow_arbiter(self.arbiter.as_ref(), &mut tasks, &sender).await;
         let mut refused = RefusedExternalIps::new(&self.config.external_ranges, &node, &recorder);
         let out = Outputs {
             health: self.health.clone(),
@@ -195,31 +195,6 @@ impl Proxy {
         Ok(())
     }
 
-    /// Queues the arbiter's decision ahead of all objects, and then each new one.
-    fn follow_arbiter(&self, tasks: &mut JoinSet<()>, sender: &mpsc::Sender<Message>) {
-        let Some(arbiter) = &self.arbiter else {
-            return;
-        };
-        let mut follower = Follower::new(arbiter.subscribe());
-        if let Some(ports) = follower.current() {
-            // The queue is still empty.
-            _ = sender.try_send(Message::HeldPorts(ports));
-        }
-
-        // The worker exits when the last strong sender is dropped.
-        let sender = sender.downgrade();
-        tasks.spawn(async move {
-            loop {
-                follower.changed().await;
-                if let Some(ports) = follower.current()
-                    && let Some(sender) = sender.upgrade()
-                {
-                    _ = sender.send(Message::HeldPorts(ports)).await;
-                }
-            }
-        });
-    }
-
     /// Serves health checks for the proxy, and for the Services that are sent to the returned channel.
     fn serve_health(&self, tasks: &mut JoinSet<()>, proxy_health: &ProxyHealth) -> watch::Sender<Checks> {
         let (checks, to_check) = watch::channel(Checks::default());
@@ -273,6 +248,31 @@ impl Proxy {
         })?;
         Ok(has_exited)
     }
+}
+
+/// Queues the arbiter's decision ahead of all objects, and then each new one.
+async fn follow_arbiter(arbiter: Option<&Arbiter>, tasks: &mut JoinSet<()>, sender: &mpsc::Sender<Message>) {
+    let Some(arbiter) = arbiter else {
+        return;
+    };
+    let mut follower = Follower::new(arbiter.subscribe());
+    if let Some(ports) = follower.current().await {
+        // The queue is still empty.
+        _ = sender.try_send(Message::HeldPorts(ports));
+    }
+
+    // The worker exits when the last strong sender is dropped.
+    let sender = sender.downgrade();
+    tasks.spawn(async move {
+        loop {
+            follower.changed().await;
+            if let Some(ports) = follower.current().await
+                && let Some(sender) = sender.upgrade()
+            {
+                _ = sender.send(Message::HeldPorts(ports)).await;
+            }
+        }
+    });
 }
 
 /// This node's Node object after a change, if it exists.

@@ -21,7 +21,7 @@ const UNUSED_MAX: usize = 1024;
 const HOUR_SECONDS: u64 = 3600;
 
 /// What a process observes on its host.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Host {
     /// `None` if they cannot be listed.
     pub(crate) sockets: Option<Vec<Socket>>,
@@ -68,6 +68,9 @@ pub(crate) fn decide(ledger: &mut Ledger, host: &Host) {
 }
 
 fn reserve(ledger: &mut Ledger, sockets: &[Socket]) {
+    let forwarded = ledger.entries().filter(|entry| entry.claim.forward_to.is_some());
+    let forwarded: BTreeSet<Port> = forwarded.flat_map(|entry| entry.held.iter().copied()).collect();
+
     let mut all = BTreeMap::new();
     for mut reservation in std::mem::take(&mut ledger.reservations) {
         reservation.is_in_use = false;
@@ -77,7 +80,12 @@ fn reserve(ledger: &mut Ledger, sockets: &[Socket]) {
     for socket in sockets {
         let key = (socket.port, socket.address);
         if socket.is_program {
+            let is_borrowed = match all.get(&key) {
+                Some(known) => known.is_borrowed,
+                None => socket.address.is_loopback() && forwarded.contains(&socket.port),
+            };
             let reservation = Reservation {
+                is_borrowed,
                 port: socket.port,
                 address: socket.address,
                 program: socket.program.clone(),
@@ -91,13 +99,15 @@ fn reserve(ledger: &mut Ledger, sockets: &[Socket]) {
         }
     }
 
-    let unused = all.iter().filter(|(_, reservation)| !reservation.is_in_use);
-    let mut unused: Vec<_> = unused.map(|(key, one)| (one.unused_hours, *key)).collect();
-    // Among equally old ones the highest ports are dropped, where random ports are.
-    unused.compact_sort();
-    for (_, key) in unused.iter().skip(UNUSED_MAX) {
-        all.remove(key);
-    }
+    // Random ports are high, so the highest are dropped, however recently they were used.
+    let mut unused = 0;
+    all.retain(|_, reservation| {
+        if reservation.is_in_use || reservation.is_borrowed {
+            return reservation.is_in_use;
+        }
+        unused += 1;
+        unused <= UNUSED_MAX
+    });
     ledger.reservations = all.into_values().collect();
 }
 

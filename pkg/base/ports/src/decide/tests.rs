@@ -281,14 +281,72 @@ fn what_is_served_at_an_upgrade_stays_with_its_holder() {
 #[test]
 fn unused_reservations_and_claims_of_absent_processes_are_bounded() {
     let mut node = Node::new();
+    node.listen(vec![program(ANY, 1)]);
+    node.listen(Vec::new());
+    node.wait_hours(2);
     node.listen((2..3000).map(|number| program(ANY, number)).collect());
     node.listen(Vec::new());
     assert_eq!(node.ledger.reservations.len(), UNUSED_MAX);
-    assert_eq!(node.ledger.reservations[0].port, tcp(2));
+    assert_eq!(node.ledger.reservations[0].port, tcp(1));
 
     node.claim(Role::ProxyProcess, vec![Claim::own("health check", tcp(10256))]);
     node.wait_hours(ABSENT_HOURS);
     assert_eq!(node.holders(10256).len(), 1);
     node.wait_hours(1);
     assert_eq!(node.holders(10256).len(), 0);
+}
+
+#[test]
+fn a_forwarded_port_that_waited_before_an_upgrade_still_waits() {
+    let mut node = Node::upgraded();
+    node.listen(vec![Socket {
+        is_program: false,
+        ..program(ANY, 22)
+    }]);
+    node.claim(Role::Services, Vec::new());
+    node.claim(
+        Role::Ingress,
+        vec![Claim::forwarded(Holder::Gateway("g".into()), tcp(22), "s".into())],
+    );
+    assert_eq!(node.holders(22), [""; 0]);
+}
+
+#[test]
+fn a_service_from_before_an_upgrade_is_confined_until_it_asks_for_all_addresses() {
+    let confined = |node: &Node| Vec::from_iter(node.ledger.entries().map(|entry| entry.is_confined));
+    let mut node = Node::upgraded();
+    let former = Grants::from([("old".to_string(), Grant::new([tcp(81)].into(), None))]);
+    node.ledger.submit(
+        Role::AgentProcess,
+        Role::Services,
+        vec![service("old", &[81])],
+        &former,
+    );
+    node.decide();
+    node.restart();
+
+    let mut claims = vec![service("old", &[81, 82]), service("new", &[83])];
+    node.claim(Role::Services, claims.clone());
+    assert_eq!(confined(&node), [true, false]);
+    claims[0].is_unconfined = true;
+    node.claim(Role::Services, claims);
+    assert_eq!(confined(&node), [false, false]);
+}
+
+#[test]
+fn a_loopback_listener_only_borrows_a_forwarded_port() {
+    let forwarded = |number| Claim::forwarded(Holder::Gateway("g".into()), tcp(number), "s".into());
+    let mut node = Node::new();
+    node.claim(Role::Ingress, vec![forwarded(5432)]);
+    node.listen(
+        [5432, 6379]
+            .map(|number| program([127, 0, 0, 1].into(), number))
+            .to_vec(),
+    );
+    node.claim(Role::Ingress, vec![forwarded(5432), forwarded(6379)]);
+    assert_eq!(node.refusals().len(), 2);
+
+    node.listen(Vec::new());
+    assert_eq!(node.holders(5432), ["the Gateway g"]);
+    assert_eq!(node.holders(6379), [""; 0], "this program was there first");
 }

@@ -22,11 +22,14 @@ impl Server {
         }
 
         if let Some(arbiter) = self.arbiter.get() {
-            let claims: BTreeSet<Claim> = leases.iter().flat_map(claims).collect();
+            let claims: BTreeSet<Claim> = leases
+                .iter()
+                .flat_map(|lease| claims(lease, self.has_kubelet))
+                .collect();
             let ledger = arbiter.claim_blocking(Role::Cni, claims.into_iter().collect());
             let waiting: BTreeSet<&Claim> = waiting(&ledger).map(|entry| &entry.claim).collect();
             for lease in &mut leases {
-                let holder = holder(lease);
+                let holder = holder(lease, self.has_kubelet);
                 let mappings = &mut lease.runtime.port_mappings;
                 mappings.retain(|mapping| !waiting.contains(&claim(&holder, mapping)));
             }
@@ -41,7 +44,12 @@ impl Server {
         };
 
         let ledger = arbiter.ledger();
-        for (mapping, claim) in lease.runtime.port_mappings.iter().zip(claims(lease)) {
+        for (mapping, claim) in lease
+            .runtime
+            .port_mappings
+            .iter()
+            .zip(claims(lease, self.has_kubelet))
+        {
             let entry = waiting(&ledger).find(|entry| entry.claim == claim);
             if let Some(refusal) = entry.and_then(|entry| entry.refusal.as_ref()) {
                 let error = CniError::new(code::PORT_TAKEN, format!("host port {mapping} is already in use"));
@@ -81,8 +89,8 @@ fn waiting(ledger: &Ledger) -> impl Iterator<Item = &Entry> {
         .filter(|entry| entry.held.is_empty())
 }
 
-fn claims(lease: &Lease) -> impl Iterator<Item = Claim> {
-    let holder = holder(lease);
+fn claims(lease: &Lease, has_kubelet: bool) -> impl Iterator<Item = Claim> {
+    let holder = holder(lease, has_kubelet);
     lease
         .runtime
         .port_mappings
@@ -90,9 +98,12 @@ fn claims(lease: &Lease) -> impl Iterator<Item = Claim> {
         .map(move |mapping| claim(&holder, mapping))
 }
 
-fn holder(lease: &Lease) -> Holder {
+/// The lease of a kubelet's pod lacks the UID if the Pod was missing from the API.
+fn holder(lease: &Lease, has_kubelet: bool) -> Holder {
     match &lease.pod {
-        Some(pod) if pod.uid.is_some() => Holder::Pod(format!("{}/{}", pod.namespace, pod.name)),
+        Some(pod) if pod.uid.is_some() || has_kubelet || lease.runtime.by_kubelet => {
+            Holder::Pod(format!("{}/{}", pod.namespace, pod.name))
+        }
         Some(pod) => Holder::Container(pod.name.clone()),
         None => Holder::Container(lease.attachment.to_string()),
     }

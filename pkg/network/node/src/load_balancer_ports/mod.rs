@@ -16,6 +16,7 @@ use svcnet_runtime::{Change, Context, NodePart, Scope, if_any, one_node};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+pub(crate) use self::view::NODE_PORTS;
 use self::view::{OwnNode, View};
 
 /// Combines a burst of changes into one decision.

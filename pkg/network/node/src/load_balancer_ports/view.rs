@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -18,6 +19,13 @@ use svcnet_sort::CompactSort as _;
 /// The limits on ports and on Services keep the annotation within the API's limit of 256 kB.
 const PORTS_MAX: usize = 4096;
 const SERVICES_MAX: usize = 400;
+/// The default range of node ports. LoadBalancers get only a few of them, such as Plex's 32400.
+pub(crate) const NODE_PORTS: RangeInclusive<u16> = 30_000..=32_767;
+const NODE_PORTS_MAX: usize = 100;
+/// The TCP ports that the first 400 listeners of Gateways get, which cannot choose others.
+const GATEWAY_PORTS: RangeInclusive<u16> = 11_000..=11_399;
+/// Makes a Service from before the upgrade answer on all addresses of the nodes.
+const ANNOTATION_ALL_ADDRESSES: &str = "svcnet.io/all-node-addresses";
 
 #[derive(Default)]
 pub(super) struct View {
@@ -38,6 +46,7 @@ struct Request {
     ports: BTreeSet<Port>,
     /// `externalTrafficPolicy: Local`.
     is_local: bool,
+    is_unconfined: bool,
 }
 
 /// Ports that an object gets one by one.
@@ -77,7 +86,10 @@ impl View {
     }
 
     pub(super) fn pod_claims(&self) -> Vec<Claim> {
-        claims_of(&self.pods, Holder::Pod)
+        // The CNI daemon claims the remaining ports of pods that run.
+        let mut claims = claims_of(&self.pods, Holder::Pod);
+        claims.truncate(PORTS_MAX);
+        claims
     }
 
     /// `None` until all objects are known. `former` are the grants in the Node's annotation.
@@ -97,7 +109,7 @@ impl View {
         Some(claims)
     }
 
-    /// A Service whose ports exceed the limit claims only those that it holds.
+    /// A Service whose ports exceed a limit claims only those that it holds.
     fn load_balancer_claims(&self, node: &OwnNode, ledger: &Ledger, former: &Grants) -> Vec<Claim> {
         let entries = load_balancer_entries(ledger);
         let mut requests = Vec::new();
@@ -116,18 +128,21 @@ impl View {
         requests.compact_sort_by_key(|(name, request, _)| (request.created, name.clone()));
 
         let mut count: usize = requests.iter().map(|(_, _, held)| held.len()).sum();
+        let mut node_ports: usize = requests.iter().map(|(_, _, held)| count_node_ports(held)).sum();
         let mut claims = Vec::new();
         for (name, request, mut ports) in requests {
-            let missing = request.ports.len() - ports.len();
-            if count + missing <= PORTS_MAX {
-                count += missing;
-                ports.clone_from(&request.ports);
+            let missing = &request.ports - &ports;
+            let more_node_ports = count_node_ports(&missing);
+            let has_room = more_node_ports == 0 || node_ports + more_node_ports <= NODE_PORTS_MAX;
+            if has_room && count + missing.len() <= PORTS_MAX && gateway_port(&missing).is_none() {
+                count += missing.len();
+                node_ports += more_node_ports;
+                ports.extend(missing);
             }
-            claims.push(Claim::new(
-                Holder::Service(name),
-                Reach::Node(node.addresses.clone()),
-                ports,
-            ));
+
+            let mut claim = Claim::new(Holder::Service(name), Reach::Node(node.addresses.clone()), ports);
+            claim.is_unconfined = request.is_unconfined;
+            claims.push(claim);
         }
         claims
     }
@@ -150,9 +165,7 @@ impl View {
                 // The controller says that it waits for the node.
                 Some(Refusal::Starting) => None,
                 Some(refusal) => Some(refusal.to_string()),
-                None if entry.held != request.ports => {
-                    Some(format!("a node forwards at most {PORTS_MAX} ports"))
-                }
+                None if entry.held != request.ports => Some(exceeded_limit(&(&request.ports - &entry.held))),
                 None if request.is_local && !local.contains(key) => {
                     Some("externalTrafficPolicy is Local, and the node has no ready endpoint".to_string())
                 }
@@ -215,6 +228,27 @@ impl OwnNode {
     }
 }
 
+fn count_node_ports(ports: &BTreeSet<Port>) -> usize {
+    ports.iter().filter(|port| NODE_PORTS.contains(&port.0)).count()
+}
+
+fn gateway_port(ports: &BTreeSet<Port>) -> Option<&Port> {
+    ports
+        .iter()
+        .find(|port| port.1 == Protocol::Tcp && GATEWAY_PORTS.contains(&port.0))
+}
+
+/// Why a Service may not claim these ports.
+fn exceeded_limit(missing: &BTreeSet<Port>) -> String {
+    if let Some(port) = gateway_port(missing) {
+        format!("port {port} is reserved for Gateways")
+    } else if count_node_ports(missing) > 0 {
+        format!("a node forwards at most {PORTS_MAX} ports, and {NODE_PORTS_MAX} in the range of node ports")
+    } else {
+        format!("a node forwards at most {PORTS_MAX} ports")
+    }
+}
+
 fn claims_of(objects: &Index<ObjectPorts>, holder: fn(String) -> Holder) -> Vec<Claim> {
     let mut claims = Vec::new();
     for (key, object) in objects.iter() {
@@ -245,10 +279,13 @@ fn find<'a>(objects: &'a Index<ObjectPorts>, name: &str) -> Option<(ObjectKey, &
 
 fn request(service: &Service) -> Option<Request> {
     let created = service.metadata.creation_timestamp.as_ref();
+    let annotations = service.metadata.annotations.as_ref();
+    let all_addresses = annotations.and_then(|all| all.get(ANNOTATION_ALL_ADDRESSES));
     node_addresses::is_in_use(service).then(|| Request {
         created: created.map_or(0, |time| time.0.as_second()),
         ports: node_addresses::ports(service),
         is_local: service::is_external_local(service),
+        is_unconfined: all_addresses.is_some_and(|value| value == "true"),
     })
 }
 
@@ -302,11 +339,18 @@ mod tests {
     fn a_service_that_exceeds_the_limit_claims_only_what_it_holds() {
         let tcp = |number| Port(number, Protocol::Tcp);
         let mut view = View::default();
-        for (name, created, ports) in [("many", 1, 1..=u16::MAX), ("few", 2, 80..=81)] {
+        for (name, created, ports) in [
+            ("many", 1, 1..=u16::MAX),
+            ("few", 2, 80..=81),
+            ("node-ports", 3, 30_000..=30_100),
+            ("gateway", 4, 11_000..=11_000),
+            ("plex", 5, 32_400..=32_400),
+        ] {
             let request = Request {
                 created,
                 ports: ports.map(tcp).collect(),
                 is_local: false,
+                is_unconfined: false,
             };
             view.requests.set(ObjectKey::new("a", name), Some(request));
         }
@@ -317,6 +361,15 @@ mod tests {
             .into_iter()
             .map(|claim| Vec::from_iter(claim.ports))
             .collect();
-        assert_eq!(ports, [vec![tcp(22)], vec![tcp(80), tcp(81)]]);
+        assert_eq!(
+            ports,
+            [
+                vec![tcp(22)],
+                vec![tcp(80), tcp(81)],
+                vec![],
+                vec![],
+                vec![tcp(32_400)]
+            ]
+        );
     }
 }

@@ -64,7 +64,9 @@ impl View {
         }
 
         let mut addresses = self.node.addresses.to_vec();
-        if let Some(Decided { ports, of_services }) = &self.decided {
+        if let Some(Decided { ports, of_services }) = &self.decided
+            && !ports.confined.contains(service)
+        {
             for address in ports.addresses.difference(of_services) {
                 if self.address_limit.answers_on(*address) && !ports.reserved.contains(&(port, *address)) {
                     addresses.push(*address);
@@ -178,6 +180,13 @@ mod tests {
             addresses: [1, 2, 3].map(address).into(),
             ..HeldPorts::default()
         };
+        let confined = HeldPorts {
+            confined: ["a/web".to_string()].into(),
+            ..ports.clone()
+        };
+        view.change_held_ports(confined, &mut dirty);
+        assert_eq!(served(&view), "10.96.0.7:8080 tcp");
+
         view.change_held_ports(ports, &mut dirty);
         assert_eq!(
             served(&view),
