@@ -98,10 +98,13 @@ fn claims(lease: &Lease, has_kubelet: bool) -> impl Iterator<Item = Claim> {
         .map(move |mapping| claim(&holder, mapping))
 }
 
-/// The lease of a kubelet's pod lacks the UID if the Pod was missing from the API.
+/// The lease of a kubelet's pod lacks the UID if the Pod was missing from the API. Podman passes neither
+/// a UID nor a namespace, which is then `default`.
 fn holder(lease: &Lease, has_kubelet: bool) -> Holder {
     match &lease.pod {
-        Some(pod) if pod.uid.is_some() || has_kubelet || lease.runtime.by_kubelet => {
+        Some(pod)
+            if pod.uid.is_some() || lease.runtime.by_kubelet || has_kubelet && pod.namespace != "default" =>
+        {
             Holder::Pod(format!("{}/{}", pod.namespace, pod.name))
         }
         Some(pod) => Holder::Container(pod.name.clone()),
