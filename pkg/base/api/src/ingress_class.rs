@@ -3,8 +3,6 @@
 //! The ingress has one set of addresses. A second installation of ingress-nginx exists to have other ones,
 //! usually for private hosts, so its class is not served unless an administrator requests that.
 
-use std::collections::BTreeMap;
-
 use k8s_openapi::api::networking::v1::IngressClass;
 
 /// The class that svcnet creates, and that the legacy annotation of an Ingress selects.
@@ -17,8 +15,6 @@ pub const CONTROLLER_SVCNET: &str = "svcnet.io/ingress";
 
 /// With the value `true`, the class of a second installation is served like any other.
 const ANNOTATION_SERVE: &str = "svcnet.io/serve";
-/// The name of upstream's chart, and the release and namespace that the built-in ingress stands in for.
-const INGRESS_NGINX: &str = "ingress-nginx";
 
 /// Who is responsible for the Ingresses of a class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,17 +28,12 @@ pub enum Owner {
 
 pub fn owner(class: &IngressClass) -> Owner {
     let controller = class.spec.as_ref().and_then(|spec| spec.controller.as_deref());
-    let is_second = match controller {
-        Some(CONTROLLER_SVCNET) => false,
-        Some(CONTROLLER_NGINX) => is_of_second_release(class),
-        Some(CONTROLLER_INTERNAL) => true,
-        _ => return Owner::Foreign,
-    };
-
-    if is_second && entry(class.metadata.annotations.as_ref(), ANNOTATION_SERVE) != Some("true") {
-        Owner::SecondInstallation
-    } else {
-        Owner::BuiltIn
+    match controller {
+        // As in ingress-nginx, a controller serves all classes that have its name.
+        Some(CONTROLLER_SVCNET | CONTROLLER_NGINX) => Owner::BuiltIn,
+        Some(CONTROLLER_INTERNAL) if is_requested(class) => Owner::BuiltIn,
+        Some(CONTROLLER_INTERNAL) => Owner::SecondInstallation,
+        _ => Owner::Foreign,
     }
 }
 
@@ -56,26 +47,8 @@ pub fn why_not_served(class: &str) -> String {
     )
 }
 
-/// A class without the marks of a release is another name for the same controller, as in ingress-nginx.
-fn is_of_second_release(class: &IngressClass) -> bool {
-    let labels = class.metadata.labels.as_ref();
-    let is_upstream = entry(labels, "app.kubernetes.io/name") == Some(INGRESS_NGINX)
-        || entry(labels, "helm.sh/chart").is_some_and(|chart| chart.starts_with(INGRESS_NGINX));
-    if !is_upstream || class.metadata.name.as_deref() == Some(BUILT_IN) {
-        return false;
-    }
-
-    let release = entry(labels, "app.kubernetes.io/instance");
-    let namespace = entry(
-        class.metadata.annotations.as_ref(),
-        "meta.helm.sh/release-namespace",
-    );
-    [release, namespace]
-        .into_iter()
-        .flatten()
-        .any(|name| name != INGRESS_NGINX)
-}
-
-fn entry<'a>(map: Option<&'a BTreeMap<String, String>>, key: &str) -> Option<&'a str> {
-    map?.get(key).map(String::as_str)
+fn is_requested(class: &IngressClass) -> bool {
+    let annotations = class.metadata.annotations.as_ref();
+    let value = annotations.and_then(|annotations| annotations.get(ANNOTATION_SERVE));
+    value.is_some_and(|value| value == "true")
 }

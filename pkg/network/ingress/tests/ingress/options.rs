@@ -372,18 +372,8 @@ fn the_class_of_a_second_installation_is_served_only_on_request() {
     let requested = json!({"annotations": {"svcnet.io/serve": "true"}});
     for (name, controller, mut metadata, is_served) in [
         ("private", "k8s.io/internal-ingress-nginx", json!({}), false),
-        (
-            "private",
-            "k8s.io/ingress-nginx",
-            release("private", "ingress-nginx"),
-            false,
-        ),
-        (
-            "private",
-            "k8s.io/ingress-nginx",
-            release("ingress-nginx", "private"),
-            false,
-        ),
+        // The only release of a cluster may have any name, and must stay served.
+        ("public", "k8s.io/ingress-nginx", release("nginx", "ingress"), true),
         ("private", "k8s.io/internal-ingress-nginx", requested, true),
         (
             "alias",
