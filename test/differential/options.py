@@ -30,7 +30,7 @@ SHORT_CASES = {
     "custom": range(5),
     "cel": range(6),
     "rules": range(3),
-    "admission": (2, 13, 16),
+    "admission": (2, 3, 13, 16),
     "webhooks": range(5),
 }
 

@@ -167,6 +167,12 @@ impl Kind {
         self.group.is_empty() && self.kind == "Pod"
     }
 
+    /// Whether `metadata.generation` counts changes of annotations too. Those of a Deployment are copied to its
+    /// ReplicaSets.
+    pub fn annotations_count(&self) -> bool {
+        self.group == "apps" && self.kind == "Deployment"
+    }
+
     /// Whether Kubernetes itself would serve the kind as a custom resource.
     pub fn is_custom(&self) -> bool {
         let is_foreign = self.group.contains('.') && !self.group.ends_with(".k8s.io");

@@ -95,6 +95,18 @@ impl Operation {
         }
     }
 
+    /// A conditional patch of annotations through `status`, which does not increment the generation.
+    pub(crate) fn annotate_through_status(kind: Kind, meta: &Meta, annotations: Value) -> Self {
+        let mut patch = json!({"metadata": {"uid": meta.uid, "resourceVersion": meta.revision}});
+        patch["metadata"]["annotations"] = annotations;
+        Self::Patch {
+            resource: kind.resource(),
+            key: ObjectKey::new(&meta.namespace, &meta.name),
+            is_status: true,
+            patch,
+        }
+    }
+
     /// A write of the status fields that only one controller writes. It is conditional only if it replaces the
     /// conditions, to which any controller may have added one.
     pub(crate) fn status(kind: Kind, meta: &Meta, status: Value) -> Self {

@@ -107,7 +107,10 @@ pub(super) async fn handle(method: Method, uri: Uri, call: Call, body: Body) -> 
     }
     let deprecated = call.info.kind.deprecated;
     let is_eviction = call.info.subresource == verbs::EVICTION;
+    let admission = call.admission.clone();
     let mut response = call.answer(body).await.map_err(ErrorResponse).into_response();
+    // A refused write has not taken the warnings of admission.
+    notes(&mut response).warnings.extend(admission.take_warnings());
     if is_eviction {
         // Clients would retry the request immediately. `kubectl drain` reports that it is waiting, and
         // retries later.

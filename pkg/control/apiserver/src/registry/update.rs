@@ -138,13 +138,24 @@ fn same_ephemeral_containers(old: &Value, new: &Value) -> Result<(), FieldError>
 /// Whether a change increments `metadata.generation`.
 pub(super) fn counts(request: &WriteRequest, old: &Value, new: &Value) -> bool {
     let relabelled = request.kind.labels_count && old["metadata"]["labels"] != new["metadata"]["labels"];
+    let is_reannotated = request.kind.annotations_count()
+        && request.subresource.is_empty()
+        && annotations_of(old) != annotations_of(new);
     // Binding by a scheduler does not count as a change of the spec. A custom resource's status does, unless it
     // has a subresource.
     let is_restated =
         request.kind.defined.is_some() && !request.kind.status && old["status"] != new["status"];
-    let is_changed =
-        relabelled || is_restated || request.subresource != "binding" && object::spec_differs(old, new);
+    let is_changed = relabelled
+        || is_reannotated
+        || is_restated
+        || request.subresource != "binding" && object::spec_differs(old, new);
     is_changed && metadata_generation(old).is_some()
+}
+
+/// An empty map is the same as none.
+fn annotations_of(object: &Value) -> Option<&serde_json::Map<String, Value>> {
+    let annotations = object["metadata"]["annotations"].as_object();
+    annotations.filter(|annotations| !annotations.is_empty())
 }
 
 /// Moves a field to another object, or removes it there if the source lacks it.

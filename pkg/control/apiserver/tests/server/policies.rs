@@ -252,6 +252,19 @@ async fn the_author_must_be_able_to_read_the_parameters() {
 }
 
 #[tokio::test]
+async fn a_refused_write_has_its_warnings() {
+    let server = Running::start().await;
+    install(&server, &json!({}), &json!({})).await;
+    let mut warning = policy_binding(&json!({"validationActions": ["Warn"]}));
+    warning["metadata"]["name"] = json!("a-warning");
+    create(&server, &format!("{REGISTRATION}/{BINDINGS}"), warning).await;
+
+    let printed = server.kubectl_refused(&["create", "configmap", "a"], "").await;
+    assert!(printed.contains("Warning: Validation failed"), "{printed}");
+    assert!(printed.contains("denied request"), "{printed}");
+}
+
+#[tokio::test]
 async fn failures_can_warn_and_be_audited() {
     let server = audited_server().await;
     let spec = json!({

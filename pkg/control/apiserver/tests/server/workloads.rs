@@ -15,6 +15,27 @@ async fn patch(server: &Running, path: &str, patch: &Value) -> (u16, Value) {
 }
 
 #[tokio::test]
+async fn the_annotations_of_a_deployment_count_for_its_generation() {
+    let server = Running::start().await;
+    let template =
+        json!({"metadata": {"labels": {"app": "a"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    let spec = json!({"selector": {"matchLabels": {"app": "a"}}, "template": template});
+    let deployment = json!({"metadata": {"name": "web"}, "spec": spec});
+    assert_eq!(server.post(DEPLOYMENTS, &deployment).await.0, 201);
+
+    for (path, metadata, generation) in [
+        ("web", json!({"labels": {"a": "1"}}), 1),
+        ("web", json!({"annotations": {}}), 1),
+        ("web", json!({"annotations": {"a": "1"}}), 2),
+        ("web/status", json!({"annotations": {"a": "2"}}), 2),
+    ] {
+        let path = format!("{DEPLOYMENTS}/{path}");
+        let (_, patched) = patch(&server, &path, &json!({"metadata": metadata})).await;
+        assert_eq!(patched["metadata"]["generation"], generation, "{path} {metadata}");
+    }
+}
+
+#[tokio::test]
 async fn a_deployment_is_scaled() {
     let server = Running::start().await;
     let template =

@@ -137,11 +137,11 @@ fn revise(
     }
     let revision = new.meta.annotation(REVISION);
     if deployment.meta.annotation(REVISION) != revision {
-        let patch = json!({"metadata": {"annotations": {REVISION: revision}}});
-        outcome.add(Operation::patch(
-            Kind::Deployment.resource(),
+        let changed = json!({REVISION: revision});
+        outcome.add(Operation::annotate_through_status(
+            Kind::Deployment,
             &deployment.meta,
-            patch,
+            changed,
         ));
     }
     progress.found(&new.meta.name);

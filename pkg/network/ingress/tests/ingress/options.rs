@@ -373,7 +373,12 @@ fn the_class_of_a_second_installation_is_served_only_on_request() {
     for (name, controller, mut metadata, is_served) in [
         ("private", "k8s.io/internal-ingress-nginx", json!({}), false),
         // The only release of a cluster may have any name, and must stay served.
-        ("public", "k8s.io/ingress-nginx", release("nginx", "ingress"), true),
+        (
+            "public",
+            "k8s.io/ingress-nginx",
+            release("nginx", "ingress"),
+            true,
+        ),
         ("private", "k8s.io/internal-ingress-nginx", requested, true),
         (
             "alias",
