@@ -153,6 +153,11 @@ impl Holders {
         })
     }
 
+    /// All names that have a holder, with or without addresses.
+    pub fn held(&self) -> impl Iterator<Item = &str> {
+        self.claims().0.keys().map(String::as_str)
+    }
+
     /// Whether the name resolves to the object's addresses. Objects with the same addresses share a name.
     pub fn check_address(&self, name: &str, claimant: &Claimant) -> Result<(), Refusal<'_>> {
         let resolved = self.resolve(name);

@@ -15,6 +15,8 @@ use svcnet_runtime::{Change, Informers, Scope, one_node};
 pub(crate) struct Names {
     /// By name in lower case, without a trailing dot. The first label may be `*`.
     pub(crate) entries: BTreeMap<String, Entry>,
+    /// The names whose holders have no address. They exist nevertheless, so that no wildcard applies to them.
+    pub(crate) without_addresses: Vec<String>,
     /// For each object, its first refused name under `.local`, and its first one in the zone.
     pub(crate) refused: Vec<Refused>,
     /// The addresses of this node.
@@ -90,7 +92,10 @@ impl View {
             };
             entries.insert(name.to_string(), entry);
         }
+
+        let without_addresses = holders.held().filter(|name| !entries.contains_key(*name));
         Names {
+            without_addresses: without_addresses.map(str::to_string).collect(),
             entries,
             refused: refused(&holders, service_of),
             own: self.own.clone().unwrap_or_default(),

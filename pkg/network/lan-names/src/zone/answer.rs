@@ -31,21 +31,25 @@ pub(crate) fn is_within(name: &str, apex: &str) -> bool {
     ancestors(name).any(|ancestor| ancestor == apex)
 }
 
+fn existing_names(apex: &str, names: &Names) -> BTreeMap<String, BTreeSet<IpAddr>> {
+    let mut all = BTreeMap::from([(apex.to_string(), BTreeSet::new())]);
+    let held = names.entries.keys().chain(&names.without_addresses);
+    for name in held.filter(|name| is_within(name, apex)) {
+        for existing in ancestors(name).take_while(|ancestor| *ancestor != apex) {
+            all.entry(existing.to_string()).or_default();
+        }
+        if let Some(entry) = names.entries.get(name) {
+            all.insert(name.clone(), entry.addresses.clone());
+        }
+    }
+    all
+}
+
 impl Zone {
     pub(crate) fn new(apex: &str, names: Option<&Names>) -> Self {
-        let of_zone = |names: &Names| {
-            let mut all = BTreeMap::from([(apex.to_string(), BTreeSet::new())]);
-            for (name, entry) in names.entries.iter().filter(|(name, _)| is_within(name, apex)) {
-                all.insert(name.clone(), entry.addresses.clone());
-                for parent in ancestors(name).take_while(|parent| *parent != apex) {
-                    all.entry(parent.to_string()).or_default();
-                }
-            }
-            all
-        };
         Self {
             apex: apex.to_string(),
-            names: names.map(of_zone),
+            names: names.map(|names| existing_names(apex, names)),
         }
     }
 
@@ -151,6 +155,7 @@ mod tests {
             entries: entries
                 .map(|(name, count)| (name.to_string(), entry(count)))
                 .into(),
+            without_addresses: vec!["idle.apps.lab.test".to_string()],
             ..Names::default()
         };
         let ask = |zone: &Zone, name: &str| {
@@ -172,6 +177,10 @@ mod tests {
         assert_eq!(ask(&zone, "b.lab.test"), (ResponseCode::NoError, 0, false));
         assert_eq!(ask(&zone, "c.b.lab.test"), (ResponseCode::NXDomain, 0, false));
         assert_eq!(ask(&zone, "x.y.apps.lab.test"), (ResponseCode::NoError, 2, false));
+        assert_eq!(
+            ask(&zone, "idle.apps.lab.test"),
+            (ResponseCode::NoError, 0, false)
+        );
         assert_eq!(ask(&zone, "big.lab.test"), (ResponseCode::NoError, 0, true));
         assert_eq!(ask(&zone, "other.test"), (ResponseCode::Refused, 0, false));
         assert_eq!(
