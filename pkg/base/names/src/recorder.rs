@@ -32,16 +32,18 @@ struct Recorder {
 }
 
 /// Records the claims until shutdown. It starts its own watches, so it can be called at any time.
-pub async fn record(context: &Context) {
-    let Some(has_certificates) = context
-        .shutdown
-        .run_until_cancelled(has_certificates(&context.client))
-        .await
-    else {
-        return;
-    };
+pub async fn record(context: &Context, orders_certificates: bool) {
     let mut tracker = Tracker::default();
-    tracker.has_certificates = has_certificates;
+    // In another Kubernetes cluster, svcnet orders none, and may not read ACME's ConfigMap.
+    if orders_certificates {
+        let found = context
+            .shutdown
+            .run_until_cancelled(has_certificates(&context.client));
+        let Some(has_certificates) = found.await else {
+            return;
+        };
+        tracker.has_certificates = has_certificates;
+    }
 
     let informers = context.informers.without_journal(context.shutdown.clone());
     let mut recorder = Recorder {

@@ -22,7 +22,7 @@ pub(crate) fn start(context: &Context, orders_certificates: bool) -> BoxFuture<'
             if let Some(nodes) = nodes {
                 until_names_are_published(nodes).await;
             }
-            svcnet_names::record(&context).await;
+            svcnet_names::record(&context, orders_certificates).await;
         };
         context.shutdown.run_until_cancelled(recording).await;
     })

@@ -258,9 +258,26 @@ async fn answer(State(access): State<Access>, request: Request) -> Response {
     let body = body.collect().await.unwrap().to_bytes().to_vec();
     let request = http::Request::from_parts(head, kube::client::Body::from(body));
     match access.upstream.send(request).await {
-        Ok(response) => response.map(Body::new),
+        Ok(response) => {
+            if let Some(wanted) = wanted
+                && response.status() == StatusCode::CREATED
+            {
+                record_creation(&access, account, wanted);
+            }
+            response.map(Body::new)
+        }
         Err(error) => (StatusCode::BAD_GATEWAY, error.to_string()).into_response(),
     }
+}
+
+/// As in kube-apiserver, a server-side apply that creates its object needs the verb `create` too.
+fn record_creation(access: &Access, account: &str, mut wanted: Attributes) {
+    wanted.verb = "create";
+    let mut seen = access.seen.lock().unwrap();
+    match access.rights.iter().find(|right| right.allows(account, &wanted)) {
+        Some(right) => seen.used.insert(right.clone()),
+        None => seen.refused.insert(format!("{account}: {wanted:?}")),
+    };
 }
 
 #[test]

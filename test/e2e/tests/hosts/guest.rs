@@ -259,6 +259,7 @@ fn the_rights_in_the_manifest_are_those_that_svcnet_needs() {
     let spare = ["svcnet: patch events", "svcnet-controller: patch events"];
     let needs_all_but = |is_other: fn(&str) -> bool| {
         let unused = guest.server.unused();
+        eprintln!("unused: {unused:?}");
         let mut unused = unused.iter().filter(|right| !spare.contains(&right.as_str()));
         unused.all(|right| is_other(right)).then_some(())
     };
