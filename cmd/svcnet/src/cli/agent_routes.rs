@@ -2,18 +2,26 @@
 
 use ipnet::IpNet;
 use svcnet_agent_api::NoParameters;
+use svcnet_ports::Arbiter;
 use svcnet_proxy::inspect::{Inspector, answers};
 use svcnet_runtime::Context;
 use svcnet_status::{NodeReport, REPORT};
 use svcnet_why::gather::lan_query::{LAN_NAME, LanQuery};
 use svcnet_why::gather::observer::{OBSERVE, Observer, WATCH};
 use svcnet_why::gather::{ADDRESSES, FETCH, Fetch, LocalNode, Question, own_addresses};
+use svcnet_why::node_ports::{PORTS, Withheld};
 use svcnet_why::walk::{Leg, WALK};
 
 use crate::process::Process;
 
 /// Adds the handlers for `svcnet proxy`, `status`, `ui` and `why` to the operations port.
-pub(super) fn serve(process: &Process, ctx: &Context, cluster_cidrs: Vec<IpNet>, proxy: Option<Inspector>) {
+pub(super) fn serve(
+    process: &Process,
+    ctx: &Context,
+    cluster_cidrs: Vec<IpNet>,
+    proxy: Option<Inspector>,
+    arbiter: Arbiter,
+) {
     let routes = &process.routes;
     process.findings.enable(ctx);
     svcnet_status::serve_host_inspection(routes, ctx, cluster_cidrs.clone());
@@ -54,6 +62,11 @@ pub(super) fn serve(process: &Process, ctx: &Context, cluster_cidrs: Vec<IpNet>,
     let data_dir = ctx.data_dir.clone();
     routes.add_for_administrators(FETCH, move |fetch: Fetch| fetch.send(&data_dir));
     routes.add(ADDRESSES, |NoParameters {}| own_addresses());
+    let data_dir = ctx.data_dir.clone();
+    let run_dir = ctx.run_dir.clone();
+    routes.add(PORTS, move |question| {
+        Withheld::read(&question, &arbiter.ledger(), &data_dir, &run_dir)
+    });
     let health = ctx.health.clone();
     routes.add(LAN_NAME, move |query: LanQuery| query.send(&health.components()));
     routes.add(WATCH, move |question: Question| {

@@ -61,7 +61,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
             if admin::release(&data_dir, &args.run_dir, *port)? {
                 println!("released port {port}");
             } else {
-                println!("port {port} is not reserved for a program");
+                println!("{}", not_reserved(*port, &admin::list(&data_dir, &args.run_dir)?));
             }
         }
         return Ok(());
@@ -79,6 +79,25 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     }
     print!("{}", svcnet_text::table(&table));
     Ok(())
+}
+
+/// Says why there was nothing to release.
+fn not_reserved(port: Port, rows: &[admin::Row]) -> String {
+    let mut holders = Vec::new();
+    for row in rows {
+        if row.port == port && row.state == admin::State::Held && !holders.contains(&row.user) {
+            holders.push(row.user.clone());
+        }
+    }
+
+    let text = format!("port {port} is not reserved for a program");
+    if holders.is_empty() {
+        return text;
+    }
+    format!(
+        "{text}: it is held by {}, which must be changed or removed to free it",
+        holders.join(" and ")
+    )
 }
 
 impl Args {

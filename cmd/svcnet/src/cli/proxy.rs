@@ -154,13 +154,14 @@ pub(crate) fn run(args: &ProxyArgs, given: &GivenSettings) -> anyhow::Result<Exi
             ctx,
             args.proxy.config(&args.cluster, Vec::new()),
             None,
-            arbiter,
+            arbiter.clone(),
         );
         agent_routes::serve(
             process,
             ctx,
             args.cluster.cluster_cidr.iter().collect(),
             Some(proxy),
+            arbiter,
         );
         process.spawn("roles", RolesNote::new(ctx, &["proxy"]).unless_noted().run());
         Ok(())

@@ -35,6 +35,7 @@ pub(crate) enum Section {
     FormerNode,
     ServerToken,
     Service,
+    Port,
     Route,
     LoadBalancer,
     NotAnnounced,
@@ -127,6 +128,8 @@ catalogue! {
     ExposedServiceDenied: Error, Service, "NetworkPolicy closes an exposed Service", "allow the clients in a NetworkPolicy";
     ServicePortClosed: Warning, Service, "A target port seems closed", "correct spec.ports[].targetPort, or remove the port";
     ServiceDenied: Warning, Service, "NetworkPolicy closes a Service", "allow the clients in a NetworkPolicy";
+    PortUnavailable: Warning, Port, "Port of a node is unavailable",
+        "free the port, or choose another; `svcnet ports` on the node lists its users";
     PortNotDeclared: Warning, UndeclaredPort, "Target port is not declared", "check spec.ports[].targetPort";
     SettingWithoutEffect: Warning, WithoutEffect, "Setting has no effect", "correct or remove the setting";
 

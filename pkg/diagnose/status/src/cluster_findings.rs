@@ -197,6 +197,10 @@ impl fmt::Display for ClusterFindings {
         for (section, title) in [
             (Section::Extension, "Webhooks and APIServices:"),
             (Section::Deletion, "Deletions that do not finish:"),
+            (
+                Section::Port,
+                "Waiting for a port (see `svcnet ports` on the node):",
+            ),
             (Section::Route, "Ingresses, Gateways and routes:"),
             (Section::LoadBalancer, "LoadBalancer addresses:"),
             (Section::NotAnnounced, "Not announced, as configured:"),

@@ -9,6 +9,7 @@ use svcnet_announcer::inspect::{self as announcer, STATE};
 use svcnet_api::read::{endpoint_slice, node, service};
 use svcnet_api::types::PodCidr;
 use svcnet_why::Cluster;
+use svcnet_why::node_ports::{PORTS, PortsQuestion, Withheld};
 use tokio::time::timeout;
 
 use crate::host_inspection::{HOST, HostInspection, HostQuestion, PODS_MAX};
@@ -40,6 +41,7 @@ pub struct Evidence {
     pub(crate) host: Option<HostInspection>,
     pub(crate) announcer: Option<announcer::State>,
     pub(crate) responses: Option<RecentResponses>,
+    pub(crate) ports: Option<Withheld>,
 }
 
 impl Inquiry {
@@ -103,10 +105,12 @@ impl Inquiry {
             .then(|| agents.post(node, STATE, &everything));
         let responses =
             (self.has_routes && roles.contains_key("ingress")).then(|| recent_responses(agents, node));
-        let (host, announcer, responses) = tokio::join!(
+        let all_ports = PortsQuestion::default();
+        let (host, announcer, responses, ports) = tokio::join!(
             until(deadline, Some(agents.post(node, HOST, &self.host))),
             until(deadline, state),
             until(deadline, responses),
+            until(deadline, Some(agents.post(node, PORTS, &all_ports))),
         );
         (
             report,
@@ -114,6 +118,7 @@ impl Inquiry {
                 host,
                 announcer,
                 responses,
+                ports,
             },
         )
     }

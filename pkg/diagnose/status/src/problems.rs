@@ -35,7 +35,8 @@ impl Problem {
             Section::Service => (ProblemKind::Service, finding.service.clone()),
             Section::LoadBalancer | Section::NotAnnounced => (ProblemKind::LoadBalancer, None),
             Section::Certificate => (ProblemKind::Certificate, None),
-            Section::Route
+            Section::Port
+            | Section::Route
             | Section::UndeclaredPort
             | Section::WithoutEffect
             | Section::Extension

@@ -5,6 +5,7 @@ mod client;
 mod faults;
 mod journeys;
 mod pods;
+pub(crate) mod ports;
 mod routes;
 #[cfg(test)]
 mod tests;

@@ -2,9 +2,11 @@
 //! as causes.
 
 mod endpoints;
+mod node_addresses;
 mod nodes;
 mod settings;
 
 pub use endpoints::{no_endpoints, undeclared_ports};
+pub use node_addresses::node_address_remedy;
 pub use nodes::former_nodes;
 pub use settings::without_effect;

@@ -20,6 +20,7 @@ mod next_hops;
 pub mod observer;
 mod pods;
 mod policies;
+mod ports;
 mod probe;
 mod query;
 mod question;

@@ -6,6 +6,7 @@
 //! | [`cluster`] | the API's objects, and the settings of a node's proxy |
 //! | [`trace`] | the path that the connection should take: pure |
 //! | [`observations`] | the nodes' state for that path, as plain data |
+//! | [`node_ports`] | the ports that a node withholds from objects, as plain data |
 //! | [`walk`] | simulates a packet on one node, against its kernel's rules and routes |
 //! | `journey` | the round trips of simulated packets across nodes, as plain data |
 //! | [`confirm`] | compares the path with this evidence: pure |
@@ -36,6 +37,7 @@ pub mod gather;
 mod journey;
 mod missing_pods;
 mod names;
+pub mod node_ports;
 pub mod observations;
 mod pod_problem;
 mod reason;

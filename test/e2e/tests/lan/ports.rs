@@ -231,3 +231,69 @@ fn a_load_balancer_answers_on_every_address_and_yields_to_a_program_without_the_
     let program = listen(&lab, "n2", "0.0.0.0:2222");
     gets_connections(&lab, &program, "http://172.30.0.12:2222");
 }
+
+#[test]
+fn why_and_status_name_the_holders_of_ports() {
+    let lab = Lab::up(&["--nodes=2", "--server-arg=--api-address=172.30.0.50"]);
+    let _programs = [
+        listen(&lab, "n2", "0.0.0.0:80"),
+        listen(&lab, "n2", "0.0.0.0:8084"),
+    ];
+    lab.pod("one", "n1", "app=one");
+    kubectl(&lab, "expose pod one --port=80");
+    kubectl(
+        &lab,
+        "expose pod one --name=external --port=9999 --target-port=80 --external-ip=172.30.0.11",
+    );
+    kubectl(&lab, "create ingress one --rule=shop.test/*=one:80");
+    lab.apply(&service("web", 8084));
+    lab.apply(
+        "{apiVersion: v1, kind: Pod, metadata: {name: host-port},
+          spec: {nodeName: n2, containers: [{name: web, image: nginx, ports: [{containerPort: 80, hostPort: 8085}]}]}}",
+    );
+    let why =
+        |target: &[&str], parts: &[&str]| shows(&lab, &[&["why", "172.30.0.100"], target].concat(), parts);
+
+    let of_ingress = "the ingress waits on n2: port 80/TCP is used by";
+    why(
+        &["http://shop.test", "--via=n2"],
+        &["verdict: fails", of_ingress, "svcnet ports"],
+    );
+    why(&["http://shop.test", "--via=172.30.0.11"], &["verdict: works"]);
+    why(&["172.30.0.11:6443"], &["verdict: works"]);
+
+    why(&["172.30.0.50:8084"], &["verdict: works", "default/web"]);
+    let _on_api_address = listen(&lab, "n1", "172.30.0.50:8084");
+    let omitted =
+        "default/web does not answer on 172.30.0.50 of n1: port 8084/TCP of that address is used by";
+    why(&["172.30.0.50:8084"], &["verdict: fails", omitted]);
+
+    why(&["172.30.0.12:8085"], &["verdict: works", "host port of"]);
+    let _on_host_port = listen(&lab, "n2", "0.0.0.0:8085");
+    let of_pod = "the pod default/host-port waits on n2: port 8085/TCP is used by";
+    why(&["172.30.0.12:8085"], &["verdict: fails", of_pod]);
+
+    let _on_node_port = listen(&lab, "n2", "0.0.0.0:30080");
+    until("n2 has reserved the port", || {
+        let ports = lab.value("node/n2", "{.metadata.annotations.svcnet\\.io/host-ports}")?;
+        ports.contains("30080").then_some(())
+    });
+    lab.apply(
+        "{apiVersion: v1, kind: Service, metadata: {name: node-port},
+          spec: {type: NodePort, selector: {app: one}, ports: [{port: 80, nodePort: 30080}]}}",
+    );
+    let of_node_port = "a node port of the Service default/node-port waits on n2";
+    why(&["172.30.0.12:30080"], &["verdict: fails", of_node_port]);
+
+    let of_service = "[PortUnavailable] Warning: the Service default/web waits on n2";
+    let status = shows(&lab, &["status"], &[of_ingress, of_pod, of_node_port, of_service]);
+    assert!(status.ok, "{status:?}");
+    assert!(
+        shows(
+            &lab,
+            &["ports", "release", "6443"],
+            &["held by svcnet's API server"]
+        )
+        .ok
+    );
+}

@@ -112,7 +112,7 @@ impl Agent<'_> {
         let proxy = flags
             .runs("proxy")
             .then(|| self.start_proxy(process, ctx, evaluator.clone(), &arbiter));
-        self.start_inspection(process, ctx, proxy);
+        self.start_inspection(process, ctx, proxy, &arbiter);
 
         if flags.runs("dns") {
             dns::start(process, ctx, cluster, &flags.dns)?;
@@ -173,8 +173,20 @@ impl Agent<'_> {
         proxy::start(process, ctx, config, policy, arbiter.clone())
     }
 
-    fn start_inspection(&self, process: &mut Process, ctx: &Context, proxy: Option<Inspector>) {
-        agent_routes::serve(process, ctx, self.cluster.cluster_cidr.iter().collect(), proxy);
+    fn start_inspection(
+        &self,
+        process: &mut Process,
+        ctx: &Context,
+        proxy: Option<Inspector>,
+        arbiter: &Arbiter,
+    ) {
+        agent_routes::serve(
+            process,
+            ctx,
+            self.cluster.cluster_cidr.iter().collect(),
+            proxy,
+            arbiter.clone(),
+        );
         build::serve_process_pods(self, process, ctx);
 
         // Under another Kubernetes, the kubelet forwards requests to the agent instead.

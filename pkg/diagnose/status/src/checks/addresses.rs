@@ -15,6 +15,8 @@ use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::{CONDITION_POD_NETWORK, NAMESPACE_METALLB};
 use svcnet_controller::MissingAddress;
 use svcnet_sort::CompactSort as _;
+use svcnet_why::Cluster;
+use svcnet_why::findings::node_address_remedy;
 use svcnet_why::gather::Objects;
 
 use super::ServiceIndex;
@@ -48,7 +50,7 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>) -> Vec<Finding
         let key = ObjectKey::of(&service.metadata);
         let missing = missing.get(key.to_string().as_str()).copied();
         if service::load_balancer_ingress(service).is_empty() {
-            found.push(pending(service, &key, missing));
+            found.push(pending(cluster, service, &key, missing));
             continue;
         }
 
@@ -110,7 +112,12 @@ impl Networks {
     }
 }
 
-fn pending(service: &Service, key: &ObjectKey, missing: Option<&MissingAddress>) -> Finding {
+fn pending(
+    cluster: &Cluster,
+    service: &Service,
+    key: &ObjectKey,
+    missing: Option<&MissingAddress>,
+) -> Finding {
     let why = missing
         .map(|missing| missing.cause.as_str())
         .or(refusal(service))
@@ -133,8 +140,7 @@ fn pending(service: &Service, key: &ObjectKey, missing: Option<&MissingAddress>)
     } else {
         Id::AddressPending
     };
-    let of_ports =
-        node_addresses::is_in_use(service).then_some("free the port on a node, or change spec.ports");
+    let of_ports = node_addresses::is_in_use(service).then(|| node_address_remedy(cluster, service));
     Finding::of_service(id, key, &predicate)
         .maybe_remedy(of_ports.or(missing.map(|missing| missing.remedy.as_str())))
 }

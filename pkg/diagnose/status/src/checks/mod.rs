@@ -11,6 +11,7 @@ mod gateways;
 mod nodes;
 pub(crate) mod paths;
 pub(crate) mod policies;
+mod ports;
 #[cfg_attr(not(feature = "ingress"), path = "../without_ingress/routes.rs")]
 pub(crate) mod routes;
 mod services;
@@ -42,6 +43,7 @@ pub(crate) fn all(view: &ClusterView, split_claims: &[SplitClaim]) -> Vec<Findin
     found.extend(paths::check(view, &found));
     found.extend(services::check(view, &index, &policies));
     found.extend(addresses::check(view, &index));
+    found.extend(ports::check(view));
     found.extend(routes::check(view, &index, &policies));
     found.extend(split_claims.iter().flat_map(SplitClaim::findings));
     found.extend(extensions::check(&view.inventory.extensions, &index));

@@ -190,6 +190,7 @@ impl World {
                     host,
                     announcer,
                     responses,
+                    ports: parse(&agent["ports"]),
                 },
             );
             reports.insert(node, report);
@@ -558,4 +559,62 @@ n3     NotReady (Lost)   172.30.0.13   10.244.3.0/24
         json!(findings.findings[1])["object"],
         json!({"kind": "Service", "name": "default/idle"})
     );
+}
+
+#[test]
+fn objects_that_wait_for_a_port_are_warnings() {
+    let waiting = |holder: Value, refusal: Value| {
+        let claim = json!({"holder": holder, "reach": "all", "ports": ["80/TCP"]});
+        json!({"waiting": [{"claim": claim, "refusal": refusal}]})
+    };
+    let used = json!({"used": ["80/TCP", "nginx"]});
+    for (holder, object) in [
+        (json!({"nodePort": "default/web"}), "Service/default/web"),
+        (json!({"service": "default/web"}), "Service/default/web"),
+        (json!({"pod": "default/web"}), "Pod/default/web"),
+        (json!("ingress"), "Cluster"),
+    ] {
+        let ports = waiting(holder, used.clone());
+        let world = World::working()
+            .with("/n1/ports", ports.clone())
+            .with("/n2/ports", ports);
+        let found = world.has(
+            &[PortUnavailable],
+            "waits on n1, n2: port 80/TCP is used by the program nginx",
+        );
+        assert_eq!(found[0].object.to_string(), object);
+        assert!(!found[0].is_error());
+    }
+
+    let own_service = json!({"service": "ingress-nginx/ingress-nginx-controller"});
+    for ports in [
+        waiting(json!({"service": "default/web"}), json!("starting")),
+        waiting(
+            json!({"gateway": "a/b"}),
+            json!({"held": ["80/TCP", {"gateway": "a/c"}]}),
+        ),
+        waiting(json!("ingress"), json!({"held": ["80/TCP", own_service]})),
+    ] {
+        World::working().with("/n1/ports", ports).has(&[], "");
+    }
+}
+
+#[test]
+fn a_service_that_has_its_ports_is_not_advised_to_free_them() {
+    let remedy = |ports: Value| {
+        let grants = json!({"default/web": {"ports": ports, "refusal": "refused"}}).to_string();
+        let world = World::working()
+            .with("/services/0/spec/loadBalancerClass", json!("svcnet.io/node"))
+            .with("/services/0/spec/externalTrafficPolicy", json!("Local"))
+            .with("/services/0/status", json!({}))
+            .with(
+                "/nodes/0/metadata/annotations",
+                json!({"svcnet.io/load-balancer-ports": grants}),
+            );
+        let found = ClusterFindings::of(&world.view()).findings;
+        let pending = found.into_iter().find(|finding| finding.id == AddressPending);
+        pending.unwrap().remedy
+    };
+    assert!(remedy(json!(["80/TCP"])).starts_with("run a ready pod"));
+    assert!(remedy(json!([])).starts_with("free the port"));
 }

@@ -7,8 +7,11 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use svcnet_announcer::inspect::State;
+use svcnet_ports::Port;
+use svcnet_proxy::Protocol;
 
 use super::assess;
+use super::ports::NodePort;
 use crate::journey::{Announcers, Interruption, Journey, Journeys};
 use crate::observations::{AgentState, FrontendState, Observations};
 use crate::reason::Reason;
@@ -310,4 +313,130 @@ fn a_further_address_of_a_node_has_its_ports() {
         server("100.64.0.1:6443", Some("n1")),
         "100.64.0.1:6443".parse().ok()
     );
+}
+
+/// The report of a connection to n2 whose simulated packets arrive, after the node's arbiter has responded.
+fn with_ports(cluster: &Cluster, target: &str, withheld: Value, is_url: bool) -> Report {
+    let to: SocketAddr = target.parse().unwrap();
+    let source = "outside".parse().unwrap();
+    let plan = plan_with_holder(cluster, &source, &target.parse().unwrap(), Some("n2"));
+    let mut report = assess(cluster, plan.clone(), None, None);
+    let port = NodePort {
+        node: "n2",
+        address: to.ip(),
+        port: Port(to.port(), Protocol::Tcp),
+    };
+
+    if is_url {
+        port.confirm_ingress(&object(withheld), &mut report);
+    } else {
+        port.confirm(cluster, &plan, &object(withheld), &mut report);
+    }
+    report
+}
+
+fn waiting(holder: Value, port: &str, refusal: Value) -> Value {
+    json!({"waiting": [{"claim": {"holder": holder, "reach": "all", "ports": [port]}, "refusal": refusal}]})
+}
+
+#[track_caller]
+fn assert_unavailable(report: &Report, words: &str) {
+    assert_eq!(
+        result(report),
+        (Verdict::Fails, "PortUnavailable", true),
+        "{report}"
+    );
+    let text = report.to_string();
+    assert!(
+        text.contains(words) && text.contains("svcnet ports on n2"),
+        "{text}"
+    );
+}
+
+fn with_service(mut cluster: Cluster, spec: Value) -> Cluster {
+    let service = json!({"metadata": {"namespace": "default", "name": "web"}, "spec": spec});
+    cluster.services[0] = Arc::new(object(service));
+    cluster
+}
+
+#[test]
+fn a_url_fails_where_the_ingress_lacks_its_port() {
+    let used = waiting(json!("ingress"), "80/TCP", json!({"used": ["80/TCP", "nginx"]}));
+    let report = with_ports(&cluster(), "192.0.2.2:80", used.clone(), true);
+    assert_unavailable(
+        &report,
+        "the ingress waits on n2: port 80/TCP is used by the program nginx",
+    );
+    // A plain connection reaches the program.
+    assert!(!with_ports(&cluster(), "192.0.2.2:80", used, false).has_fault());
+
+    let held_by = |holder| {
+        let refusal = json!({"held": ["9100/TCP", holder]});
+        let withheld = waiting(json!({"gateway": "a/edge"}), "9100/TCP", refusal);
+        with_ports(&cluster(), "192.0.2.2:9100", withheld, true)
+    };
+    assert_unavailable(
+        &held_by(json!({"pod": "default/web-5d-x"})),
+        "a host port of the pod",
+    );
+    assert!(!held_by(json!({"gateway": "a/other"})).has_fault());
+}
+
+#[test]
+fn node_ports_and_host_ports_name_the_holder() {
+    let spec =
+        json!({"type": "NodePort", "clusterIP": "10.96.0.80", "ports": [{"port": 80, "nodePort": 30080}]});
+    let cluster = with_service(cluster(), spec);
+    for (holder, number) in [
+        (json!({"nodePort": "default/web"}), 30080),
+        (json!({"pod": "default/web-5d-x"}), 9100),
+    ] {
+        let port = format!("{number}/TCP");
+        let target = format!("192.0.2.2:{number}");
+        let refusal = json!({"reserved": [port, "nginx"]});
+        let report = with_ports(&cluster, &target, waiting(holder, &port, refusal.clone()), false);
+        assert_unavailable(&report, "reserved for the program nginx");
+
+        let other = waiting(json!({"service": "default/other"}), &port, refusal);
+        assert!(!with_ports(&cluster, &target, other, false).has_fault());
+    }
+}
+
+#[test]
+fn a_load_balancer_may_omit_a_further_address() {
+    let mut cluster = cluster();
+    cluster.nodes[1].metadata.annotations.as_mut().unwrap().insert(
+        svcnet_api::node_addresses::ANNOTATION_PORTS.to_string(),
+        json!({"default/web": {"ports": ["80/TCP"]}}).to_string(),
+    );
+    let program = json!({"programs": [{"address": "100.64.0.1", "description": "the program nginx", "isListening": true}]});
+    let confined = json!({"confined": ["default/web"]});
+
+    let report = with_ports(&cluster, "100.64.0.1:80", program.clone(), false);
+    assert_unavailable(&report, "used by the program nginx");
+    let report = with_ports(&cluster, "100.64.0.1:80", confined.clone(), false);
+    assert_unavailable(&report, "svcnet.io/all-node-addresses");
+    assert!(!with_ports(&cluster, "100.64.0.2:80", program, false).has_fault());
+    assert!(!with_ports(&cluster, "192.0.2.2:80", confined, false).has_fault());
+
+    cluster.proxy.node_ports = "192.0.2.0/24".parse().unwrap();
+    let report = with_ports(&cluster, "100.64.0.1:80", json!({}), false);
+    assert_unavailable(&report, "--nodeport-addresses");
+}
+
+#[test]
+fn an_external_ip_takes_only_the_served_ports_of_a_node() {
+    let spec = json!({"clusterIP": "10.96.0.80", "externalIPs": ["192.0.2.1", "192.0.2.99"], "ports": [{"port": 9999}]});
+    let mut cluster = with_service(cluster(), spec);
+    let is_service = |cluster: &Cluster, target: &str| {
+        let plan = plan(cluster, &"outside".parse().unwrap(), &target.parse().unwrap());
+        plan.facts.service.is_some()
+    };
+    assert!(!is_service(&cluster, "192.0.2.1:6443"));
+    assert!(!is_service(&cluster, "192.0.2.1:9999"));
+    assert!(is_service(&cluster, "192.0.2.99:9999"));
+
+    cluster.proxy.external_ranges = vec!["192.0.2.0/24".parse().unwrap()];
+    assert!(!is_service(&cluster, "192.0.2.1:6443"));
+    assert!(is_service(&cluster, "192.0.2.1:9999"));
 }

@@ -90,14 +90,9 @@ impl Inquiry<'_> {
         target: &TargetArg,
         probe: bool,
     ) -> Answer {
-        let living = living_nodes(cluster);
         let draft = self.plan(cluster, source, target).await;
-        let first = forwarding_node(&draft.trace).filter(|node| living.contains(node));
-        for node in first.iter().chain(&living).take(SETTINGS_ATTEMPTS) {
-            if self.adopt_settings(cluster, node).await {
-                break;
-            }
-        }
+        self.adopt_any_settings(cluster, forwarding_node(&draft.trace))
+            .await;
 
         let asked = Asked {
             source,
@@ -152,7 +147,8 @@ impl Inquiry<'_> {
             journeys.cached = Some(self.cached(&question).await.map_err(|error| error.to_string()));
         }
 
-        let report = assess(cluster, plan.clone(), Some(&seen), Some(&journeys));
+        let mut report = assess(cluster, plan.clone(), Some(&seen), Some(&journeys));
+        self.confirm_port(cluster, &plan, &mut report).await;
         Answer {
             report,
             plan,
@@ -177,6 +173,17 @@ impl Inquiry<'_> {
         let flows: Vec<CachedFlow> = self.post(&question.node, FLOWS, &query).await?;
         let used = flows.into_iter().filter(|flow| flow.packets > 0);
         Ok(used.map(|flow| flow.client).collect())
+    }
+
+    /// Takes the settings of the first agent that reports them.
+    pub(super) async fn adopt_any_settings(&self, cluster: &mut Cluster, preferred: Option<String>) {
+        let living = living_nodes(cluster);
+        let first = preferred.filter(|node| living.contains(node));
+        for node in first.iter().chain(&living).take(SETTINGS_ATTEMPTS) {
+            if self.adopt_settings(cluster, node).await {
+                break;
+            }
+        }
     }
 
     async fn adopt_settings(&self, cluster: &mut Cluster, node: &str) -> bool {

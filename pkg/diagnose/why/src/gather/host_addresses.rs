@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use futures::future::join_all;
 use svcnet_agent_api::NoParameters;
+use svcnet_api::read::service;
 use svcnet_api::wellknown::OWN_LINKS;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
@@ -49,13 +50,19 @@ fn is_link_local(address: IpAddr) -> bool {
 }
 
 impl Inquiry<'_> {
-    /// Plans a connection. If no object has the target address, the agents are queried for it.
+    /// Plans a connection. The agents are queried for a target address that no object has, or only as an external IP.
     pub(super) async fn plan(&self, cluster: &Cluster, source: &SourceArg, target: &TargetArg) -> Plan {
         let draft = plan(cluster, source, target);
-        let (Host::Address(address), TraceResult::Leads(_)) = (&target.host, &draft.trace.end) else {
+        let Host::Address(address) = &target.host else {
             return draft;
         };
-        if cluster.is_of_services(*address) {
+        let is_unknown = matches!(draft.trace.end, TraceResult::Leads(_));
+        let mut external = cluster
+            .services
+            .iter()
+            .flat_map(|found| service::external_ips(found));
+        let may_be_of_node = is_unknown || external.any(|ip| ip == *address);
+        if !may_be_of_node || cluster.is_of_services(*address) {
             return draft;
         }
 

@@ -82,16 +82,13 @@ impl Inquiry<'_> {
         url: &str,
     ) -> anyhow::Result<Report> {
         let (mut uri, mut resolution) = self.resolve(cluster, url, None).await?;
-        let port = uri.port_u16().unwrap_or(if uri.scheme_str() == Some("https") {
-            443
-        } else {
-            80
-        });
-        let host = uri
-            .host()
-            .unwrap_or_default()
-            .trim_matches(['[', ']'])
-            .to_string();
+        let port = port_of(&uri);
+        let host = host_of(&uri);
+
+        // The proxy's settings decide whether an external IP takes the port from the ingress.
+        if has_external_ips(cluster) {
+            self.adopt_any_settings(cluster, None).await;
+        }
 
         let Destination {
             entry,
@@ -109,6 +106,11 @@ impl Inquiry<'_> {
             report.sentences = Some(report.checks.iter().map(|check| check.text.clone()).collect());
             return Ok(report);
         };
+
+        // The ingress's own Service needs no listener on the node's port.
+        let needs_port = !is_direct && plan.facts.service != Some(resolution.entry.to_string());
+        let lacks_port = needs_port && self.ingress_lacks_port(cluster, &plan, &mut report).await;
+        let is_direct = is_direct || lacks_port;
 
         if !is_direct {
             // Source ranges apply to the address that the ingress sees.
@@ -208,6 +210,25 @@ impl Inquiry<'_> {
             _ => {}
         }
     }
+}
+
+fn host_of(uri: &Uri) -> String {
+    let host = uri.host().unwrap_or_default();
+    host.trim_matches(['[', ']']).to_string()
+}
+
+fn port_of(uri: &Uri) -> u16 {
+    let default = if uri.scheme_str() == Some("https") {
+        443
+    } else {
+        80
+    };
+    uri.port_u16().unwrap_or(default)
+}
+
+fn has_external_ips(cluster: &Cluster) -> bool {
+    let mut services = cluster.services.iter();
+    services.any(|found| service::external_ips(found).next().is_some())
 }
 
 /// Whether a real request covers the unchecked steps. It is sent to an address, and accepts any certificate.

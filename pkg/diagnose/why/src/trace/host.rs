@@ -42,7 +42,10 @@ impl Tracer<'_> {
         };
         let to = SocketAddr::new(address, *number);
 
-        if let Some((service, port)) = service_at(cluster, node, *number, ask.protocol) {
+        // A node port waits while the node has granted its port to a LoadBalancer.
+        if let Some((service, port)) = service_at(cluster, node, *number, ask.protocol)
+            && balanced_at(cluster, node, *number, Some(port.protocol)).is_none()
+        {
             self.facts.service = Some(key(&service.metadata));
             let place = TargetAddress::NodePort {
                 node: address,
@@ -53,6 +56,7 @@ impl Tracer<'_> {
 
         if let Some((service, port)) = balanced_at(cluster, node, *number, ask.protocol) {
             self.facts.service = Some(key(&service.metadata));
+            self.facts.is_node_load_balancer = true;
             return self.frontend(
                 origin,
                 service,

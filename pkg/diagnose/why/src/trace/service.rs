@@ -17,6 +17,7 @@ use super::{DnsExpected, Origin, Stopped, TraceResult, Tracer};
 use crate::args::{PortArg, TargetArg};
 use crate::check::Stage;
 use crate::cluster::{key, name};
+use crate::findings::node_address_remedy;
 use crate::names;
 use crate::reason::{Reason, reason};
 
@@ -157,7 +158,10 @@ impl Tracer<'_> {
                     own_node,
                 ))
             }
-            AddressedBy::Name if node_addresses::is_in_use(service) => self.node_address(service),
+            AddressedBy::Name if node_addresses::is_in_use(service) => {
+                self.facts.is_node_load_balancer = true;
+                self.node_address(service)
+            }
             AddressedBy::Name => match (balanced.first(), port.node_port) {
                 (Some(address), _) => {
                     let node = self.announced(&shown, *address)?;
@@ -204,7 +208,7 @@ impl Tracer<'_> {
             );
             (
                 Stage::Frontend,
-                reason.hint("free the port on a node, or change spec.ports"),
+                reason.hint(node_address_remedy(self.cluster, service)),
             )
         })
     }

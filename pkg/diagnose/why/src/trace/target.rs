@@ -6,11 +6,11 @@ use k8s_openapi::api::core::v1::Service;
 use svcnet_api::ingress_names::service_name;
 use svcnet_api::read::{endpoint_slice, pod, service};
 
-use super::service::AddressedBy;
+use super::service::{AddressedBy, port_of};
 use super::{Origin, Stopped, TraceResult, Tracer};
 use crate::args::{Host, PortArg, TargetArg};
 use crate::check::{Check, Stage};
-use crate::cluster::{key, name, namespace as namespace_of};
+use crate::cluster::{Cluster, key, name, namespace as namespace_of};
 use crate::names;
 use crate::reason::{Reason, reason, suggest};
 
@@ -41,11 +41,9 @@ impl Tracer<'_> {
                 "the DNS server of the client's own node".to_string(),
             ));
         }
-        let services = cluster.services.iter();
-        if let Some(service) = services
-            .map(AsRef::as_ref)
-            .find(|service| has_address(service, address))
-        {
+        let is_host =
+            cluster.node_at(address).is_some() || cluster.pod_at(address).is_some() || self.holder.is_some();
+        if let Some(service) = service_with_address(cluster, ask, address, is_host) {
             self.ok(
                 Stage::Name,
                 format!("{address} is the Service {}", key(&service.metadata)),
@@ -234,11 +232,40 @@ pub(super) fn outside(name: &str) -> TraceResult {
     ))
 }
 
-fn has_address(service: &Service, address: IpAddr) -> bool {
-    let assigned = service::cluster_ips(service).chain(service::load_balancer_ips(service));
-    assigned
-        .chain(service::external_ips(service))
-        .any(|ip| ip == address)
+/// The Service that a connection to an address is meant for. Any Service may list any external IP, so the
+/// address of a node or a pod (`is_host`) belongs to a Service only at the ports that the proxy serves there.
+fn service_with_address<'a>(
+    cluster: &'a Cluster,
+    ask: &TargetArg,
+    address: IpAddr,
+    is_host: bool,
+) -> Option<&'a Service> {
+    let is_accepted = cluster
+        .proxy
+        .external_ranges
+        .iter()
+        .any(|net| net.contains(&address));
+    let mut candidates: Vec<(u8, &Service)> = Vec::new();
+    for service in &cluster.services {
+        let mut assigned = service::cluster_ips(service).chain(service::load_balancer_ips(service));
+        let is_assigned = assigned.any(|ip| ip == address);
+        if !is_assigned && !service::external_ips(service).any(|ip| ip == address) {
+            continue;
+        }
+
+        let rank = match (is_assigned, port_of(service, ask).is_ok()) {
+            (true, true) => 0,
+            (false, true) if is_accepted => 1,
+            (true, false) => 2,
+            (false, _) if is_host => continue,
+            (false, true) => 3,
+            (false, false) => 4,
+        };
+        candidates.push((rank, service));
+    }
+
+    let best = candidates.into_iter().min_by_key(|(rank, _)| *rank);
+    best.map(|(_, service)| service)
 }
 
 /// The namespace and name in `gateway/NAME` or `NAMESPACE/gateway/NAME`.

@@ -1,0 +1,68 @@
+//! Objects that wait for a port of a node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use svcnet_api::ingress_names::{CONTROLLER, NAMESPACE};
+use svcnet_api::read::service;
+use svcnet_ports::{Holder, Refusal};
+use svcnet_why::Cluster;
+use svcnet_why::node_ports::Waiting;
+
+use crate::abbreviated_list;
+use crate::catalogue::FindingId as Id;
+use crate::cluster_view::ClusterView;
+use crate::finding::{Finding, ObjectRef};
+
+pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
+    let mut nodes: BTreeMap<(&Holder, String), BTreeSet<&str>> = BTreeMap::new();
+    for (node, evidence) in &view.evidence {
+        for waiting in evidence.ports.iter().flat_map(|ports| &ports.waiting) {
+            if is_reported(&view.objects.cluster, waiting) {
+                let key = (&waiting.claim.holder, waiting.refusal.to_string());
+                nodes.entry(key).or_default().insert(node);
+            }
+        }
+    }
+
+    let mut found = Vec::new();
+    for ((holder, why), nodes) in nodes {
+        let cause = format!("{holder} waits on {}: {why}", abbreviated_list(&nodes));
+        let mut finding = Finding::new(Id::PortUnavailable, object(holder), cause);
+        if nodes.len() == 1 {
+            finding.node = nodes.first().map(ToString::to_string);
+        }
+        found.push(finding);
+    }
+    found
+}
+
+fn is_reported(cluster: &Cluster, waiting: &Waiting) -> bool {
+    match (&waiting.claim.holder, &waiting.refusal) {
+        (_, Refusal::Starting) => false,
+        // Without any address, the Service has the finding `AddressPending`.
+        (Holder::Service(name), _) => has_address(cluster, name),
+        // The Gateway may have an address of its own. Otherwise, its conditions report the conflict.
+        (Holder::Gateway(_), _) => !waiting.is_within_ingress(),
+        // The ingress's own Service forwards the port to it.
+        (Holder::Ingress, Refusal::Held(_, Holder::Service(name))) => {
+            name.split_once('/') != Some((NAMESPACE, CONTROLLER))
+        }
+        _ => true,
+    }
+}
+
+fn has_address(cluster: &Cluster, key: &str) -> bool {
+    let found = key
+        .split_once('/')
+        .and_then(|(namespace, name)| cluster.service(namespace, name));
+    found.is_some_and(|found| !service::load_balancer_ingress(found).is_empty())
+}
+
+fn object(holder: &Holder) -> ObjectRef {
+    match holder {
+        Holder::Service(name) | Holder::NodePort(name) => ObjectRef::new("Service", name),
+        Holder::Pod(name) => ObjectRef::new("Pod", name),
+        Holder::Gateway(name) => ObjectRef::new("Gateway", name),
+        _ => ObjectRef::cluster(),
+    }
+}

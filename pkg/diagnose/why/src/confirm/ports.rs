@@ -1,0 +1,163 @@
+//! Corrects a report with the decision of a node's arbiter of ports. The API does not show that decision, and a
+//! simulated packet does not show whose socket it reaches.
+
+use std::net::IpAddr;
+
+use svcnet_api::read::node;
+use svcnet_ports::{Holder, Port, Reach};
+use svcnet_proxy::FrontendKey;
+
+use crate::check::{Check, Stage};
+use crate::cluster::Cluster;
+use crate::explain::{Mark, Outcome};
+use crate::node_ports::{Waiting, Withheld, is_ingress};
+use crate::reason::{Reason, reason};
+use crate::report::Report;
+use crate::trace::{Plan, TraceResult};
+
+/// The port of a node to which a client connects.
+pub(crate) struct NodePort<'a> {
+    pub(crate) node: &'a str,
+    pub(crate) address: IpAddr,
+    pub(crate) port: Port,
+}
+
+impl NodePort<'_> {
+    /// Fails the report if the object that the plan expects at the port does not have it.
+    pub(crate) fn confirm(&self, cluster: &Cluster, plan: &Plan, withheld: &Withheld, report: &mut Report) {
+        let Some(holder) = expected_holder(plan) else {
+            return self.confirm_host(withheld, report);
+        };
+
+        if let Some(waiting) = self.waiting(withheld).find(|one| one.claim.holder == holder) {
+            fail(report, self.unavailable(waiting));
+        } else if let Holder::Service(service) = &holder
+            && let Some(reason) = self.omitted_address(cluster, service, withheld)
+        {
+            fail(report, reason);
+        }
+    }
+
+    /// Fails the report of a URL, and returns true, if the ingress does not have the port.
+    pub(crate) fn confirm_ingress(&self, withheld: &Withheld, report: &mut Report) -> bool {
+        let mut waiting = self.waiting(withheld);
+        let Some(waiting) = waiting.find(|one| is_ingress(&one.claim.holder) && !one.is_within_ingress())
+        else {
+            return false;
+        };
+        fail(report, self.unavailable(waiting));
+        true
+    }
+
+    /// The API shows no user of the port, but an object may wait for it.
+    fn confirm_host(&self, withheld: &Withheld, report: &mut Report) {
+        let Some(waiting) = self.waiting(withheld).next() else {
+            return;
+        };
+
+        let reason = self.unavailable(waiting);
+        match &report.outcome {
+            Outcome::NotReached(cause) if matches!(cause.kind, "PortClosed" | "NoSuchNodePort") => {
+                fail(report, reason);
+            }
+            _ => report.checks.push(Check::ok(Stage::Kernel, reason.text)),
+        }
+    }
+
+    fn waiting<'w>(&self, withheld: &'w Withheld) -> impl Iterator<Item = &'w Waiting> {
+        withheld.waiting.iter().filter(|one| match one.claim.reach {
+            Reach::One(address) => address == self.address,
+            _ => true,
+        })
+    }
+
+    fn unavailable(&self, waiting: &Waiting) -> Reason {
+        let Self { node, port, .. } = *self;
+        let claimant = waiting.claim.holder.to_string();
+        let why = waiting.refusal.to_string();
+        reason!("PortUnavailable", {node, port, claimant, why}, "{claimant} waits on {node}: {why}")
+            .hint(self.hint())
+    }
+
+    /// Why a LoadBalancer Service that holds the port does not answer on an address that the Node does not list.
+    fn omitted_address(&self, cluster: &Cluster, service: &str, withheld: &Withheld) -> Option<Reason> {
+        let Self { node, address, port } = *self;
+        if node::addresses(cluster.node(node)?).any(|listed| listed == address) {
+            return None;
+        }
+
+        let claimant = format!("the Service {service}");
+        let mut hint = self.hint();
+        let why = if let Some(program) = withheld.programs.iter().find(|one| one.address == address) {
+            let state = if program.is_listening {
+                "used by"
+            } else {
+                "reserved for"
+            };
+            format!("port {port} of that address is {state} {}", program.description)
+        } else if withheld.confined.contains(service) {
+            hint = format!("annotate the Service with svcnet.io/all-node-addresses=true; {hint}");
+            "it is older than the node's record of ports, and so is limited to the InternalIPs".to_string()
+        } else if !cluster.proxy.node_ports.answers_on(address) {
+            hint = format!("add the address to --nodeport-addresses; {hint}");
+            "--nodeport-addresses excludes that address".to_string()
+        } else {
+            return None;
+        };
+
+        let reason = reason!(
+            "PortUnavailable",
+            {node, port, claimant, why},
+            "{claimant} does not answer on {address} of {node}: {why}"
+        );
+        Some(reason.hint(hint))
+    }
+
+    fn hint(&self) -> String {
+        format!("svcnet ports on {} lists the users of its ports", self.node)
+    }
+}
+
+/// The object that has the port according to the API.
+fn expected_holder(plan: &Plan) -> Option<Holder> {
+    let TraceResult::Path(connection) = &plan.trace.end else {
+        return None;
+    };
+    let Some(frontend) = &connection.frontend else {
+        return connection.endpoints.first()?.pod.clone().map(Holder::Pod);
+    };
+
+    let service = plan.facts.service.clone()?;
+    match frontend.key {
+        FrontendKey::NodePort { .. } => Some(Holder::NodePort(service)),
+        FrontendKey::Address { .. } if plan.facts.is_node_load_balancer => Some(Holder::Service(service)),
+        FrontendKey::Address { .. } => None,
+    }
+}
+
+/// Replaces the steps behind the frontend, which describe a path that the connection does not take.
+fn fail(report: &mut Report, reason: Reason) {
+    let mut checks = report.checks.iter();
+    if checks.any(|check| precedes_port(check) && check.mark == Mark::No) {
+        return;
+    }
+
+    report
+        .checks
+        .retain(|check| precedes_port(check) || check.stage == Stage::Probe);
+    let at = report
+        .checks
+        .iter()
+        .take_while(|check| precedes_port(check))
+        .count();
+    report.checks.insert(at, Check::no(Stage::Frontend, &reason));
+    report.outcome = Outcome::NotReached(reason);
+    report.is_proven = false;
+}
+
+fn precedes_port(check: &Check) -> bool {
+    matches!(
+        check.stage,
+        Stage::Source | Stage::Name | Stage::Announce | Stage::Frontend
+    )
+}

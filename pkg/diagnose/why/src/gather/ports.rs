@@ -1,0 +1,84 @@
+//! Queries the arbiter of ports on the node to which a client connects.
+
+use svcnet_ports::Port;
+
+use super::inquiry::{Inquiry, unasked};
+use crate::check::{Check, Stage};
+use crate::cluster::{Cluster, name};
+use crate::confirm::ports::NodePort;
+use crate::node_ports::{PORTS, PortsQuestion, Withheld};
+use crate::report::Report;
+use crate::trace::{Origin, Plan, TraceResult};
+
+impl Inquiry<'_> {
+    /// Checks that the object at which a connection to a node should arrive has the port.
+    pub(super) async fn confirm_port(&self, cluster: &Cluster, plan: &Plan, report: &mut Report) {
+        if !matches!(plan.trace.end, TraceResult::Path(_)) {
+            return;
+        }
+        let Some(target) = self.node_port(cluster, plan) else {
+            return;
+        };
+
+        match self.withheld(&target).await {
+            Ok(withheld) => target.confirm(cluster, plan, &withheld, report),
+            // Without a fault, the kernel has confirmed the path.
+            Err(doubt) if report.has_fault() => report.checks.extend(doubt),
+            Err(_) => {}
+        }
+    }
+
+    /// Fails the report, and returns true, if the client connects to a port of a node that the ingress lacks.
+    pub(super) async fn ingress_lacks_port(
+        &self,
+        cluster: &Cluster,
+        plan: &Plan,
+        report: &mut Report,
+    ) -> bool {
+        let Some(target) = self.node_port(cluster, plan) else {
+            return false;
+        };
+
+        match self.withheld(&target).await {
+            Ok(withheld) => target.confirm_ingress(&withheld, report),
+            Err(doubt) => {
+                if let Some(doubt) = doubt
+                    && !report.checks.contains(&doubt)
+                {
+                    report.checks.push(doubt);
+                }
+                false
+            }
+        }
+    }
+
+    fn node_port<'a>(&'a self, cluster: &'a Cluster, plan: &Plan) -> Option<NodePort<'a>> {
+        let attempt = plan.facts.attempt.as_ref()?;
+        let address = attempt.to.ip();
+        let node = match cluster.node_at(address) {
+            Some(node) => name(&node.metadata),
+            None => self.holder(address, plan.trace.origin.as_ref().and_then(Origin::node))?,
+        };
+        Some(NodePort {
+            node,
+            address,
+            port: Port(attempt.to.port(), attempt.protocol),
+        })
+    }
+
+    /// The error is the unchecked step. It is `None` if the agent does not respond at all, which other steps
+    /// report.
+    async fn withheld(&self, target: &NodePort<'_>) -> Result<Withheld, Option<Check>> {
+        let NodePort { node, port, .. } = *target;
+        if self.status(node).await.is_err() {
+            return Err(None);
+        }
+
+        let question = PortsQuestion { port: Some(port) };
+        self.post(node, PORTS, &question).await.map_err(|error| {
+            let mut reason = unasked(node, &error);
+            reason.text = format!("the holder of port {port} on {node} was not checked: {error}");
+            Some(Check::doubt(Stage::Kernel, reason))
+        })
+    }
+}

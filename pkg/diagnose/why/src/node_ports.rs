@@ -1,0 +1,137 @@
+//! What a node's arbiter of ports withholds, and from whom. `svcnet why` and `svcnet status` query agents for it.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+use svcnet_ports::admin::{self, State};
+use svcnet_ports::{Claim, Holder, Ledger, Port, Reach, Refusal};
+
+/// The path of the agent's handler for [`Withheld::read`].
+pub const PORTS: &str = "/inspect/ports";
+/// Bounds a response: tenants can create any number of claims.
+const WAITING_MAX: usize = 200;
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PortsQuestion {
+    /// Without a port, the response has only the waiting claims, of all ports.
+    pub(crate) port: Option<Port>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Withheld {
+    pub waiting: Vec<Waiting>,
+    /// The programs that have the port on a single address.
+    pub(crate) programs: Vec<Program>,
+    /// The LoadBalancer Services that hold the port only on the Node's InternalIPs.
+    pub(crate) confined: BTreeSet<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Waiting {
+    /// It lists only the ports that its holder lacks.
+    pub claim: Claim,
+    pub refusal: Refusal,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Program {
+    pub(crate) address: IpAddr,
+    /// Such as `the program nginx`.
+    pub(crate) description: String,
+    pub(crate) is_listening: bool,
+}
+
+impl Withheld {
+    /// Builds the response. This runs in the agent, and blocks.
+    pub fn read(
+        question: &PortsQuestion,
+        ledger: &Ledger,
+        data_dir: &Path,
+        run_dir: &Path,
+    ) -> anyhow::Result<Self> {
+        let mut withheld = Self {
+            waiting: waiting(ledger, question.port),
+            ..Self::default()
+        };
+        let Some(port) = question.port else {
+            return Ok(withheld);
+        };
+
+        for entry in ledger.entries() {
+            if let Holder::Service(name) = &entry.claim.holder
+                && entry.is_confined
+                && entry.held.contains(&port)
+            {
+                withheld.confined.insert(name.clone());
+            }
+        }
+
+        let mut reservations = ledger.reservations().iter();
+        if reservations.any(|one| one.port == port && !one.address.is_unspecified()) {
+            withheld.programs = programs(admin::list(data_dir, run_dir)?, port);
+        }
+        Ok(withheld)
+    }
+}
+
+impl Waiting {
+    /// Whether one user of the ingress waits for another. The ingress then has the port, and routes it to
+    /// the other one.
+    pub fn is_within_ingress(&self) -> bool {
+        is_ingress(&self.claim.holder)
+            && matches!(&self.refusal, Refusal::Held(_, holder) if is_ingress(holder))
+    }
+}
+
+pub(crate) fn is_ingress(holder: &Holder) -> bool {
+    matches!(
+        holder,
+        Holder::Ingress | Holder::Gateway(_) | Holder::UnlistedIngress
+    )
+}
+
+fn waiting(ledger: &Ledger, port: Option<Port>) -> Vec<Waiting> {
+    let mut waiting = Vec::new();
+    for entry in ledger.entries() {
+        let Some(refusal) = &entry.refusal else {
+            continue;
+        };
+        // These claims occupy nothing of their own.
+        if matches!(entry.claim.reach, Reach::Shared | Reach::Nothing) {
+            continue;
+        }
+
+        let mut claim = entry.claim.clone();
+        claim.ports = &claim.ports - &entry.held;
+        if port.is_none_or(|port| claim.ports.contains(&port)) {
+            let refusal = refusal.clone();
+            waiting.push(Waiting { claim, refusal });
+        }
+    }
+    waiting.truncate(WAITING_MAX);
+    waiting
+}
+
+fn programs(rows: Vec<admin::Row>, port: Port) -> Vec<Program> {
+    let mut programs = Vec::new();
+    for row in rows {
+        if row.port == port
+            && matches!(row.state, State::Listening | State::Reserved)
+            && let Ok(address) = row.address.parse()
+        {
+            programs.push(Program {
+                address,
+                description: row.user,
+                is_listening: row.state == State::Listening,
+            });
+        }
+    }
+    programs
+}
