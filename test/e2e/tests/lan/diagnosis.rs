@@ -215,13 +215,21 @@ fn status_knows_extensions_and_the_watch_agrees() {
     });
     the_watch_agrees(&lab, "DNS entries from kube-system/coredns-custom");
     lab.apply(&webhook.to_string());
-    let unknown = [
-        "[WebhookDown]",
-        "the state is unknown",
-        "pass the webhook check.mall.test",
-    ];
-    for arguments in [&["status"][..], &["status", "--node", "n2"]] {
-        let status = shows(&lab, arguments, &unknown);
+
+    // An administrator's queries to agents skip webhooks.
+    let status = shows(&lab, &["status"], &["[WebhookDown]"]);
+    assert!(!status.out.contains("[Agent"), "{}", status.out);
+
+    // Those of a node do not.
+    let state = lab.state();
+    let mut members = state["members"].as_array().unwrap().iter();
+    let node = members.find(|member| member["name"] == "n2").unwrap();
+    let as_node = format!(
+        "--kubeconfig={}/agent/kubeconfig.yaml",
+        node["dataDir"].as_str().unwrap()
+    );
+    for arguments in [&["status", &as_node][..], &["status", "--node", "n2", &as_node]] {
+        let status = shows(&lab, arguments, &["the state is unknown"]);
         assert!(!status.out.contains("AgentDown"), "{}", status.out);
     }
 }
