@@ -299,7 +299,8 @@ fn load_balancers_without_address_or_announcement_say_why() {
         assert_eq!(
             end(&world.why("outside", target)),
             "no node announces 172.30.0.240 of the Service default/web: no L2Advertisement selects its pool\n\
-             hint: kubectl -n metallb-system get l2advertisements -o yaml shows what is announced\n"
+             hint: an L2Advertisement or a BGPAdvertisement must select it: \
+             kubectl -n metallb-system get l2advertisements,bgpadvertisements -o yaml\n"
         );
     }
     assert!(

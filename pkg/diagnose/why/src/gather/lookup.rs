@@ -127,6 +127,14 @@ impl Inquiry<'_> {
     }
 
     async fn by_entries(&self, node: &str, origin: &Origin, name: &str, draft: &Plan) -> Option<Lookup> {
+        // Only the agent knows whether the name is an entry or lies outside the cluster.
+        if let Err(error) = self.status(node).await
+            && !matches!(draft.trace.end, TraceResult::Stop(_))
+        {
+            let text = format!("the DNS server of {node} was not queried for {name}: {error}");
+            return Some(Lookup::Unchecked(Reason::not_checked(text)));
+        }
+
         let answer = self.query_entries(node, origin, name).await?;
         let resolver = with_entries(node);
         let why = match answer {

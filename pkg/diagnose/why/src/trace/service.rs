@@ -232,7 +232,10 @@ impl Tracer<'_> {
             {service, address, why},
             "no node announces {address} of the Service {service}: {why}"
         )
-        .hint("kubectl -n metallb-system get l2advertisements -o yaml shows what is announced");
+        .hint(
+            "an L2Advertisement or a BGPAdvertisement must select it: \
+             kubectl -n metallb-system get l2advertisements,bgpadvertisements -o yaml",
+        );
         Err((Stage::Announce, reason))
     }
 
