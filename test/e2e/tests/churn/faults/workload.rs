@@ -121,7 +121,11 @@ fn create_pool(api: &Api, namespace: &str) {
     let pool = json!({"addresses": ["172.30.0.200-172.30.0.220"]});
     for (kind, resource, spec) in [
         ("IPAddressPool", "ipaddresspools", pool),
-        ("L2Advertisement", "l2advertisements", json!({})),
+        (
+            "L2Advertisement",
+            "l2advertisements",
+            json!({"ipAddressPools": ["lan"]}),
+        ),
     ] {
         api.create(
             &format!("/apis/metallb.io/v1beta1/namespaces/{namespace}/{resource}"),
