@@ -5,9 +5,10 @@ import shutil
 import subprocess
 
 from cluster import Cluster
-from images import CLIENT_IMAGE
 from machine import command
 from programs import REPOSITORY
+
+from images import CLIENT_IMAGE
 
 VARIANTS = ("ingress", "gateways")
 FIXTURE = str(REPOSITORY / "test/e2e/lived-in/fixture")
