@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use svcnet_e2e::until;
+use svcnet_e2e::{binary, until};
+use svcnet_netlink::netns::{OwnedNetNs, path_of};
 
 use crate::access::{Server, rights};
 use crate::host::Host;
@@ -174,6 +175,29 @@ fn start(mut host: Host) -> Guest {
     }
 }
 
+/// Attaches a sandbox whose address only the agent reports. `svcnet pod run` may report its own first.
+fn attach_sandbox(guest: &Guest) -> OwnedNetNs {
+    guest.apply(
+        "{apiVersion: v1, kind: Pod, metadata: {name: made}, spec: {nodeName: g1, containers: [{name: c, image: i}]}}",
+    );
+    let sandbox = OwnedNetNs::unique("guest").unwrap();
+    let socket = guest.host.path("run/cni.sock");
+    let config = json!({"cniVersion": "1.1.0", "name": "svcnet", "type": "svcnet", "socket": socket});
+    let script = format!(
+        "CNI_COMMAND=ADD CNI_CONTAINERID=made CNI_NETNS={} CNI_IFNAME=eth0 CNI_PATH=/opt/cni/bin \
+         CNI_ARGS='K8S_POD_NAMESPACE=default;K8S_POD_NAME=made' {} cni <<<'{config}'",
+        path_of(sandbox.name()).unwrap().display(),
+        binary().display(),
+    );
+    guest.host.run("bash", &["-c", &script]).text();
+
+    until("the agent reports the sandbox's address", || {
+        let address = guest.kubectl(&["get", "pod", "made", "-o", "jsonpath={.status.podIP}"]);
+        (!address.is_empty()).then_some(())
+    });
+    sandbox
+}
+
 fn check_names_and_node_address(guest: &Guest, client: &Host, address: &str) {
     for name in ["web.default.svc.cluster.local", "web.test"] {
         until(&format!("{name} resolves"), || {
@@ -237,6 +261,7 @@ fn the_rights_in_the_manifest_are_those_that_svcnet_needs() {
         });
     }
     check_names_and_node_address(&guest, &client, &address);
+    let _sandbox = attach_sandbox(&guest);
 
     // The other replica takes over.
     guest.host.stop("controller", Signal::SIGTERM);
