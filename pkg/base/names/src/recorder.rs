@@ -135,7 +135,7 @@ impl Recorder {
         );
         match lenient::request::<Value>(&self.client, request).await {
             Ok(_) => Ok(()),
-            // The watch will report the newer version, which leads to a new decision.
+            // The watch will report the newer version, which triggers a new decision.
             Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
             Err(error) => Err(error),
         }

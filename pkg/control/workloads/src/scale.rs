@@ -68,7 +68,7 @@ impl Scales {
         self.entries.get(target)?.reading.as_ref()
     }
 
-    /// Whatever caused a plan may also have changed the scale, so each plan leads to a read, now or soon.
+    /// Whatever caused a plan may also have changed the scale, so each plan triggers a read, now or soon.
     pub(crate) fn refresh(&mut self, target: &Target, now: Timestamp) -> Refresh {
         let entry = self.entries.entry(target.clone()).or_default();
         let is_recent = now.duration_since(entry.requested).abs() < REFRESH_INTERVAL_MIN;

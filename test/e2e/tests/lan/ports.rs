@@ -15,7 +15,7 @@ fn service(name: &str, port: u16) -> String {
     )
 }
 
-/// A Gateway with an HTTP listener, whose route leads to the Service of the same name.
+/// A Gateway with an HTTP listener, whose route points to the Service of the same name.
 fn gateway(name: &str, port: u16) -> String {
     format!(
         "apiVersion: gateway.networking.k8s.io/v1

@@ -36,7 +36,7 @@ pub(super) enum Lookup {
         address: IpAddr,
         text: String,
     },
-    /// The name does not lead to its target. Without an address that is only a suspicion, because the client
+    /// The name does not resolve to its target. A missing address is only a suspicion, because the client
     /// may have other sources.
     Missing(Reason),
     /// The feature is in use, but no node has answered.
