@@ -8,6 +8,7 @@
 mod agent_logs;
 pub(super) mod agents;
 pub(super) mod aggregated;
+mod connection;
 mod containers;
 mod html;
 mod ingress_pod;

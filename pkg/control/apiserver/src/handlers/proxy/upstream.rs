@@ -8,7 +8,6 @@ use axum::body::Body;
 use axum::response::Response;
 use http::{Request, StatusCode};
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
@@ -19,6 +18,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+use super::connection::{self, Connection};
 use super::tunnel::{self, Client};
 use crate::outbound::dial;
 use crate::server::Server;
@@ -46,13 +46,14 @@ impl Upstream {
         client: Client,
         request: impl FnOnce(SocketAddr) -> Result<Request<Body>, ApiError>,
     ) -> Result<(SocketAddr, Response), ApiError> {
-        let (address, mut response) = self.request(request).await?;
+        let (address, mut response, mut connection) = self.exchange(request).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            connection.detach();
             let upgraded = hyper::upgrade::on(&mut response);
             tunnel::open(server, client, upgraded)?;
             return Ok((address, response.map(|_| Body::empty())));
         }
-        Ok((address, response.map(Body::new)))
+        Ok((address, response.map(|body| connection.forward(body))))
     }
 
     /// Sends an upgrade request, and returns the upgraded connection.
@@ -67,16 +68,21 @@ impl Upstream {
         &self,
         request: impl FnOnce(SocketAddr) -> Result<Request<Body>, ApiError>,
     ) -> Result<(SocketAddr, Response<Incoming>), ApiError> {
+        let (address, response, mut connection) = self.exchange(request).await?;
+        connection.detach();
+        Ok((address, response))
+    }
+
+    async fn exchange(
+        &self,
+        request: impl FnOnce(SocketAddr) -> Result<Request<Body>, ApiError>,
+    ) -> Result<(SocketAddr, Response<Incoming>, Connection), ApiError> {
         let (address, stream) = self.connect().await?;
-        let failed = |error: &(dyn std::error::Error + 'static)| self.unreachable(address, &reason(error));
         let stream = self.secure(address, stream).await?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| failed(&error))?;
-        // The task exits when the response body is complete, or when the client disconnects.
-        svcnet_runtime::task::spawn(connection.with_upgrades());
-        let response = sender.send_request(request(address)?).await;
-        Ok((address, response.map_err(|error| failed(&error))?))
+
+        let sent = connection::send(stream, request(address)?).await;
+        let (response, connection) = sent.map_err(|error| self.unreachable(address, &reason(&error)))?;
+        Ok((address, response, connection))
     }
 
     async fn connect(&self) -> Result<(SocketAddr, TcpStream), ApiError> {

@@ -1,0 +1,201 @@
+//! An HTTP/1 connection that carries one request, and joins the small chunks of its response.
+//!
+//! A kubelet sends each line of a log as a chunk, and hyper passes one chunk at a time from a connection to
+//! its body. If those are separate tasks, each line waits for its turn on a busy server. The body therefore
+//! drives the connection itself, and returns all chunks that have arrived as one frame.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use axum::body::Body;
+use bytes::{Bytes, BytesMut};
+use futures::FutureExt;
+use futures::future::{BoxFuture, Either, select};
+use http::{Request, Response};
+use hyper::body::{Body as _, Frame, Incoming};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+
+use super::upstream::Stream;
+
+/// No further chunk is added to a frame of this many bytes. It is the default frame size of HTTP/2.
+const BATCH_SIZE: usize = 16 * 1024;
+
+/// A connection whose response has begun. It makes progress only through one of its methods.
+pub(super) struct Connection {
+    /// `None` if the connection has ended.
+    work: Option<BoxFuture<'static, ()>>,
+}
+
+/// Sends a request, and returns when the head of its response has arrived.
+pub(super) async fn send(
+    stream: Box<dyn Stream>,
+    request: Request<Body>,
+) -> hyper::Result<(Response<Incoming>, Connection)> {
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    // The response or its body reports a failure of the connection.
+    let work = connection.with_upgrades().map(drop).boxed();
+    let response = sender.send_request(request).boxed();
+
+    match select(response, work).await {
+        Either::Left((response, work)) => Ok((response?, Connection { work: Some(work) })),
+        Either::Right(((), response)) => Ok((response.await?, Connection { work: None })),
+    }
+}
+
+impl Connection {
+    /// Continues in a task, which exits when the response body is complete or dropped.
+    pub(super) fn detach(&mut self) {
+        if let Some(work) = self.work.take() {
+            svcnet_runtime::task::spawn(work);
+        }
+    }
+
+    /// Returns the body to forward to the client.
+    pub(super) fn forward(mut self, body: Incoming) -> Body {
+        // A body of known length has no chunks, and an empty one is never polled.
+        if body.size_hint().exact().is_some() {
+            self.detach();
+            return Body::new(body);
+        }
+
+        Body::new(Batched {
+            connection: self,
+            body,
+            after_batch: None,
+        })
+    }
+
+    fn drive(&mut self, context: &mut Context<'_>) {
+        if let Some(work) = &mut self.work
+            && work.poll_unpin(context).is_ready()
+        {
+            self.work = None;
+        }
+    }
+}
+
+/// A frame, an error, or the end of the body.
+type Next = Option<hyper::Result<Frame<Bytes>>>;
+
+struct Batched {
+    connection: Connection,
+    body: Incoming,
+    /// What ended the last batch, to be returned next.
+    after_batch: Option<Next>,
+}
+
+impl Batched {
+    fn poll_chunk(&mut self, context: &mut Context<'_>) -> Poll<Next> {
+        let mut next = Pin::new(&mut self.body).poll_frame(context);
+        if next.is_pending() {
+            self.connection.drive(context);
+            next = Pin::new(&mut self.body).poll_frame(context);
+        }
+
+        // The request's body may still be in transit.
+        if matches!(next, Poll::Ready(None)) {
+            self.connection.detach();
+        }
+        next
+    }
+}
+
+impl hyper::body::Body for Batched {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Next> {
+        if let Some(next) = self.after_batch.take() {
+            return Poll::Ready(next);
+        }
+
+        let mut batch = BytesMut::new();
+        while batch.len() < BATCH_SIZE {
+            let Poll::Ready(next) = self.poll_chunk(context) else {
+                break;
+            };
+            if let Some(Ok(frame)) = &next
+                && let Some(data) = frame.data_ref()
+            {
+                batch.extend_from_slice(data);
+                continue;
+            }
+
+            if batch.is_empty() {
+                return Poll::Ready(next);
+            }
+            self.after_batch = Some(next);
+            break;
+        }
+
+        if batch.is_empty() {
+            return Poll::Pending;
+        }
+        Poll::Ready(Some(Ok(Frame::data(batch.freeze()))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+
+    use super::*;
+
+    const LINE: &str = "5\r\nline\n\r\n";
+    const END: &str = "0\r\n\r\n";
+
+    /// Returns the body of a chunked response that begins with `chunks`, and the upstream's side.
+    async fn response(chunks: String) -> (Body, DuplexStream) {
+        let (near, mut far) = tokio::io::duplex(1 << 20);
+        let upstream = tokio::spawn(async move {
+            assert!(far.read(&mut [0; 1024]).await.unwrap() > 0);
+            let text = format!("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n{chunks}");
+            far.write_all(text.as_bytes()).await.unwrap();
+            far
+        });
+
+        let (response, connection) = send(Box::new(near), Request::new(Body::empty())).await.unwrap();
+        (connection.forward(response.into_body()), upstream.await.unwrap())
+    }
+
+    async fn data(body: &mut Body) -> Bytes {
+        body.frame().await.unwrap().unwrap().into_data().unwrap()
+    }
+
+    #[tokio::test]
+    async fn joins_the_lines_of_a_log_into_bounded_frames() {
+        let (mut body, _upstream) = response(LINE.repeat(10_000) + END).await;
+
+        let mut frames = Vec::new();
+        while let Some(frame) = body.frame().await {
+            frames.push(frame.unwrap().into_data().unwrap());
+        }
+
+        assert_eq!(frames.concat(), "line\n".repeat(10_000).as_bytes());
+        assert!(frames.len() <= 10, "{} frames", frames.len());
+        assert!(frames.iter().all(|frame| frame.len() < BATCH_SIZE + 5));
+    }
+
+    #[tokio::test]
+    async fn does_not_wait_for_further_lines() {
+        let (mut body, mut upstream) = response(LINE.to_string()).await;
+        assert_eq!(data(&mut body).await, "line\n");
+
+        upstream.write_all(LINE.as_bytes()).await.unwrap();
+        assert_eq!(data(&mut body).await, "line\n");
+
+        drop(body);
+        assert_eq!(upstream.read(&mut [0; 1]).await.unwrap(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_truncated_response_fails_after_its_data() {
+        let (mut body, upstream) = response(LINE.repeat(2)).await;
+        drop(upstream);
+
+        assert_eq!(data(&mut body).await, "line\nline\n");
+        assert!(body.frame().await.unwrap().is_err());
+    }
+}
