@@ -18,6 +18,8 @@ use crate::operation::Operation;
 use crate::scale::Target;
 use crate::view::Event;
 
+const OWNER_ORDER: &str = "$setElementOrder/ownerReferences";
+
 /// More steps than this mean that a controller does not converge.
 const STEPS_MAX: usize = 2_000;
 /// Maximum number of rounds in which all pods advance.
@@ -393,13 +395,18 @@ fn merge(object: &mut Value, patch: &Value) {
             if let Some(list) = object[list].as_array_mut() {
                 list.retain(|entry| !removed.contains(entry));
             }
+        } else if name == OWNER_ORDER {
+            // Applied with the list itself.
         } else if name == "ownerReferences" && value.is_array() {
             let mut owners = object[name].as_array().cloned().unwrap_or_default();
             for change in value.as_array().unwrap() {
                 owners.retain(|owner| owner["uid"] != change["uid"]);
                 if change["$patch"] != "delete" {
-                    owners.push(change.clone());
+                    owners.insert(0, change.clone());
                 }
+            }
+            if let Some(order) = patch.get(OWNER_ORDER).and_then(Value::as_array) {
+                owners.sort_by_key(|owner| order.iter().position(|item| item["uid"] == owner["uid"]));
             }
             object[name] = if owners.is_empty() {
                 Value::Null

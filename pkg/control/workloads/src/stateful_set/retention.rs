@@ -58,19 +58,30 @@ pub(super) fn plan(set: &StatefulSet, pod: &Meta, is_surplus: bool, claim: &Clai
             changes.push(json!({"$patch": "delete", "uid": owner.uid}));
         }
     }
+    let mut metadata = json!({});
     if !is_present && let Some(desired) = desired {
         // The reference may be missing because the set is being deleted with the policy `Orphan`.
         outcome.add(Operation::Confirm);
+        metadata["$setElementOrder/ownerReferences"] = after_others(set, &pod.name, claim, &desired);
         changes.push(desired);
     }
     if changes.is_empty() {
         return;
     }
 
-    let patch = json!({"metadata": {"ownerReferences": changes}});
+    metadata["ownerReferences"] = changes.into();
+    let patch = json!({"metadata": metadata});
     let resource = Kind::PersistentVolumeClaim.resource();
     outcome.add(Operation::patch(resource, &claim.meta, patch));
     report_conflict(set, &pod.name, claim, outcome);
+}
+
+/// The order that appends a reference, as Kubernetes does. A patch without an order would prepend it.
+fn after_others(set: &StatefulSet, pod: &str, claim: &Claim, added: &Value) -> Value {
+    let others = claim.owners.iter().filter(|owner| !is_own(owner, set, pod));
+    let mut order: Vec<Value> = others.map(|owner| json!({"uid": owner.uid})).collect();
+    order.push(json!({"uid": added["uid"]}));
+    order.into()
 }
 
 /// Whether a claim is about to be deleted with the scaled-down predecessor of a missing pod. A new pod would
