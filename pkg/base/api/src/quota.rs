@@ -37,30 +37,51 @@ pub fn concerns(quota: &Value, kind: &Kind) -> bool {
     kind.namespaced && (kind.usage.is_some() || is_counted || hard.has(&format!("count/{}", kind.resource())))
 }
 
-/// Whether a quota's scopes match an object. Scopes apply to Pods only.
+/// Whether a quota's scopes match an object. Scopes select only Pods and PersistentVolumeClaims.
 pub fn counts(quota: &Value, kind: &Kind, object: &Value) -> bool {
     let spec = &quota["spec"];
-    let scopes = spec.list("scopes").iter().filter_map(Value::as_str);
+    let mut scopes = spec.list("scopes").iter().filter_map(Value::as_str);
     let selectors = spec["scopeSelector"].list("matchExpressions");
     if spec.list("scopes").is_empty() && selectors.is_empty() {
         return true;
     }
-    let selects = |term: &Value| {
-        is_in_scope(
-            object,
-            term.text("scopeName"),
-            term.text("operator"),
-            term.list("values"),
-        )
+
+    let is_in_scope = if kind.is_pod() {
+        is_pod_in_scope
+    } else if kind.group.is_empty() && kind.kind == "PersistentVolumeClaim" {
+        is_claim_in_scope
+    } else {
+        return false;
     };
-    kind.is_pod()
-        && scopes
-            .into_iter()
-            .all(|scope| is_in_scope(object, scope, "Exists", &[]))
-        && selectors.iter().all(selects)
+    scopes.all(|scope| is_in_scope(object, scope, "Exists", &[]))
+        && selectors.iter().all(|term| {
+            let scope = term.text("scopeName");
+            is_in_scope(object, scope, term.text("operator"), term.list("values"))
+        })
 }
 
-fn is_in_scope(pod: &Value, scope: &str, operator: &str, values: &[Value]) -> bool {
+/// While its class changes, a claim counts for the old class and for the new one.
+fn is_claim_in_scope(claim: &Value, scope: &str, operator: &str, values: &[Value]) -> bool {
+    let status = &claim["status"];
+    let mut classes = vec![
+        claim["spec"].text("volumeAttributesClassName"),
+        status.text("currentVolumeAttributesClassName"),
+        status["modifyVolumeStatus"].text("targetVolumeAttributesClassName"),
+    ];
+    classes.retain(|class| !class.is_empty());
+
+    let selected = classes.iter().filter(|class| values.iter().any(|value| value == *class));
+    let selected = selected.count();
+    match (scope, operator) {
+        ("VolumeAttributesClass", "In") => selected > 0,
+        ("VolumeAttributesClass", "NotIn") => classes.is_empty() || selected < classes.len(),
+        ("VolumeAttributesClass", "DoesNotExist") => classes.is_empty(),
+        ("VolumeAttributesClass", _) => !classes.is_empty(),
+        _ => false,
+    }
+}
+
+fn is_pod_in_scope(pod: &Value, scope: &str, operator: &str, values: &[Value]) -> bool {
     let spec = &pod["spec"];
     let is_terminating = spec.has("activeDeadlineSeconds");
     let is_best_effort = || {
@@ -255,6 +276,30 @@ mod tests {
         assert!(
             counts(&quota, pods, &pod(json!({"priorityClassName": "high"}))) && !counts(&quota, pods, &plain)
         );
+    }
+
+    #[test]
+    fn scopes_select_claims_by_their_attributes_classes() {
+        let kind = by_kind("v1", "PersistentVolumeClaim").unwrap();
+        let plain = json!({"spec": {}});
+        let gold = json!({"spec": {"volumeAttributesClassName": "gold"}});
+        let changing = json!({
+            "spec": {"volumeAttributesClassName": "silver"}, "status": {"currentVolumeAttributesClassName": "gold"},
+        });
+
+        for (scope, operator, expected) in [
+            ("VolumeAttributesClass", "In", [false, true, true]),
+            ("VolumeAttributesClass", "NotIn", [true, false, true]),
+            ("VolumeAttributesClass", "Exists", [false, true, true]),
+            ("VolumeAttributesClass", "DoesNotExist", [true, false, false]),
+            ("PriorityClass", "NotIn", [false, false, false]),
+        ] {
+            let term = json!({"scopeName": scope, "operator": operator, "values": ["gold"]});
+            let quota = json!({"spec": {"scopeSelector": {"matchExpressions": [term]}}});
+
+            let counted = [&plain, &gold, &changing].map(|claim| counts(&quota, kind, claim));
+            assert_eq!(counted, expected, "{scope} {operator}");
+        }
     }
 
     #[test]

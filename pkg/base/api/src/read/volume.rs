@@ -316,6 +316,15 @@ impl Class {
 }
 
 impl Storage {
+    /// `spec.volumeAttributesClassName`
+    pub fn attributes_class(&self) -> Option<&str> {
+        if self.attributes_class.is_empty() {
+            None
+        } else {
+            Some(&self.attributes_class)
+        }
+    }
+
     fn of(spec: &Value, amounts: &Value) -> Self {
         let size = match &amounts["storage"] {
             Value::Number(number) => number.to_string(),

@@ -190,7 +190,10 @@ fn bind(claim: &Claim, volume: &Volume, outcome: &mut Outcome) {
 
     if claim.spec.phase != Phase::Bound {
         let storage = &volume.spec.storage;
-        let status = json!({"phase": "Bound", "accessModes": storage.access_modes, "capacity": {"storage": storage.size}});
+        let mut status = json!({"phase": "Bound", "accessModes": storage.access_modes, "capacity": {"storage": storage.size}});
+        if let Some(class) = storage.attributes_class() {
+            status["currentVolumeAttributesClassName"] = class.into();
+        }
         outcome.add(Operation::status(
             Kind::PersistentVolumeClaim,
             &claim.meta,

@@ -138,6 +138,23 @@ mod tests {
     use crate::simulation::Simulation;
 
     #[test]
+    fn a_bound_claim_reports_the_attributes_class_of_its_volume() {
+        let mut cluster = Simulation::new();
+        let shared = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "", "volumeAttributesClassName": "gold"});
+        let mut volume = json!({"metadata": {"name": "disk"}, "spec": shared});
+        volume["spec"]["capacity"] = json!({"storage": "1Gi"});
+        let mut claim = json!({"metadata": {"name": "data"}, "spec": shared});
+        claim["spec"]["resources"] = json!({"requests": {"storage": "1Gi"}});
+
+        cluster.create(Kind::PersistentVolume, volume);
+        cluster.create(Kind::PersistentVolumeClaim, claim);
+        cluster.run();
+
+        let claim = cluster.get(Kind::PersistentVolumeClaim, "data");
+        assert_eq!(claim["status"]["currentVolumeAttributesClassName"], "gold");
+    }
+
+    #[test]
     fn the_directory_of_a_deleted_claim_stays_while_a_pod_uses_it() {
         let (claims, volumes) = (
             Kind::PersistentVolumeClaim.resource(),
