@@ -3,6 +3,9 @@
 //! Only the holder sends heartbeats. A standby whose API works claims the address when they stop, or when
 //! they report a failed API. If two servers claim it, the better one keeps it ([`rank`]). A recovered server
 //! does not take the address back, because each move resets the clients' connections.
+//!
+//! A standby that is isolated or suspended hears no heartbeats either. It therefore claims the address only
+//! after its API, which needs etcd, has passed a check during the silence.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -14,6 +17,8 @@ use crate::heartbeat::Heartbeat;
 pub(crate) const INTERVAL: Duration = Duration::from_millis(400);
 /// Three heartbeats may be lost.
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(1700);
+/// How long a standby listens after its first successful check, which may mark the end of its own isolation.
+const LISTEN_TIME: Duration = INTERVAL.saturating_mul(2);
 /// How long a former holder's kernel may still answer for the address. The new holder repeats its
 /// announcements for that long, and the replies do not count as those of another device.
 const LINGER: Duration = Duration::from_secs(6);
@@ -29,9 +34,17 @@ pub(crate) struct Election {
     others: Vec<(Heartbeat, Instant)>,
     /// A device that answers for the address, and when it last did.
     foreign: Option<(Mac, Instant)>,
+    /// The first successful check of the API since the holder fell silent, or else the latest one.
+    check: Option<Check>,
     started: Instant,
     announces_until: Instant,
     next_frames: Instant,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Check {
+    begun: Instant,
+    passed: Instant,
 }
 
 /// The frames to send.
@@ -71,6 +84,7 @@ impl Election {
             is_holder: false,
             others: Vec::new(),
             foreign: None,
+            check: None,
             started: now,
             announces_until: now,
             next_frames: now,
@@ -96,7 +110,12 @@ impl Election {
             .map(|(mac, _)| mac)
     }
 
-    pub(crate) fn set_healthy(&mut self, is_healthy: bool, now: Instant) {
+    /// `passed_check` is the start of the API's last check, or `None` if that has failed.
+    pub(crate) fn set_health(&mut self, passed_check: Option<Instant>, now: Instant) {
+        let is_healthy = passed_check.is_some();
+        if !is_healthy || self.check_during_silence().is_none() {
+            self.check = passed_check.map(|begun| Check { begun, passed: now });
+        }
         if std::mem::replace(&mut self.own.is_healthy, is_healthy) != is_healthy {
             self.next_frames = now;
         }
@@ -135,22 +154,37 @@ impl Election {
         }
     }
 
-    /// When a healthy standby claims the address.
-    fn claim_at(&self) -> Instant {
+    /// When a healthy holder or another device last claimed the address.
+    fn last_claim(&self) -> Instant {
         let healthy = self
             .others
             .iter()
             .filter(|(other, _)| other.is_healthy)
             .map(|(_, heard)| *heard);
-        let last = healthy
+        healthy
             .chain(self.foreign.map(|(_, heard)| heard))
-            .fold(self.started, Instant::max);
+            .fold(self.started, Instant::max)
+    }
+
+    fn check_during_silence(&self) -> Option<Check> {
+        let heartbeat_due = self.last_claim() + INTERVAL;
+        self.check.filter(|check| check.begun >= heartbeat_due)
+    }
+
+    /// When this server claims the address, if it is a standby that may.
+    fn claim_at(&self) -> Option<Instant> {
+        if self.is_holder {
+            return None;
+        }
+
+        let listened = self.check_during_silence()?.passed + LISTEN_TIME;
         // Servers differ by up to 255 ms, so that usually only one claims.
-        last + TIMEOUT + Duration::from_millis(self.own.mac[5].into())
+        let offset = Duration::from_millis(self.own.mac[5].into());
+        Some(listened.max(self.last_claim() + TIMEOUT) + offset)
     }
 
     pub(crate) fn step(&mut self, now: Instant) -> Step {
-        if !self.is_holder && self.own.is_healthy && now >= self.claim_at() {
+        if self.claim_at().is_some_and(|at| now >= at) {
             self.is_holder = true;
             self.own.term = self.own.term.saturating_add(1);
             (self.announces_until, self.next_frames) = (now + LINGER, now);
@@ -169,10 +203,10 @@ impl Election {
 
     /// When to call [`step`](Self::step) at the latest.
     pub(crate) fn deadline(&self) -> Instant {
-        if self.is_holder || !self.own.is_healthy {
-            return self.next_frames;
+        match self.claim_at() {
+            Some(at) => at.min(self.next_frames),
+            None => self.next_frames,
         }
-        self.next_frames.min(self.claim_at())
     }
 }
 
@@ -221,7 +255,12 @@ mod tests {
                     .iter_mut()
                     .filter(|(_, condition)| *condition != Condition::Hangs)
                 {
-                    server.set_healthy(*condition != Condition::ApiFails, self.now);
+                    match condition {
+                        Condition::Fine => server.set_health(Some(self.now), self.now),
+                        Condition::ApiFails => server.set_health(None, self.now),
+                        // Its check has not timed out yet.
+                        Condition::CutOff | Condition::Hangs => {}
+                    }
                     sent.extend(
                         server
                             .step(self.now)
@@ -265,6 +304,25 @@ mod tests {
             link.servers[0].1 = condition;
             link.run(Duration::from_secs(3));
             assert_eq!(link.holders(Condition::Fine), [holder]);
+        }
+    }
+
+    #[test]
+    fn the_failure_of_a_standby_does_not_move_the_address() {
+        for condition in [Condition::Hangs, Condition::CutOff] {
+            for tenths in 1..50 {
+                let mut link = Link::new(&[0, 100]);
+                link.run(Duration::from_secs(3));
+                link.servers[1].1 = condition;
+                link.run(Duration::from_millis(100 * tenths));
+                link.servers[1].1 = Condition::Fine;
+                link.run(Duration::from_secs(3));
+                assert_eq!(
+                    link.holders(Condition::Fine),
+                    [0],
+                    "{condition:?} for {tenths}00 ms"
+                );
+            }
         }
     }
 

@@ -27,6 +27,9 @@ use crate::link::{Frame, Link, Place};
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 const COMPONENT: &str = "api-address";
 
+/// The start of the API's last check, or `None` if that has failed.
+type Health = Option<Instant>;
+
 pub struct ApiAddress {
     address: IpAddr,
     context: Context,
@@ -48,7 +51,8 @@ impl ApiAddress {
 
     /// Runs until shutdown, and then hands the address over.
     pub async fn run(mut self) -> Result<(), Infallible> {
-        let (health, client) = (watch::Sender::new(false), self.context.client.clone());
+        let health = watch::Sender::new(None);
+        let client = self.context.client.clone();
         tokio::select! {
             () = check_api(client, &health) => {}
             () = self.keep(health.subscribe()) => {}
@@ -56,7 +60,7 @@ impl ApiAddress {
         Ok(())
     }
 
-    async fn keep(&mut self, mut health: watch::Receiver<bool>) {
+    async fn keep(&mut self, mut health: watch::Receiver<Health>) {
         let (shutdown, mut backoff) = (
             self.context.shutdown.clone(),
             Backoff::new(INTERVAL, RENEW_INTERVAL),
@@ -72,7 +76,7 @@ impl ApiAddress {
     }
 
     /// Takes part in the election until shutdown, or until the link changes.
-    async fn serve(&mut self, health: &mut watch::Receiver<bool>) -> anyhow::Result<()> {
+    async fn serve(&mut self, health: &mut watch::Receiver<Health>) -> anyhow::Result<()> {
         let link = Link::open(Place::find(self.address, false).await?, self.address)?;
         let mut election = Election::new(
             self.address,
@@ -83,7 +87,7 @@ impl ApiAddress {
 
         if std::mem::take(&mut self.is_leased) {
             _ = link.set_address(false).await;
-            election.set_healthy(false, Instant::now());
+            election.set_health(None, Instant::now());
             link.send(&election.step(Instant::now()));
         }
         metrics::gauge!("svcnet_api_address_held").set(0.0);
@@ -94,12 +98,12 @@ impl ApiAddress {
         &mut self,
         link: &Link,
         election: &mut Election,
-        health: &mut watch::Receiver<bool>,
+        health: &mut watch::Receiver<Health>,
     ) -> anyhow::Result<()> {
         let mut renew_at = Instant::now();
         loop {
             let now = Instant::now();
-            election.set_healthy(*health.borrow_and_update(), now);
+            election.set_health(*health.borrow_and_update(), now);
             let step = election.step(now);
 
             let is_holder = election.is_holder();
@@ -184,15 +188,16 @@ impl ApiAddress {
 }
 
 /// Requests `/readyz` as a client would, so that a hanging datastore or server counts as a failure.
-async fn check_api(client: kube::Client, health: &watch::Sender<bool>) {
+async fn check_api(client: kube::Client, health: &watch::Sender<Health>) {
     loop {
         let mut request = http::Request::new(Vec::new());
         *request.uri_mut() = http::Uri::from_static("/readyz");
-        let is_ready = matches!(
-            tokio::time::timeout(TIMEOUT, client.request_text(request)).await,
-            Ok(Ok(_))
-        );
-        health.send_if_modified(|known| std::mem::replace(known, is_ready) != is_ready);
+
+        let begun = Instant::now();
+        match tokio::time::timeout(TIMEOUT, client.request_text(request)).await {
+            Ok(Ok(_)) => health.send_replace(Some(begun)),
+            _ => health.send_replace(None),
+        };
         tokio::time::sleep(INTERVAL).await;
     }
 }
