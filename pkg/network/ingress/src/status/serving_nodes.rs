@@ -94,10 +94,14 @@ impl ServingNodes {
 fn serving(node: &Node) -> Option<ServingNode> {
     let ports = annotated_ports(node).split(',');
     let ports: Vec<u16> = ports.filter_map(|port| port.parse().ok()).collect();
+
+    let mut forwarded = Vec::new();
     // Other proxies do not read the annotation.
-    let has_proxy = node::condition(node, CONDITION_PROXY_MODE).is_some();
-    let mut forwarded: Vec<_> = ForwardedPort::of(node).filter(|_| has_proxy).collect();
+    if node::condition(node, CONDITION_PROXY_MODE).is_some() {
+        forwarded.extend(ForwardedPort::of(node));
+    }
     forwarded.extend(annotated_holders(node).filter(|holder| ports.contains(&holder.port)));
+
     let serves = !ports.is_empty() || !forwarded.is_empty();
     (serves && node::is_ready(node)).then(|| ServingNode {
         name: node.metadata.name.clone().unwrap_or_default(),
