@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use svcnet_e2e::until;
@@ -15,11 +15,17 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// An expired request proves nothing; callers poll.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const WRITE_INTERVAL: Duration = Duration::from_secs(2);
+/// As for the heartbeats of `--api-address`.
+const PROBE_INTERVAL: Duration = Duration::from_millis(400);
+/// The shortest stall that can delay such a heartbeat beyond its timeout of 1.7 seconds.
+const STALL_MIN: Duration = Duration::from_millis(1300);
 
 pub(crate) struct Api {
     runtime: Handle,
     /// By server, the names of the ConfigMaps whose creation it has acknowledged.
     acknowledged: BTreeMap<Name, Arc<Mutex<Vec<String>>>>,
+    /// When the last stall of each server's `/readyz` ended.
+    stalls: Arc<Mutex<BTreeMap<Name, Instant>>>,
 }
 
 /// Connects for each request, so that no connection from before a fault delays the test.
@@ -56,18 +62,44 @@ async fn keep_writing(server: Name, acknowledged: Arc<Mutex<Vec<String>>>) {
     }
 }
 
+async fn keep_probing(server: Name, stalls: Arc<Mutex<BTreeMap<Name, Instant>>>) {
+    let client = svcnet_runtime::connect::client(&kubeconfig(server))
+        .await
+        .unwrap();
+    let mut last_ready = Instant::now();
+    loop {
+        let request = http::Request::get("/readyz").body(Vec::new()).unwrap();
+        if let Ok(Ok(_)) = tokio::time::timeout(TIMEOUT, client.request_text(request)).await {
+            if last_ready.elapsed() >= STALL_MIN {
+                stalls.lock().unwrap().insert(server, Instant::now());
+            }
+            last_ready = Instant::now();
+        }
+        tokio::time::sleep(PROBE_INTERVAL).await;
+    }
+}
+
 impl Api {
     pub(crate) fn start(runtime: &Handle, topology: &Topology) -> Self {
         let mut acknowledged = BTreeMap::new();
+        let stalls = Arc::<Mutex<_>>::default();
         for server in topology.select(Host::is_server) {
             let names = Arc::<Mutex<_>>::default();
             runtime.spawn(keep_writing(server.name, names.clone()));
+            runtime.spawn(keep_probing(server.name, stalls.clone()));
             acknowledged.insert(server.name, names);
         }
         Self {
             runtime: runtime.clone(),
             acknowledged,
+            stalls,
         }
+    }
+
+    /// Whether a server has been unresponsive, at its own address, for long enough to lose the API address.
+    pub(crate) fn has_stalled(&self, server: Name, since: Instant) -> bool {
+        let stalls = self.stalls.lock().unwrap();
+        stalls.get(server).is_some_and(|ended| *ended > since)
     }
 
     pub(crate) fn get(&self, path: &str) -> Result<Value, String> {

@@ -11,12 +11,14 @@ use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::{http1, http2};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio_rustls::TlsConnector;
 
 use super::backend::STREAM_BYTES;
 use super::flows::{Flow, Pattern, Transport};
+use super::lived_in::FAST_PATH_THRESHOLD;
 use super::path::Via;
 use super::workload::host_name;
 
@@ -25,6 +27,8 @@ pub(crate) const CLUSTER_DNS: SocketAddr =
 /// Well within the ingress's drain timeout. Connections that only pass the kernel stay open for the whole
 /// run.
 const INGRESS_CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
+/// The messages of a busy connection in each exchange. The fast path estimates the rate from samples.
+const BUSY_MESSAGES: u64 = 3 * FAST_PATH_THRESHOLD;
 
 /// A connection that outlives an exchange.
 pub(crate) enum Held {
@@ -76,8 +80,12 @@ pub(crate) async fn exchange(
 }
 
 async fn open(flow: &Flow, tls: &rustls::ClientConfig) -> Result<Option<Held>> {
-    if let Some((name, address)) = flow.record {
-        resolve(flow.transport, flow.to, name, address).await?;
+    if let Some((name, address)) = &flow.record {
+        resolve(flow.transport, flow.to, name, *address).await?;
+        return Ok(None);
+    }
+    if flow.route.via == Via::Api {
+        check_api(flow, tls).await?;
         return Ok(None);
     }
     if flow.transport == Transport::Udp {
@@ -97,7 +105,7 @@ async fn open(flow: &Flow, tls: &rustls::ClientConfig) -> Result<Option<Held>> {
             let body = response.into_body();
             Ok(Some(Held::Stream { body, received: 0 }))
         }
-        Pattern::Echo => {
+        Pattern::Echo | Pattern::Busy => {
             let response = sender.send(flow, "/echo").await.context("request")?;
             ensure!(
                 response.status() == StatusCode::SWITCHING_PROTOCOLS,
@@ -108,6 +116,23 @@ async fn open(flow: &Flow, tls: &rustls::ClientConfig) -> Result<Option<Held>> {
             echo(flow, io, Instant::now(), 0).await
         }
     }
+}
+
+/// Requests `/readyz`, which needs the datastore, from a server whose certificate has the address.
+async fn check_api(flow: &Flow, tls: &rustls::ClientConfig) -> Result<()> {
+    let tcp = TcpStream::connect(flow.to).await.context("connect")?;
+    let connector = TlsConnector::from(std::sync::Arc::new(tls.clone()));
+    let stream = connector.connect(ServerName::from(flow.to.ip()), tcp).await;
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream.context("TLS handshake")?)).await?;
+    tokio::spawn(connection);
+
+    let request = Request::get("/readyz").header(header::HOST, flow.to.to_string());
+    let response = sender.send_request(request.body(Empty::<Bytes>::new())?).await;
+    let response = response.context("request")?;
+    let status = response.status();
+    let body = response.into_body().collect().await.context("response body")?;
+    ensure!(status == StatusCode::OK, "{status}: {:?}", body.to_bytes());
+    Ok(())
 }
 
 async fn finish(flow: &Flow, response: Response<Incoming>, sender: Sender) -> Result<Option<Held>> {
@@ -127,18 +152,25 @@ fn check_backend(flow: &Flow, answer: &[u8]) -> Result<()> {
 }
 
 async fn echo(flow: &Flow, mut io: TokioIo<Upgraded>, opened: Instant, sent: u64) -> Result<Option<Held>> {
-    let round_trip = async {
-        io.write_u64(sent).await?;
-        io.flush().await?;
-        io.read_u64().await
+    let count = if flow.pattern == Pattern::Busy {
+        BUSY_MESSAGES
+    } else {
+        1
     };
-    let received = round_trip
-        .await
-        .with_context(|| format!("message {sent} of an open connection"))?;
-    ensure!(received == sent, "message {sent} came back as {received}");
+    for message in sent..sent + count {
+        let round_trip = async {
+            io.write_u64(message).await?;
+            io.flush().await?;
+            io.read_u64().await
+        };
+        let received = round_trip
+            .await
+            .with_context(|| format!("message {message} of an open connection"))?;
+        ensure!(received == message, "message {message} came back as {received}");
+    }
 
     let is_over = flow.route.via == Via::Ingress && opened.elapsed() > INGRESS_CONNECTION_LIFETIME;
-    let sent = sent + 1;
+    let sent = sent + count;
     Ok((!is_over).then_some(Held::Echo { io, opened, sent }))
 }
 
@@ -185,7 +217,7 @@ impl Sender {
         match self {
             Self::Http1(sender) => {
                 let mut request = Request::get(path).header(header::HOST, host);
-                if flow.pattern == Pattern::Echo {
+                if matches!(flow.pattern, Pattern::Echo | Pattern::Busy) {
                     request = request
                         .header(header::CONNECTION, "upgrade")
                         .header(header::UPGRADE, "websocket");
@@ -203,8 +235,11 @@ impl Sender {
 
 async fn datagram(to: SocketAddr, request: &[u8]) -> Result<Vec<u8>> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
-    socket.connect(to).await?;
-    socket.send(request).await?;
+    // The reply to a multicast query comes from the responder's own address.
+    if !to.ip().is_multicast() {
+        socket.connect(to).await?;
+    }
+    socket.send_to(request, to).await?;
 
     let mut answer = Vec::with_capacity(512);
     socket.recv_buf(&mut answer).await?;

@@ -40,6 +40,8 @@ pub(crate) struct Cluster {
     pub(crate) lived_in: Option<LivedIn>,
     processes: BTreeMap<Name, Child>,
     supervisors: Vec<Child>,
+    /// Programs that are not under test, by host.
+    peers: BTreeMap<Name, Child>,
     /// The two files between which upgrades alternate.
     binaries: [PathBuf; 2],
     /// The index of each host's installed binary.
@@ -55,6 +57,11 @@ fn directory(host: &str) -> PathBuf {
 /// The administrator's kubeconfig for one server, at that server's own address.
 pub(crate) fn kubeconfig(server: &str) -> PathBuf {
     directory(server).join("direct-kubeconfig.yaml")
+}
+
+/// The certificate of the authority that signs those of all servers.
+pub(crate) fn authority() -> PathBuf {
+    directory("n1").join("data/pki/ca.crt")
 }
 
 /// The kubeconfig that a server writes has the API address, which any server may hold.
@@ -118,6 +125,14 @@ pub(crate) fn wireguard_peers(node: &str) -> Result<Value, String> {
     Ok(status["overlay"]["facts"]["wireguard"]["peers"].clone())
 }
 
+/// The number of packets that a node's fast path has forwarded since the start of its agent.
+pub(crate) fn cached_packets(node: &str) -> Result<u64, String> {
+    let metrics = get(node, OPS_PORT, "/metrics")?;
+    let mut lines = metrics.lines();
+    let value = lines.find_map(|line| line.strip_prefix("svcnet_fast_path_packets_total "));
+    Ok(value.map_or(0, |value| value.parse().unwrap()))
+}
+
 /// The userspace WireGuard processes of a node; none if the kernel has WireGuard.
 pub(crate) fn wireguard_processes(node: &str) -> Vec<Pid> {
     let netns = NetNs::open(node).unwrap().id().unwrap();
@@ -164,6 +179,7 @@ impl Cluster {
             lived_in: release.can_be_lived_in.then(lived_in::start_operator),
             processes: BTreeMap::new(),
             supervisors: Vec::new(),
+            peers: BTreeMap::new(),
             binaries,
             installed: BTreeMap::new(),
             lacks_failure_timeout: !release.hands_over_everything,
@@ -326,12 +342,19 @@ impl Cluster {
         self.supervisors.push(child);
     }
 
-    /// Starts a program that is not under test on a host. It runs until the sandbox is removed.
-    pub(crate) fn spawn_peer(&mut self, host: &str, words: &[&str]) {
+    /// Starts a program that is not under test on a host.
+    pub(crate) fn spawn_peer(&mut self, host: Name, words: &[&str]) {
         let mut command = in_own_session(words[0]);
         command.args(&words[1..]);
         let child = self.launch(host, words[0], command);
-        self.supervisors.push(child);
+        self.peers.insert(host, child);
+    }
+
+    /// Terminates the program of [`Self::spawn_peer`], and waits for its exit.
+    pub(crate) fn stop_peer(&mut self, host: Name) {
+        let mut child = self.peers.remove(host).unwrap();
+        kill(Pid::from_raw(child.id().try_into().unwrap()), Signal::SIGTERM).unwrap();
+        child.wait().unwrap();
     }
 
     /// Signals a host's main process only, as systemd does with `KillMode=process`.

@@ -9,10 +9,10 @@ use nix::unistd::Pid;
 use svcnet_e2e::until;
 
 use super::cluster::{Cluster, wireguard_processes};
-use super::kernel;
 use super::network::{BRIDGE, set_port, shell};
-use super::path::Part;
+use super::path::{Part, Route, Via};
 use super::topology::{Host, Name, Topology};
+use super::{kernel, lived_in};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -35,10 +35,12 @@ pub(crate) enum Kind {
     PartitionSite,
     PartitionFromEtcd,
     DeleteObject,
+    /// The BGP router closes its session, and forgets its routes.
+    RestartBgpRouter,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 14] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::Restart,
         Self::Upgrade,
         Self::RestartWithoutOperator,
@@ -53,6 +55,7 @@ impl Kind {
         Self::PartitionSite,
         Self::PartitionFromEtcd,
         Self::DeleteObject,
+        Self::RestartBgpRouter,
     ];
 
     pub(crate) fn is_planned(self) -> bool {
@@ -80,6 +83,7 @@ impl Kind {
             Self::PartitionSite => host.is_router(),
             Self::PartitionFromEtcd => has_etcd && host.is_server(),
             Self::DeleteObject => host.is_node(),
+            Self::RestartBgpRouter => host.name == lived_in::BGP_ROUTER,
         })
     }
 }
@@ -118,10 +122,33 @@ impl fmt::Display for Fault {
 impl Fault {
     /// The parts that fail. Connections with none of them on their path must not notice.
     pub(crate) fn failed_parts(&self) -> BTreeSet<Part> {
-        if self.kind.is_planned() || self.kind == Kind::PartitionFromEtcd {
-            BTreeSet::new()
-        } else {
-            [Part::Host(self.target.name)].into()
+        let name = self.target.name;
+        match self.kind {
+            // The keeper serves neither (docs/restarts.md).
+            kind if kind.is_planned() => [Part::ApiServer(name), Part::LanNames(name)].into(),
+            Kind::PartitionFromEtcd => [Part::ApiServer(name)].into(),
+            Kind::RestartBgpRouter => [Part::BgpRouter].into(),
+            _ if self.target.is_etcd() => [Part::Datastore].into(),
+            _ => [Part::Host(name)].into(),
+        }
+    }
+
+    /// Whether the API address may leave its holder.
+    pub(crate) fn may_move_api_address(&self, holder: Name) -> bool {
+        let needed = [Part::Host(holder), Part::ApiServer(holder), Part::Datastore];
+        !self.failed_parts().is_disjoint(&needed.into())
+    }
+
+    /// Whether a flow that the fault interrupts must work again while it lasts, through another host.
+    pub(crate) fn must_fail_over(&self, route: &Route, topology: &Topology) -> bool {
+        match route.via {
+            Via::Api => {
+                let servers = topology.select(Host::is_server);
+                servers.iter().any(|server| server.name != self.target.name)
+            }
+            // The keeper holds on to the address, and no node announces one without a ready endpoint.
+            Via::Mdns => !self.kind.is_planned() && !self.isolates(&topology.host(route.backends[0])),
+            _ => false,
         }
     }
 
@@ -184,6 +211,7 @@ impl Fault {
                 injected.objects = classes.concat();
                 shell(Some(name), &injected.detail);
             }
+            Kind::RestartBgpRouter => cluster.stop_peer(name),
         }
         injected
     }
@@ -198,6 +226,7 @@ impl Fault {
             Kind::Partition | Kind::PartitionSite => set_port(&self.target, &format!("master {BRIDGE}")),
             Kind::Unplug => set_port(&self.target, "up"),
             Kind::PartitionFromEtcd => on_etcd_hosts(cluster, "nft delete table ip partition"),
+            Kind::RestartBgpRouter => lived_in::start_router(cluster),
             // The agent must repair these itself.
             Kind::KillWireGuard | Kind::DeleteObject => {}
         }

@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use super::backend::PORT;
 use super::client::CLUSTER_DNS;
 use super::lived_in;
+use super::network::OBSERVER_ADDRESS;
 use super::path::{Entry, Route, Via};
 use super::topology::{Host, Topology};
 use super::workload::{ALL_CLUSTER_IP, Workload, cluster_ip, load_balancer_ip, node_port, pod_name};
@@ -29,6 +30,8 @@ pub(crate) enum Pattern {
     Stream,
     /// Messages in both directions on an upgraded connection.
     Echo,
+    /// The same, with enough messages for the fast path to cache the connection.
+    Busy,
 }
 
 #[derive(Debug, Clone)]
@@ -45,14 +48,15 @@ pub(crate) struct Flow {
     pub(crate) record: Option<Record>,
 }
 
-pub(crate) type Record = (&'static str, Ipv4Addr);
-const SERVICE_RECORD: Record = ("all.default.svc.cluster.local", ALL_CLUSTER_IP);
+pub(crate) type Record = (String, Ipv4Addr);
 
 impl fmt::Display for Flow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (from, frontend, to) = (&self.from, self.frontend, self.to);
         write!(f, "{from} -> {frontend} {to}")?;
-        if !self.route.backends.is_empty() {
+        if let Some((name, _)) = &self.record {
+            write!(f, " for {name}")?;
+        } else if !self.route.backends.is_empty() {
             write!(f, " -> pod on {}", self.route.backends.join("|"))?;
         }
         write!(f, " ({:?}, {:?})", self.transport, self.pattern)
@@ -63,6 +67,7 @@ type Style = (Transport, Pattern);
 const REQUESTS: Style = (Transport::Tcp, Pattern::Requests);
 const DATAGRAMS: Style = (Transport::Udp, Pattern::Requests);
 const ECHO: Style = (Transport::Tcp, Pattern::Echo);
+const BUSY: Style = (Transport::Tcp, Pattern::Busy);
 const INGRESS: [Style; 7] = [
     REQUESTS,
     ECHO,
@@ -98,11 +103,15 @@ impl Client<'_> {
         }));
     }
 
-    fn add_dns(&mut self, frontend: &'static str, record: Record, styles: &[Style]) {
-        let first = self.flows.len();
+    fn add_dns(&mut self, frontend: &'static str, record: &Record, styles: &[Style]) {
         self.add(frontend, Via::Dns, CLUSTER_DNS, &[], styles);
-        for flow in &mut self.flows[first..] {
-            flow.record = Some(record);
+        self.set_record(styles.len(), record);
+    }
+
+    /// Turns the last `count` flows into DNS clients.
+    fn set_record(&mut self, count: usize, record: &Record) {
+        for flow in self.flows.iter_mut().rev().take(count) {
+            flow.record = Some(record.clone());
         }
     }
 
@@ -128,6 +137,7 @@ fn client<'a>(flows: &'a mut Vec<Flow>, from: &'a str, entry: Entry) -> Client<'
 /// endpoint, so that the path of a failed connection is known.
 pub(crate) fn all(topology: &Topology, workload: &Workload) -> Vec<Flow> {
     let nodes = topology.nodes();
+    let service_record = ("all.default.svc.cluster.local".to_string(), ALL_CLUSTER_IP);
     let mut flows = Vec::new();
     for (index, &node) in nodes.iter().enumerate() {
         let [next, far] = [1, 2].map(|step| nodes[(index + step) % nodes.len()]);
@@ -158,10 +168,7 @@ pub(crate) fn all(topology: &Topology, workload: &Workload) -> Vec<Flow> {
             &nodes,
             &[REQUESTS],
         );
-        pod.add_dns("DNS", SERVICE_RECORD, &[REQUESTS, DATAGRAMS]);
-        if workload.is_lived_in {
-            pod.add_dns("own DNS entry", lived_in::OWN_RECORD, &[DATAGRAMS]);
-        }
+        pod.add_dns("DNS", &service_record, &[REQUESTS, DATAGRAMS]);
 
         let mut host = client(&mut flows, node.name, here);
         host.add(
@@ -172,9 +179,16 @@ pub(crate) fn all(topology: &Topology, workload: &Workload) -> Vec<Flow> {
             &[REQUESTS, ECHO],
         );
         host.add("ClusterIP", Via::Service, service(node), &[node], &[REQUESTS]);
-        host.add_dns("DNS", SERVICE_RECORD, &[DATAGRAMS]);
+        host.add_dns("DNS", &service_record, &[DATAGRAMS]);
 
         add_outside_clients(&mut flows, topology, workload, [node, next, far]);
+        if workload.is_lived_in {
+            add_names(&mut flows, topology, node, next);
+        }
+        if workload.uses_fast_path {
+            let mut pod = client(&mut flows, &name, here);
+            pod.add("ClusterIP", Via::Service, service(next), &[next], &[BUSY]);
+        }
     }
 
     if let Some(address) = workload.ingress_ip {
@@ -182,6 +196,7 @@ pub(crate) fn all(topology: &Topology, workload: &Workload) -> Vec<Flow> {
     }
     if workload.is_lived_in {
         add_gateway_and_bgp(&mut flows, nodes[2]);
+        add_api(&mut flows);
     }
     flows
 }
@@ -224,7 +239,47 @@ fn add_gateway_and_bgp(flows: &mut Vec<Flow>, backend: Host) {
     let to = (address, lived_in::GATEWAY_TCP_PORT).into();
     public.add("TCPRoute", Via::Service, to, &[backend], &[REQUESTS, ECHO]);
 
-    let mut router = client(flows, "client", Entry::Node(lived_in::BGP_NODE));
+    let mut router = client(flows, lived_in::BGP_ROUTER, Entry::NextHop(lived_in::BGP_NODE));
     let to = (lived_in::ROUTED_ADDRESS, 80).into();
     router.add("BGP address", Via::Service, to, &[backend], &[REQUESTS, ECHO]);
+}
+
+/// Adds the clients of the names that `node` serves, and of the mDNS name of its Service.
+fn add_names(flows: &mut Vec<Flow>, topology: &Topology, node: Host, next: Host) {
+    let here = Entry::Node(node.name);
+    let own_entry = (lived_in::OWN_NAME.to_string(), OBSERVER_ADDRESS);
+    client(flows, &pod_name(&node), here).add_dns("own DNS entry", &own_entry, &[DATAGRAMS]);
+
+    // With `--node-load-balancer`, the zone's Service is on each node's address, and uses only that node.
+    let mut outside = client(flows, topology.client_beside(&node).name, here);
+    let styles = [REQUESTS, DATAGRAMS];
+    outside.add(
+        "LAN zone",
+        Via::LanZone,
+        (node.address(), 53).into(),
+        &[node],
+        &styles,
+    );
+    outside.set_record(
+        styles.len(),
+        &(lived_in::zone_name(&next), load_balancer_ip(&next)),
+    );
+
+    let address = load_balancer_ip(&node);
+    let mut public = client(flows, "client", Entry::HolderOf(address));
+    public.add(
+        "mDNS",
+        Via::Mdns,
+        lived_in::MDNS_GROUP.into(),
+        &[node],
+        &[DATAGRAMS],
+    );
+    public.set_record(1, &(lived_in::mdns_name(&node), address));
+}
+
+fn add_api(flows: &mut Vec<Flow>) {
+    let address = lived_in::API_ADDRESS;
+    let mut public = client(flows, "client", Entry::HolderOf(address));
+    let style = (Transport::Tls, Pattern::Requests);
+    public.add("API address", Via::Api, (address, 6443).into(), &[], &[style]);
 }

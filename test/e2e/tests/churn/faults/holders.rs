@@ -1,4 +1,4 @@
-//! Records which nodes claim the LoadBalancer addresses, from their ARP replies and gratuitous ARP.
+//! Records which nodes claim the LoadBalancer addresses and the API address, from their ARP packets.
 //!
 //! The requests come from the test's own namespace, so they do not refresh the ARP cache of any client.
 

@@ -1,7 +1,7 @@
 //! Makes the cluster a lived-in one, and adds frontends of the opt-in features for the workload's pods.
 
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::process::Command;
 
 use serde_json::{Value, json};
@@ -12,15 +12,18 @@ use svcnet_netlink::netns::NetNs;
 use super::api::Api;
 use super::backend::PORT;
 use super::cluster::{Cluster, kubeconfig};
-use super::flows::Record;
 use super::network::OBSERVER_ADDRESS;
 use super::topology::{Host, Name, Role};
 use super::workload::{SERVICES, pod_name, service};
 
 /// The fixture's `--api-address`.
 pub(crate) const API_ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 10);
-/// An entry in the fixture's `coredns-custom`.
-pub(crate) const OWN_RECORD: Record = ("operator.lived-in.test", OBSERVER_ADDRESS);
+/// An entry in the fixture's `coredns-custom`, with the address [`OBSERVER_ADDRESS`].
+pub(crate) const OWN_NAME: &str = "operator.lived-in.test";
+/// RFC 6762, section 3.
+pub(crate) const MDNS_GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(224, 0, 0, 251), 5353);
+/// Packets per second. The default would need a load that debug binaries cannot share a machine with.
+pub(crate) const FAST_PATH_THRESHOLD: u64 = 16;
 /// In the workload's pool.
 pub(crate) const GATEWAY_ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 220);
 pub(crate) const GATEWAY_TCP_PORT: u16 = 9000;
@@ -28,6 +31,8 @@ pub(crate) const GATEWAY_TCP_PORT: u16 = 9000;
 pub(crate) const ROUTED_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 46, 0, 1);
 /// The only node that has a session with the router, so that the path of a failed connection is known.
 pub(crate) const BGP_NODE: Name = "n2";
+/// The host that runs BIRD.
+pub(crate) const BGP_ROUTER: Name = "client";
 
 const GATEWAY_API: &str = "gateway.networking.k8s.io/v1";
 const ROUTER_CONFIG: &str = "/run/bird.conf";
@@ -35,6 +40,16 @@ const ROUTER_CONFIG: &str = "/run/bird.conf";
 /// The port on all nodes' addresses that routes to the pod of `node`.
 pub(crate) fn node_address_port(node: &Host) -> u16 {
     8000 + u16::from(node.number)
+}
+
+/// The mDNS name of the LoadBalancer address of the pod of `node`.
+pub(crate) fn mdns_name(node: &Host) -> String {
+    format!("{}.local", pod_name(node))
+}
+
+/// The name of the same address in the fixture's `--lan-zone`.
+pub(crate) fn zone_name(node: &Host) -> String {
+    format!("{}.lab.home.arpa", pod_name(node))
 }
 
 /// The operator runs in the test's own namespace, which no fault of a host affects.
@@ -51,6 +66,7 @@ pub(crate) fn flags(fixture: &LivedIn, host: &Host) -> Vec<String> {
     }
     if host.role != Role::ControlPlane {
         flags.extend(fixture.agent_flags());
+        flags.push(format!("--fast-path-threshold={FAST_PATH_THRESHOLD}"));
     }
     flags
 }
@@ -58,7 +74,7 @@ pub(crate) fn flags(fixture: &LivedIn, host: &Host) -> Vec<String> {
 pub(crate) fn install(cluster: &mut Cluster, api: &Api) {
     start_router(cluster);
 
-    let router = cluster.topology.host("client").address();
+    let router = cluster.topology.host(BGP_ROUTER).address();
     let words = cluster.lived_in.as_ref().unwrap().install_command();
     let installed = Command::new(&words[0])
         .args(&words[1..])
@@ -82,8 +98,7 @@ pub(crate) fn install(cluster: &mut Cluster, api: &Api) {
     create_gateway(api, &nodes[2]);
 }
 
-/// BIRD on the public network's client.
-fn start_router(cluster: &mut Cluster) {
+pub(crate) fn start_router(cluster: &mut Cluster) {
     let node = cluster.topology.host(BGP_NODE).address();
     let config = format!(
         "log stderr all;
@@ -97,7 +112,7 @@ fn start_router(cluster: &mut Cluster) {
     );
     fs::write(ROUTER_CONFIG, config).unwrap();
     cluster.spawn_peer(
-        "client",
+        BGP_ROUTER,
         &["bird", "-f", "-c", ROUTER_CONFIG, "-s", "/run/bird.ctl"],
     );
 }

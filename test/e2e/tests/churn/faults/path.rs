@@ -1,7 +1,8 @@
 //! The path model: which parts of a cluster a connection depends on. A fault may affect a connection only if
 //! it hits one of them.
 //!
-//! The API servers and etcd are on no path. A server that is also a node is on the paths of that node.
+//! The API servers and etcd are only on the path to the API address. A server that is also a node is on the
+//! paths of that node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -12,12 +13,18 @@ use super::topology::{Name, Topology};
 pub(crate) enum Part {
     /// A node or a site's router, as a whole. Random faults hit nothing smaller.
     Host(Name),
-    /// A LoadBalancer address, which is interrupted when it moves.
+    /// A LoadBalancer address or the API address, which is interrupted when it moves.
     Address(Ipv4Addr),
     /// The readiness of a node's pods as endpoints of Services.
     Endpoints(Name),
     Ingress(Name),
     Dns(Name),
+    /// A node's mDNS responder and its server of the LAN zone.
+    LanNames(Name),
+    ApiServer(Name),
+    /// The etcd cluster, which stalls while it elects a leader or servers fail over to another member.
+    Datastore,
+    BgpRouter,
     /// UDP through a node's WireGuard. TCP retransmits what a tunnel loses.
     TunnelledDatagrams(Name),
 }
@@ -27,6 +34,8 @@ pub(crate) enum Part {
 pub(crate) enum Entry {
     Node(Name),
     HolderOf(Ipv4Addr),
+    /// The next hop of the BGP router.
+    NextHop(Name),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,6 +44,10 @@ pub(crate) enum Via {
     Service,
     Ingress,
     Dns,
+    /// The entry node answers by itself, for an address that it holds while the backends are ready.
+    Mdns,
+    LanZone,
+    Api,
 }
 
 #[derive(Debug, Clone)]
@@ -63,11 +76,17 @@ pub(crate) fn path(route: &Route, topology: &Topology, layout: &Layout) -> BTree
             parts.insert(Part::Address(address));
             layout.holders[&address]
         }
+        Entry::NextHop(node) => {
+            parts.insert(Part::BgpRouter);
+            node
+        }
     };
     parts.insert(Part::Host(entry));
     match route.via {
         Via::Ingress => _ = parts.insert(Part::Ingress(entry)),
         Via::Dns => _ = parts.insert(Part::Dns(entry)),
+        Via::Mdns | Via::LanZone => _ = parts.insert(Part::LanNames(entry)),
+        Via::Api => parts.extend([Part::ApiServer(entry), Part::Datastore]),
         Via::PodAddress | Via::Service => {}
     }
 
@@ -76,6 +95,11 @@ pub(crate) fn path(route: &Route, topology: &Topology, layout: &Layout) -> BTree
             parts.insert(Part::Endpoints(backend));
         }
         if backend == entry {
+            continue;
+        }
+        if route.via == Via::Mdns {
+            parts.insert(Part::Host(backend));
+            parts.extend(topology.host(backend).site.map(Part::Host));
             continue;
         }
 
@@ -168,6 +192,27 @@ mod tests {
                 Address(ADDRESS),
                 Endpoints("n1"),
                 Ingress("n2")
+            ]
+        );
+    }
+
+    #[test]
+    fn the_api_and_lan_names_use_no_tunnel() {
+        use Part::{Address, ApiServer, Datastore, Endpoints, Host, LanNames};
+
+        assert_eq!(
+            parts(Entry::HolderOf(ADDRESS), Via::Api, &[], false),
+            [Host("n2"), Address(ADDRESS), ApiServer("n2"), Datastore]
+        );
+        assert_eq!(
+            parts(Entry::HolderOf(ADDRESS), Via::Mdns, &["n3"], true),
+            [
+                Host("home"),
+                Host("n2"),
+                Host("n3"),
+                Address(ADDRESS),
+                Endpoints("n3"),
+                LanNames("n2")
             ]
         );
     }

@@ -13,7 +13,7 @@ use tokio::runtime::Runtime;
 
 use super::api::Api;
 use super::client::CLUSTER_DNS;
-use super::cluster::{Cluster, wireguard_peers};
+use super::cluster::{Cluster, cached_packets, wireguard_peers};
 use super::fault::Fault;
 use super::flows::{self, Transport};
 use super::holders::Holders;
@@ -43,14 +43,23 @@ pub(crate) struct Allowance {
     pub(crate) lease_may_expire: bool,
 }
 
+/// A moment of the run.
+#[derive(Debug, Clone, Copy)]
+struct Mark {
+    time: Instant,
+    /// The position in the record of [`Holders`].
+    claims: usize,
+}
+
 pub(crate) struct Trial {
     pub(crate) traffic: Traffic,
     pub(crate) api: Api,
     pub(crate) cluster: Cluster,
     pub(crate) runtime: Runtime,
     holders: Holders,
-    /// The position in `holders` at which `layout` was steady.
-    steady_mark: usize,
+    uses_fast_path: bool,
+    /// When `layout` was steady.
+    steady_mark: Mark,
     layout: Layout,
     /// When each node last turned Ready.
     ready_since: BTreeMap<String, String>,
@@ -80,19 +89,23 @@ impl Trial {
         for node in &nodes {
             backend::start(&runtime, &workload::pod_name(node), node.name);
         }
-        let addresses = nodes
-            .iter()
-            .map(workload::load_balancer_ip)
-            .chain(workload.ingress_ip)
-            .chain(workload.is_lived_in.then_some(lived_in::GATEWAY_ADDRESS));
+        let mut addresses: Vec<Ipv4Addr> = nodes.iter().map(workload::load_balancer_ip).collect();
+        addresses.extend(workload.ingress_ip);
+        if workload.is_lived_in {
+            addresses.extend([lived_in::GATEWAY_ADDRESS, lived_in::API_ADDRESS]);
+        }
 
         let mut trial = Self {
             traffic: Traffic::start(flows::all(&topology, &workload), &workload.tls),
-            holders: Holders::watch(runtime.handle(), &topology, addresses.collect()),
+            holders: Holders::watch(runtime.handle(), &topology, addresses),
+            uses_fast_path: workload.uses_fast_path,
             api,
             cluster,
             runtime,
-            steady_mark: 0,
+            steady_mark: Mark {
+                time: Instant::now(),
+                claims: 0,
+            },
             layout: Layout::default(),
             ready_since: BTreeMap::new(),
             faults: 0,
@@ -125,7 +138,8 @@ impl Trial {
     /// recover, so that a long run finds more than one violation.
     pub(crate) fn suffer(&mut self, fault: &Fault, allowance: &Allowance) {
         self.layout.relays = self.poll(|trial| trial.relays());
-        let (before, claims) = (self.layout.clone(), self.steady_mark);
+        let before = self.layout.clone();
+        let mark = self.steady_mark;
         let paths = self.expose(fault, allowance);
 
         self.faults += 1;
@@ -147,6 +161,7 @@ impl Trial {
             std::thread::sleep(fault.duration);
             self.traffic
                 .await_exchanges(|running| !running.is_exposed.load(SeqCst));
+            self.await_failovers(fault);
             if !fault.kind.refuses_writes() {
                 self.await_writes(|server| server != fault.target.name);
             }
@@ -160,7 +175,7 @@ impl Trial {
 
         let mut excused = BTreeSet::new();
         let mut findings = self.judge_nodes(fault, allowance, &mut excused);
-        findings.extend(self.judge_addresses(fault, allowance, (&before, claims), &mut excused));
+        findings.extend(self.judge_addresses(fault, allowance, (&before, mark), &mut excused));
         findings.extend(self.judge_writes());
         findings.extend(self.judge_flows(fault, &paths, &excused));
         if !findings.is_empty() {
@@ -200,6 +215,48 @@ impl Trial {
         }
     }
 
+    /// Waits until the interrupted flows that have an alternative work again.
+    fn await_failovers(&mut self, fault: &Fault) {
+        let mut flows = self.traffic.flows.clone();
+        flows.retain(|running| {
+            running.is_exposed.load(SeqCst)
+                && fault.must_fail_over(&running.flow.route, &self.cluster.topology)
+        });
+
+        for running in flows {
+            self.poll(|trial| {
+                let successes = running.successes.load(SeqCst);
+                trial
+                    .traffic
+                    .await_exchanges(|other| std::ptr::eq(other, &*running));
+                // The first success may be older than the fault.
+                if running.successes.load(SeqCst) >= successes + 2 {
+                    return Ok(());
+                }
+                running.failed_rounds.fetch_add(1, SeqCst);
+                Err(format!("{} does not fail over", running.flow))
+            });
+        }
+    }
+
+    /// Waits until the fast path of each node forwards packets. The normal path would hide its failure.
+    fn await_fast_path(&mut self) {
+        let mut counts = Vec::new();
+        for node in self.cluster.topology.nodes() {
+            counts.push((node.name, self.poll(|_| cached_packets(node.name))));
+        }
+
+        for (node, before) in counts {
+            self.poll(|_| {
+                if cached_packets(node)? > before {
+                    Ok(())
+                } else {
+                    Err(format!("the fast path of {node} forwards nothing"))
+                }
+            });
+        }
+    }
+
     fn await_writes(&mut self, filter: impl Fn(Name) -> bool) {
         let before = self.api.writes();
         self.poll(|trial| {
@@ -223,6 +280,9 @@ impl Trial {
             running.is_fast.store(false, SeqCst);
         }
         self.traffic.await_exchanges(|_| true);
+        if self.uses_fast_path {
+            self.await_fast_path();
+        }
     }
 
     /// Waits until every node knows a new Service.
@@ -249,7 +309,11 @@ impl Trial {
         self.api.ready_since(NODES)?;
         self.api.ready_since(PODS)?;
 
-        let (relays, claims) = (self.relays()?, self.holders.mark());
+        let relays = self.relays()?;
+        let mark = Mark {
+            time: Instant::now(),
+            claims: self.holders.mark(),
+        };
         let failures = self.traffic.failures.lock().unwrap().len();
         self.traffic.await_exchanges(|_| true);
         if let Some(failure) = self.traffic.failures.lock().unwrap().get(failures) {
@@ -266,13 +330,13 @@ impl Trial {
         }
 
         let mut holders = BTreeMap::new();
-        for (address, hosts) in self.holders.since(claims) {
+        for (address, hosts) in self.holders.since(mark.claims) {
             match Vec::from_iter(hosts)[..] {
                 [holder] => holders.insert(address, holder),
                 ref hosts => return Err(format!("{address} has the holders {hosts:?}")),
             };
         }
-        self.steady_mark = claims;
+        self.steady_mark = mark;
         Ok(Layout { holders, relays })
     }
 
@@ -326,19 +390,27 @@ impl Trial {
         &self,
         fault: &Fault,
         allowance: &Allowance,
-        (before, mark): (&Layout, usize),
+        (before, mark): (&Layout, Mark),
         excused: &mut BTreeSet<Part>,
     ) -> Vec<String> {
         let mut findings = Vec::new();
-        let (failed, recovered) = (fault.failed_parts(), self.holders.since(self.steady_mark));
-        for (address, mut hosts) in self.holders.since(mark) {
+        let failed = fault.failed_parts();
+        let recovered = self.holders.since(self.steady_mark.claims);
+        for (address, mut hosts) in self.holders.since(mark.claims) {
             let mut holder = before.holders[&address];
+            let mut held_since = mark.time;
             // Nodes withdraw the address of a Service without ready endpoints.
             let is_its_backend = |node: &Host| workload::load_balancer_ip(node) == address;
             let backend = self.cluster.topology.nodes().into_iter().find(is_its_backend);
-            if failed.contains(&Part::Host(holder)) || backend.is_some_and(|node| fault.isolates(&node)) {
+            let may_move = if address == lived_in::API_ADDRESS {
+                fault.may_move_api_address(holder)
+            } else {
+                failed.contains(&Part::Host(holder)) || backend.is_some_and(|node| fault.isolates(&node))
+            };
+            if may_move {
                 // Any node may take over, but it must then keep the address.
                 holder = self.layout.holders[&address];
+                held_since = self.steady_mark.time;
                 hosts.clear();
             }
             // A node cannot tell its own isolation from the failure of all others, so it may answer until it
@@ -351,7 +423,11 @@ impl Trial {
             }
 
             let finding = format!("{address}, held by {holder}, was claimed by {hosts:?}");
-            if allowance.addresses_may_move {
+            // The timeout of the API address is fixed, and a busy machine can exceed it.
+            if address == lived_in::API_ADDRESS && self.api.has_stalled(holder, held_since) {
+                self.say(&format!("  allowed after a stall of its API: {finding}"));
+                excused.insert(Part::Address(address));
+            } else if allowance.addresses_may_move {
                 self.say(&format!("  allowed: {finding}"));
                 excused.insert(Part::Address(address));
             } else {

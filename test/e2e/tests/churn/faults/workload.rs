@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
 use svcnet_e2e::until;
 
 use super::api::Api;
 use super::backend::PORT;
-use super::cluster::Cluster;
+use super::cluster::{Cluster, authority};
 use super::lived_in;
 use super::release::Release;
 use super::topology::{Host, Name};
@@ -26,7 +28,9 @@ pub(crate) struct Workload {
     pub(crate) ingress_ip: Option<Ipv4Addr>,
     /// Whether the objects of [`lived_in`] exist.
     pub(crate) is_lived_in: bool,
-    /// Trusts the Ingress's certificate only, not the ingress's default one.
+    /// The fast path caches nothing between nodes with WireGuard.
+    pub(crate) uses_fast_path: bool,
+    /// Trusts the Ingress's certificate and the API's authority, but not the ingress's default certificate.
     pub(crate) tls: Arc<rustls::ClientConfig>,
 }
 
@@ -86,6 +90,11 @@ impl Workload {
         let certified = rcgen::generate_simple_self_signed(names).unwrap();
         let mut roots = rustls::RootCertStore::empty();
         roots.add(certified.cert.der().clone()).unwrap();
+        if is_lived_in {
+            roots
+                .add(CertificateDer::from_pem_file(authority()).unwrap())
+                .unwrap();
+        }
         let mut tls =
             rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
                 .with_safe_default_protocol_versions()
@@ -112,6 +121,7 @@ impl Workload {
                 .collect(),
             ingress_ip,
             is_lived_in,
+            uses_fast_path: is_lived_in && !cluster.topology.wireguard,
             tls: Arc::new(tls),
         }
     }
@@ -147,7 +157,10 @@ fn create_services(api: &Api, nodes: &[Host]) {
             "type": "LoadBalancer", "clusterIP": cluster_ip(node), "loadBalancerIP": load_balancer_ip(node),
             "selector": {"node": node.name}, "ports": ports,
         });
-        api.create(SERVICES, &service(&pod_name(node), &spec));
+        let mut object = service(&pod_name(node), &spec);
+        let names = format!("{},{}", lived_in::mdns_name(node), lived_in::zone_name(node));
+        object["metadata"]["annotations"] = json!({"svcnet.io/hostname": names});
+        api.create(SERVICES, &object);
     }
 }
 
