@@ -10,6 +10,7 @@ from packages import Missing, kubectl
 
 # Modules that the kernel may load for svcnet; their dependencies are added automatically.
 MODULES = (
+    "kernel/fs/overlayfs",
     "kernel/net/bridge",
     "kernel/net/ipv4",
     "kernel/net/ipv6",

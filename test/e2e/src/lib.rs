@@ -241,7 +241,10 @@ impl Lab {
     /// If the lab does not come up.
     #[track_caller]
     pub fn lived_in(variant: Variant, args: &[&str]) -> Self {
-        Self::start_lived_in(variant, args, run)
+        let mode = proxy_mode().map(|mode| format!("--agent-arg=--proxy-mode={mode}"));
+        let mut args = args.to_vec();
+        args.extend(mode.as_deref());
+        Self::start_lived_in(variant, &args, run)
     }
 
     /// The fixture of a lived-in lab.

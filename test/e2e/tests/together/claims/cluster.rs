@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::lived_in::Variant;
+use svcnet_e2e::{Lab, proxy_mode, until};
 use svcnet_netlink::netns::NetNs;
 
 use super::manifests::{POOLS, ZONE};
@@ -19,13 +20,11 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn start(resources: &[Resource]) -> Self {
-        let zone = format!("--agent-arg=--lan-zone={ZONE}");
+    pub(super) fn start(resources: &[Resource], variant: Option<Variant>) -> Self {
         let cluster = Self {
             programs: BTreeMap::new(),
             files: tempfile::tempdir().unwrap(),
-            // The second flag puts the zone's server on the nodes' addresses.
-            lab: Lab::up(&["--nodes=2", &zone, "--server-arg=--node-load-balancer"]),
+            lab: start_lab(variant),
         };
 
         let has_names = resources.contains(&Resource::Name);
@@ -131,6 +130,24 @@ impl Cluster {
             ran.ok.then_some(())
         });
     }
+}
+
+fn start_lab(variant: Option<Variant>) -> Lab {
+    let zone = format!("--agent-arg=--lan-zone={ZONE}");
+    // The last flag puts the zone's server on the nodes' addresses.
+    let args = ["--nodes=2", &zone, "--server-arg=--node-load-balancer"];
+    let lab = match variant {
+        Some(variant) => Lab::lived_in(variant, &args),
+        None => Lab::up(&args),
+    };
+
+    // On a kernel without IPVS, svcnet falls back to nftables, and the run would prove nothing.
+    if let Some(mode) = proxy_mode() {
+        until(&format!("n2 uses the proxy mode {mode}"), || {
+            (lab.curl("n2", "http://127.0.0.1:10249/proxyMode").out == mode).then_some(())
+        });
+    }
+    lab
 }
 
 fn list(objects: &[Value]) -> String {

@@ -11,7 +11,6 @@ pub(super) const NAME: &str = "shop.lab.home.arpa";
 pub(super) const ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 200);
 /// The port of claims to [`ADDRESS`] and [`NAME`].
 pub(super) const PORT: u16 = 8080;
-pub(super) const INGRESS_ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 250);
 pub(super) const POOLS: &str = "
 apiVersion: metallb.io/v1beta1
 kind: IPAddressPool

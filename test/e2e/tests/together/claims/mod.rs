@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use rand::SeedableRng as _;
 use rand::rngs::Xoshiro256PlusPlus;
+use svcnet_e2e::lived_in::Variant;
 use svcnet_e2e::until;
 
 use self::cluster::Cluster;
@@ -41,14 +42,23 @@ fn number(variable: &str, default: u64) -> u64 {
     }
 }
 
+/// Two of three seeds use a lived-in cluster.
+fn variant_of(seed: u64) -> Option<Variant> {
+    match seed % 3 {
+        1 => None,
+        2 => Some(Variant::Ingress),
+        _ => Some(Variant::Gateways),
+    }
+}
+
 fn run(resources: &[Resource]) {
     let seed = number("SVCNET_CLAIM_SEED", 1);
     let steps = number("SVCNET_CLAIM_STEPS", 16);
     println!("SVCNET_CLAIM_SEED={seed} SVCNET_CLAIM_STEPS={steps}");
 
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
-    let mut cluster = Cluster::start(resources);
-    let mut model = Model::new(resources);
+    let mut cluster = Cluster::start(resources, variant_of(seed));
+    let mut model = Model::new(resources, cluster.lab.fixture().is_some());
     let prober = Prober::new(&cluster.lab);
     let sampler = Sampler::start(Prober::new(&cluster.lab), resources);
 

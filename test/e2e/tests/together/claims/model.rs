@@ -84,6 +84,8 @@ struct State {
     holder: Option<Claimant>,
     /// Whether a program has used the port and has stopped.
     is_reserved: bool,
+    /// Whether the ingress listens for other objects all the time, so that only Ingresses can use the port.
+    belongs_to_ingress: bool,
     claims: BTreeMap<Tenant, Way>,
 }
 
@@ -118,6 +120,10 @@ impl Resource {
 impl State {
     /// Whether the ingress may have a socket on the port, so that a program cannot bind it.
     fn may_have_socket(&self) -> bool {
+        if self.belongs_to_ingress {
+            return true;
+        }
+
         let is_listener = |way: &Way| matches!(way, Way::HttpListener | Way::Ingress);
         match self.holder {
             Some(Claimant::Tenant(tenant)) => is_listener(&self.claims[&tenant]),
@@ -128,12 +134,19 @@ impl State {
 }
 
 impl Model {
-    pub(super) fn new(resources: &[Resource]) -> Self {
+    pub(super) fn new(resources: &[Resource], is_lived_in: bool) -> Self {
+        let mut states = BTreeMap::new();
+        for &resource in resources {
+            let state = State {
+                // The fixture's Gateway has an HTTP listener.
+                belongs_to_ingress: is_lived_in && resource == Resource::Port(80),
+                ..State::default()
+            };
+            states.insert(resource, state);
+        }
+
         Self {
-            states: resources
-                .iter()
-                .map(|resource| (*resource, State::default()))
-                .collect(),
+            states,
             is_api_down: false,
         }
     }
@@ -152,7 +165,11 @@ impl Model {
         match state.holder {
             Some(holder) => [holder].into(),
             None if state.is_reserved => BTreeSet::new(),
-            None => state.claims.keys().copied().map(Claimant::Tenant).collect(),
+            None => {
+                let claims = state.claims.iter();
+                let eligible = claims.filter(|(_, way)| !state.belongs_to_ingress || **way == Way::Ingress);
+                eligible.map(|(tenant, _)| Claimant::Tenant(*tenant)).collect()
+            }
         }
     }
 
