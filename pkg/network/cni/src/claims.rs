@@ -110,6 +110,10 @@ async fn delete_volume(client: &kube::Client, volume: WholeObject) -> Result<(),
 
 #[cfg(test)]
 mod tests {
+    use std::convert::Infallible;
+    use std::sync::{Arc, Mutex};
+
+    use kube::client::Body;
     use serde_json::json;
 
     use super::*;
@@ -147,6 +151,46 @@ mod tests {
             location(data.path()),
             data.path().join("node-files/var/lib/svcnet-volumes")
         );
+    }
+
+    /// An API whose volumes are named after their phases, and the paths that were deleted.
+    fn api() -> (kube::Client, Arc<Mutex<Vec<String>>>) {
+        let deleted = Arc::new(Mutex::new(Vec::new()));
+        let seen = Arc::clone(&deleted);
+        let service = tower::service_fn(move |request: http::Request<Body>| {
+            let path = request.uri().path();
+            if request.method() == http::Method::DELETE {
+                seen.lock().unwrap().push(path.to_string());
+            }
+
+            let name = path.rsplit('/').next().unwrap();
+            let annotations = json!({
+                "pv.kubernetes.io/provisioned-by": "svcnet.io/local-path", "volume.kubernetes.io/selected-node": "n1",
+            });
+            let directory = format!("{CLAIMS_DIR}/{name}_a_b");
+            let volume = json!({
+                "metadata": {"name": name, "annotations": annotations}, "status": {"phase": name},
+                "spec": {"persistentVolumeReclaimPolicy": "Delete", "hostPath": {"path": directory}},
+            });
+            let response = http::Response::new(Body::from(volume.to_string().into_bytes()));
+            std::future::ready(Ok::<_, Infallible>(response))
+        });
+        (kube::Client::new(service, "default"), deleted)
+    }
+
+    #[tokio::test]
+    async fn a_released_volume_is_deleted_with_its_directory() {
+        let data = tempfile::tempdir().unwrap();
+        fs::create_dir(data.path().join(LAB_ROOT)).unwrap();
+        let root = location(data.path());
+        for name in ["Bound_a_b", "Released_a_b"] {
+            fs::create_dir_all(root.join(name)).unwrap();
+        }
+
+        let (client, deleted) = api();
+        delete_released(client, "n1".to_string(), data.path().to_path_buf()).await;
+        assert_eq!(directories(&root), [root.join("Bound_a_b")]);
+        assert_eq!(*deleted.lock().unwrap(), [format!("{VOLUMES}/Released")]);
     }
 
     #[test]

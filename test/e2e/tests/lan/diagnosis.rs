@@ -26,6 +26,31 @@ const ENTRIES: &str = r#"
 {apiVersion: v1, kind: ConfigMap, metadata: {name: coredns-custom, namespace: kube-system},
  data: {a.override: "hosts {\n172.30.0.11 first.home.test\n}\nrewrite name api.test web.default.svc.cluster.local"}}
 "#;
+/// A claim whose volume is on `n1`, and whose pod runs on `n2`. Only the PersistentVolume reveals that.
+const SPLIT_CLAIM: &str = "
+apiVersion: v1
+kind: PersistentVolume
+metadata:
+  name: pvc-1
+  annotations: {pv.kubernetes.io/provisioned-by: svcnet.io/local-path, volume.kubernetes.io/selected-node: n1}
+spec:
+  accessModes: [ReadWriteOnce]
+  capacity: {storage: 1Mi}
+  hostPath: {path: /var/lib/svcnet-volumes/pvc-1_default_data, type: DirectoryOrCreate}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data}
+spec: {storageClassName: '', volumeName: pvc-1, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: db}
+spec:
+  nodeName: n2
+  volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]
+  containers: [{name: db, image: nginx, volumeMounts: [{name: data, mountPath: /data}]}]
+";
 const SHOPS: &str = "
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -196,6 +221,8 @@ fn status_knows_extensions_and_the_watch_agrees() {
     start_deletions(&lab);
     follows_custom_workloads(&lab);
     lab.apply(&format!("---{ENTRIES}"));
+    lab.apply(SPLIT_CLAIM);
+    shows(&lab, &["status"], &["[ClaimSplit]"]);
     let stuck = [
         "[NamespaceStuck]",
         "namespace gone",

@@ -20,6 +20,7 @@ mod names;
 mod network;
 mod node_addresses;
 mod ports;
+mod reboot;
 
 use svcnet_e2e::{Lab, Ran, binary, until};
 

@@ -7,6 +7,13 @@ use svcnet_netlink::netns::NetNs;
 
 use crate::{kubectl, recovers, restart, shows, svcnet};
 
+const POOL: &str = "---
+{apiVersion: metallb.io/v1beta1, kind: IPAddressPool, metadata: {name: lan, namespace: metallb-system},
+ spec: {addresses: [172.30.0.240-172.30.0.250]}}
+---
+{apiVersion: metallb.io/v1beta1, kind: L2Advertisement, metadata: {name: lan, namespace: metallb-system}}
+";
+
 fn service(name: &str, port: u16, more: &str) -> String {
     format!(
         "{{apiVersion: v1, kind: Service, metadata: {{name: {name}}},
@@ -89,4 +96,22 @@ fn a_class_requests_the_addresses_of_the_nodes_that_can_serve() {
     ));
     lab.lab(&["node", "cut"], &["n2"]).text();
     has_addresses(&lab, "web", "172.30.0.11");
+}
+
+#[test]
+fn adding_the_flag_moves_no_service_off_its_pool_address() {
+    let lab = Lab::up(&["--nodes=1"]);
+    lab.pod("old", "n1", "app=old");
+    lab.apply(POOL);
+    lab.apply(&service("old", 8080, ""));
+    lab.reaches("client", "http://172.30.0.240:8080", &["old"]);
+
+    lab.lab(&["node", "stop"], &["n1", "--keep-pods"]).text();
+    lab.lab(&["node", "start"], &["n1", "--server-arg=--node-load-balancer"])
+        .text();
+    // The older Service would get the node's port first if it requested it.
+    lab.apply(&service("new", 8080, ""));
+    has_addresses(&lab, "new", "172.30.0.11");
+    has_addresses(&lab, "old", "172.30.0.240");
+    lab.reaches("client", "http://172.30.0.240:8080", &["old"]);
 }

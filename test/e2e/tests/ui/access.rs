@@ -12,6 +12,9 @@ use crate::browser::Browser;
 const OBJECTS: &str = "---
 {apiVersion: v1, kind: Service, metadata: {name: cart}, spec: {selector: {app: cart}, ports: [{port: 80}]}}
 ---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: coredns-custom, namespace: kube-system},
+ data: {a.override: rewrite name cart.test cart.default.svc.cluster.local}}
+---
 {apiVersion: v1, kind: ServiceAccount, metadata: {name: limited}}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -51,6 +54,7 @@ fn kubectl_proxy_serves_the_page(lab: &Lab) {
     // Only the agents know this.
     browser.open("http://127.0.0.1:8001/cluster/ui#/nodes");
     browser.sees(".matrix", "VXLAN");
+    browser.sees("main", "DNS entries from kube-system/coredns-custom");
     assert_eq!(browser.errors, Vec::<String>::new());
 }
 
