@@ -41,6 +41,13 @@ pub(crate) struct Election {
     next_frames: Instant,
 }
 
+/// The result of the last check of this server's API.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Readiness {
+    Passed { begun: Instant },
+    Failed,
+}
+
 #[derive(Debug, Clone, Copy)]
 struct Check {
     begun: Instant,
@@ -110,12 +117,14 @@ impl Election {
             .map(|(mac, _)| mac)
     }
 
-    /// `passed_check` is the start of the API's last check, or `None` if that has failed.
-    pub(crate) fn set_health(&mut self, passed_check: Option<Instant>, now: Instant) {
-        let is_healthy = passed_check.is_some();
-        if !is_healthy || self.check_during_silence().is_none() {
-            self.check = passed_check.map(|begun| Check { begun, passed: now });
+    pub(crate) fn set_health(&mut self, readiness: Readiness, now: Instant) {
+        match readiness {
+            Readiness::Passed { .. } if self.check_during_silence().is_some() => {}
+            Readiness::Passed { begun } => self.check = Some(Check { begun, passed: now }),
+            Readiness::Failed => self.check = None,
         }
+
+        let is_healthy = self.check.is_some();
         if std::mem::replace(&mut self.own.is_healthy, is_healthy) != is_healthy {
             self.next_frames = now;
         }
@@ -171,16 +180,25 @@ impl Election {
         self.check.filter(|check| check.begun >= heartbeat_due)
     }
 
+    /// Whether the holder has asked for a successor at about the time of the check, or later. A standby that has
+    /// heard this is not isolated.
+    fn is_asked(&self, check: Check) -> bool {
+        let last = self.others.last();
+        last.is_some_and(|(holder, heard)| !holder.is_healthy && check.begun < *heard + TIMEOUT)
+    }
+
     /// When this server claims the address, if it is a standby that may.
     fn claim_at(&self) -> Option<Instant> {
         if self.is_holder {
             return None;
         }
 
-        let listened = self.check_during_silence()?.passed + LISTEN_TIME;
+        let mut earliest = self.last_claim() + TIMEOUT;
+        if !self.is_asked(self.check?) {
+            earliest = earliest.max(self.check_during_silence()?.passed + LISTEN_TIME);
+        }
         // Servers differ by up to 255 ms, so that usually only one claims.
-        let offset = Duration::from_millis(self.own.mac[5].into());
-        Some(listened.max(self.last_claim() + TIMEOUT) + offset)
+        Some(earliest + Duration::from_millis(self.own.mac[5].into()))
     }
 
     pub(crate) fn step(&mut self, now: Instant) -> Step {
@@ -256,8 +274,8 @@ mod tests {
                     .filter(|(_, condition)| *condition != Condition::Hangs)
                 {
                     match condition {
-                        Condition::Fine => server.set_health(Some(self.now), self.now),
-                        Condition::ApiFails => server.set_health(None, self.now),
+                        Condition::Fine => server.set_health(Readiness::Passed { begun: self.now }, self.now),
+                        Condition::ApiFails => server.set_health(Readiness::Failed, self.now),
                         // Its check has not timed out yet.
                         Condition::CutOff | Condition::Hangs => {}
                     }
@@ -324,6 +342,15 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn a_standby_takes_over_at_once_when_the_holder_asks() {
+        let mut link = Link::new(&[0, 100]);
+        link.run(Duration::from_secs(3));
+        link.servers[0].1 = Condition::ApiFails;
+        link.run(3 * TICK);
+        assert_eq!(link.holders(Condition::Fine), [1]);
     }
 
     #[test]

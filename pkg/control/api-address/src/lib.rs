@@ -20,15 +20,12 @@ use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 use tokio::sync::watch;
 
-use crate::election::{Election, INTERVAL, State, TIMEOUT};
+use crate::election::{Election, INTERVAL, Readiness, State, TIMEOUT};
 use crate::link::{Frame, Link, Place};
 
 /// The interval at which the link is checked and the address is renewed.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 const COMPONENT: &str = "api-address";
-
-/// The start of the API's last check, or `None` if that has failed.
-type Health = Option<Instant>;
 
 pub struct ApiAddress {
     address: IpAddr,
@@ -51,7 +48,7 @@ impl ApiAddress {
 
     /// Runs until shutdown, and then hands the address over.
     pub async fn run(mut self) -> Result<(), Infallible> {
-        let health = watch::Sender::new(None);
+        let health = watch::Sender::new(Readiness::Failed);
         let client = self.context.client.clone();
         tokio::select! {
             () = check_api(client, &health) => {}
@@ -60,7 +57,7 @@ impl ApiAddress {
         Ok(())
     }
 
-    async fn keep(&mut self, mut health: watch::Receiver<Health>) {
+    async fn keep(&mut self, mut health: watch::Receiver<Readiness>) {
         let (shutdown, mut backoff) = (
             self.context.shutdown.clone(),
             Backoff::new(INTERVAL, RENEW_INTERVAL),
@@ -76,7 +73,7 @@ impl ApiAddress {
     }
 
     /// Takes part in the election until shutdown, or until the link changes.
-    async fn serve(&mut self, health: &mut watch::Receiver<Health>) -> anyhow::Result<()> {
+    async fn serve(&mut self, health: &mut watch::Receiver<Readiness>) -> anyhow::Result<()> {
         let link = Link::open(Place::find(self.address, false).await?, self.address)?;
         let mut election = Election::new(
             self.address,
@@ -87,7 +84,7 @@ impl ApiAddress {
 
         if std::mem::take(&mut self.is_leased) {
             _ = link.set_address(false).await;
-            election.set_health(None, Instant::now());
+            election.set_health(Readiness::Failed, Instant::now());
             link.send(&election.step(Instant::now()));
         }
         metrics::gauge!("svcnet_api_address_held").set(0.0);
@@ -98,7 +95,7 @@ impl ApiAddress {
         &mut self,
         link: &Link,
         election: &mut Election,
-        health: &mut watch::Receiver<Health>,
+        health: &mut watch::Receiver<Readiness>,
     ) -> anyhow::Result<()> {
         let mut renew_at = Instant::now();
         loop {
@@ -188,15 +185,15 @@ impl ApiAddress {
 }
 
 /// Requests `/readyz` as a client would, so that a hanging datastore or server counts as a failure.
-async fn check_api(client: kube::Client, health: &watch::Sender<Health>) {
+async fn check_api(client: kube::Client, health: &watch::Sender<Readiness>) {
     loop {
         let mut request = http::Request::new(Vec::new());
         *request.uri_mut() = http::Uri::from_static("/readyz");
 
         let begun = Instant::now();
         match tokio::time::timeout(TIMEOUT, client.request_text(request)).await {
-            Ok(Ok(_)) => health.send_replace(Some(begun)),
-            _ => health.send_replace(None),
+            Ok(Ok(_)) => health.send_replace(Readiness::Passed { begun }),
+            _ => health.send_replace(Readiness::Failed),
         };
         tokio::time::sleep(INTERVAL).await;
     }
