@@ -1,6 +1,7 @@
 //! The API of each server, and clients that keep writing to it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -17,15 +18,20 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const WRITE_INTERVAL: Duration = Duration::from_secs(2);
 /// As for the heartbeats of `--api-address`.
 const PROBE_INTERVAL: Duration = Duration::from_millis(400);
-/// The shortest stall that can delay such a heartbeat beyond its timeout of 1.7 seconds.
+/// The shortest stall that can delay such a heartbeat beyond its timeout of 1.7 seconds. Two successful probes
+/// are at least that far apart then.
 const STALL_MIN: Duration = Duration::from_millis(1300);
+/// Also how long after a stall its effect on the API address may appear.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The periods without a successful `/readyz`, with their server.
+type Stalls = Arc<Mutex<Vec<(Name, Range<Instant>)>>>;
 
 pub(crate) struct Api {
     runtime: Handle,
     /// By server, the names of the ConfigMaps whose creation it has acknowledged.
     acknowledged: BTreeMap<Name, Arc<Mutex<Vec<String>>>>,
-    /// When the last stall of each server's `/readyz` ended.
-    stalls: Arc<Mutex<BTreeMap<Name, Instant>>>,
+    stalls: Stalls,
 }
 
 /// Connects for each request, so that no connection from before a fault delays the test.
@@ -62,16 +68,19 @@ async fn keep_writing(server: Name, acknowledged: Arc<Mutex<Vec<String>>>) {
     }
 }
 
-async fn keep_probing(server: Name, stalls: Arc<Mutex<BTreeMap<Name, Instant>>>) {
+async fn keep_probing(server: Name, stalls: Stalls) {
     let client = svcnet_runtime::connect::client(&kubeconfig(server))
         .await
         .unwrap();
     let mut last_ready = Instant::now();
     loop {
         let request = http::Request::get("/readyz").body(Vec::new()).unwrap();
-        if let Ok(Ok(_)) = tokio::time::timeout(TIMEOUT, client.request_text(request)).await {
+        if let Ok(Ok(_)) = tokio::time::timeout(PROBE_TIMEOUT, client.request_text(request)).await {
             if last_ready.elapsed() >= STALL_MIN {
-                stalls.lock().unwrap().insert(server, Instant::now());
+                stalls
+                    .lock()
+                    .unwrap()
+                    .push((server, last_ready..Instant::now() + PROBE_TIMEOUT));
             }
             last_ready = Instant::now();
         }
@@ -82,7 +91,7 @@ async fn keep_probing(server: Name, stalls: Arc<Mutex<BTreeMap<Name, Instant>>>)
 impl Api {
     pub(crate) fn start(runtime: &Handle, topology: &Topology) -> Self {
         let mut acknowledged = BTreeMap::new();
-        let stalls = Arc::<Mutex<_>>::default();
+        let stalls = Stalls::default();
         for server in topology.select(Host::is_server) {
             let names = Arc::<Mutex<_>>::default();
             runtime.spawn(keep_writing(server.name, names.clone()));
@@ -96,10 +105,12 @@ impl Api {
         }
     }
 
-    /// Whether a server has been unresponsive, at its own address, for long enough to lose the API address.
-    pub(crate) fn has_stalled(&self, server: Name, since: Instant) -> bool {
+    /// Whether a server was unresponsive at that time, at its own address, for long enough to lose the API address.
+    pub(crate) fn was_stalled(&self, server: Name, at: Instant) -> bool {
         let stalls = self.stalls.lock().unwrap();
-        stalls.get(server).is_some_and(|ended| *ended > since)
+        stalls
+            .iter()
+            .any(|(name, period)| *name == server && period.contains(&at))
     }
 
     pub(crate) fn get(&self, path: &str) -> Result<Value, String> {

@@ -133,10 +133,13 @@ impl Fault {
         }
     }
 
-    /// Whether the API address may leave its holder.
+    /// Whether the fault stops the API of the holder of the API address, or cuts it off.
     pub(crate) fn may_move_api_address(&self, holder: Name) -> bool {
-        let needed = [Part::Host(holder), Part::ApiServer(holder), Part::Datastore];
-        !self.failed_parts().is_disjoint(&needed.into())
+        let spares_api = matches!(
+            self.kind,
+            Kind::KillWireGuard | Kind::PauseWireGuard | Kind::DeleteObject
+        );
+        self.target.name == holder && !spares_api
     }
 
     /// Whether a flow that the fault interrupts must work again while it lasts, through another host.

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::packet::arp::Arp;
@@ -19,7 +19,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) struct Holders {
     addresses: Vec<Ipv4Addr>,
-    claims: Arc<Mutex<Vec<(Ipv4Addr, Name)>>>,
+    claims: Arc<Mutex<Vec<(Ipv4Addr, Name, Instant)>>>,
 }
 
 impl Holders {
@@ -51,7 +51,7 @@ impl Holders {
                 if let Some(arp) = Arp::parse(&frame[..length]).filter(|arp| watched.contains(&arp.sender)) {
                     let host = hosts.iter().find(|host| mac(host.number) == arp.sender_mac);
                     let name = host.map_or("an unknown host", |host| host.name);
-                    recorded.lock().unwrap().push((arp.sender, name));
+                    recorded.lock().unwrap().push((arp.sender, name, Instant::now()));
                 }
             }
         });
@@ -63,10 +63,23 @@ impl Holders {
         self.claims.lock().unwrap().len()
     }
 
+    /// When one of `hosts` first claimed the address after a mark.
+    pub(crate) fn first_claim(
+        &self,
+        mark: usize,
+        address: Ipv4Addr,
+        hosts: &BTreeSet<Name>,
+    ) -> Option<Instant> {
+        let claims = self.claims.lock().unwrap();
+        let mut later = claims[mark..].iter();
+        let found = later.find(|(claimed, host, _)| *claimed == address && hosts.contains(host));
+        found.map(|(_, _, time)| *time)
+    }
+
     /// The hosts that have claimed each address since a mark.
     pub(crate) fn since(&self, mark: usize) -> BTreeMap<Ipv4Addr, BTreeSet<Name>> {
         let mut holders: BTreeMap<_, _> = self.addresses.iter().map(|ip| (*ip, BTreeSet::new())).collect();
-        for (address, host) in &self.claims.lock().unwrap()[mark..] {
+        for (address, host, _) in &self.claims.lock().unwrap()[mark..] {
             holders.entry(*address).or_default().insert(*host);
         }
         holders

@@ -11,7 +11,7 @@ use super::topology::{Name, Topology};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Part {
-    /// A node or a site's router, as a whole. Random faults hit nothing smaller.
+    /// A node or a site's router, as a whole.
     Host(Name),
     /// A LoadBalancer address or the API address, which is interrupted when it moves.
     Address(Ipv4Addr),

@@ -43,14 +43,6 @@ pub(crate) struct Allowance {
     pub(crate) lease_may_expire: bool,
 }
 
-/// A moment of the run.
-#[derive(Debug, Clone, Copy)]
-struct Mark {
-    time: Instant,
-    /// The position in the record of [`Holders`].
-    claims: usize,
-}
-
 pub(crate) struct Trial {
     pub(crate) traffic: Traffic,
     pub(crate) api: Api,
@@ -58,8 +50,8 @@ pub(crate) struct Trial {
     pub(crate) runtime: Runtime,
     holders: Holders,
     uses_fast_path: bool,
-    /// When `layout` was steady.
-    steady_mark: Mark,
+    /// The position in `holders` at which `layout` was steady.
+    steady_mark: usize,
     layout: Layout,
     /// When each node last turned Ready.
     ready_since: BTreeMap<String, String>,
@@ -102,10 +94,7 @@ impl Trial {
             api,
             cluster,
             runtime,
-            steady_mark: Mark {
-                time: Instant::now(),
-                claims: 0,
-            },
+            steady_mark: 0,
             layout: Layout::default(),
             ready_since: BTreeMap::new(),
             faults: 0,
@@ -310,10 +299,7 @@ impl Trial {
         self.api.ready_since(PODS)?;
 
         let relays = self.relays()?;
-        let mark = Mark {
-            time: Instant::now(),
-            claims: self.holders.mark(),
-        };
+        let mark = self.holders.mark();
         let failures = self.traffic.failures.lock().unwrap().len();
         self.traffic.await_exchanges(|_| true);
         if let Some(failure) = self.traffic.failures.lock().unwrap().get(failures) {
@@ -330,7 +316,7 @@ impl Trial {
         }
 
         let mut holders = BTreeMap::new();
-        for (address, hosts) in self.holders.since(mark.claims) {
+        for (address, hosts) in self.holders.since(mark) {
             match Vec::from_iter(hosts)[..] {
                 [holder] => holders.insert(address, holder),
                 ref hosts => return Err(format!("{address} has the holders {hosts:?}")),
@@ -390,15 +376,15 @@ impl Trial {
         &self,
         fault: &Fault,
         allowance: &Allowance,
-        (before, mark): (&Layout, Mark),
+        (before, mark): (&Layout, usize),
         excused: &mut BTreeSet<Part>,
     ) -> Vec<String> {
         let mut findings = Vec::new();
         let failed = fault.failed_parts();
-        let recovered = self.holders.since(self.steady_mark.claims);
-        for (address, mut hosts) in self.holders.since(mark.claims) {
+        let recovered = self.holders.since(self.steady_mark);
+        for (address, mut hosts) in self.holders.since(mark) {
             let mut holder = before.holders[&address];
-            let mut held_since = mark.time;
+            let mut held_since = mark;
             // Nodes withdraw the address of a Service without ready endpoints.
             let is_its_backend = |node: &Host| workload::load_balancer_ip(node) == address;
             let backend = self.cluster.topology.nodes().into_iter().find(is_its_backend);
@@ -410,7 +396,7 @@ impl Trial {
             if may_move {
                 // Any node may take over, but it must then keep the address.
                 holder = self.layout.holders[&address];
-                held_since = self.steady_mark.time;
+                held_since = self.steady_mark;
                 hosts.clear();
             }
             // A node cannot tell its own isolation from the failure of all others, so it may answer until it
@@ -423,8 +409,10 @@ impl Trial {
             }
 
             let finding = format!("{address}, held by {holder}, was claimed by {hosts:?}");
-            // The timeout of the API address is fixed, and a busy machine can exceed it.
-            if address == lived_in::API_ADDRESS && self.api.has_stalled(holder, held_since) {
+            // The API address also leaves a holder that waits for etcd, or for the CPU of a busy machine.
+            let moved_at = self.holders.first_claim(held_since, address, &hosts);
+            if address == lived_in::API_ADDRESS && moved_at.is_some_and(|at| self.api.was_stalled(holder, at))
+            {
                 self.say(&format!("  allowed after a stall of its API: {finding}"));
                 excused.insert(Part::Address(address));
             } else if allowance.addresses_may_move {

@@ -57,6 +57,11 @@ impl Cluster {
         }
     }
 
+    /// Whether an Ingress exists.
+    pub(super) fn has_ingress(&self) -> bool {
+        !kubectl(&self.lab, "get ingresses -A -o name").text().is_empty()
+    }
+
     /// The state that explains a failure.
     pub(super) fn describe(&self) -> String {
         let objects = kubectl(

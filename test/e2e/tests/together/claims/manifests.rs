@@ -1,6 +1,7 @@
 //! The objects with which tenants claim resources.
 
 use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 
 use serde_json::{Value, json};
 
@@ -11,6 +12,11 @@ pub(super) const NAME: &str = "shop.lab.home.arpa";
 pub(super) const ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 200);
 /// The port of claims to [`ADDRESS`] and [`NAME`].
 pub(super) const PORT: u16 = 8080;
+/// The addresses that the ingress can get: from [`POOLS`], or from the pool of the lived-in cluster.
+pub(super) const INGRESS_ADDRESSES: [RangeInclusive<Ipv4Addr>; 2] = [
+    Ipv4Addr::new(172, 30, 0, 250)..=Ipv4Addr::new(172, 30, 0, 250),
+    Ipv4Addr::new(172, 30, 0, 160)..=Ipv4Addr::new(172, 30, 0, 167),
+];
 pub(super) const POOLS: &str = "
 apiVersion: metallb.io/v1beta1
 kind: IPAddressPool

@@ -58,7 +58,7 @@ fn run(resources: &[Resource]) {
 
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
     let mut cluster = Cluster::start(resources, variant_of(seed));
-    let mut model = Model::new(resources, cluster.lab.fixture().is_some());
+    let mut model = Model::new(resources, cluster.has_ingress());
     let prober = Prober::new(&cluster.lab);
     let sampler = Sampler::start(Prober::new(&cluster.lab), resources);
 

@@ -84,7 +84,7 @@ struct State {
     holder: Option<Claimant>,
     /// Whether a program has used the port and has stopped.
     is_reserved: bool,
-    /// Whether the ingress listens for other objects all the time, so that only Ingresses can use the port.
+    /// Whether an Ingress outside the model exists all the time, so that only Ingresses can use the port.
     belongs_to_ingress: bool,
     claims: BTreeMap<Tenant, Way>,
 }
@@ -134,12 +134,11 @@ impl State {
 }
 
 impl Model {
-    pub(super) fn new(resources: &[Resource], is_lived_in: bool) -> Self {
+    pub(super) fn new(resources: &[Resource], has_ingress: bool) -> Self {
         let mut states = BTreeMap::new();
         for &resource in resources {
             let state = State {
-                // The fixture's Gateway has an HTTP listener.
-                belongs_to_ingress: is_lived_in && resource == Resource::Port(80),
+                belongs_to_ingress: has_ingress && resource == Resource::Port(80),
                 ..State::default()
             };
             states.insert(resource, state);

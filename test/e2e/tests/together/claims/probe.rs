@@ -11,7 +11,7 @@ use hickory_proto::rr::{Name, RecordType};
 use svcnet_e2e::Lab;
 use svcnet_netlink::netns::NetNs;
 
-use super::manifests::{ADDRESS, NAME, PORT};
+use super::manifests::{ADDRESS, INGRESS_ADDRESSES, NAME, PORT};
 use super::model::{Claimant, Resource, TENANTS};
 use super::program;
 
@@ -110,10 +110,11 @@ fn resolve() -> anyhow::Result<Option<Ipv4Addr>> {
 
 /// The tenant that a client reaches at the resolved address.
 fn owner_of(address: Ipv4Addr) -> Option<Claimant> {
-    let mut tenants = TENANTS.into_iter();
-    match tenants.find(|tenant| tenant.addresses().contains(&address)) {
-        Some(tenant) => Some(Claimant::Tenant(tenant)),
-        // The ingress's address depends on the cluster's pools.
-        None => server_at((address, 80).into()),
+    if INGRESS_ADDRESSES.iter().any(|range| range.contains(&address)) {
+        return server_at((address, 80).into());
     }
+
+    let mut tenants = TENANTS.into_iter();
+    let tenant = tenants.find(|tenant| tenant.addresses().contains(&address))?;
+    Some(Claimant::Tenant(tenant))
 }
