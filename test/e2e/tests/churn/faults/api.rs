@@ -1,8 +1,9 @@
 //! The API of each server, and clients that keep writing to it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use svcnet_e2e::until;
@@ -15,11 +16,22 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// An expired request proves nothing; callers poll.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const WRITE_INTERVAL: Duration = Duration::from_secs(2);
+/// As for the heartbeats of `--api-address`.
+const PROBE_INTERVAL: Duration = Duration::from_millis(400);
+/// The shortest stall that can delay such a heartbeat beyond its timeout of 1.7 seconds. Two successful probes
+/// are at least that far apart then.
+const STALL_MIN: Duration = Duration::from_millis(1300);
+/// Also how long after a stall its effect on the API address may appear.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The periods without a successful `/readyz`, with their server.
+type Stalls = Arc<Mutex<Vec<(Name, Range<Instant>)>>>;
 
 pub(crate) struct Api {
     runtime: Handle,
     /// By server, the names of the ConfigMaps whose creation it has acknowledged.
     acknowledged: BTreeMap<Name, Arc<Mutex<Vec<String>>>>,
+    stalls: Stalls,
 }
 
 /// Connects for each request, so that no connection from before a fault delays the test.
@@ -56,18 +68,49 @@ async fn keep_writing(server: Name, acknowledged: Arc<Mutex<Vec<String>>>) {
     }
 }
 
+async fn keep_probing(server: Name, stalls: Stalls) {
+    let client = svcnet_runtime::connect::client(&kubeconfig(server))
+        .await
+        .unwrap();
+    let mut last_ready = Instant::now();
+    loop {
+        let request = http::Request::get("/readyz").body(Vec::new()).unwrap();
+        if let Ok(Ok(_)) = tokio::time::timeout(PROBE_TIMEOUT, client.request_text(request)).await {
+            if last_ready.elapsed() >= STALL_MIN {
+                stalls
+                    .lock()
+                    .unwrap()
+                    .push((server, last_ready..Instant::now() + PROBE_TIMEOUT));
+            }
+            last_ready = Instant::now();
+        }
+        tokio::time::sleep(PROBE_INTERVAL).await;
+    }
+}
+
 impl Api {
     pub(crate) fn start(runtime: &Handle, topology: &Topology) -> Self {
         let mut acknowledged = BTreeMap::new();
+        let stalls = Stalls::default();
         for server in topology.select(Host::is_server) {
             let names = Arc::<Mutex<_>>::default();
             runtime.spawn(keep_writing(server.name, names.clone()));
+            runtime.spawn(keep_probing(server.name, stalls.clone()));
             acknowledged.insert(server.name, names);
         }
         Self {
             runtime: runtime.clone(),
             acknowledged,
+            stalls,
         }
+    }
+
+    /// Whether a server was unresponsive at that time, at its own address, for long enough to lose the API address.
+    pub(crate) fn was_stalled(&self, server: Name, at: Instant) -> bool {
+        let stalls = self.stalls.lock().unwrap();
+        stalls
+            .iter()
+            .any(|(name, period)| *name == server && period.contains(&at))
     }
 
     pub(crate) fn get(&self, path: &str) -> Result<Value, String> {

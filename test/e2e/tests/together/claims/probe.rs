@@ -11,7 +11,7 @@ use hickory_proto::rr::{Name, RecordType};
 use svcnet_e2e::Lab;
 use svcnet_netlink::netns::NetNs;
 
-use super::manifests::{ADDRESS, INGRESS_ADDRESS, NAME, PORT};
+use super::manifests::{ADDRESS, INGRESS_ADDRESSES, NAME, PORT};
 use super::model::{Claimant, Resource, TENANTS};
 use super::program;
 
@@ -110,7 +110,7 @@ fn resolve() -> anyhow::Result<Option<Ipv4Addr>> {
 
 /// The tenant that a client reaches at the resolved address.
 fn owner_of(address: Ipv4Addr) -> Option<Claimant> {
-    if address == INGRESS_ADDRESS {
+    if INGRESS_ADDRESSES.iter().any(|range| range.contains(&address)) {
         return server_at((address, 80).into());
     }
 
