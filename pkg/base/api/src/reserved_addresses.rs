@@ -1,16 +1,25 @@
-//! The addresses that servers reserve, so that no pool assigns them.
+//! The addresses that servers and nodes reserve, so that no pool assigns them.
 //!
 //! Each server lists its own under one key of a ConfigMap in `kube-system`, as in
 //! `server: api=192.168.1.10 server=192.168.1.11 pods=10.244.0.0/16`. It writes the entry before it serves
 //! requests, and the entry stays while the server is down.
+//!
+//! A node reserves the addresses in its status and those in an annotation.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use k8s_openapi::api::core::v1::Node;
+
+use crate::read::node;
 
 pub const CONFIG_MAP: &str = "svcnet-reserved-addresses";
+/// The annotation of a Node with the host's addresses that are not in its status, comma-separated.
+pub const ANNOTATION_HOST_ADDRESSES: &str = "svcnet.io/host-addresses";
+/// Bounds the length of that annotation, and the work for one Node.
+pub const NODE_ADDRESSES_MAX: usize = 256;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -35,6 +44,21 @@ pub fn key(shared_by: Option<IpAddr>) -> String {
         Some(address) => format!("server-{address}").replace(':', "_"),
         None => "server".to_string(),
     }
+}
+
+/// The addresses of a node: its InternalIPs, the rest of its status, then those in the annotation.
+pub fn of_node(node: &Node) -> Vec<IpAddr> {
+    let annotations = node.metadata.annotations.as_ref();
+    let text = annotations.and_then(|all| all.get(ANNOTATION_HOST_ADDRESSES));
+    let words = text.into_iter().flat_map(|text| text.split(','));
+    let annotated = words.filter_map(|word| word.parse::<IpAddr>().ok());
+
+    let mut seen = BTreeSet::new();
+    node::addresses(node)
+        .chain(annotated)
+        .filter(|address| seen.insert(*address))
+        .take(NODE_ADDRESSES_MAX)
+        .collect()
 }
 
 impl Reserved {

@@ -70,6 +70,16 @@ impl Address {
     }
 }
 
+fn is_lasting(message: &AddressMessage) -> bool {
+    let flags = message.header.flags;
+    let is_expiring =
+        flags.contains(AddressHeaderFlags::Deprecated) && !flags.contains(AddressHeaderFlags::Permanent);
+    // IFA_F_TEMPORARY has the value of IFA_F_SECONDARY.
+    let is_temporary =
+        message.header.family == AddressFamily::Inet6 && flags.contains(AddressHeaderFlags::Secondary);
+    !is_expiring && !is_temporary
+}
+
 pub(crate) fn family(address: IpAddr) -> AddressFamily {
     if address.is_ipv4() {
         AddressFamily::Inet
@@ -89,6 +99,20 @@ impl<S: Socket> Rtnl<S> {
             RouteNetlinkMessage::NewAddress(m) => Address::from_message(&m),
             _ => None,
         })
+    }
+
+    /// The addresses of all links, without those that are about to expire, such as those of
+    /// [`Self::lease_address`], and without IPv6's temporary ones (RFC 8981).
+    pub fn lasting_addresses(&mut self) -> Answer<'_, S, Vec<Address>> {
+        let message = RouteNetlinkMessage::GetAddress(AddressMessage::default());
+        self.dump(
+            ("list addresses of", "all links"),
+            message,
+            |answer| match answer {
+                RouteNetlinkMessage::NewAddress(m) if is_lasting(&m) => Address::from_message(&m),
+                _ => None,
+            },
+        )
     }
 
     /// Adds an address to a link. Succeeds if the link already has it.

@@ -4,7 +4,7 @@
 //! ports that other programs use ([`host_ports`]), and renews the node's Lease ([`heartbeat`]). If two hosts
 //! use the same name, one of them waits ([`node_ownership`], [`clone_guard`]). The role does not run where
 //! another program registers the node, such as the kubelet of an existing cluster. There, [`RolesNote`]
-//! annotates the roles that svcnet provides.
+//! annotates the roles that svcnet provides. [`HostAddresses`] reports the host's other addresses in both cases.
 //!
 //! Before a node starts, it needs a name ([`NodeName`]) and an address ([`host_address`]).
 
@@ -14,6 +14,7 @@ mod compat;
 mod desired;
 mod heartbeat;
 pub mod host_address;
+mod host_addresses;
 mod host_ports;
 mod kubelet_certificate;
 mod load_balancer_ports;
@@ -29,6 +30,7 @@ mod server_label;
 pub use clone_guard::wait_for_other_host;
 pub use compat::*;
 pub use desired::Machine;
+pub use host_addresses::HostAddresses;
 pub use load_balancer_ports::LoadBalancerPorts;
 pub use node_name::NodeName;
 pub use role::{Config, Facts, NodeRole};

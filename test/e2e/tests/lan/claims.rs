@@ -114,6 +114,7 @@ fn holders_and_readiness_outlast_a_restart_with_a_dead_webhook() {
     has_event(&lab, "red", "service/web", "is held by Service blue/web");
 
     a_pool_with_the_api_address_is_rejected(&lab);
+    a_second_address_of_the_node_is_reported(&lab, &blue);
     classes_and_port_forward(&lab, &mut client);
 
     lab.apply(DEAD_WEBHOOK);
@@ -186,4 +187,18 @@ fn classes_and_port_forward(lab: &Lab, client: &mut Machine) {
         let ran = lab.exec("n1", &["sh", "-c", &script]);
         assert!(ran.out.starts_with("web"), "{ran:?}");
     }
+}
+
+/// The node also has the API's address and that of the cluster DNS, and announces others.
+fn a_second_address_of_the_node_is_reported(lab: &Lab, of_service: &str) {
+    let net = format!("{of_service}/32");
+    assert!(lab.exec("n1", &["ip", "address", "add", &net, "dev", "lo"]).ok);
+    has_event(lab, "blue", "service/web", "is also the address of node");
+    assert_eq!(
+        lab.value("node/n1", r"{.metadata.annotations.svcnet\.io/host-addresses}")
+            .as_deref(),
+        Some(of_service)
+    );
+    assert_eq!(address(lab, "blue"), of_service);
+    assert!(lab.exec("n1", &["ip", "address", "del", &net, "dev", "lo"]).ok);
 }

@@ -17,7 +17,7 @@ use svcnet_netlink::Rtnl;
 use svcnet_netlink::nft::Family;
 use svcnet_netlink::probe_source::ProbeSource;
 use svcnet_netlink::underlay::Choice;
-use svcnet_node::{LoadBalancerPorts, Machine, NodeRole, RolesNote};
+use svcnet_node::{HostAddresses, LoadBalancerPorts, Machine, NodeRole, RolesNote};
 use svcnet_overlay::Mode;
 use svcnet_policy::PolicyRole;
 use svcnet_policy::attach::Attacher;
@@ -87,6 +87,7 @@ impl Agent<'_> {
             roles.push(ROLE_MDNS);
         }
         process.spawn("roles", RolesNote::new(ctx, &roles).run());
+        process.spawn("host-addresses", HostAddresses::new(ctx, cluster.dns()).run());
         if self.follows.is_some() || self.ranges_of == RangesOf::ThisServer {
             process.spawn("servers", discover_servers(ctx, self.kubeconfig));
         }

@@ -7,12 +7,14 @@ pub mod layer2;
 mod legacy;
 mod range;
 mod rank;
+mod special;
 
 pub use crate::compat::metallb::*;
 pub use conflict::{Conflict, Neighbours};
 pub use legacy::{CONFIG_MAP_KEY, CONFIG_MAP_NAME, LegacyConfig, LegacyError};
 pub use range::{AddressRange, RangeError};
 pub use rank::{ANNOTATION_IGNORED, NamespaceEffect, Rank};
+pub use special::SpecialRange;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};

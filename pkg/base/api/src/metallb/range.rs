@@ -33,6 +33,29 @@ pub enum RangeError {
 }
 
 impl AddressRange {
+    /// Both ends must be of one family, and in ascending order.
+    pub(super) const fn between(first: IpAddr, last: IpAddr) -> Self {
+        Self { first, last }
+    }
+
+    /// The parts below and above another range.
+    pub(super) fn without(self, other: Self) -> Vec<Self> {
+        if !self.overlaps(other) {
+            return vec![self];
+        }
+
+        let mut parts = Vec::new();
+        if self.first < other.first {
+            let last = address(number(other.first) - 1, self.is_v6());
+            parts.push(Self::between(self.first, last));
+        }
+        if other.last < self.last {
+            let first = address(number(other.last) + 1, self.is_v6());
+            parts.push(Self::between(first, self.last));
+        }
+        parts
+    }
+
     pub fn first(self) -> IpAddr {
         self.first
     }

@@ -7,6 +7,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::net::IpAddr;
 
+use svcnet_api::metallb::SpecialRange;
 use svcnet_api::types::{ObjectKey, Protocol};
 
 use super::pool::Pool;
@@ -59,6 +60,8 @@ pub(super) enum UnassignedReason {
     NotInConfig(Vec<IpAddr>),
     #[error("{address} is the address of {holder}")]
     Reserved { address: IpAddr, holder: Holder },
+    #[error("{address} is {range}")]
+    Special { address: IpAddr, range: SpecialRange },
     #[error("can't change sharing key for {service:?}, address also in use by {others}: {why}")]
     NotShared {
         service: String,
@@ -209,7 +212,7 @@ impl Addresses {
         usage: &Usage,
     ) -> Option<IpAddr> {
         let name = pool.name();
-        let is_usable = |address: IpAddr| pool.holds(address) && pools.reserved_for(address).is_none();
+        let is_usable = |address: IpAddr| pool.offers(address) && pools.reserved_for(address).is_none();
         if !usage.key.sharing.is_empty() {
             let has_same_key = |address| self.users(address).any(|(_, other)| other.key == usage.key);
             let addresses = self.services_at.keys().copied().filter(|address| {
@@ -224,7 +227,7 @@ impl Addresses {
             }
         }
         for (index, range) in pool
-            .ranges
+            .assignable
             .iter()
             .enumerate()
             .filter(|(_, range)| range.is_v6() == v6)

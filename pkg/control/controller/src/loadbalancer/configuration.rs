@@ -1,13 +1,11 @@
 //! The objects that configure pools.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::DynamicObject;
 use svcnet_api::Fields as _;
-use svcnet_api::metallb::{CONFIG_MAP_NAME, LegacyConfig};
-use svcnet_api::read::node;
+use svcnet_api::metallb::{CONFIG_MAP_NAME, LegacyConfig, NamespaceEffect};
 use svcnet_api::reserved_addresses::{self, Reserved};
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::{NAMESPACE_METALLB, NAMESPACE_SYSTEM};
@@ -86,12 +84,16 @@ impl Configuration {
     }
 
     pub(super) fn pool_set(&self) -> PoolSet {
-        let nodes = self.nodes.iter();
-        let nodes: BTreeMap<IpAddr, String> = nodes
-            .flat_map(|(key, addresses)| addresses.iter().map(|address| (*address, key.name.clone())))
+        let config_map = self.config_map.get(&config_map_key());
+        let objects = self.pools.iter().filter_map(|(_, pool)| pool.valid.as_ref());
+        let legacy = config_map.iter().flat_map(|map| map.valid.iter().flatten());
+        let pools: Vec<&Pool> = objects
+            .chain(legacy)
+            .filter(|pool| pool.rank.standing() != NamespaceEffect::Ignored)
             .collect();
-        let reservations = Reservations::new(self.reserved_by_servers(), nodes);
-        PoolSet::new(&self.pools, self.config_map.get(&config_map_key()), reservations)
+
+        let reservations = Reservations::new(self.reserved_by_servers(), &self.nodes, &pools);
+        PoolSet::new(&self.pools, config_map, reservations)
     }
 
     fn reserved_by_servers(&self) -> Result<Reserved, String> {
@@ -133,7 +135,7 @@ impl Configuration {
             Event::Node(change) => {
                 let updates = self
                     .nodes
-                    .take(change, |node| Some(node::internal_ips(node).collect()));
+                    .take(change, |node| Some(reserved_addresses::of_node(node)));
                 !updates.is_empty()
             }
             // The addresses stay in use, and the servers restore the ConfigMap.

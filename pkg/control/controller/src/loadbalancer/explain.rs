@@ -6,7 +6,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
-use svcnet_api::metallb::IPAddressPool;
+use svcnet_api::metallb::{IPAddressPool, SpecialRange};
 use svcnet_api::types::ObjectKey;
 
 use super::Event;
@@ -144,6 +144,10 @@ impl State {
             let cause = format!("it requests {address}, which is the address of {holder}");
             return Some(explained(cause, "request another address"));
         }
+        if let Some(range) = SpecialRange::of(address) {
+            let cause = format!("it requests {address}, which is {range}");
+            return Some(explained(cause, "request another address"));
+        }
         if let Some(why) = &owner.idle {
             return Some(idle(pool, why));
         }
@@ -250,7 +254,7 @@ impl State {
             .values()
             .flat_map(|service| &service.record.addresses);
         let used: BTreeSet<&IpAddr> = records
-            .filter(|address| address.is_ipv6() == v6 && pool.holds(**address))
+            .filter(|address| address.is_ipv6() == v6 && pool.offers(**address))
             .collect();
         let used = used.len() + self.pools.reserved_in(pool, v6);
         pool.size(v6)

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
 use kube::api::DynamicObject;
-use svcnet_api::metallb::IPAddressPool;
+use svcnet_api::metallb::{IPAddressPool, SpecialRange};
 use svcnet_api::types::ObjectKey;
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::events::{Recorder, reference};
@@ -392,6 +392,9 @@ fn assign(
         let Some(owner) = pools.of(address) else { continue };
         if let Some(holder) = pools.reserved_for(address).cloned() {
             return Err(UnassignedReason::Reserved { address, holder }.to_string());
+        }
+        if let Some(range) = SpecialRange::of(address) {
+            return Err(UnassignedReason::Special { address, range }.to_string());
         }
         check(owner, requester).map_err(|refusal| refusal.to_string())?;
     }

@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
-use svcnet_api::metallb::{AddressRange, IPAddressPool, Rank, ServiceAllocation};
+use svcnet_api::metallb::{AddressRange, IPAddressPool, Rank, ServiceAllocation, SpecialRange};
 use svcnet_api::selector::LabelSelector;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Pool {
     pub(super) rank: Rank,
     pub(super) ranges: Vec<AddressRange>,
+    /// The ranges without loopback, multicast and other special addresses.
+    pub(super) assignable: Vec<AddressRange>,
     pub(super) auto_assign: bool,
     avoid_buggy: bool,
     allocation: Option<Allocation>,
@@ -37,9 +39,15 @@ impl Pool {
         let name = object.metadata.name.as_deref().unwrap_or_default();
         let invalid = |error: String| format!("parsing address pool {name}: {error}");
         let allocation = object.spec.service_allocation.as_ref();
+        let ranges = object.ranges().map_err(|(_, error)| invalid(error.to_string()))?;
         Ok(Self {
             rank: Rank::of(&object.metadata),
-            ranges: object.ranges().map_err(|(_, error)| invalid(error.to_string()))?,
+            assignable: ranges
+                .iter()
+                .copied()
+                .flat_map(SpecialRange::remove_from)
+                .collect(),
+            ranges,
             auto_assign: object.auto_assign(),
             avoid_buggy: object.avoid_buggy_ips(),
             allocation: allocation.map(Allocation::read).transpose().map_err(invalid)?,
@@ -54,9 +62,14 @@ impl Pool {
         !(self.avoid_buggy && is_buggy(address)) && self.ranges.iter().any(|range| range.contains(address))
     }
 
-    /// Number of addresses of a family.
+    /// Whether a Service that does not have the address yet may get it, unless it is reserved.
+    pub(super) fn offers(&self, address: IpAddr) -> bool {
+        self.holds(address) && SpecialRange::of(address).is_none()
+    }
+
+    /// Number of addresses of a family that the pool offers.
     pub(super) fn size(&self, v6: bool) -> u128 {
-        let ranges = self.ranges.iter().filter(|range| range.is_v6() == v6);
+        let ranges = self.assignable.iter().filter(|range| range.is_v6() == v6);
         let buggy = |range: &AddressRange| if self.avoid_buggy { buggy_in(*range) } else { 0 };
         let sizes = ranges.map(|range| range.size() - buggy(range));
         sizes.fold(0, u128::saturating_add)
@@ -163,7 +176,7 @@ mod tests {
             let last = first.saturating_add(length);
             let range = format!("{}-{}", std::net::Ipv4Addr::from(first), std::net::Ipv4Addr::from(last));
             let pool = pool(&[&range], true);
-            let held = pool.ranges[0].iter().filter(|address| pool.holds(*address)).count();
+            let held = pool.ranges[0].iter().filter(|address| pool.offers(*address)).count();
             prop_assert_eq!(pool.size(false), held as u128);
         }
     }

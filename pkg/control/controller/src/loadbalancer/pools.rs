@@ -7,7 +7,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use svcnet_api::metallb::{Conflict, NamespaceEffect};
+use svcnet_api::metallb::{Conflict, NamespaceEffect, SpecialRange};
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::Index;
@@ -15,7 +15,7 @@ use svcnet_sort::CompactSort as _;
 
 use super::configuration::Configured;
 use super::pool::{Pool, Requester};
-use super::reservations::{Holder, Reservations};
+use super::reservations::{Holder, POOLED_PER_NODE_MAX, Reservations};
 use super::service::{LbService, Request};
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -39,7 +39,7 @@ pub(super) const INVALID: &str = "InvalidConfig";
 pub(super) const WRONG_NAMESPACE: &str = "WrongNamespace";
 /// A node has the address.
 const NODE_ADDRESS: &str = "NodeAddress";
-/// The API or a server has the address.
+/// The API or a server has the address, or it is a loopback, multicast or other special address.
 const RESERVED_ADDRESS: &str = "ReservedAddress";
 
 /// All pools, in order of precedence.
@@ -131,6 +131,14 @@ impl PoolSet {
         if standing == NamespaceEffect::Ignored {
             return;
         }
+        self.warn_of_reserved(pool, &about);
+        self.pools.push(Member {
+            pool: pool.clone(),
+            idle,
+        });
+    }
+
+    fn warn_of_reserved(&mut self, pool: &Pool, about: &ReportedObject) {
         for (address, holder) in self.reservations.within(pool) {
             self.warnings.push(Warning {
                 about: about.clone(),
@@ -138,10 +146,25 @@ impl PoolSet {
                 message: format!("{address} is the address of {holder}: it is not assigned to any Service"),
             });
         }
-        self.pools.push(Member {
-            pool: pool.clone(),
-            idle,
-        });
+
+        for (node, address) in self.reservations.excess_within(pool) {
+            self.warnings.push(Warning {
+                about: about.clone(),
+                reason: NODE_ADDRESS,
+                message: format!(
+                    "node {node:?} has more than {POOLED_PER_NODE_MAX} addresses in pools, and the others, \
+                     such as {address}, can be assigned to Services: remove them from the pool"
+                ),
+            });
+        }
+
+        for message in SpecialRange::warnings(&pool.ranges) {
+            self.warnings.push(Warning {
+                about: about.clone(),
+                reason: RESERVED_ADDRESS,
+                message,
+            });
+        }
     }
 
     /// Why a pool conflicts with an earlier one.
@@ -181,6 +204,19 @@ impl PoolSet {
             return warnings;
         }
         for address in &service.record.addresses {
+            if let Some(range) = SpecialRange::of(*address)
+                && self.of(*address).is_some()
+            {
+                warnings.push(Warning {
+                    about: ReportedObject::Service(key.clone()),
+                    reason: RESERVED_ADDRESS,
+                    message: format!(
+                        "{address} is {range}, at which other hosts cannot reach this Service: remove it \
+                         from the pool"
+                    ),
+                });
+            }
+
             let Some(holder) = self.reserved_for(*address) else {
                 continue;
             };

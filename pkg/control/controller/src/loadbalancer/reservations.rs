@@ -7,8 +7,13 @@ use std::net::IpAddr;
 
 use svcnet_api::metallb::Neighbours;
 use svcnet_api::reserved_addresses::Reserved;
+use svcnet_runtime::Index;
 
 use super::pool::Pool;
+
+/// The number of addresses that one node can withhold from the pools. Nodes report their addresses
+/// themselves, so a faulty or compromised one could otherwise exhaust every pool.
+pub(super) const POOLED_PER_NODE_MAX: usize = 8;
 
 /// Who has a reserved address.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,6 +27,8 @@ pub(super) enum Holder {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Reservations {
     holders: BTreeMap<IpAddr, Holder>,
+    /// For each node that exceeds [`POOLED_PER_NODE_MAX`], the addresses that are not reserved.
+    excess: BTreeMap<String, Vec<IpAddr>>,
     /// The Service and pod ranges.
     ranges: Neighbours,
     /// Why the servers' reservations are not known.
@@ -29,7 +36,11 @@ pub(super) struct Reservations {
 }
 
 impl Reservations {
-    pub(super) fn new(of_servers: Result<Reserved, String>, nodes: BTreeMap<IpAddr, String>) -> Self {
+    pub(super) fn new(
+        of_servers: Result<Reserved, String>,
+        nodes: &Index<Vec<IpAddr>>,
+        pools: &[&Pool],
+    ) -> Self {
         let unknown = of_servers.as_ref().err().cloned();
         let reserved = of_servers.unwrap_or_default();
 
@@ -41,11 +52,20 @@ impl Reservations {
                 .into_iter()
                 .map(|address| (address, Holder::Server)),
         );
-        holders.extend(
-            nodes
-                .into_iter()
-                .map(|(address, node)| (address, Holder::Node(node))),
-        );
+        let mut excess = BTreeMap::new();
+        for (node, addresses) in nodes.iter() {
+            let mut pooled = addresses.iter().copied().filter(|address| {
+                !reserved.api.contains(address) && pools.iter().any(|pool| pool.holds(*address))
+            });
+            for address in pooled.by_ref().take(POOLED_PER_NODE_MAX) {
+                holders.insert(address, Holder::Node(node.name.clone()));
+            }
+
+            let rest: Vec<IpAddr> = pooled.collect();
+            if !rest.is_empty() {
+                excess.insert(node.name.clone(), rest);
+            }
+        }
         holders.extend(reserved.api.into_iter().map(|address| (address, Holder::Api)));
 
         let ranges = Neighbours {
@@ -55,6 +75,7 @@ impl Reservations {
         };
         Self {
             holders,
+            excess,
             ranges,
             unknown,
         }
@@ -67,6 +88,14 @@ impl Reservations {
     /// The reserved addresses in a pool.
     pub(super) fn within(&self, pool: &Pool) -> impl Iterator<Item = (&IpAddr, &Holder)> {
         self.holders.iter().filter(|(address, _)| pool.holds(**address))
+    }
+
+    /// The nodes that have more addresses in a pool than they may reserve, each with the first of those.
+    pub(super) fn excess_within(&self, pool: &Pool) -> impl Iterator<Item = (&String, &IpAddr)> {
+        self.excess.iter().filter_map(|(node, addresses)| {
+            let first = addresses.iter().find(|address| pool.holds(**address))?;
+            Some((node, first))
+        })
     }
 
     /// Why a pool must assign no new address at all.

@@ -1,10 +1,23 @@
-//! Warnings about MetalLB's objects outside the namespace `metallb-system`.
+//! Warnings about MetalLB's objects: those outside `metallb-system`, and pools with unusable addresses.
 
 use serde_json::Value;
-use svcnet_api::metallb::ANNOTATION_IGNORED;
+use svcnet_api::Fields as _;
+use svcnet_api::metallb::{ANNOTATION_IGNORED, AddressRange, SpecialRange};
 use svcnet_api::wellknown::NAMESPACE_METALLB;
 
 use super::{annotation, text};
+
+/// MetalLB accepts loopback and multicast ranges, so they are not errors.
+pub(super) fn of_pool(pool: &Value, is_new: bool) -> Vec<String> {
+    let texts = pool["spec"].list("addresses").iter();
+    let ranges: Vec<AddressRange> = texts.filter_map(|text| text.as_str()?.parse().ok()).collect();
+
+    let mut warnings = of_metallb(pool, is_new);
+    for warning in SpecialRange::warnings(&ranges) {
+        warnings.push(format!("spec.addresses: {warning}"));
+    }
+    warnings
+}
 
 /// The warnings for a MetalLB object in another namespace, which state whether it has an effect.
 pub(super) fn of_metallb(object: &Value, _: bool) -> Vec<String> {
@@ -28,6 +41,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_pool_with_special_addresses_gets_a_warning() {
+        let warned = |range: &str| {
+            let pool = json!({"metadata": {"namespace": "metallb-system"}, "spec": {"addresses": [range]}});
+            of_pool(&pool, true).concat()
+        };
+        assert_eq!(warned("169.254.0.0/16"), "");
+        assert_eq!(
+            warned("223.255.255.250-224.0.0.1"),
+            "spec.addresses: the range 223.255.255.250-224.0.0.1 contains a multicast address: such \
+             addresses are not assigned to any Service"
+        );
+    }
 
     #[test]
     fn the_warning_names_the_right_namespace() {

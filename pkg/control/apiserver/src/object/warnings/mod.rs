@@ -16,7 +16,7 @@ use bytes::Bytes;
 use serde_json::Value;
 use svcnet_api::Kind;
 
-use self::metallb::of_metallb;
+use self::metallb::{of_metallb, of_pool};
 use self::pod::of_pod;
 use self::secret::of_secret;
 
@@ -49,10 +49,8 @@ fn rule(kind: &Kind) -> Option<Rule> {
         ("", "services") => of_service,
         ("discovery.k8s.io", "endpointslices") => of_endpoint_slice,
         ("networking.k8s.io", "ingresses") => of_ingress,
-        (
-            "metallb.io",
-            "ipaddresspools" | "l2advertisements" | "bgppeers" | "bgpadvertisements" | "communities",
-        ) => of_metallb,
+        ("metallb.io", "ipaddresspools") => of_pool,
+        ("metallb.io", "l2advertisements" | "bgppeers" | "bgpadvertisements" | "communities") => of_metallb,
         _ => return None,
     })
 }

@@ -1,4 +1,4 @@
-//! Addresses that servers reserve, and requests for one of two families.
+//! Addresses that servers and nodes reserve, special addresses, and requests for one of two families.
 
 use super::*;
 
@@ -8,6 +8,149 @@ impl World {
         let map = serde_json::from_value(json!({"metadata": metadata, "data": {"server": entry}})).unwrap();
         self.hear(Event::Reserved(Change::Apply(Arc::new(map))));
     }
+
+    /// The Node `n1`, with addresses by their type.
+    fn node(&mut self, status: &[(&str, &str)], host_addresses: &str) {
+        let mut metadata = self.meta("n1");
+        metadata["annotations"] = json!({"svcnet.io/host-addresses": host_addresses});
+        let addresses: Vec<Value> = status
+            .iter()
+            .map(|(type_, address)| json!({"type": type_, "address": address}))
+            .collect();
+        let node = json!({"metadata": metadata, "status": {"addresses": addresses}});
+        self.hear(Event::Node(Change::Apply(Arc::new(
+            serde_json::from_value(node).unwrap(),
+        ))));
+    }
+
+    #[track_caller]
+    fn warns(&self, words: &str) {
+        let warnings = self.warnings();
+        assert!(warnings.iter().any(|text| text.contains(words)), "{warnings:?}");
+    }
+}
+
+#[tokio::test]
+async fn other_addresses_of_a_node_are_skipped_and_a_service_that_has_one_keeps_it() {
+    let mut world = World::new();
+    world.pool("p", &["172.30.0.20-172.30.0.29"]);
+    world.service("a", json!({}), json!({}));
+    assert_eq!(world.settle(), ["a: assign [\"172.30.0.20\"]"]);
+
+    world.node(
+        &[("ExternalIP", "172.30.0.21")],
+        "172.30.0.20,nonsense,172.30.0.22",
+    );
+    world.service("b", json!({}), json!({}));
+    world.service("c", json!({}), json!({"loadBalancerIP": "172.30.0.22"}));
+    assert_eq!(
+        world.settle(),
+        [
+            "b: assign [\"172.30.0.23\"]",
+            "c: keep the address; report: 172.30.0.22 is the address of node \"n1\"",
+        ]
+    );
+    world.warns("a: 172.30.0.20 is also the address of node \"n1\"");
+
+    world.node(&[], "");
+    assert_eq!(world.settle(), ["c: assign [\"172.30.0.22\"]"]);
+    assert_eq!(world.warnings(), [""; 0]);
+}
+
+#[tokio::test]
+async fn a_node_reserves_only_a_few_addresses_of_the_pools() {
+    let mut world = World::new();
+    world.pool("p", &["172.30.0.100-172.30.0.199"]);
+    world.reserve("api=172.30.0.100");
+
+    // Neither the API's address nor those outside the pool count.
+    let all: Vec<String> = (0..=255).map(|host| format!("172.30.0.{host}")).collect();
+    world.node(&[("InternalIP", "172.30.0.199")], &all.join(","));
+    world.service("a", json!({}), json!({}));
+    world.service("b", json!({}), json!({"loadBalancerIP": "172.30.0.199"}));
+    assert_eq!(
+        world.settle(),
+        [
+            "a: assign [\"172.30.0.108\"]",
+            "b: keep the address; report: 172.30.0.199 is the address of node \"n1\"",
+        ]
+    );
+    world.warns("p: node \"n1\" has more than 8 addresses in pools, and the others, such as 172.30.0.108");
+}
+
+#[tokio::test]
+async fn special_addresses_are_never_assigned() {
+    for (range, special, purpose, first) in [
+        (
+            "0.0.0.0/30",
+            "0.0.0.0",
+            "the unspecified address",
+            Some("0.0.0.1"),
+        ),
+        (
+            "127.0.0.0-128.0.0.9",
+            "127.0.0.1",
+            "a loopback address",
+            Some("128.0.0.0"),
+        ),
+        (
+            "224.0.0.0/3",
+            "239.255.255.255",
+            "a multicast address",
+            Some("240.0.0.0"),
+        ),
+        (
+            "255.255.255.255/32",
+            "255.255.255.255",
+            "the broadcast address",
+            None,
+        ),
+        ("::/128", "::", "the unspecified address", None),
+        ("::/120", "::1", "a loopback address", Some("::2")),
+        ("ff00::/8", "ff02::1", "a multicast address", None),
+    ] {
+        let cluster_ip = if range.contains(':') {
+            "fd00::9"
+        } else {
+            "10.96.0.9"
+        };
+        let mut world = World::new();
+        world.pool("p", &[range]);
+        world.service("a", json!({}), json!({"clusterIPs": [cluster_ip]}));
+        world.service(
+            "b",
+            json!({}),
+            json!({"clusterIPs": [cluster_ip], "loadBalancerIP": special}),
+        );
+
+        let automatic = match first {
+            Some(first) => format!("a: assign [\"{first}\"]"),
+            None => "a: keep the address; report: no available IPs".to_string(),
+        };
+        let plans = world.settle();
+        assert!(plans[0].starts_with(&automatic), "{plans:?}");
+        assert_eq!(
+            plans[1..],
+            [format!("b: keep the address; report: {special} is {purpose}")]
+        );
+        world.warns(&format!("contains {purpose}"));
+    }
+}
+
+#[tokio::test]
+async fn a_service_keeps_a_special_address_from_an_earlier_release() {
+    let mut world = World::new();
+    world.pool("p", &["127.0.1.0/24"]);
+    world.service("a", json!({}), json!({}));
+    let record = Record {
+        addresses: vec![IpAddr::from([127, 0, 1, 5])],
+        pool: Some("p".to_string()),
+        ..Record::default()
+    };
+    world.store("a", &record);
+
+    assert_eq!(world.settle(), [""; 0]);
+    world.warns("a: 127.0.1.5 is a loopback address");
 }
 
 #[tokio::test]
