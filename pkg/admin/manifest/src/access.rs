@@ -73,7 +73,7 @@ const AGENT: [(&[Role], Permission); 35] = [
     // The hosts that `--mdns` and `--lan-zone` publish, and who holds them.
     (&[Announcer], right("", &["configmaps"], &[CONFIG_MAP_NAMES], WATCH)),
     (&[Announcer], right("networking.k8s.io", &["ingresses"], &[], WATCH)),
-    (&[Announcer], right(GATEWAY, &["gateways", "grpcroutes", "httproutes", "tlsroutes"], &[], WATCH)),
+    (&[Announcer], right(GATEWAY, &["gateways", "grpcroutes", "httproutes", "listenersets", "tlsroutes"], &[], WATCH)),
     (&[Ingress], right("networking.k8s.io", &["ingresses", "ingressclasses"], &[], WATCH)),
     (&[Ingress], right("networking.k8s.io", &["ingresses/status"], &[], &["patch"])),
     // The ConfigMaps and Secrets that Ingresses and Gateways refer to may be in any namespace.
@@ -100,7 +100,7 @@ const CONTROLLER: [Permission; 9] = [
     right("", &["events"], &[], &["create", "patch"]),
     right("metallb.io", &["ipaddresspools"], &[], WATCH),
     right("metallb.io", &["ipaddresspools/status"], &[], &["patch"]),
-    // The claims to LAN names.
+    // The claims to host names.
     right(
         "",
         &["configmaps"],
@@ -110,7 +110,13 @@ const CONTROLLER: [Permission; 9] = [
     right("networking.k8s.io", &["ingresses"], &[], WATCH),
     right(
         GATEWAY,
-        &["gateways", "grpcroutes", "httproutes", "tlsroutes"],
+        &[
+            "gateways",
+            "grpcroutes",
+            "httproutes",
+            "listenersets",
+            "tlsroutes",
+        ],
         &[],
         WATCH,
     ),

@@ -3,9 +3,10 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `view` | the names that Services, Ingresses, Gateways and routes request |
+//! | `view` | the names that Services, Ingresses, Gateways, ListenerSets and routes request |
 //! | `claims` | the claims to each name in their order, and their stored form |
 //! | `decide` | the next claims, from the previous ones and the requests. Pure |
+//! | `order` | reads the stored claims, for the ingress, which has its own view of the objects |
 //! | `tracker` | follows the watches, and tells LAN names and ACME who holds a name |
 //! | `recorder` | stores the claims; it runs with the controllers |
 //!
@@ -16,6 +17,7 @@
 
 mod claims;
 mod decide;
+mod order;
 mod recorder;
 #[cfg(test)]
 mod tests;
@@ -24,6 +26,7 @@ mod view;
 
 pub use claims::{Claimant, Kind};
 pub use decide::Limit;
+pub use order::ClaimOrder;
 pub use recorder::record;
 pub use tracker::{Event, Holders, Refusal, Tracker};
 pub use view::{Request, is_host};

@@ -15,7 +15,8 @@ use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 use svcnet_runtime::{Context, Health, Reconciler, SyncError, Trigger, lenient, reason, reconcile};
 
-use crate::tracker::{Event, Holders, KEY, Tracker};
+use crate::order::KEY;
+use crate::tracker::{Event, Holders, Tracker};
 
 const MANAGER: &str = "svcnet-names";
 const COMPONENT: &str = "names";

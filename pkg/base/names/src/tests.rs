@@ -35,6 +35,7 @@ impl Cluster {
             Watched::Service(self.list("Service")),
             Watched::Ingress(self.list("Ingress")),
             Watched::Gateway(self.list("Gateway")),
+            Watched::ListenerSet(self.list("ListenerSet")),
             Watched::Route(0, self.list("HTTPRoute")),
             Watched::Route(1, self.list("GRPCRoute")),
             Watched::Route(2, self.list("TLSRoute")),
@@ -124,6 +125,15 @@ fn route(namespace: &str, hostnames: &[&str], accepted: &str) -> Value {
     json!({
         "apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute", "metadata": metadata(namespace),
         "spec": {"hostnames": hostnames}, "status": {"parents": [parent]},
+    })
+}
+
+fn listener_set(namespace: &str, hostname: &str, programmed: &str) -> Value {
+    let listener = json!({"name": "https", "port": 443, "protocol": "HTTPS", "hostname": hostname});
+    json!({
+        "apiVersion": "gateway.networking.k8s.io/v1", "kind": "ListenerSet", "metadata": metadata(namespace),
+        "spec": {"parentRef": {"namespace": "infra", "name": "web"}, "listeners": [listener]},
+        "status": {"conditions": [{"type": "Programmed", "status": programmed}]},
     })
 }
 
@@ -363,5 +373,57 @@ fn an_ingress_also_holds_the_host_that_it_redirects() {
     assert_eq!(
         holders.check_certificate("www.shop.test", &object(Kind::Ingress, "red")),
         Err(Refusal::HeldBy(&object(Kind::Ingress, "blue")))
+    );
+}
+
+#[test]
+fn a_listener_set_holds_its_hostname_and_publishes_it_once_it_is_served() {
+    let blue = object(Kind::ListenerSet, "blue");
+    let mut cluster = Cluster::default();
+    cluster.apply(listener_set("blue", "shop.test", "False"));
+    cluster.put(ingress("red", "shop.test"));
+
+    let holders = cluster.apply(gateway(&json!([{"protocol": "HTTPS", "hostname": "shop.test"}])));
+    assert_eq!(published(&holders), [""; 0]);
+    for rival in [object(Kind::Ingress, "red"), object(Kind::Gateway, "infra")] {
+        assert_eq!(
+            holders.check_certificate("shop.test", &rival),
+            Err(Refusal::HeldBy(&blue))
+        );
+    }
+
+    let holders = cluster.apply(listener_set("blue", "shop.test", "True"));
+    assert_eq!(published(&holders), ["shop.test: ListenerSet blue/web"]);
+
+    cluster.delete(&listener_set("blue", "", ""));
+    assert_eq!(published(&cluster.record()), ["shop.test: Ingress red/web"]);
+}
+
+#[test]
+fn a_route_has_the_names_that_its_listener_set_admits() {
+    let mut cluster = Cluster::default();
+    cluster.put(gateway(&json!([])));
+    cluster.put(listener_set("blue", "*.blue.test", "True"));
+    for (namespace, host) in [("blue", "shop.blue.test"), ("red", "red.blue.test")] {
+        let mut attached = route(namespace, &[host, "bank.test"], "True");
+        attached["status"]["parents"][0]["parentRef"] =
+            json!({"kind": "ListenerSet", "namespace": "blue", "name": "web"});
+        cluster.put(attached);
+    }
+
+    let holders = cluster.record();
+    assert_eq!(
+        published(&holders),
+        [
+            "*.blue.test: ListenerSet blue/web",
+            "shop.blue.test: HTTPRoute blue/web"
+        ]
+    );
+    assert_eq!(holders.held().count(), 2);
+
+    let holders = cluster.apply(ingress("red", "login.blue.test"));
+    assert_eq!(
+        holders.check_certificate("login.blue.test", &object(Kind::Ingress, "red")),
+        Err(Refusal::HeldBy(&object(Kind::ListenerSet, "blue")))
     );
 }

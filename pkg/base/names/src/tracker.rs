@@ -5,18 +5,15 @@ use std::net::IpAddr;
 
 use futures::StreamExt as _;
 use kube::api::DynamicObject;
-use svcnet_api::Fields as _;
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::{CONFIG_MAP_NAMES, NAMESPACE_SYSTEM};
 use svcnet_runtime::controller::changes;
-use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope};
+use svcnet_runtime::{Change, Index, Informers};
 
 use crate::claims::{Claimant, Claims, Kind, Standing};
 use crate::decide::{Decision, Limit, Past, decide};
+use crate::order::ClaimOrder;
 use crate::view::{self, Request, Requests, View};
-
-/// The key of the claims in the ConfigMap.
-pub(crate) const KEY: &str = "claims";
 
 /// A change for [`Tracker::observe`].
 pub struct Event(pub(crate) Source);
@@ -63,20 +60,8 @@ pub enum Refusal<'a> {
 
 impl Tracker {
     pub fn subscribe(informers: &Informers) -> impl futures::Stream<Item = Event> + Send + use<> {
-        // Without a type, a watch that an earlier server or RBAC role forbids is an empty list.
-        let scope = Scope {
-            namespace: Some(NAMESPACE_SYSTEM.to_string()),
-            fields: Some(format!("metadata.name={CONFIG_MAP_NAMES}")),
-            resource: Some(ResourceName {
-                group: "",
-                version: "v1",
-                kind: "ConfigMap",
-                plural: "configmaps",
-            }),
-            ..Scope::default()
-        };
         let requests = view::subscribe(informers).map(Source::View);
-        futures::stream::select(requests, changes(informers, scope, Source::Record)).map(Event)
+        futures::stream::select(requests, changes(informers, ClaimOrder::scope(), Source::Record)).map(Event)
     }
 
     pub fn is_synced(&self) -> bool {
@@ -130,7 +115,7 @@ impl Record {
     fn of(map: &DynamicObject) -> Self {
         Self {
             version: map.metadata.resource_version.clone(),
-            claims: Claims::parse(map.data["data"].text(KEY)),
+            claims: ClaimOrder::of(map).0,
         }
     }
 }

@@ -106,7 +106,7 @@ impl Controllers {
         all.add(LanZoneController::default());
         all.add(NamespaceController::default());
         if options.orders_certificates || all.selection.runs(names::NAME) {
-            all.add_task(names::start(context, options.orders_certificates));
+            all.add_task(names::start(context, options.orders_certificates, is_guest));
         }
         Ok(all)
     }

@@ -1,26 +1,38 @@
-//! Starts recording the claims to host names once a feature needs them.
+//! Starts recording the claims to host names once a feature needs them: certificates, LAN names, or a Gateway,
+//! whose routes compete with Ingresses.
+
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
-use svcnet_api::wellknown::{ANNOTATION_ROLES, ROLE_LAN_ZONE, ROLE_MDNS};
-use svcnet_runtime::{Change, Context, Scope};
+use kube::api::DynamicObject;
+use svcnet_api::wellknown::{ANNOTATION_ROLES, GROUP_GATEWAY, ROLE_LAN_ZONE, ROLE_MDNS};
+use svcnet_runtime::{Change, Context, Informers, ResourceName, Scope, if_any};
 use tokio::sync::mpsc::Receiver;
 
 pub(crate) const NAME: &str = "names";
+const ROLE_INGRESS: &str = "ingress";
 
-/// Subscribes to the Nodes, and returns the task. It runs until shutdown.
-pub(crate) fn start(context: &Context, orders_certificates: bool) -> BoxFuture<'static, ()> {
+/// The watches that show whether the claims are needed.
+struct Demand {
+    nodes: Receiver<Change<Node>>,
+    /// In another Kubernetes cluster, `None` until a node runs svcnet's ingress.
+    gateways: Option<Receiver<Change<DynamicObject>>>,
+}
+
+/// Subscribes to the Nodes and Gateways, and returns the task. It runs until shutdown.
+pub(crate) fn start(context: &Context, orders_certificates: bool, is_guest: bool) -> BoxFuture<'static, ()> {
     let context = context.clone();
-    let nodes = if orders_certificates {
+    let demand = if orders_certificates {
         None
     } else {
-        Some(context.informers.subscribe(Scope::default()))
+        Some(Demand::subscribe(&context.informers, is_guest))
     };
 
     Box::pin(async move {
         let recording = async {
-            if let Some(nodes) = nodes {
-                until_names_are_published(nodes).await;
+            if let Some(demand) = demand {
+                demand.wait(&context).await;
             }
             svcnet_names::record(&context, orders_certificates).await;
         };
@@ -28,25 +40,75 @@ pub(crate) fn start(context: &Context, orders_certificates: bool) -> BoxFuture<'
     })
 }
 
-async fn until_names_are_published(mut nodes: Receiver<Change<Node>>) {
-    while let Some(change) = nodes.recv().await {
-        let mut changed = change.into_updates([]).into_iter().filter_map(|(_, node)| node);
-        if changed.any(|node| publishes_names(&node)) {
-            return;
+impl Demand {
+    fn subscribe(informers: &Informers, is_guest: bool) -> Self {
+        let gateways = if is_guest {
+            None
+        } else {
+            Some(subscribe_to_gateways(informers))
+        };
+        Self {
+            nodes: informers.subscribe(Scope::default()),
+            gateways,
         }
     }
-    std::future::pending().await
+
+    /// Returns once a node publishes names or a Gateway exists.
+    async fn wait(mut self, context: &Context) {
+        let stop = context.shutdown.child_token();
+        let informers = context.informers.without_journal(stop.clone());
+        let _stop_on_return = stop.drop_guard();
+
+        loop {
+            tokio::select! {
+                change = self.nodes.recv() => {
+                    let Some(change) = change else { break };
+                    let nodes = existing(change);
+                    if nodes.iter().any(|node| has_role(node, ROLE_MDNS) || has_role(node, ROLE_LAN_ZONE)) {
+                        return;
+                    }
+                    if self.gateways.is_none() && nodes.iter().any(|node| has_role(node, ROLE_INGRESS)) {
+                        self.gateways = Some(subscribe_to_gateways(&informers));
+                        informers.start();
+                    }
+                }
+                change = if_any(self.gateways.as_mut().map(Receiver::recv)) => {
+                    let Some(change) = change else { break };
+                    if !existing(change).is_empty() {
+                        return;
+                    }
+                }
+            }
+        }
+
+        // The watches have stopped, so the process is shutting down.
+        std::future::pending().await
+    }
 }
 
-fn publishes_names(node: &Node) -> bool {
-    let roles = node
-        .metadata
-        .annotations
-        .as_ref()
-        .and_then(|all| all.get(ANNOTATION_ROLES));
-    roles.is_some_and(|roles| {
-        roles
-            .split(',')
-            .any(|role| [ROLE_MDNS, ROLE_LAN_ZONE].contains(&role))
+fn subscribe_to_gateways(informers: &Informers) -> Receiver<Change<DynamicObject>> {
+    informers.subscribe(Scope {
+        resource: Some(ResourceName {
+            group: GROUP_GATEWAY,
+            version: "v1",
+            kind: "Gateway",
+            plural: "gateways",
+        }),
+        ..Scope::default()
     })
+}
+
+/// The objects that a change adds or updates.
+fn existing<K>(change: Change<K>) -> Vec<Arc<K>> {
+    match change {
+        Change::Reset(objects) => objects,
+        Change::Apply(object) => vec![object],
+        Change::Delete(_) => Vec::new(),
+    }
+}
+
+fn has_role(node: &Node, role: &str) -> bool {
+    let annotations = node.metadata.annotations.as_ref();
+    let roles = annotations.and_then(|all| all.get(ANNOTATION_ROLES));
+    roles.is_some_and(|roles| roles.split(',').any(|listed| listed == role))
 }

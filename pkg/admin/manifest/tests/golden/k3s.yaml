@@ -1325,6 +1325,7 @@ rules:
   - gateways
   - grpcroutes
   - httproutes
+  - listenersets
   - tlsroutes
   verbs:
   - list
@@ -1553,6 +1554,7 @@ rules:
   - gateways
   - grpcroutes
   - httproutes
+  - listenersets
   - tlsroutes
   verbs:
   - list

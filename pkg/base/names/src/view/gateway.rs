@@ -1,5 +1,5 @@
-//! The names of Gateways and routes. A route has only those that a listener admits: the condition `Accepted`
-//! is true as soon as one of its names matches one listener.
+//! The names of Gateways, ListenerSets and routes. A route has only those that a listener admits: the
+//! condition `Accepted` is true as soon as one of its names matches one listener.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -21,6 +21,22 @@ pub(super) struct Gateway {
     pub(super) request: Request,
     addresses: Vec<IpAddr>,
     listeners: Vec<Listener>,
+}
+
+#[derive(Debug, PartialEq)]
+pub(super) struct ListenerSet {
+    /// The names of its listeners, without addresses.
+    request: Request,
+    /// The Gateway, if that reports that it serves the set at its addresses.
+    served_by: Option<ObjectKey>,
+    listeners: Vec<Listener>,
+}
+
+/// The objects to which routes attach.
+#[derive(Clone, Copy)]
+pub(super) struct Parents<'a> {
+    pub(super) gateways: &'a Index<Gateway>,
+    pub(super) listener_sets: &'a Index<ListenerSet>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -47,13 +63,14 @@ pub(super) struct Route {
     /// The names that do not depend on a Gateway's listeners.
     request: Request,
     hostnames: Vec<String>,
-    /// The Gateways that have accepted the route.
+    /// The Gateways and ListenerSets that have accepted the route.
     parents: Vec<Parent>,
 }
 
 #[derive(Debug, PartialEq)]
 struct Parent {
-    gateway: ObjectKey,
+    kind: Kind,
+    key: ObjectKey,
     section: Option<String>,
     port: Option<i64>,
 }
@@ -77,6 +94,56 @@ impl Gateway {
             request,
             addresses,
             listeners: listeners.iter().map(Listener::of).collect(),
+        }
+    }
+}
+
+impl ListenerSet {
+    pub(super) fn of(set: &DynamicObject) -> Option<Self> {
+        let namespace = set.metadata.namespace.as_deref()?;
+        let listeners = set.data["spec"].list("listeners");
+
+        let mut request = Request::new(&set.metadata);
+        for listener in listeners {
+            request.add(listener.text("hostname"), &[]);
+        }
+
+        let served_by = if has_condition(&set.data["status"], "Programmed") {
+            Some(parent_key(&set.data["spec"]["parentRef"], namespace))
+        } else {
+            None
+        };
+        Some(Self {
+            request,
+            served_by,
+            listeners: listeners.iter().map(Listener::of).collect(),
+        })
+    }
+
+    /// A set claims its names before it is served, because it may still wait for their certificates.
+    pub(super) fn request(&self, gateways: &Index<Gateway>) -> Request {
+        let mut request = self.request.clone();
+        for listener in &self.listeners {
+            request.add(&listener.hostname, self.addresses(gateways));
+        }
+        request
+    }
+
+    fn addresses<'a>(&self, gateways: &'a Index<Gateway>) -> &'a [IpAddr] {
+        let gateway = self.served_by.as_ref().and_then(|key| gateways.get(key));
+        gateway.map_or(&[], |gateway| &gateway.addresses)
+    }
+}
+
+impl<'a> Parents<'a> {
+    /// The listeners of a parent, and their addresses.
+    fn get(self, parent: &Parent) -> Option<(&'a [Listener], &'a [IpAddr])> {
+        if parent.kind == Kind::ListenerSet {
+            let set = self.listener_sets.get(&parent.key)?;
+            Some((&set.listeners, set.addresses(self.gateways)))
+        } else {
+            let gateway = self.gateways.get(&parent.key)?;
+            Some((&gateway.listeners, &gateway.addresses))
         }
     }
 }
@@ -113,7 +180,7 @@ impl Listener {
 
     fn admits(&self, route: &Claimant, labels: Option<&Labels>, parent: &Parent) -> bool {
         let is_allowed = match &self.namespaces {
-            Namespaces::Same => route.key.namespace == parent.gateway.namespace,
+            Namespaces::Same => route.key.namespace == parent.key.namespace,
             Namespaces::All => true,
             Namespaces::Selected(selector) => selector
                 .as_ref()
@@ -129,7 +196,7 @@ impl Listener {
     }
 
     /// If the route's name is wider than the listener's, they have the listener's in common, which the
-    /// Gateway requests itself.
+    /// Gateway or ListenerSet requests itself.
     fn covers(&self, host: &str) -> bool {
         match self.hostname.strip_prefix('*') {
             Some(suffix) => host.len() > suffix.len() && host.ends_with(suffix),
@@ -153,22 +220,20 @@ impl Route {
         for status in route.data["status"]
             .list("parents")
             .iter()
-            .filter(|status| is_accepted(status))
+            .filter(|status| has_condition(status, "Accepted"))
         {
             let parent = &status["parentRef"];
-            match parent.text("kind") {
-                "" | "Gateway" => parents.push(Parent {
-                    gateway: ObjectKey::new(
-                        parent["namespace"].as_str().unwrap_or(namespace),
-                        parent.text("name"),
-                    ),
-                    section: parent["sectionName"].as_str().map(str::to_string),
-                    port: parent["port"].as_i64(),
-                }),
-                // These names are not published, but other namespaces must not get certificates for them.
-                "ListenerSet" => hostnames.iter().for_each(|host| request.add(host, &[])),
-                _ => {}
-            }
+            let kind = match parent.text("kind") {
+                "" | "Gateway" => Kind::Gateway,
+                "ListenerSet" => Kind::ListenerSet,
+                _ => continue,
+            };
+            parents.push(Parent {
+                kind,
+                key: parent_key(parent, namespace),
+                section: parent["sectionName"].as_str().map(str::to_string),
+                port: parent["port"].as_i64(),
+            });
         }
         Some(Self {
             request,
@@ -178,25 +243,21 @@ impl Route {
     }
 
     /// `labels` are those of the route's namespace.
-    pub(super) fn request(
-        &self,
-        route: &Claimant,
-        labels: Option<&Labels>,
-        gateways: &Index<Gateway>,
-    ) -> Request {
+    pub(super) fn request(&self, route: &Claimant, labels: Option<&Labels>, parents: Parents<'_>) -> Request {
         let mut request = self.request.clone();
         for parent in &self.parents {
-            let Some(gateway) = gateways.get(&parent.gateway) else {
+            let Some((listeners, addresses)) = parents.get(parent) else {
                 continue;
             };
-            for listener in gateway
-                .listeners
+            for listener in listeners
                 .iter()
                 .filter(|listener| listener.admits(route, labels, parent))
             {
-                request.gateways.insert(parent.gateway.clone());
+                if parent.kind == Kind::Gateway {
+                    request.gateways.insert(parent.key.clone());
+                }
                 for host in self.hostnames.iter().filter(|host| listener.covers(host)) {
-                    request.add(host, &gateway.addresses);
+                    request.add(host, addresses);
                 }
             }
         }
@@ -204,7 +265,15 @@ impl Route {
     }
 }
 
-fn is_accepted(status: &Value) -> bool {
+/// `namespace` is that of the object with the reference.
+fn parent_key(reference: &Value, namespace: &str) -> ObjectKey {
+    ObjectKey::new(
+        reference["namespace"].as_str().unwrap_or(namespace),
+        reference.text("name"),
+    )
+}
+
+fn has_condition(status: &Value, type_: &str) -> bool {
     let mut conditions = status.list("conditions").iter();
-    conditions.any(|condition| condition.text("type") == "Accepted" && condition.text("status") == "True")
+    conditions.any(|condition| condition.text("type") == type_ && condition.text("status") == "True")
 }

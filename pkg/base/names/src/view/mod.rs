@@ -15,7 +15,7 @@ use svcnet_api::wellknown::GROUP_GATEWAY;
 use svcnet_runtime::controller::{Events, changes};
 use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope};
 
-use self::gateway::{Gateway, Route};
+use self::gateway::{Gateway, ListenerSet, Parents, Route};
 use crate::claims::{Claimant, Kind};
 
 /// Annotations of a Service with its names, comma-separated.
@@ -49,7 +49,7 @@ pub struct Request {
     listed: BTreeSet<String>,
     /// The names for which the object requests a certificate.
     pub(crate) certified: BTreeSet<String>,
-    /// The Gateways that serve a route.
+    /// The Gateways whose own listeners serve a route.
     pub(crate) gateways: BTreeSet<ObjectKey>,
 }
 
@@ -58,6 +58,7 @@ pub(crate) enum Event {
     Service(Change<Service>),
     Ingress(Change<Ingress>),
     Gateway(Change<DynamicObject>),
+    ListenerSet(Change<DynamicObject>),
     /// An index into [`ROUTES`].
     Route(usize, Change<DynamicObject>),
 }
@@ -69,6 +70,7 @@ pub(crate) struct View {
     services: Index<Request>,
     ingresses: Index<Request>,
     gateways: Index<Gateway>,
+    listener_sets: Index<ListenerSet>,
     routes: [Index<Route>; ROUTES.len()],
 }
 
@@ -81,6 +83,11 @@ pub(crate) fn subscribe(informers: &Informers) -> Events<Event> {
             informers,
             gateway_scope(Kind::Gateway, "gateways"),
             Event::Gateway,
+        ),
+        changes(
+            informers,
+            gateway_scope(Kind::ListenerSet, "listenersets"),
+            Event::ListenerSet,
         ),
     ]);
     for (index, (kind, plural)) in ROUTES.into_iter().enumerate() {
@@ -109,6 +116,7 @@ impl View {
             && self.services.is_synced()
             && self.ingresses.is_synced()
             && self.gateways.is_synced()
+            && self.listener_sets.is_synced()
             && self.routes.iter().all(Index::is_synced)
     }
 
@@ -125,6 +133,7 @@ impl View {
                 .gateways
                 .take(change, |gateway| Some(Gateway::of(gateway)))
                 .len(),
+            Event::ListenerSet(change) => self.listener_sets.take(change, ListenerSet::of).len(),
             Event::Route(index, change) => self.routes[index].take(change, Route::of).len(),
         };
         updates > 0
@@ -135,7 +144,7 @@ impl View {
         match claimant.kind {
             Kind::Service => self.services.is_unknown(&claimant.key),
             Kind::Ingress => self.ingresses.is_unknown(&claimant.key),
-            Kind::Gateway | Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute => false,
+            Kind::Gateway | Kind::ListenerSet | Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute => false,
         }
     }
 
@@ -149,12 +158,22 @@ impl View {
         for (key, gateway) in self.gateways.iter() {
             requests.insert(Claimant::new(Kind::Gateway, key.clone()), gateway.request.clone());
         }
+        for (key, set) in self.listener_sets.iter() {
+            requests.insert(
+                Claimant::new(Kind::ListenerSet, key.clone()),
+                set.request(&self.gateways),
+            );
+        }
 
+        let parents = Parents {
+            gateways: &self.gateways,
+            listener_sets: &self.listener_sets,
+        };
         for ((kind, _), index) in ROUTES.into_iter().zip(&self.routes) {
             for (key, route) in index.iter() {
                 let claimant = Claimant::new(kind, key.clone());
                 let labels = self.namespaces.get(&ObjectKey::new("", &key.namespace));
-                let request = route.request(&claimant, labels, &self.gateways);
+                let request = route.request(&claimant, labels, parents);
                 requests.insert(claimant, request);
             }
         }
@@ -175,7 +194,7 @@ impl Request {
         let api_version = match claimant.kind {
             Kind::Service => "v1".to_string(),
             Kind::Ingress => "networking.k8s.io/v1".to_string(),
-            Kind::Gateway | Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute => {
+            Kind::Gateway | Kind::ListenerSet | Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute => {
                 format!("{GROUP_GATEWAY}/v1")
             }
         };

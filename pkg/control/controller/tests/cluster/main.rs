@@ -11,6 +11,7 @@ mod endpoints;
 mod failing_objects;
 mod harness;
 mod loadbalancer;
+mod names;
 mod namespaces;
 mod node_lifecycle;
 mod nodes;

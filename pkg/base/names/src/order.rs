@@ -1,0 +1,61 @@
+//! Reads the recorded claims.
+
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::Api;
+use kube::api::DynamicObject;
+use svcnet_api::Fields as _;
+use svcnet_api::wellknown::{CONFIG_MAP_NAMES, NAMESPACE_SYSTEM};
+use svcnet_runtime::{ResourceName, Scope};
+
+use crate::claims::{Claimant, Claims};
+
+/// The key of the claims in the ConfigMap.
+pub(crate) const KEY: &str = "claims";
+
+/// The order in which objects have claimed each name. It is empty where no controller records it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ClaimOrder(pub(crate) Claims);
+
+impl ClaimOrder {
+    /// The watch of the ConfigMap. Without a type, a watch that an earlier server or RBAC role forbids is an
+    /// empty list.
+    pub fn scope() -> Scope {
+        Scope {
+            namespace: Some(NAMESPACE_SYSTEM.to_string()),
+            fields: Some(format!("metadata.name={CONFIG_MAP_NAMES}")),
+            resource: Some(ResourceName {
+                group: "",
+                version: "v1",
+                kind: "ConfigMap",
+                plural: "configmaps",
+            }),
+            ..Scope::default()
+        }
+    }
+
+    /// Reads an object of the watch [`Self::scope`].
+    pub fn of(map: &DynamicObject) -> Self {
+        Self::parse(map.data["data"].text(KEY))
+    }
+
+    /// Reads the stored form: one line for each name, as in `shop.test Ingress/blue/web Ingress/red/web`.
+    pub fn parse(text: &str) -> Self {
+        Self(Claims::parse(text))
+    }
+
+    /// Reads the ConfigMap once. The order is empty for a user who may not read it.
+    pub async fn read(client: &kube::Client) -> Result<Self, kube::Error> {
+        let maps = Api::<ConfigMap>::namespaced(client.clone(), NAMESPACE_SYSTEM);
+        let map = match maps.get_opt(CONFIG_MAP_NAMES).await {
+            Err(kube::Error::Api(status)) if status.is_forbidden() => None,
+            map => map?,
+        };
+        let text = map.and_then(|map| map.data?.remove(KEY));
+        Ok(Self::parse(&text.unwrap_or_default()))
+    }
+
+    /// The objects that claim a name, the holder first.
+    pub fn claimants(&self, name: &str) -> impl Iterator<Item = &Claimant> {
+        self.0.of(name).iter().map(|claim| &claim.claimant)
+    }
+}
