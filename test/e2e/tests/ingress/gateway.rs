@@ -28,6 +28,22 @@ spec:
     backendRefs: [{name: b, port: 80}]
 ";
 
+/// An Ingress of another namespace, whose Service does not exist.
+const RIVAL: &str = "
+apiVersion: v1
+kind: Namespace
+metadata: {name: red}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: old, namespace: red, annotations: {nginx.ingress.kubernetes.io/server-alias: before.test}}
+spec:
+  ingressClassName: nginx
+  rules:
+  - host: red.test
+    http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: missing, port: {number: 80}}}}]}
+";
+
 pub(crate) fn condition(lab: &Lab, object: &str, at: &str, type_: &str) -> Option<String> {
     lab.value(
         object,
@@ -131,6 +147,80 @@ fn serves_https_with_its_certificate(lab: &Lab) {
             "172.30.0.11",
             &["--cacert", &path, "--no-insecure", "https://w.test/"],
         ) == "a")
+            .then_some(())
+    });
+}
+
+#[test]
+fn an_older_ingress_does_not_take_the_host_of_a_route() {
+    let lab = Lab::up(&["--nodes=1"]);
+    lab.apply(RIVAL);
+    lab.pod("a", "n1", "app=a");
+    assert!(lab.kubectl(&["expose", "pod", "a", "--port=80"]).ok);
+    let created = [
+        "-n",
+        "red",
+        "get",
+        "ingress",
+        "old",
+        "-o",
+        "jsonpath={.metadata.creationTimestamp}",
+    ];
+    let created = lab.kubectl(&created).text().to_string();
+    until("creation times differ", || {
+        let now = lab.exec("n1", &["date", "-u", "+%Y-%m-%dT%H:%M:%SZ"]);
+        (now.text() != created).then_some(())
+    });
+    lab.apply(ROUTES);
+    has_claims(&lab, "w.test HTTPRoute/default/w");
+
+    lab.apply(
+        &RIVAL
+            .replace("red.test", "w.test")
+            .replace("before.test", "after.test"),
+    );
+    has_claims(&lab, "w.test HTTPRoute/default/w Ingress/red/old");
+    until("the node has the changed Ingress", || {
+        let alias = [
+            "-o",
+            "/dev/null",
+            "-w",
+            "%{http_code}",
+            "-H",
+            "Host: after.test",
+            "http://w.test/",
+        ];
+        (get(&lab, "172.30.0.11", &alias) == "503").then_some(())
+    });
+    until("the route is served", || {
+        (get(&lab, "172.30.0.11", &["http://w.test/"]) == "a").then_some(())
+    });
+    assert_eq!(
+        condition(&lab, "httproute/w", "parents[0].conditions", "Accepted").as_deref(),
+        Some("Accepted")
+    );
+    let why = lab.exec(
+        "n1",
+        &[&binary().to_string_lossy(), "why", "outside", "http://w.test/"],
+    );
+    assert!(why.out.contains("HTTPRoute default/w: w.test/"), "{why:?}");
+}
+
+fn has_claims(lab: &Lab, line: &str) {
+    until(&format!("the claims are {line}"), || {
+        let map = [
+            "-n",
+            "kube-system",
+            "get",
+            "configmap",
+            "svcnet-names",
+            "-o",
+            "jsonpath={.data.claims}",
+        ];
+        lab.kubectl(&map)
+            .out
+            .lines()
+            .any(|found| found == line)
             .then_some(())
     });
 }

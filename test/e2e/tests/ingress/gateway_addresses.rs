@@ -175,10 +175,10 @@ fn all_protocols_are_served_at_the_nodes_and_then_at_addresses_of_a_pool() {
     );
     reports(&lab, "busy", "port 10249 of the nodes, and no node listens on it");
     reports(&lab, "a-typo", "the API server rejected the Gateway's Service");
-    assert_eq!(
-        condition(&lab, "listenerset/secure", "conditions", "Programmed").as_deref(),
-        Some("Programmed")
-    );
+    until("the ListenerSet is programmed", || {
+        condition(&lab, "listenerset/secure", "conditions", "Programmed")
+            .filter(|reason| reason == "Programmed")
+    });
     assert_eq!(
         lab.value("service/svcnet-gateway-one", "{.metadata.labels.team}")
             .as_deref(),

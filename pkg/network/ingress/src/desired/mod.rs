@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use svcnet_api::forwarded_port::ForwardedPort;
 use svcnet_api::types::ObjectKey;
+use svcnet_names::ClaimOrder;
 use svcnet_sort::CompactSort as _;
 
 use crate::desired::problem::Problem;
@@ -37,6 +38,8 @@ pub struct Desired {
     updates: usize,
     /// The Gateways that hold ports of this node.
     port_holders: Vec<ForwardedPort>,
+    /// The order of the claims to hosts, for the next update.
+    pub(crate) order: Arc<ClaimOrder>,
 }
 
 /// A host, path type and path, which only one Ingress can claim.
@@ -55,14 +58,33 @@ struct Builder<'v> {
     default_access: Access,
 }
 
+/// Builds the table as if no claims to hosts were recorded.
 pub fn desired(view: &View) -> Desired {
-    desired_on_node(view, Vec::new())
+    desired_with_claims(view, Arc::default())
 }
 
-fn desired_on_node(view: &View, port_holders: Vec<ForwardedPort>) -> Desired {
+/// Like [`desired`], but `order` decides between routes and Ingresses that have the same host.
+pub fn desired_with_claims(view: &View, order: Arc<ClaimOrder>) -> Desired {
+    desired_on_node(view, Vec::new(), order)
+}
+
+fn desired_on_node(view: &View, port_holders: Vec<ForwardedPort>, order: Arc<ClaimOrder>) -> Desired {
     let mut builder = Builder::new(view);
     builder.add_all(&served(view, view.ingresses.iter()));
-    gateway::desired::add(view, &port_holders, &mut builder.backends, &mut builder.table);
+    for overruled in gateway::desired::add(
+        view,
+        &port_holders,
+        &order,
+        &mut builder.backends,
+        &mut builder.table,
+    ) {
+        let problem = Problem::NoPassthrough {
+            host: overruled.host,
+            reason: overruled.reason,
+        };
+        builder.report(&overruled.ingress, problem);
+    }
+
     builder.table.names.extend(builder.names);
     builder.table.endpoints = Arc::new(builder.backends.addresses());
     Desired {
@@ -70,6 +92,7 @@ fn desired_on_node(view: &View, port_holders: Vec<ForwardedPort>) -> Desired {
         problems: builder.problems,
         updates: 0,
         port_holders,
+        order,
     }
 }
 

@@ -182,14 +182,14 @@ impl Desired {
     pub fn update(&mut self, view: &View, changes: &Changes) {
         match changes.affected(view).filter(|_| self.updates < UPDATES_MAX) {
             Some(affected) => self.replace(view, changes, affected),
-            None => *self = desired_on_node(view, std::mem::take(&mut self.port_holders)),
+            None => *self = desired_on_node(view, std::mem::take(&mut self.port_holders), self.order.clone()),
         }
     }
 
     /// Routes each port of the node to the Gateway that holds it.
     pub(crate) fn set_port_holders(&mut self, view: &View, holders: Vec<ForwardedPort>) {
         if self.port_holders != holders {
-            *self = desired_on_node(view, holders);
+            *self = desired_on_node(view, holders, self.order.clone());
         }
     }
 

@@ -7,10 +7,12 @@ use std::sync::Arc;
 use svcnet_api::forwarded_port::ForwardedPort;
 use svcnet_api::gateway::Reference;
 use svcnet_api::types::ObjectKey;
+use svcnet_names::ClaimOrder;
 use svcnet_sort::CompactSort as _;
 
 use super::attach::{Attachments, Attempt, GatewayListener, attach};
 use super::claims::Claims;
+use super::held_hosts::{HeldHosts, Overruled};
 use super::ports::held_gateway_ports;
 use super::tls_policies::backend_tls;
 use crate::routing::backend_tls::BackendTls;
@@ -60,10 +62,13 @@ pub(crate) fn certificate(view: &View, secret: &ObjectKey) -> Result<Arc<Certifi
 pub(crate) fn add(
     view: &View,
     port_holders: &[ForwardedPort],
+    order: &ClaimOrder,
     backends: &mut Backends<'_>,
     table: &mut Table,
-) {
+) -> Vec<Overruled> {
     let attached = attach(view);
+    let claims = Claims::of(view, order);
+    let mut held = HeldHosts::new(&claims, table);
     let gateway_ports = held_gateway_ports(view, &attached, port_holders);
     let mut ports: HashMap<EntryPoint, GatewayPort> = HashMap::new();
     // `ssl-passthrough` of Ingresses comes first.
@@ -80,7 +85,6 @@ pub(crate) fn add(
     }
     let mut parents: Vec<&Attempt<'_>> = attached.parents.iter().collect();
     parents.compact_sort_by_key(|attempt| (attempt.route.created, attempt.key, attempt.kind));
-    let claims = Claims::of(view);
     for attempt in parents {
         for binding in attempt.outcome.iter().flatten() {
             let bound = attached.listeners.get(binding.listener);
@@ -89,15 +93,27 @@ pub(crate) fn add(
             };
             for entrance in gateway_ports.of(bound.gateway, bound.listener.port) {
                 let is_free = |host: &&String| {
-                    *entrance != EntryPoint::Ingress || claims.holder(host, attempt).is_none()
+                    *entrance != EntryPoint::Ingress || claims.holder(host, attempt, bound).is_none()
                 };
                 let hostnames: Vec<&String> = binding.hostnames.iter().filter(is_free).collect();
                 let shadowed_by = more_specific(&attached, bound);
                 let port = ports.entry(*entrance).or_default();
+                for host in &hostnames {
+                    let is_shadowed = shadowed_by.iter().any(|other| covers(other, host));
+                    if *entrance == EntryPoint::Ingress && !is_shadowed {
+                        held.secure(host, attempt, bound, table, &mut port.passthrough);
+                    }
+                }
                 add_route(view, (bound, shadowed_by), attempt, &hostnames, backends, port);
             }
         }
     }
+    publish(ports, table);
+    held.overruled
+}
+
+/// Moves the routes of all entry points into the table, in the order of their precedence.
+fn publish(mut ports: HashMap<EntryPoint, GatewayPort>, table: &mut Table) {
     for routes in ports.values_mut().flat_map(|port| port.routes.0.values_mut()) {
         // The sort is stable, so ties stay ordered by age and then by rule.
         routes.compact_sort_by_key(precedence);

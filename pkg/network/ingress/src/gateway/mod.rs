@@ -5,11 +5,13 @@
 //! [`desired`] builds the [table entries](crate::routing::table::routes), and [`status`] builds the
 //! conditions of the objects.
 
+mod addresses;
 pub mod attach;
 mod claims;
 pub mod desired;
 pub(crate) mod feed;
 pub mod forwards;
+mod held_hosts;
 mod mutual_tls;
 pub(crate) mod object_writer;
 pub mod ports;

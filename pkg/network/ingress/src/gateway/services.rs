@@ -15,9 +15,9 @@ use svcnet_api::wellknown::{
 use svcnet_runtime::Index;
 use svcnet_sort::CompactSort as _;
 
-use super::attach::{Attachments, GatewayListener, attach};
+use super::attach::attach;
 use super::forwards;
-use super::ports::{self, GatewayPorts, PORTS, label_value, service, service_name, uses_nodes};
+use super::ports::{self, PORTS, label_value, service, service_name};
 use crate::view::View;
 use crate::view::gateway::{Gateway, LABEL_GATEWAY, Object};
 
@@ -235,69 +235,4 @@ pub fn obsolete(view: &View, objects: &Objects) -> Vec<ObjectKey> {
         .filter(|(_, service)| service.gateway.is_some());
     let left = behind.filter(|(key, _)| !objects.contains_key(&(Kind::Service, (*key).clone())));
     left.map(|(key, _)| key.clone()).collect()
-}
-
-/// The addresses of a Gateway: those of its Service, of the ingress, or of the nodes that serve it.
-pub(super) fn reach(
-    view: &View,
-    (attached, gateway_ports): (&Attachments<'_>, &GatewayPorts<'_>),
-    (key, gateway): (&ObjectKey, &Object<Gateway>),
-    shared: &[String],
-    nodes: &[ServingNode],
-) -> Reach {
-    let at = |addresses: &[String]| Reach {
-        addresses: addresses.to_vec(),
-        obstacle: None,
-    };
-    let service = match service(view, key) {
-        None if keeps_shared_address(view, key, gateway, shared) => return at(shared),
-        None => return Reach::default(),
-        Some(service) => service,
-    };
-    if !uses_nodes(view, service) {
-        return at(&service.external);
-    }
-    let own: Vec<_> = attached
-        .of(key)
-        .filter(|bound| bound.has_port() && gateway_ports.is_at_nodes(bound))
-        .collect();
-    let serving = nodes
-        .iter()
-        .filter(|node| own.iter().any(|bound| node.serves(bound)));
-    let taken = gateway_ports
-        .holder(key)
-        .map(|(port, holder)| (port, holder.to_string()));
-    let closed = || {
-        let mut programmed = own.iter().filter(|bound| bound.is_programmed());
-        let bound = programmed.find(|bound| !nodes.iter().any(|node| node.serves(bound)))?;
-        Some((
-            bound.listener.socket().1,
-            "no node listens on it, for the reason in the Events of the Gateway".to_string(),
-        ))
-    };
-    Reach {
-        addresses: serving
-            .filter_map(|node| Some(node.addresses.first()?.to_string()))
-            .collect(),
-        obstacle: taken.or_else(closed).map(|(port, reason)| {
-            format!(
-                "without an address from a pool, the Gateway needs port {port} of the nodes, and {reason}"
-            )
-        }),
-    }
-}
-
-impl ServingNode {
-    fn serves(&self, bound: &GatewayListener<'_>) -> bool {
-        let (protocol, port) = bound.listener.socket();
-        let mut held = self.forwarded.iter();
-        let holder = held.find(|one| (one.protocol, one.port) == (protocol, port));
-        let is_holder = holder.map(|holder| holder.service == ports::service_key(bound.gateway));
-        if bound.listener.is_served_here() {
-            // Nodes of earlier releases do not report the holder.
-            self.ports.contains(&port) && is_holder != Some(false)
-        } else {
-            is_holder == Some(true)
-        }
-    }
 }

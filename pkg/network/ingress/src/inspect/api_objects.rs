@@ -1,6 +1,7 @@
 //! Reads the objects for a report or an explanation from the API, once.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -8,6 +9,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::Api;
 use kube::api::{DynamicObject, ListParams};
 use svcnet_api::types::ObjectKey;
+use svcnet_names::ClaimOrder;
 use svcnet_runtime::lenient::Lenient as _;
 
 use crate::NAMESPACE;
@@ -53,6 +55,9 @@ impl Objects {
             self.view.slices.set(key, view::Slice::of(&slice));
         }
         self.read_gateways(client).await?;
+        if self.view.gateway.own_gateways().next().is_some() {
+            self.order = Arc::new(ClaimOrder::read(client).await?);
+        }
         let needed: BTreeSet<ObjectKey> = self.view.secrets_needed().collect();
         for key in needed {
             let secrets = Api::<Secret>::namespaced(client.clone(), &key.namespace);

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::api::networking::v1 as networking;
@@ -11,6 +12,7 @@ use serde_json::Value;
 use svcnet_api::manifest::{self, ManifestError};
 use svcnet_api::registry;
 use svcnet_api::types::ObjectKey;
+use svcnet_names::ClaimOrder;
 
 use crate::desired::desired;
 use crate::desired::problem::{Problem, shown};
@@ -58,6 +60,7 @@ pub struct Objects {
     /// Whether the IngressClasses were read from a cluster. Manifests usually rely on classes that they do
     /// not contain.
     pub(crate) has_all_classes: bool,
+    pub(crate) order: Arc<ClaimOrder>,
 }
 
 impl Objects {

@@ -319,6 +319,7 @@ impl Reconciler for IngressRole {
         self.server
             .set_unavailable_certificates(unavailable_hosts(&self.feed));
         let certificates = self.desired.table.certificates.clone();
+        self.desired.order = self.feed.claim_order();
         self.desired
             .update(&self.feed.view, &std::mem::take(&mut self.feed.changes));
         let served = self.desired.problems.len();

@@ -267,8 +267,13 @@ impl Publisher {
             refused: &self.writer_handle.refusals.borrow(),
         };
         let has_retry = self.retry_support.as_ref().map_or(Some(true), RetrySupport::get);
-        let mut writes =
-            gateway::status::plan_for_api(view, addresses, has_retry, &gateway::publisher::now());
+        let mut writes = gateway::status::plan_for_api(
+            view,
+            addresses,
+            &self.desired.order,
+            has_retry,
+            &gateway::publisher::now(),
+        );
 
         // The conditions of these kinds would report an unknown certificate as missing.
         let is_referenced = |name: &Name| match name {
@@ -373,6 +378,7 @@ impl Reconciler for Publisher {
         self.feed.watch_named();
         let forwarded = self.forwarded();
         self.pods.keep(&self.client, forwarded).await?;
+        self.desired.order = self.feed.claim_order();
         self.desired
             .update(&self.feed.view, &std::mem::take(&mut self.feed.changes));
         if self

@@ -1,12 +1,15 @@
 //! Updates the view from watches.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use kube::api::DynamicObject;
 use svcnet_api::acme;
 use svcnet_api::types::ObjectKey;
+use svcnet_names::ClaimOrder;
 use svcnet_runtime::{Change, Context, Index, Scope};
 use tokio::sync::mpsc::Receiver;
 
@@ -37,6 +40,8 @@ pub(crate) struct Feed {
     pub(crate) changes: Changes,
     pub(crate) named: ReferencedObjects,
     configs: Index<Config>,
+    /// The claims to hosts. The watch has at most one object.
+    orders: Index<Arc<ClaimOrder>>,
     /// Unsupported options of the ConfigMap that were already logged. Only one process of a node logs them.
     logged: Option<Vec<Finding>>,
     ingresses: Receiver<Change<Ingress>>,
@@ -44,6 +49,7 @@ pub(crate) struct Feed {
     services: Receiver<Change<Service>>,
     slices: Option<Receiver<Change<EndpointSlice>>>,
     config_maps: Receiver<Change<ConfigMap>>,
+    claims: Receiver<Change<DynamicObject>>,
     gateway: gateway::feed::Feed,
 }
 
@@ -64,12 +70,14 @@ impl Feed {
                 with_endpoints.then(|| context.run_dir.clone()),
             ),
             configs: Index::default(),
+            orders: Index::default(),
             logged: with_endpoints.then(Vec::new),
             ingresses: informers.subscribe(Scope::default()),
             classes: informers.subscribe(Scope::default()),
             services: informers.subscribe(Scope::default()),
             slices: with_endpoints.then(|| informers.subscribe(Scope::default())),
             config_maps: informers.subscribe(namespace),
+            claims: informers.subscribe(ClaimOrder::scope()),
             gateway: gateway::feed::Feed::subscribe(informers, !with_endpoints),
         }
     }
@@ -121,6 +129,11 @@ impl Feed {
                 }
                 shared(changed)
             }
+            Some(change) = self.claims.recv() => {
+                let updates = self.orders.take(change, |map| Some(Arc::new(ClaimOrder::of(map))));
+                let has_gateways = view.gateway.own_gateways().next().is_some();
+                shared(has_gateways && !updates.is_empty())
+            }
             Some(changed) = self.gateway.next(&mut view.gateway) => shared(changed),
             // A missing object counts as a change too: routes may have been waiting for that result.
             (name, object) = self.named.next() => {
@@ -145,6 +158,11 @@ impl Feed {
         }
     }
 
+    pub(crate) fn claim_order(&self) -> Arc<ClaimOrder> {
+        let recorded = self.orders.iter().next();
+        recorded.map(|(_, order)| order.clone()).unwrap_or_default()
+    }
+
     /// The responses to pending ACME challenges, by token.
     pub(crate) fn challenges(&self) -> BTreeMap<String, String> {
         let config = self.configs.get(&ObjectKey::new(NAMESPACE, acme::CONFIG_MAP));
@@ -159,6 +177,7 @@ impl Feed {
             view.classes.is_synced(),
             view.services.is_synced(),
             view.gateway.is_listed(),
+            self.orders.is_synced(),
         ];
         let slices = self.slices.is_none() || view.slices.is_synced();
         lists.iter().all(|listed| *listed) && slices && self.configs.is_synced()

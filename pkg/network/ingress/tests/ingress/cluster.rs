@@ -1,9 +1,11 @@
 //! A cluster of Ingresses, and the outcome of requests to it.
 
+use std::sync::Arc;
+
 use http::{HeaderMap, Method};
 use serde_json::{Value, json};
 use svcnet_api::types::ObjectKey;
-use svcnet_ingress::desired::{Desired, desired};
+use svcnet_ingress::desired::{Desired, desired_with_claims};
 use svcnet_ingress::gateway::EntryPoint;
 use svcnet_ingress::nginx::annotations::PREFIX;
 use svcnet_ingress::routing::defaults::Defaults;
@@ -12,12 +14,14 @@ use svcnet_ingress::routing::request::{Request, Scheme};
 use svcnet_ingress::routing::table::Endpoints;
 use svcnet_ingress::routing::{Answer, RouteMatch};
 use svcnet_ingress::view::{Class, Ingress, Secret, Service, Slice, View};
+use svcnet_names::ClaimOrder;
 
 /// The client of all requests.
 pub(crate) const CLIENT: &str = "192.0.2.7";
 
 pub(crate) struct Cluster {
     pub(crate) view: View,
+    pub(crate) order: Arc<ClaimOrder>,
     created: u8,
 }
 
@@ -38,6 +42,7 @@ impl Cluster {
     pub(crate) fn new() -> Self {
         let mut cluster = Self {
             view: View::default(),
+            order: Arc::default(),
             created: 0,
         };
         for (name, controller) in [("nginx", "k8s.io/ingress-nginx"), ("other", "example.com/other")] {
@@ -173,7 +178,7 @@ impl Cluster {
     }
 
     pub(crate) fn desired(&self) -> Desired {
-        desired(&self.view)
+        desired_with_claims(&self.view, self.order.clone())
     }
 
     /// The outcome for each URL, separated by spaces.

@@ -10,10 +10,11 @@ use svcnet_api::types::ObjectKey;
 
 use super::condition::{Condition, conditions, set};
 use super::{Addresses, Write, changed};
+use crate::gateway::addresses::Placement;
 use crate::gateway::attach::{Attachments, GatewayListener, Unaccepted};
 use crate::gateway::mutual_tls::backend_certificate;
 use crate::gateway::ports::{GatewayPorts, service_name};
-use crate::gateway::services::{Reach, reach};
+use crate::gateway::services::Reach;
 use crate::view::View;
 use crate::view::gateway::listener_set::ListenerSet;
 use crate::view::gateway::{GATEWAYS, Gateway, LISTENER_SETS, Object};
@@ -26,18 +27,19 @@ pub(super) fn plan(
     addresses: Addresses<'_>,
     now: &str,
 ) -> Vec<Write> {
+    let placement = Placement {
+        view,
+        attached,
+        ports: gateway_ports,
+        shared: addresses.shared,
+        nodes: addresses.nodes,
+    };
     let mut writes = Vec::new();
     for (key, gateway) in view.gateway.own_gateways() {
         let all: Vec<_> = attached.of(key).collect();
         let of =
             |set: Option<&ObjectKey>| Vec::from_iter(all.iter().copied().filter(|bound| bound.set == set));
-        let mut reach = reach(
-            view,
-            (attached, gateway_ports),
-            (key, gateway),
-            addresses.shared,
-            addresses.nodes,
-        );
+        let mut reach = placement.reach(key, gateway);
         if let Some(reason) = addresses
             .refused
             .get(&ObjectKey::new(&key.namespace, service_name(&key.name)))
@@ -50,19 +52,7 @@ pub(super) fn plan(
             programmed(&gateway.spec, &all, &reach),
             resolved(view, key, &own),
         ];
-        if gateway
-            .spec
-            .tls
-            .validations()
-            .any(|validation| validation.is_optional)
-        {
-            let text = "clients without a valid certificate are accepted";
-            found.push(Condition::new(
-                "InsecureFrontendValidationMode",
-                Ok("ConfigurationChanged"),
-                text,
-            ));
-        }
+        found.extend(insecure(&gateway.spec));
         let mut status = with_listeners(gateway, &own, &found, now);
         set(
             &mut status,
@@ -78,7 +68,15 @@ pub(super) fn plan(
         let sets = view.gateway.listener_sets.iter();
         for (name, object) in sets.filter(|(_, object)| object.spec.gateway.as_ref() == Some(key)) {
             let is_allowed = view.gateway.allows_set((key, &gateway.spec), name);
-            let status = of_set(object, is_allowed.then_some(&gateway.spec), &of(Some(name)), now);
+            let listeners = of(Some(name));
+            let obstacle = placement.obstacle(&listeners, &reach.addresses);
+            let status = of_set(
+                object,
+                is_allowed.then_some(&gateway.spec),
+                &listeners,
+                obstacle,
+                now,
+            );
             writes.extend(changed(LISTENER_SETS, name, object, status));
         }
     }
@@ -133,6 +131,17 @@ fn programmed(gateway: &Gateway, all: &Listeners<'_>, reach: &Reach) -> Conditio
     Condition::new("Programmed", reason, text)
 }
 
+fn insecure(gateway: &Gateway) -> Option<Condition> {
+    if !gateway.tls.validations().any(|validation| validation.is_optional) {
+        return None;
+    }
+    Some(Condition::new(
+        "InsecureFrontendValidationMode",
+        Ok("ConfigurationChanged"),
+        "clients without a valid certificate are accepted",
+    ))
+}
+
 fn resolved(view: &View, gateway: &ObjectKey, own: &Listeners<'_>) -> Condition {
     let unresolved = own
         .iter()
@@ -148,8 +157,15 @@ fn resolved(view: &View, gateway: &ObjectKey, own: &Listeners<'_>) -> Condition 
     }
 }
 
-/// Builds the status of a ListenerSet. `gateway` is `None` if the Gateway does not allow the set.
-fn of_set(object: &Object<ListenerSet>, gateway: Option<&Gateway>, own: &Listeners<'_>, now: &str) -> Value {
+/// Builds the status of a ListenerSet. `gateway` is `None` if the Gateway does not allow the set. `obstacle`
+/// is why a listener is not served at all addresses of the Gateway.
+fn of_set(
+    object: &Object<ListenerSet>,
+    gateway: Option<&Gateway>,
+    own: &Listeners<'_>,
+    obstacle: Option<String>,
+    now: &str,
+) -> Value {
     let refusal = match gateway {
         None => Some((
             "NotAllowed",
@@ -167,10 +183,16 @@ fn of_set(object: &Object<ListenerSet>, gateway: Option<&Gateway>, own: &Listene
         ("Accepted", "the listeners are attached to the Gateway"),
         ("Programmed", "the listeners are programmed"),
     ];
-    let found = found.map(|(type_, text)| match refusal {
+    let mut found = found.map(|(type_, text)| match refusal {
         Some((reason, text)) => Condition::new(type_, Err(reason), text),
         None => Condition::new(type_, Ok(type_), text),
     });
+    if refusal.is_none()
+        && let Some(obstacle) = obstacle
+    {
+        let [_, programmed] = &mut found;
+        *programmed = Condition::new("Programmed", Err("PortUnavailable"), obstacle);
+    }
     with_listeners(object, own, &found, now)
 }
 

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use svcnet_api::Fields;
 use svcnet_api::gateway::GROUP;
 use svcnet_api::types::ObjectKey;
+use svcnet_names::ClaimOrder;
 use svcnet_runtime::ResourceName;
 
 use self::condition::{Condition, conditions, set};
@@ -56,13 +57,19 @@ impl fmt::Display for Write {
 /// Plans the writes; the result is empty if nothing differs. `now` is the transition time for conditions that
 /// change.
 pub fn plan(view: &View, addresses: Addresses<'_>, now: &str) -> Vec<Write> {
-    plan_for_api(view, addresses, Some(true), now)
+    plan_with_claims(view, addresses, &ClaimOrder::default(), now)
 }
 
-/// Like [`plan`]. `has_retry` is whether the API stores `retry` of HTTPRoutes; `None` if that is unknown.
+/// Like [`plan`], but `order` decides between routes and Ingresses that have the same host.
+pub fn plan_with_claims(view: &View, addresses: Addresses<'_>, order: &ClaimOrder, now: &str) -> Vec<Write> {
+    plan_for_api(view, addresses, order, Some(true), now)
+}
+
+/// `has_retry` is whether the API stores `retry` of HTTPRoutes; `None` if that is unknown.
 pub(crate) fn plan_for_api(
     view: &View,
     addresses: Addresses<'_>,
+    order: &ClaimOrder,
     has_retry: Option<bool>,
     now: &str,
 ) -> Vec<Write> {
@@ -92,7 +99,7 @@ pub(crate) fn plan_for_api(
         writes.extend(changed(CLASSES, key, class, status));
     }
     writes.extend(gateways::plan(view, (&attached, &gateway_ports), addresses, now));
-    writes.extend(of_routes(view, &attached, &gateway_ports, now));
+    writes.extend(of_routes(view, &attached, &gateway_ports, order, now));
     writes.extend(of_tls_policies(view, &attached, now));
     writes
 }
@@ -110,10 +117,11 @@ fn of_routes(
     view: &View,
     attached: &Attachments<'_>,
     gateway_ports: &GatewayPorts<'_>,
+    order: &ClaimOrder,
     now: &str,
 ) -> Vec<Write> {
     let mut writes = Vec::new();
-    let claims = Claims::of(view);
+    let claims = Claims::of(view, order);
     let mut attempts: HashMap<_, Vec<_>> = HashMap::new();
     for attempt in &attached.parents {
         attempts
@@ -141,7 +149,7 @@ fn of_routes(
                 let reached = gateway_ports.of(bound.gateway, bound.listener.port);
                 reached.contains(&EntryPoint::Ingress)
             });
-            let own = of_parent(view, shares.then_some(&claims), attempt);
+            let own = of_parent(view, attached, shares.then_some(&claims), attempt);
             parents.push(json!({
                 "parentRef": reference,
                 "controllerName": CONTROLLER,
@@ -158,7 +166,12 @@ fn of_routes(
 }
 
 /// `claims` are the hosts of Ingresses at the same address.
-fn of_parent(view: &View, claims: Option<&Claims<'_>>, attempt: &Attempt<'_>) -> Vec<Condition> {
+fn of_parent(
+    view: &View,
+    attached: &Attachments<'_>,
+    claims: Option<&Claims<'_>>,
+    attempt: &Attempt<'_>,
+) -> Vec<Condition> {
     let rules = &attempt.route.spec.rules;
     let mut unsupported = rules
         .iter()
@@ -168,21 +181,23 @@ fn of_parent(view: &View, claims: Option<&Claims<'_>>, attempt: &Attempt<'_>) ->
         .next()
         .map(|(at, reason)| format!("spec.rules[{at}]: {reason}"));
     let all_invalid = rules.iter().all(|rule| rule.unsupported.is_some());
-    let hosts = || {
-        attempt
-            .outcome
-            .iter()
-            .flatten()
-            .flat_map(|binding| &binding.hostnames)
-    };
-    let taken = hosts().find_map(|host| {
-        Some(format!(
-            "{host} belongs to the older Ingress {}",
-            claims?.holder(host, attempt)?
-        ))
-    });
-    let is_taken = |host: &String| claims.is_some_and(|claims| claims.holder(host, attempt).is_some());
-    let all_taken = hosts().all(is_taken);
+
+    let mut taken = None;
+    let mut all_taken = true;
+    for binding in attempt.outcome.iter().flatten() {
+        let bound = &attached.listeners[binding.listener];
+        for host in &binding.hostnames {
+            match claims.and_then(|claims| claims.holder(host, attempt, bound)) {
+                Some(holder) => {
+                    taken.get_or_insert_with(|| {
+                        format!("{host} belongs to the Ingress {holder}, which claimed it first")
+                    });
+                }
+                None => all_taken = false,
+            }
+        }
+    }
+
     let mut found = vec![match (&attempt.outcome, &invalid) {
         (Err(why), _) => Condition::new("Accepted", Err(why.reason()), why),
         (Ok(_), Some(reason)) if all_invalid => Condition::new("Accepted", Err("UnsupportedValue"), reason),

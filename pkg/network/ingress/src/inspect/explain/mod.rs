@@ -4,11 +4,13 @@ mod resolution;
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
 use http::{HeaderMap, Method, StatusCode, Uri};
+use svcnet_names::ClaimOrder;
 
 use crate::desired::problem::shown;
-use crate::desired::{Desired, desired};
+use crate::desired::{Desired, desired_with_claims};
 use crate::gateway::{self, EntryPoint};
 use crate::inspect::report::{Objects, missing_class};
 use crate::routing::request::{Request, Scheme};
@@ -49,12 +51,12 @@ impl Objects {
         client: Option<IpAddr>,
         denied: &dyn Fn(SocketAddr) -> Option<String>,
     ) -> anyhow::Result<Resolution> {
-        let without = resolve(&self.view, url, client, denied)?;
+        let without = resolve(&self.view, &self.order, url, client, denied)?;
         if self.forbidden_secrets.is_empty() {
             return Ok(without);
         }
         let view = assume_valid(&self.view, &self.forbidden_secrets)?;
-        let mut resolution = resolve(&view, url, client, denied)?;
+        let mut resolution = resolve(&view, &self.order, url, client, denied)?;
         if resolution.explanation != without.explanation {
             let unchecked =
                 "not checked: whether its Secrets exist and are valid (requires permission to get Secrets)";
@@ -73,11 +75,12 @@ pub fn explain(
     client: Option<IpAddr>,
     denied: &dyn Fn(SocketAddr) -> Option<String>,
 ) -> Result<Explanation, InvalidUrl> {
-    Ok(resolve(view, url, client, denied)?.explanation)
+    Ok(resolve(view, &Arc::default(), url, client, denied)?.explanation)
 }
 
 fn resolve(
     view: &View,
+    order: &Arc<ClaimOrder>,
     url: &str,
     client: Option<IpAddr>,
     denied: &dyn Fn(SocketAddr) -> Option<String>,
@@ -101,7 +104,7 @@ fn resolve(
         id: "",
         entrance: EntryPoint::Ingress,
     };
-    let desired = desired(view);
+    let desired = desired_with_claims(view, order.clone());
     let request = Request {
         entrance: entry_point(&desired.table, &request, uri.port_u16()),
         ..request

@@ -7,6 +7,7 @@ use super::routes::{Weighted, hostnames, pick};
 use super::{Backend, Table};
 use crate::routing::certificate::wildcard;
 use crate::routing::gateway::Protocol;
+use crate::routing::request::Scheme;
 
 /// The passthrough entries by server name, as in [`Routes`](super::routes::Routes). The first owner of a name
 /// keeps it.
@@ -47,6 +48,11 @@ impl Passthrough {
         self.0.entry(host.to_string()).or_insert(Entry::Ingress(backend));
     }
 
+    /// Removes the entry of an Ingress, and returns whether there was one.
+    pub(crate) fn remove_ingress(&mut self, host: &str) -> bool {
+        matches!(self.0.get(host), Some(Entry::Ingress(_))) && self.0.remove(host).is_some()
+    }
+
     pub(crate) fn add_route(&mut self, hostname: &str, backends: &Arc<[Weighted]>) {
         let entry = self.0.entry(hostname.to_string());
         entry.or_insert_with(|| Entry::TlsRoute(backends.clone()));
@@ -67,11 +73,19 @@ impl Table {
             return None;
         }
         match entry {
+            Entry::Ingress(_) if hostname != name && self.terminates_for_route(name) => None,
             Entry::Ingress(backend) => Some(Ok(backend)),
             // A listener that terminates TLS matches the name.
             Entry::TlsRoute(_) if !self.shared.has(name, Protocol::Passthrough) => None,
             Entry::TlsRoute(_) if hostname != name && self.certificates.contains_key(name) => None,
             Entry::TlsRoute(backends) => Some(pick(backends, dice).map(|(backend, _)| backend)),
         }
+    }
+
+    /// Whether a route has exactly this host at a listener that terminates TLS.
+    fn terminates_for_route(&self, host: &str) -> bool {
+        let routes = self.gateway.0.get(host).into_iter().flatten();
+        let mut entries = routes.filter_map(|route| route.gateway.as_ref());
+        entries.any(|entry| entry.scheme == Scheme::Https) || self.shared.terminated.0.contains_key(host)
     }
 }

@@ -145,6 +145,114 @@ fn without_a_pool_the_nodes_serve_the_first_gateway() {
     assert!(cluster.desired().table.ports.contains_key(&8080));
 }
 
+/// Nodes with the addresses 172.30.0.11 and up, each with its open ports.
+fn several(ports: &[&[u16]]) -> Vec<ServingNode> {
+    let mut all = Vec::new();
+    for (number, ports) in (1..).zip(ports) {
+        all.push(ServingNode {
+            name: format!("n{number}"),
+            addresses: vec![IpAddr::from([172, 30, 0, 10 + number])],
+            ports: ports.to_vec(),
+            forwarded: Vec::new(),
+        });
+    }
+    all
+}
+
+fn planned(cluster: &Cluster, kind: &str, shared: &[String], nodes: &[ServingNode]) -> Value {
+    let addresses = Addresses {
+        shared,
+        nodes,
+        refused: &Default::default(),
+    };
+    let mut writes = plan(&cluster.view, addresses, NOW).into_iter();
+    let write = writes.find(|write| write.resource.kind == kind && write.key.name == "g");
+    write.unwrap().status
+}
+
+#[test]
+fn a_node_is_listed_only_with_the_ports_of_all_listeners() {
+    let mut cluster = two_gateways();
+    let mut spec = http(8080);
+    spec["listeners"] = json!([
+        {"name": "a", "port": 8080, "protocol": "HTTP"},
+        {"name": "b", "port": 8081, "protocol": "HTTP"},
+        {"name": "waiting", "port": 8443, "protocol": "HTTPS", "tls": {"certificateRefs": [{"name": "s"}]}},
+    ]);
+    add(&mut cluster, "g", 0, spec);
+    store(&mut cluster, &[], None);
+
+    for (nodes, wanted) in [
+        (
+            several(&[&[8080, 8081], &[8080, 8081]]),
+            "Programmed 172.30.0.11,172.30.0.12",
+        ),
+        (several(&[&[8080], &[8080, 8081]]), "Programmed 172.30.0.12"),
+        (several(&[&[8080], &[8081]]), "AddressNotAssigned "),
+        (several(&[&[8080], &[8080]]), "AddressNotAssigned "),
+    ] {
+        assert_eq!(status(&cluster, "g", &nodes), wanted, "{nodes:?}");
+    }
+}
+
+#[test]
+fn a_listener_set_without_its_port_is_not_programmed_and_takes_no_address() {
+    let mut cluster = two_gateways();
+    let mut spec = http(8080);
+    spec["allowedListeners"] = json!({"namespaces": {"from": "All"}});
+    add(&mut cluster, "g", 0, spec);
+    let parent = json!({"name": "g", "namespace": "default"});
+    let set = json!({"parentRef": parent, "listeners": http(22)["listeners"]});
+    apply(&mut cluster, "ListenerSet", "red/g", set);
+    store(&mut cluster, &[], None);
+
+    let nodes = several(&[&[22, 8080], &[8080]]);
+    assert_eq!(
+        status(&cluster, "g", &nodes),
+        "Programmed 172.30.0.11,172.30.0.12"
+    );
+    let programmed = &planned(&cluster, "ListenerSet", &[], &nodes)["conditions"][1];
+    assert_eq!(programmed["reason"], "PortUnavailable");
+    assert!(
+        programmed["message"]
+            .as_str()
+            .unwrap()
+            .starts_with("port 22 is not available on the node n2")
+    );
+
+    let nodes = several(&[&[22, 8080], &[22, 8080]]);
+    assert_eq!(
+        planned(&cluster, "ListenerSet", &[], &nodes)["conditions"][1]["status"],
+        "True"
+    );
+}
+
+#[test]
+fn a_gateway_at_the_ingress_omits_nodes_without_port_443() {
+    let mut cluster = two_gateways();
+    let listeners = json!([{"name": "tls", "port": 443, "protocol": "TLS", "tls": {"mode": "Passthrough"}}]);
+    apply(
+        &mut cluster,
+        "Gateway",
+        "g",
+        json!({"gatewayClassName": "svcnet", "listeners": listeners}),
+    );
+    let shared = [SHARED, "172.30.0.12"].map(String::from);
+    let mut nodes = several(&[&[80], &[80, 443]]);
+    nodes[0].addresses = vec![SHARED.parse().unwrap()];
+
+    let status = planned(&cluster, "Gateway", &shared, &nodes);
+    assert_eq!(
+        status["addresses"],
+        json!([{"type": "IPAddress", "value": "172.30.0.12"}])
+    );
+    assert_eq!(status["conditions"][1]["status"], "True");
+
+    nodes[1].ports = vec![80];
+    let status = planned(&cluster, "Gateway", &shared, &nodes);
+    assert_eq!(status["conditions"][1]["reason"], "AddressNotAssigned");
+}
+
 #[test]
 fn gateways_of_earlier_releases_and_those_that_ask_keep_the_shared_address() {
     let mut cluster = two_gateways();

@@ -5,6 +5,7 @@ mod addresses;
 mod attachment;
 mod backend_tls;
 mod backends;
+mod claims;
 mod client_certificates;
 mod conditions;
 mod filters;
@@ -21,7 +22,7 @@ use serde_json::{Value, json};
 use svcnet_api::registry;
 use svcnet_api::types::ObjectKey;
 use svcnet_ingress::desired::Desired;
-use svcnet_ingress::gateway::status::{Addresses, Write, plan};
+use svcnet_ingress::gateway::status::{Addresses, Write, plan_with_claims};
 use svcnet_ingress::view::gateway::{Object, RouteKind};
 
 use crate::cluster::Cluster;
@@ -52,6 +53,11 @@ fn apply(cluster: &mut Cluster, kind: &str, name: &str, spec: Value) {
     match kind {
         "GatewayClass" => _ = view.classes.set(key, Some(Object::class(&object, true))),
         "Gateway" => _ = view.gateways.set(key, Some(Object::gateway(&object, true))),
+        "ListenerSet" => {
+            _ = view
+                .listener_sets
+                .set(key, Some(Object::listener_set(&object, true)))
+        }
         "ReferenceGrant" => _ = view.grants.set(key, Some(object.data["spec"].clone())),
         _ => {
             let kind = RouteKind::ALL
@@ -115,7 +121,7 @@ fn statuses(cluster: &Cluster, now: &str) -> Vec<Write> {
         nodes: &[],
         refused: &Default::default(),
     };
-    plan(&cluster.view, addresses, now)
+    plan_with_claims(&cluster.view, addresses, &cluster.order, now)
 }
 
 fn one(rule: Value) -> Desired {

@@ -1,0 +1,89 @@
+//! Gives routes the TLS connections of the hosts that they hold at the address of the ingress.
+//!
+//! Certificates and `ssl-passthrough` of Ingresses otherwise take precedence over those of Gateways, so a later
+//! Ingress in another namespace would get the connections, or break them.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use svcnet_api::types::ObjectKey;
+
+use super::attach::{Attempt, GatewayListener};
+use super::claims::Claims;
+use crate::routing::certificate::{Certificate, wildcard};
+use crate::routing::table::Table;
+use crate::routing::table::passthrough::Passthrough;
+use crate::view::gateway::Protocol;
+
+/// An Ingress whose `ssl-passthrough` does not apply to a host.
+pub(crate) struct Overruled {
+    pub(crate) ingress: ObjectKey,
+    pub(crate) host: String,
+    pub(crate) reason: String,
+}
+
+pub(super) struct HeldHosts<'a, 'v> {
+    claims: &'a Claims<'v>,
+    /// The certificates of Ingresses, by host.
+    of_ingresses: Arc<HashMap<String, Arc<Certificate>>>,
+    pub(super) overruled: Vec<Overruled>,
+}
+
+impl<'a, 'v> HeldHosts<'a, 'v> {
+    /// `table` must not have the certificates of Gateways yet.
+    pub(super) fn new(claims: &'a Claims<'v>, table: &Table) -> Self {
+        Self {
+            claims,
+            of_ingresses: table.certificates.clone(),
+            overruled: Vec::new(),
+        }
+    }
+
+    /// Applies to a host for which [`Claims::holder`] finds no Ingress.
+    pub(super) fn secure(
+        &mut self,
+        host: &str,
+        attempt: &Attempt<'_>,
+        bound: &GatewayListener<'_>,
+        table: &mut Table,
+        passthrough: &mut Passthrough,
+    ) {
+        // The route's own namespace may still be migrating the host from an Ingress.
+        let mut ingresses = self.claims.ingresses(host);
+        let is_migrating = ingresses.any(|(key, _)| key.namespace == attempt.key.namespace);
+        if host.is_empty() || is_migrating || bound.listener.protocol == Protocol::Http {
+            return;
+        }
+
+        if passthrough.remove_ingress(host) {
+            self.report(host, attempt);
+        }
+
+        let mut usable = bound.certificates.usable.iter();
+        if bound.listener.protocol == Protocol::Https
+            && self.has_certificate_of_ingress(host, table)
+            && let Some(own) = usable.find(|certificate| certificate.covers(host))
+        {
+            Arc::make_mut(&mut table.certificates).insert(host.to_string(), own.clone());
+        }
+    }
+
+    fn has_certificate_of_ingress(&self, host: &str, table: &Table) -> bool {
+        let exact = self.of_ingresses.get(host);
+        let offered = exact.or_else(|| self.of_ingresses.get(&wildcard(host)?));
+        let both = offered.zip(table.certificate(host));
+        both.is_some_and(|(offered, chosen)| Arc::ptr_eq(offered, chosen))
+    }
+
+    fn report(&mut self, host: &str, attempt: &Attempt<'_>) {
+        for (key, ingress) in self.claims.ingresses(host) {
+            if ingress.annotations.settings.ssl_passthrough {
+                self.overruled.push(Overruled {
+                    ingress: key.clone(),
+                    host: host.to_string(),
+                    reason: format!("{} {} claimed the host first", attempt.kind.name(), attempt.key),
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Routes and Ingresses of different namespaces that have the same host at the address of the ingress.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use svcnet_api::types::ObjectKey;
+use svcnet_names::ClaimOrder;
+
+use super::{PARENT, apply, conditions, gateway, http, route, to};
+use crate::cluster::Cluster;
+
+const ROUTE_FIRST: &str = "w.test HTTPRoute/default/r Ingress/red/i";
+const INGRESS_FIRST: &str = "w.test Ingress/red/i HTTPRoute/default/r";
+
+fn record(cluster: &mut Cluster, claims: &str) {
+    cluster.order = Arc::new(ClaimOrder::parse(claims));
+}
+
+/// Whether the route `r` is accepted and gets the requests for `w.test`. Both must agree.
+#[track_caller]
+fn route_wins(cluster: &Cluster) -> bool {
+    let is_served = cluster.get(&["http://w.test/"]) == "b";
+    let status = conditions(cluster, "HTTPRoute", "r", PARENT);
+    let wanted = if is_served {
+        "Accepted=True"
+    } else {
+        "Accepted=False:HostTaken"
+    };
+    assert!(status.starts_with(wanted), "{status}");
+    is_served
+}
+
+fn certificate(cluster: &mut Cluster, namespace: &str, host: &str) {
+    let pair = rcgen::generate_simple_self_signed([host.to_string(), format!("{namespace}.owner")]).unwrap();
+    let certificate = pair.cert.pem();
+    let key = pair.signing_key.serialize_pem();
+    cluster.secret("new", &[("tls.crt", &certificate), ("tls.key", &key)]);
+
+    let secrets = &mut cluster.view.secrets;
+    let secret = secrets.get(&ObjectKey::new("default", "new")).cloned();
+    secrets.set(ObjectKey::new(namespace, "s"), secret);
+}
+
+/// A Gateway for HTTPS with a certificate for `*.test`, and the route `r` for `w.test`.
+fn with_https() -> Cluster {
+    let tls = json!({"certificateRefs": [{"name": "s"}]});
+    let mut cluster = gateway(json!([{"name": "https", "port": 443, "protocol": "HTTPS", "tls": tls}]));
+    certificate(&mut cluster, "default", "*.test");
+    route(&mut cluster, "r", &["w.test"], json!([{"backendRefs": to("b")}]));
+    cluster
+}
+
+#[test]
+fn the_first_claim_decides_and_age_only_without_claims() {
+    let mut cluster = gateway(http());
+    cluster.ingress("red/i", &[], &["w.test Prefix / a"]);
+    route(&mut cluster, "r", &["w.test"], json!([{"backendRefs": to("b")}]));
+
+    for (claims, wins) in [
+        ("", false),
+        (ROUTE_FIRST, true),
+        (INGRESS_FIRST, false),
+        ("w.test HTTPRoute/default/r", true),
+        ("w.test Ingress/red/i", false),
+        ("w.test GRPCRoute/default/other Ingress/red/i", true),
+        (
+            "w.test Ingress/red/not-served HTTPRoute/default/r Ingress/red/i",
+            true,
+        ),
+        (
+            "w.test Service/default/web Ingress/red/i HTTPRoute/default/r",
+            false,
+        ),
+        ("w.test HTTPRoute/green/r Gateway/default/g Ingress/red/i", false),
+    ] {
+        record(&mut cluster, claims);
+        assert_eq!(route_wins(&cluster), wins, "{claims}");
+    }
+}
+
+#[test]
+fn an_older_route_takes_neither_the_host_nor_the_alias_of_an_ingress() {
+    for (alias, rule) in [("x.test", "w.test Prefix / a"), ("w.test", "x.test Prefix / a")] {
+        let mut cluster = gateway(http());
+        route(&mut cluster, "r", &["w.test"], json!([{"backendRefs": to("b")}]));
+        cluster.ingress("red/i", &[("server-alias", alias)], &[rule]);
+        let key = ObjectKey::new("red", "i");
+        let mut newer = cluster.view.ingresses.get(&key).cloned().unwrap();
+        newer.created = Some("2027-01-01T00:00:00Z".parse().unwrap());
+        cluster.view.ingresses.set(key, Some(newer));
+        assert!(route_wins(&cluster));
+
+        for claims in ["w.test Ingress/red/i", INGRESS_FIRST] {
+            record(&mut cluster, claims);
+            assert!(!route_wins(&cluster), "{rule}: {claims}");
+        }
+    }
+}
+
+#[test]
+fn a_route_inherits_the_claim_of_its_listener() {
+    let named = json!([{"name": "w", "hostname": "w.test", "port": 80, "protocol": "HTTP"}]);
+    let rules = json!([{"backendRefs": to("b")}]);
+    let mut cluster = gateway(named.clone());
+    cluster.ingress("red/i", &[], &["w.test Prefix / a"]);
+    route(&mut cluster, "r", &[], rules.clone());
+    record(&mut cluster, "w.test Gateway/default/g Ingress/red/i");
+    assert!(route_wins(&cluster));
+
+    let allowed: Value = json!({"namespaces": {"from": "All"}});
+    let spec = json!({"gatewayClassName": "svcnet", "listeners": http(), "allowedListeners": allowed});
+    apply(&mut cluster, "Gateway", "g", spec);
+    apply(
+        &mut cluster,
+        "ListenerSet",
+        "set",
+        json!({"parentRef": {"name": "g"}, "listeners": named}),
+    );
+    let parent = json!({"kind": "ListenerSet", "name": "set"});
+    apply(
+        &mut cluster,
+        "HTTPRoute",
+        "r",
+        json!({"parentRefs": [parent], "rules": rules}),
+    );
+    assert!(!route_wins(&cluster));
+
+    record(&mut cluster, "w.test ListenerSet/default/set Ingress/red/i");
+    assert!(route_wins(&cluster));
+}
+
+#[test]
+fn a_later_ingress_does_not_replace_the_certificate_of_a_route() {
+    for (host, rule, claims, owner) in [
+        ("w.test", "w.test Prefix / a", INGRESS_FIRST, "red.owner"),
+        ("w.test", "w.test Prefix / a", ROUTE_FIRST, "default.owner"),
+        ("w.test", "x.test Prefix / a", ROUTE_FIRST, "default.owner"),
+        ("*.test", "x.test Prefix / a", ROUTE_FIRST, "default.owner"),
+    ] {
+        let mut cluster = with_https();
+        certificate(&mut cluster, "red", host);
+        cluster.ingress_with("red/i", &[], &[rule], json!({"tls": [{"secretName": "s"}]}));
+        record(&mut cluster, claims);
+
+        let table = cluster.desired().table;
+        let names = &table.certificate("w.test").unwrap().names;
+        assert!(
+            names.contains(&owner.to_string()),
+            "{host}, {rule}, {claims}: {names:?}"
+        );
+    }
+}
+
+#[test]
+fn a_later_ingress_does_not_pass_the_connections_of_a_route_through() {
+    let mut cluster = with_https();
+    cluster.config_map(
+        "ingress-nginx/ingress-nginx-controller",
+        &[("enable-ssl-passthrough", "true")],
+    );
+    let annotations = [("ssl-passthrough", "true")];
+    cluster.ingress("red/i", &annotations, &["w.test Prefix / a"]);
+    record(&mut cluster, INGRESS_FIRST);
+    assert!(cluster.desired().table.pass_through("w.test", 0.5).is_some());
+
+    record(&mut cluster, ROUTE_FIRST);
+    let desired = cluster.desired();
+    assert!(desired.table.pass_through("w.test", 0.5).is_none());
+    assert_eq!(
+        desired.problems[&ObjectKey::new("red", "i")][0].to_string(),
+        "TLS connections to w.test are not passed through: HTTPRoute default/r claimed the host first"
+    );
+
+    cluster.ingress("red/i", &annotations, &["*.test Prefix / a"]);
+    let table = cluster.desired().table;
+    assert!(table.pass_through("w.test", 0.5).is_none());
+    assert!(table.pass_through("x.test", 0.5).is_some());
+}
