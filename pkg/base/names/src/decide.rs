@@ -115,8 +115,13 @@ pub(crate) fn decide(
             Past::Claims(previous) => previous.of(name).first(),
             Past::Unrecorded { .. } => None,
         };
-        if let Some(holder) = previous {
-            claims.compact_sort_by_key(|claim| claim.claimant.key.namespace != holder.claimant.key.namespace);
+        let Some(holder) = previous else { continue };
+        let namespace = &holder.claimant.key.namespace;
+        if let Some(next) = claims
+            .iter()
+            .position(|claim| claim.claimant.key.namespace == *namespace)
+        {
+            claims[..=next].rotate_right(1);
         }
     }
     decision
@@ -162,7 +167,8 @@ fn candidates<'a>(requests: &'a Requests, claims: &Claims) -> Vec<Candidate<'a>>
             }
         }
     }
-    candidates.compact_sort_by_key(|candidate| (!candidate.has_address, candidate.request.created));
+    candidates
+        .compact_sort_by_key(|candidate| (!candidate.has_address, candidate.request.since(candidate.name)));
     candidates
 }
 

@@ -427,3 +427,22 @@ fn a_route_has_the_names_that_its_listener_set_admits() {
         Err(Refusal::HeldBy(&object(Kind::ListenerSet, "blue")))
     );
 }
+
+#[test]
+fn a_route_claims_the_name_of_its_listener_after_the_gateway() {
+    let all = json!({"namespaces": {"from": "All"}});
+    let mut cluster = Cluster::default();
+    cluster.put(gateway(
+        &json!([{"protocol": "HTTP", "hostname": "shop.test", "allowedRoutes": all}]),
+    ));
+    cluster.put(route("red", &[], "True"));
+    cluster.put(ingress("blue", "shop.test"));
+    cluster.record();
+
+    // A later claim in the holder's namespace overtakes nobody.
+    cluster.apply(route("infra", &["*.test"], "True"));
+    assert_eq!(
+        cluster.recorded.unwrap(),
+        "shop.test Gateway/infra/web HTTPRoute/red/web Ingress/blue/web HTTPRoute/infra/web\n"
+    );
+}

@@ -80,7 +80,9 @@ impl HostAddresses {
             while let Some(change) = self.changes.recv().await {
                 if let Some(node) = one_node(&change, name) {
                     let listed = node.map(Listed::of);
-                    observed.send_if_modified(|known| std::mem::replace(known, listed) != *known);
+                    if *observed.borrow() != listed {
+                        observed.send_replace(listed);
+                    }
                 }
             }
         };
@@ -105,14 +107,16 @@ async fn follow_kernel(
     let mut monitor = Monitor::open(&[Group::Address])?;
     loop {
         let scan = Scan::read(cluster_dns).await?;
-        desired.send_if_modified(|known| known.replace(scan.own.clone()) != *known);
+        if desired.borrow().as_ref() != Some(&scan.own) {
+            desired.send_replace(Some(scan.own.clone()));
+        }
 
-        while !monitor
-            .next()
-            .await?
-            .iter()
-            .any(|event| scan.is_outdated_by(event))
-        {}
+        loop {
+            let events = monitor.next().await?;
+            if events.iter().any(|event| scan.is_outdated_by(event)) {
+                break;
+            }
+        }
         tokio::time::sleep(DEBOUNCE).await;
     }
 }

@@ -136,14 +136,14 @@ impl ListenerSet {
 }
 
 impl<'a> Parents<'a> {
-    /// The listeners of a parent, and their addresses.
-    fn get(self, parent: &Parent) -> Option<(&'a [Listener], &'a [IpAddr])> {
+    /// The listeners of a parent, their addresses, and the parent's creation time.
+    fn get(self, parent: &Parent) -> Option<(&'a [Listener], &'a [IpAddr], i64)> {
         if parent.kind == Kind::ListenerSet {
             let set = self.listener_sets.get(&parent.key)?;
-            Some((&set.listeners, set.addresses(self.gateways)))
+            Some((&set.listeners, set.addresses(self.gateways), set.request.created))
         } else {
             let gateway = self.gateways.get(&parent.key)?;
-            Some((&gateway.listeners, &gateway.addresses))
+            Some((&gateway.listeners, &gateway.addresses, gateway.request.created))
         }
     }
 }
@@ -194,15 +194,6 @@ impl Listener {
                 .is_none_or(|section| *section == self.name)
             && parent.port.is_none_or(|port| port == self.port)
     }
-
-    /// If the route's name is wider than the listener's, they have the listener's in common, which the
-    /// Gateway or ListenerSet requests itself.
-    fn covers(&self, host: &str) -> bool {
-        match self.hostname.strip_prefix('*') {
-            Some(suffix) => host.len() > suffix.len() && host.ends_with(suffix),
-            None => self.hostname.is_empty() || self.hostname == host,
-        }
-    }
 }
 
 impl Route {
@@ -246,7 +237,7 @@ impl Route {
     pub(super) fn request(&self, route: &Claimant, labels: Option<&Labels>, parents: Parents<'_>) -> Request {
         let mut request = self.request.clone();
         for parent in &self.parents {
-            let Some((listeners, addresses)) = parents.get(parent) else {
+            let Some((listeners, addresses, created)) = parents.get(parent) else {
                 continue;
             };
             for listener in listeners
@@ -256,12 +247,36 @@ impl Route {
                 if parent.kind == Kind::Gateway {
                     request.gateways.insert(parent.key.clone());
                 }
-                for host in self.hostnames.iter().filter(|host| listener.covers(host)) {
+                for host in self
+                    .hostnames
+                    .iter()
+                    .filter(|host| covers(&listener.hostname, host))
+                {
                     request.add(host, addresses);
+                }
+                if self.inherits(&listener.hostname) {
+                    request.add(&listener.hostname, addresses);
+                    request.inherited.insert(listener.hostname.clone(), created);
                 }
             }
         }
         request
+    }
+
+    /// Whether the route serves a listener's name without listing it, because it has no names or a wider one.
+    fn inherits(&self, hostname: &str) -> bool {
+        if hostname.is_empty() || self.request.listed.contains(hostname) {
+            return false;
+        }
+        self.hostnames.is_empty() || self.hostnames.iter().any(|wide| covers(wide, hostname))
+    }
+}
+
+/// An empty name covers all hosts.
+fn covers(name: &str, host: &str) -> bool {
+    match name.strip_prefix('*') {
+        Some(suffix) => host.len() > suffix.len() && host.ends_with(suffix),
+        None => name.is_empty() || name == host,
     }
 }
 

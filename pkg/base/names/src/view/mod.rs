@@ -40,13 +40,15 @@ pub(crate) type Requests = BTreeMap<Claimant, Request>;
 pub struct Request {
     uid: Option<String>,
     /// Seconds since the epoch.
-    pub(crate) created: i64,
+    created: i64,
     /// By name in lower case, without a trailing dot. The first label may be `*`. A name without addresses is
     /// claimed, but not published.
     pub(crate) names: BTreeMap<String, BTreeSet<IpAddr>>,
     /// The names of a route's spec. A claim to one of them outlasts a time in which no Gateway accepts the
     /// route, which another tenant may be able to cause.
     listed: BTreeSet<String>,
+    /// The names that a route has from a listener, each with the creation time of the listener's object.
+    inherited: BTreeMap<String, i64>,
     /// The names for which the object requests a certificate.
     pub(crate) certified: BTreeSet<String>,
     /// The Gateways whose own listeners serve a route.
@@ -208,6 +210,13 @@ impl Request {
         }
     }
 
+    /// The earliest time at which the object can have requested a name. A route never precedes the listener
+    /// from which it has the name.
+    pub(crate) fn since(&self, name: &str) -> i64 {
+        let of_listener = self.inherited.get(name);
+        of_listener.map_or(self.created, |created| self.created.max(*created))
+    }
+
     /// Whether an existing claim to the name stays.
     pub(crate) fn keeps(&self, name: &str) -> bool {
         self.names.contains_key(name) || self.listed.contains(name)
@@ -222,6 +231,7 @@ impl Request {
                 .map_or(0, |time| time.0.as_second()),
             names: BTreeMap::new(),
             listed: BTreeSet::new(),
+            inherited: BTreeMap::new(),
             certified: BTreeSet::new(),
             gateways: BTreeSet::new(),
         }

@@ -245,7 +245,7 @@ impl Desired {
 
 impl Ingress {
     /// The host names that the Ingress affects. The empty name matches all other hosts.
-    fn names(&self) -> impl Iterator<Item = Cow<'_, str>> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = Cow<'_, str>> {
         let settings = &self.annotations.settings;
         let hosts = self.rules.iter().map(|rule| rule.host.as_str());
         let redirected = hosts

@@ -1,8 +1,8 @@
 //! The addresses in a Gateway's status.
 //!
-//! Clients choose any of them for any listener. A node is therefore listed only if the Gateway has the ports
-//! of all its programmed listeners there. Listeners of ListenerSets do not count, because other tenants could
-//! remove the Gateway's addresses with them: such a set is not programmed instead.
+//! Clients choose any of them for any listener, so a node on which somebody else has a listener's port is left
+//! out. A listener never removes the last nodes, because the other listeners and their names must keep
+//! working. The condition `Programmed` reports such a listener instead.
 
 use svcnet_api::types::ObjectKey;
 
@@ -79,28 +79,24 @@ impl Placement<'_> {
     }
 
     fn at_nodes(&self, key: &ObjectKey) -> Reach {
-        let own = self.own_listeners(key);
-        let mut addresses = Vec::new();
-        for node in self.nodes {
-            let serves_any = self.attached.of(key).any(|bound| self.is_served(node, bound));
-            if serves_any && !own.iter().any(|bound| self.is_missing(node, bound)) {
-                addresses.extend(node.address());
+        let mut nodes: Vec<&ServingNode> = self.nodes.iter().collect();
+        nodes.retain(|node| self.attached.of(key).any(|bound| self.is_served(node, bound)));
+
+        // The Gateway's own listeners come before those of its ListenerSets.
+        for bound in self.attached.of(key).filter(|bound| bound.is_programmed()) {
+            if nodes.iter().any(|node| self.is_served(node, bound)) {
+                nodes.retain(|node| self.is_served(node, bound));
             }
         }
+        let addresses: Vec<String> = nodes.iter().filter_map(|node| node.address()).collect();
 
-        let need = match self.unavailable_port(key) {
-            Some((port, reason)) => Some(format!("port {port} of the nodes, and {reason}")),
-            None if addresses.is_empty() && !own.is_empty() => Some(
-                "all its ports on one node, and each node lacks one, for the reason in the Events of the \
-                 Gateway"
-                    .to_string(),
-            ),
-            None => None,
+        let obstacle = match self.unavailable_port(key) {
+            Some((port, reason)) => Some(format!(
+                "without an address from a pool, the Gateway needs port {port} of the nodes, and {reason}"
+            )),
+            None => self.obstacle(&self.own_listeners(key), &addresses),
         };
-        Reach {
-            addresses,
-            obstacle: need.map(|need| format!("without an address from a pool, the Gateway needs {need}")),
-        }
+        Reach { addresses, obstacle }
     }
 
     /// A port that the Gateway has on no node, and why.

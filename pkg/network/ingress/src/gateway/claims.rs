@@ -3,6 +3,7 @@
 //! The earlier claim wins ([`svcnet_names`]), and any recorded claim precedes one that is not recorded. The
 //! age of the objects decides only if neither is recorded, because an old object can be given any host.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 
 use svcnet_api::types::ObjectKey;
@@ -13,7 +14,7 @@ use crate::view::{Ingress, View};
 
 pub(super) struct Claims<'v> {
     /// The served Ingresses of each host.
-    ingresses: HashMap<&'v str, BTreeMap<&'v ObjectKey, &'v Ingress>>,
+    ingresses: HashMap<Cow<'v, str>, BTreeMap<&'v ObjectKey, &'v Ingress>>,
     order: &'v ClaimOrder,
 }
 
@@ -25,10 +26,13 @@ impl<'v> Claims<'v> {
             .iter()
             .filter(|(_, ingress)| view.serves(&ingress.class));
         for (key, ingress) in served {
-            let hosts = ingress.rules.iter().map(|rule| &rule.host);
-            let aliases = &ingress.annotations.settings.aliases;
-            for host in hosts.chain(aliases).filter(|host| !host.is_empty()) {
-                ingresses.entry(host.as_str()).or_default().insert(key, ingress);
+            let mut hosts: Vec<Cow<'_, str>> = ingress.names().collect();
+            // Without a default backend, an entry of `tls` only provides a certificate.
+            if ingress.default_backend.is_some() {
+                hosts.extend(ingress.tls.iter().flat_map(|tls| &tls.hosts).map(Cow::from));
+            }
+            for host in hosts.into_iter().filter(|host| !host.is_empty()) {
+                ingresses.entry(host).or_default().insert(key, ingress);
             }
         }
         Self { ingresses, order }
@@ -56,9 +60,13 @@ impl<'v> Claims<'v> {
             }
         }
 
-        let older = ingresses
-            .iter()
-            .find(|(key, ingress)| key.namespace != *namespace && ingress.created < attempt.route.created);
+        // Only rules count here. A route that is refused claims nothing, so before the first record, anything
+        // else could take a host from a route that earlier releases served.
+        let older = ingresses.iter().find(|(key, ingress)| {
+            key.namespace != *namespace
+                && ingress.created < attempt.route.created
+                && ingress.rules.iter().any(|rule| rule.host == host)
+        });
         older.map(|(key, _)| *key)
     }
 
@@ -69,13 +77,16 @@ impl<'v> Claims<'v> {
     }
 }
 
-/// A namespace can add and replace its routes, and a route may inherit its host from the listener.
+/// A namespace can add and replace its routes, also at a listener with which it has claimed the host.
 fn counts_for_route(claimant: &Claimant, host: &str, namespace: &str, bound: &GatewayListener<'_>) -> bool {
-    let is_inherited = bound.listener.hostname == host;
+    if claimant.key.namespace != namespace {
+        return false;
+    }
+    let has_host = bound.listener.hostname == host;
     match claimant.kind {
-        Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute => claimant.key.namespace == namespace,
-        Kind::Gateway => is_inherited && bound.set.is_none() && claimant.key == *bound.gateway,
-        Kind::ListenerSet => is_inherited && bound.set == Some(&claimant.key),
+        Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute => true,
+        Kind::Gateway => has_host && bound.set.is_none() && claimant.key == *bound.gateway,
+        Kind::ListenerSet => has_host && bound.set == Some(&claimant.key),
         _ => false,
     }
 }

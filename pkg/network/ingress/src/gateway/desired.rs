@@ -68,7 +68,7 @@ pub(crate) fn add(
 ) -> Vec<Overruled> {
     let attached = attach(view);
     let claims = Claims::of(view, order);
-    let mut held = HeldHosts::new(&claims, table);
+    let mut held = HeldHosts::new(view, &claims, table);
     let gateway_ports = held_gateway_ports(view, &attached, port_holders);
     let mut ports: HashMap<EntryPoint, GatewayPort> = HashMap::new();
     // `ssl-passthrough` of Ingresses comes first.

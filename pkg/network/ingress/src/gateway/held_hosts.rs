@@ -13,6 +13,7 @@ use super::claims::Claims;
 use crate::routing::certificate::{Certificate, wildcard};
 use crate::routing::table::Table;
 use crate::routing::table::passthrough::Passthrough;
+use crate::view::View;
 use crate::view::gateway::Protocol;
 
 /// An Ingress whose `ssl-passthrough` does not apply to a host.
@@ -23,6 +24,7 @@ pub(crate) struct Overruled {
 }
 
 pub(super) struct HeldHosts<'a, 'v> {
+    view: &'v View,
     claims: &'a Claims<'v>,
     /// The certificates of Ingresses, by host.
     of_ingresses: Arc<HashMap<String, Arc<Certificate>>>,
@@ -31,8 +33,9 @@ pub(super) struct HeldHosts<'a, 'v> {
 
 impl<'a, 'v> HeldHosts<'a, 'v> {
     /// `table` must not have the certificates of Gateways yet.
-    pub(super) fn new(claims: &'a Claims<'v>, table: &Table) -> Self {
+    pub(super) fn new(view: &'v View, claims: &'a Claims<'v>, table: &Table) -> Self {
         Self {
+            view,
             claims,
             of_ingresses: table.certificates.clone(),
             overruled: Vec::new(),
@@ -48,36 +51,46 @@ impl<'a, 'v> HeldHosts<'a, 'v> {
         table: &mut Table,
         passthrough: &mut Passthrough,
     ) {
-        // The route's own namespace may still be migrating the host from an Ingress.
-        let mut ingresses = self.claims.ingresses(host);
-        let is_migrating = ingresses.any(|(key, _)| key.namespace == attempt.key.namespace);
-        if host.is_empty() || is_migrating || bound.listener.protocol == Protocol::Http {
+        if host.is_empty() || bound.listener.protocol == Protocol::Http {
             return;
         }
 
-        if passthrough.remove_ingress(host) {
+        // The route's own namespace may still be migrating the host from an Ingress.
+        let namespace = &attempt.key.namespace;
+        if passthrough.remove_ingress_outside(host, namespace) {
             self.report(host, attempt);
         }
 
         let mut usable = bound.certificates.usable.iter();
         if bound.listener.protocol == Protocol::Https
-            && self.has_certificate_of_ingress(host, table)
+            && self.has_foreign_certificate(host, namespace, table)
             && let Some(own) = usable.find(|certificate| certificate.covers(host))
         {
             Arc::make_mut(&mut table.certificates).insert(host.to_string(), own.clone());
         }
     }
 
-    fn has_certificate_of_ingress(&self, host: &str, table: &Table) -> bool {
+    /// Whether the host's certificate is that of an Ingress in another namespace.
+    fn has_foreign_certificate(&self, host: &str, namespace: &str, table: &Table) -> bool {
         let exact = self.of_ingresses.get(host);
         let offered = exact.or_else(|| self.of_ingresses.get(&wildcard(host)?));
-        let both = offered.zip(table.certificate(host));
-        both.is_some_and(|(offered, chosen)| Arc::ptr_eq(offered, chosen))
+        let Some((offered, chosen)) = offered.zip(table.certificate(host)) else {
+            return false;
+        };
+        if !Arc::ptr_eq(offered, chosen) {
+            return false;
+        }
+
+        let secrets = self.view.secrets.iter();
+        let mut own = secrets
+            .filter(|(key, _)| key.namespace == namespace)
+            .filter_map(|(_, secret)| secret.certificate.as_ref().ok());
+        !own.any(|certificate| Arc::ptr_eq(&certificate.key, &chosen.key))
     }
 
     fn report(&mut self, host: &str, attempt: &Attempt<'_>) {
         for (key, ingress) in self.claims.ingresses(host) {
-            if ingress.annotations.settings.ssl_passthrough {
+            if ingress.annotations.settings.ssl_passthrough && key.namespace != attempt.key.namespace {
                 self.overruled.push(Overruled {
                     ingress: key.clone(),
                     host: host.to_string(),

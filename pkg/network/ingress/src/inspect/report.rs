@@ -14,7 +14,7 @@ use svcnet_api::registry;
 use svcnet_api::types::ObjectKey;
 use svcnet_names::ClaimOrder;
 
-use crate::desired::desired;
+use crate::desired::desired_with_claims;
 use crate::desired::problem::{Problem, shown};
 use crate::nginx::annotations::{Effect, Finding};
 use crate::routing::defaults::Defaults;
@@ -156,7 +156,7 @@ impl Objects {
         let without_class = self.without_class();
         let view = &self.view;
         let mut ingresses = BTreeMap::new();
-        for (key, problems) in desired(view).problems {
+        for (key, problems) in desired_with_claims(view, self.order.clone()).problems {
             let Some(ingress) = view.ingresses.get(&key) else {
                 continue;
             };

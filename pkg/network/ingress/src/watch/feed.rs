@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -10,8 +11,9 @@ use kube::api::DynamicObject;
 use svcnet_api::acme;
 use svcnet_api::types::ObjectKey;
 use svcnet_names::ClaimOrder;
-use svcnet_runtime::{Change, Context, Index, Scope};
+use svcnet_runtime::{Change, Context, Index, Scope, if_any};
 use tokio::sync::mpsc::Receiver;
+use tokio::time::{Instant, sleep_until};
 
 use crate::desired::Changes;
 use crate::gateway;
@@ -21,6 +23,10 @@ use crate::routing::defaults::Defaults;
 use crate::view::{self, View};
 use crate::watch::referenced_objects::{Name, ReferencedObjects};
 use crate::{CONTROLLER, NAMESPACE};
+
+/// How long Gateways wait for the claims to hosts. A node that was just upgraded has no journal of them, and
+/// must serve although the API is down.
+const CLAIMS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The ConfigMap of the controller.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -42,6 +48,8 @@ pub(crate) struct Feed {
     configs: Index<Config>,
     /// The claims to hosts. The watch has at most one object.
     orders: Index<Arc<ClaimOrder>>,
+    /// `None` once the claims are no longer awaited.
+    claims_deadline: Option<Instant>,
     /// Unsupported options of the ConfigMap that were already logged. Only one process of a node logs them.
     logged: Option<Vec<Finding>>,
     ingresses: Receiver<Change<Ingress>>,
@@ -71,6 +79,7 @@ impl Feed {
             ),
             configs: Index::default(),
             orders: Index::default(),
+            claims_deadline: Some(Instant::now() + CLAIMS_TIMEOUT),
             logged: with_endpoints.then(Vec::new),
             ingresses: informers.subscribe(Scope::default()),
             classes: informers.subscribe(Scope::default()),
@@ -132,7 +141,12 @@ impl Feed {
             Some(change) = self.claims.recv() => {
                 let updates = self.orders.take(change, |map| Some(Arc::new(ClaimOrder::of(map))));
                 let has_gateways = view.gateway.own_gateways().next().is_some();
-                shared(has_gateways && !updates.is_empty())
+                let was_awaited = self.claims_deadline.take().is_some();
+                shared(has_gateways && (was_awaited || !updates.is_empty()))
+            }
+            () = if_any(self.claims_deadline.map(sleep_until)) => {
+                self.claims_deadline = None;
+                shared(true)
             }
             Some(changed) = self.gateway.next(&mut view.gateway) => shared(changed),
             // A missing object counts as a change too: routes may have been waiting for that result.
@@ -177,7 +191,7 @@ impl Feed {
             view.classes.is_synced(),
             view.services.is_synced(),
             view.gateway.is_listed(),
-            self.orders.is_synced(),
+            self.claims_deadline.is_none() || view.gateway.own_gateways().next().is_none(),
         ];
         let slices = self.slices.is_none() || view.slices.is_synced();
         lists.iter().all(|listed| *listed) && slices && self.configs.is_synced()

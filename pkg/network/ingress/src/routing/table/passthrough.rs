@@ -48,9 +48,16 @@ impl Passthrough {
         self.0.entry(host.to_string()).or_insert(Entry::Ingress(backend));
     }
 
-    /// Removes the entry of an Ingress, and returns whether there was one.
-    pub(crate) fn remove_ingress(&mut self, host: &str) -> bool {
-        matches!(self.0.get(host), Some(Entry::Ingress(_))) && self.0.remove(host).is_some()
+    /// Removes the entry of an Ingress in another namespace, and returns whether there was one.
+    pub(crate) fn remove_ingress_outside(&mut self, host: &str, namespace: &str) -> bool {
+        let is_foreign = match self.0.get(host) {
+            Some(Entry::Ingress(backend)) => backend.service.namespace != namespace,
+            Some(Entry::TlsRoute(_)) | None => false,
+        };
+        if is_foreign {
+            self.0.remove(host);
+        }
+        is_foreign
     }
 
     pub(crate) fn add_route(&mut self, hostname: &str, backends: &Arc<[Weighted]>) {
@@ -73,7 +80,11 @@ impl Table {
             return None;
         }
         match entry {
-            Entry::Ingress(_) if hostname != name && self.terminates_for_route(name) => None,
+            Entry::Ingress(backend)
+                if hostname != name && self.terminates_for_route(name, &backend.service.namespace) =>
+            {
+                None
+            }
             Entry::Ingress(backend) => Some(Ok(backend)),
             // A listener that terminates TLS matches the name.
             Entry::TlsRoute(_) if !self.shared.has(name, Protocol::Passthrough) => None,
@@ -82,10 +93,25 @@ impl Table {
         }
     }
 
-    /// Whether a route has exactly this host at a listener that terminates TLS.
-    fn terminates_for_route(&self, host: &str) -> bool {
-        let routes = self.gateway.0.get(host).into_iter().flatten();
-        let mut entries = routes.filter_map(|route| route.gateway.as_ref());
-        entries.any(|entry| entry.scheme == Scheme::Https) || self.shared.terminated.0.contains_key(host)
+    /// Whether a route outside the namespace has exactly this host at a listener that terminates TLS.
+    fn terminates_for_route(&self, host: &str, namespace: &str) -> bool {
+        let mut routes = self.gateway.0.get(host).into_iter().flatten();
+        let has_https_route = routes.any(|route| {
+            let is_https = route
+                .gateway
+                .as_ref()
+                .is_some_and(|entry| entry.scheme == Scheme::Https);
+            is_https && route.ingress.namespace != namespace
+        });
+
+        // The entry of a TLSRoute has only its backends.
+        let has_tls_route = match self.shared.terminated.0.get(host) {
+            Some(Entry::TlsRoute(backends)) => backends
+                .iter()
+                .filter_map(|weighted| weighted.backend.as_ref().ok())
+                .any(|backend| backend.service.namespace != namespace),
+            Some(Entry::Ingress(_)) | None => false,
+        };
+        has_https_route || has_tls_route
     }
 }

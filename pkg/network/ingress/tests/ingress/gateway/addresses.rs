@@ -171,7 +171,7 @@ fn planned(cluster: &Cluster, kind: &str, shared: &[String], nodes: &[ServingNod
 }
 
 #[test]
-fn a_node_is_listed_only_with_the_ports_of_all_listeners() {
+fn nodes_without_the_port_of_a_listener_are_left_out_unless_none_would_remain() {
     let mut cluster = two_gateways();
     let mut spec = http(8080);
     spec["listeners"] = json!([
@@ -188,15 +188,18 @@ fn a_node_is_listed_only_with_the_ports_of_all_listeners() {
             "Programmed 172.30.0.11,172.30.0.12",
         ),
         (several(&[&[8080], &[8080, 8081]]), "Programmed 172.30.0.12"),
-        (several(&[&[8080], &[8081]]), "AddressNotAssigned "),
-        (several(&[&[8080], &[8080]]), "AddressNotAssigned "),
+        (several(&[&[8080], &[8081]]), "AddressNotAssigned 172.30.0.11"),
+        (
+            several(&[&[8080], &[8080]]),
+            "AddressNotAssigned 172.30.0.11,172.30.0.12",
+        ),
     ] {
         assert_eq!(status(&cluster, "g", &nodes), wanted, "{nodes:?}");
     }
 }
 
 #[test]
-fn a_listener_set_without_its_port_is_not_programmed_and_takes_no_address() {
+fn a_listener_set_without_its_port_at_the_gateways_addresses_is_not_programmed() {
     let mut cluster = two_gateways();
     let mut spec = http(8080);
     spec["allowedListeners"] = json!({"namespaces": {"from": "All"}});
@@ -206,11 +209,8 @@ fn a_listener_set_without_its_port_is_not_programmed_and_takes_no_address() {
     apply(&mut cluster, "ListenerSet", "red/g", set);
     store(&mut cluster, &[], None);
 
-    let nodes = several(&[&[22, 8080], &[8080]]);
-    assert_eq!(
-        status(&cluster, "g", &nodes),
-        "Programmed 172.30.0.11,172.30.0.12"
-    );
+    let nodes = several(&[&[22], &[8080]]);
+    assert_eq!(status(&cluster, "g", &nodes), "Programmed 172.30.0.12");
     let programmed = &planned(&cluster, "ListenerSet", &[], &nodes)["conditions"][1];
     assert_eq!(programmed["reason"], "PortUnavailable");
     assert!(
@@ -220,7 +220,8 @@ fn a_listener_set_without_its_port_is_not_programmed_and_takes_no_address() {
             .starts_with("port 22 is not available on the node n2")
     );
 
-    let nodes = several(&[&[22, 8080], &[22, 8080]]);
+    let nodes = several(&[&[22, 8080], &[8080]]);
+    assert_eq!(status(&cluster, "g", &nodes), "Programmed 172.30.0.11");
     assert_eq!(
         planned(&cluster, "ListenerSet", &[], &nodes)["conditions"][1]["status"],
         "True"

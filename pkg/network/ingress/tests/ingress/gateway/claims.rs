@@ -39,6 +39,7 @@ fn certificate(cluster: &mut Cluster, namespace: &str, host: &str) {
     let secrets = &mut cluster.view.secrets;
     let secret = secrets.get(&ObjectKey::new("default", "new")).cloned();
     secrets.set(ObjectKey::new(namespace, "s"), secret);
+    secrets.set(ObjectKey::new("default", "new"), None);
 }
 
 /// A Gateway for HTTPS with a certificate for `*.test`, and the route `r` for `w.test`.
@@ -79,11 +80,15 @@ fn the_first_claim_decides_and_age_only_without_claims() {
 }
 
 #[test]
-fn an_older_route_takes_neither_the_host_nor_the_alias_of_an_ingress() {
-    for (alias, rule) in [("x.test", "w.test Prefix / a"), ("w.test", "x.test Prefix / a")] {
+fn an_older_route_takes_no_name_of_an_ingress() {
+    for (annotation, rule) in [
+        (("server-alias", "x.test"), "w.test Prefix / a"),
+        (("server-alias", "w.test"), "x.test Prefix / a"),
+        (("from-to-www-redirect", "true"), "www.w.test Prefix / a"),
+    ] {
         let mut cluster = gateway(http());
         route(&mut cluster, "r", &["w.test"], json!([{"backendRefs": to("b")}]));
-        cluster.ingress("red/i", &[("server-alias", alias)], &[rule]);
+        cluster.ingress("red/i", &[annotation], &[rule]);
         let key = ObjectKey::new("red", "i");
         let mut newer = cluster.view.ingresses.get(&key).cloned().unwrap();
         newer.created = Some("2027-01-01T00:00:00Z".parse().unwrap());
@@ -130,6 +135,27 @@ fn a_route_inherits_the_claim_of_its_listener() {
 }
 
 #[test]
+fn a_route_of_another_namespace_does_not_inherit_the_claim_of_its_listener() {
+    let allowed = json!({"namespaces": {"from": "All"}});
+    let listener =
+        json!({"name": "w", "hostname": "w.test", "port": 80, "protocol": "HTTP", "allowedRoutes": allowed});
+    let mut cluster = gateway(json!([listener]));
+    cluster.ingress("i", &[], &["w.test Prefix / a"]);
+    let redirect = json!({"type": "RequestRedirect", "requestRedirect": {"scheme": "https"}});
+    let parent = json!({"name": "g", "namespace": "default"});
+    let spec = json!({"parentRefs": [parent], "rules": [{"filters": [redirect]}]});
+    apply(&mut cluster, "HTTPRoute", "red/r", spec);
+
+    record(&mut cluster, "w.test Gateway/default/g Ingress/default/i");
+    assert_eq!(cluster.get(&["http://w.test/"]), "a");
+    record(
+        &mut cluster,
+        "w.test Gateway/default/g HTTPRoute/red/r Ingress/default/i",
+    );
+    assert_eq!(cluster.get(&["http://w.test/"]), "302:https://w.test/");
+}
+
+#[test]
 fn a_later_ingress_does_not_replace_the_certificate_of_a_route() {
     for (host, rule, claims, owner) in [
         ("w.test", "w.test Prefix / a", INGRESS_FIRST, "red.owner"),
@@ -139,6 +165,8 @@ fn a_later_ingress_does_not_replace_the_certificate_of_a_route() {
     ] {
         let mut cluster = with_https();
         certificate(&mut cluster, "red", host);
+        // An Ingress of the route's namespace that has no certificate changes nothing.
+        cluster.ingress("own", &[], &["w.test Prefix /own a"]);
         cluster.ingress_with("red/i", &[], &[rule], json!({"tls": [{"secretName": "s"}]}));
         record(&mut cluster, claims);
 
