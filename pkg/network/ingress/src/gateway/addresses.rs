@@ -1,6 +1,6 @@
 //! The addresses in a Gateway's status.
 //!
-//! Clients choose any of them for any listener, so a node on which somebody else has a listener's port is left
+//! Clients choose any of them for any listener, so a node on which a listener's port has another holder is left
 //! out. A listener never removes the last nodes, because the other listeners and their names must keep
 //! working. The condition `Programmed` reports such a listener instead.
 
@@ -59,7 +59,7 @@ impl Placement<'_> {
         None
     }
 
-    /// The ingress has the addresses of the nodes on which it has port 80, whoever has port 443.
+    /// The ingress has the addresses of the nodes on which it has port 80, even without port 443.
     fn at_ingress(&self, key: &ObjectKey, gateway: &Gateway) -> Reach {
         let own = self.own_listeners(key);
         let mut addresses = self.shared.to_vec();
