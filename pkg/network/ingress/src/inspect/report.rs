@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::api::networking::v1 as networking;
@@ -11,8 +12,9 @@ use serde_json::Value;
 use svcnet_api::manifest::{self, ManifestError};
 use svcnet_api::registry;
 use svcnet_api::types::ObjectKey;
+use svcnet_names::ClaimOrder;
 
-use crate::desired::desired;
+use crate::desired::desired_with_claims;
 use crate::desired::problem::{Problem, shown};
 use crate::nginx::annotations::{Effect, Finding};
 use crate::routing::defaults::Defaults;
@@ -58,6 +60,7 @@ pub struct Objects {
     /// Whether the IngressClasses were read from a cluster. Manifests usually rely on classes that they do
     /// not contain.
     pub(crate) has_all_classes: bool,
+    pub(crate) order: Arc<ClaimOrder>,
 }
 
 impl Objects {
@@ -153,7 +156,7 @@ impl Objects {
         let without_class = self.without_class();
         let view = &self.view;
         let mut ingresses = BTreeMap::new();
-        for (key, problems) in desired(view).problems {
+        for (key, problems) in desired_with_claims(view, self.order.clone()).problems {
             let Some(ingress) = view.ingresses.get(&key) else {
                 continue;
             };

@@ -7,6 +7,7 @@ use super::routes::{Weighted, hostnames, pick};
 use super::{Backend, Table};
 use crate::routing::certificate::wildcard;
 use crate::routing::gateway::Protocol;
+use crate::routing::request::Scheme;
 
 /// The passthrough entries by server name, as in [`Routes`](super::routes::Routes). The first owner of a name
 /// keeps it.
@@ -47,6 +48,18 @@ impl Passthrough {
         self.0.entry(host.to_string()).or_insert(Entry::Ingress(backend));
     }
 
+    /// Removes the entry of an Ingress in another namespace, and returns whether there was one.
+    pub(crate) fn remove_ingress_outside(&mut self, host: &str, namespace: &str) -> bool {
+        let is_foreign = match self.0.get(host) {
+            Some(Entry::Ingress(backend)) => backend.service.namespace != namespace,
+            Some(Entry::TlsRoute(_)) | None => false,
+        };
+        if is_foreign {
+            self.0.remove(host);
+        }
+        is_foreign
+    }
+
     pub(crate) fn add_route(&mut self, hostname: &str, backends: &Arc<[Weighted]>) {
         let entry = self.0.entry(hostname.to_string());
         entry.or_insert_with(|| Entry::TlsRoute(backends.clone()));
@@ -67,11 +80,38 @@ impl Table {
             return None;
         }
         match entry {
+            Entry::Ingress(backend)
+                if hostname != name && self.terminates_for_route(name, &backend.service.namespace) =>
+            {
+                None
+            }
             Entry::Ingress(backend) => Some(Ok(backend)),
             // A listener that terminates TLS matches the name.
             Entry::TlsRoute(_) if !self.shared.has(name, Protocol::Passthrough) => None,
             Entry::TlsRoute(_) if hostname != name && self.certificates.contains_key(name) => None,
             Entry::TlsRoute(backends) => Some(pick(backends, dice).map(|(backend, _)| backend)),
         }
+    }
+
+    /// Whether a route outside the namespace has exactly this host at a listener that terminates TLS.
+    fn terminates_for_route(&self, host: &str, namespace: &str) -> bool {
+        let mut routes = self.gateway.0.get(host).into_iter().flatten();
+        let has_https_route = routes.any(|route| {
+            let is_https = route
+                .gateway
+                .as_ref()
+                .is_some_and(|entry| entry.scheme == Scheme::Https);
+            is_https && route.ingress.namespace != namespace
+        });
+
+        // The entry of a TLSRoute has only its backends.
+        let has_tls_route = match self.shared.terminated.0.get(host) {
+            Some(Entry::TlsRoute(backends)) => backends
+                .iter()
+                .filter_map(|weighted| weighted.backend.as_ref().ok())
+                .any(|backend| backend.service.namespace != namespace),
+            Some(Entry::Ingress(_)) | None => false,
+        };
+        has_https_route || has_tls_route
     }
 }
