@@ -6,7 +6,11 @@ use std::sync::Arc;
 /// Everything that is wrong with an expression. For each problem, it displays `ERROR: <input>:1:5: ...`, the line of
 /// the source and a caret. Kubernetes puts `compilation failed: ` before that.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CompileError(String);
+pub struct CompileError {
+    text: String,
+    /// The variables that the expression refers to, if it has passed the type check.
+    variables: Vec<String>,
+}
 
 /// Why an evaluation has no result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,17 +64,33 @@ impl CompileError {
                 );
             }
         }
-        Self(text)
+        Self {
+            text,
+            variables: Vec::new(),
+        }
     }
 
     pub(crate) fn without_location(message: &str) -> Self {
-        Self(format!("ERROR: <input>:-1:0: {message}"))
+        Self {
+            text: format!("ERROR: <input>:-1:0: {message}"),
+            variables: Vec::new(),
+        }
+    }
+
+    pub(crate) fn with_variables(self, variables: Vec<String>) -> Self {
+        Self { variables, ..self }
+    }
+
+    /// Whether the expression is known to refer to a variable. That is known only for the errors that cel-go
+    /// finds after the type check, such as a constant that cannot be converted.
+    pub fn uses(&self, variable: &str) -> bool {
+        self.variables.iter().any(|used| used == variable)
     }
 }
 
 impl fmt::Display for CompileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.text)
     }
 }
 

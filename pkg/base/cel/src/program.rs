@@ -55,7 +55,12 @@ impl Env {
 
     pub fn compile(&self, source: &str) -> Result<Program, CompileError> {
         let mut root = syntax::parse(source)?;
-        check::check(&mut root, &self.variables).map_err(|issues| CompileError::new(source, issues))?;
+        let checked = check::check(&mut root, &self.variables);
+        if let Some(issue) = checked.map_err(|issues| CompileError::new(source, issues))? {
+            let declared = self.variables.iter().map(|(name, _)| name);
+            let used = declared.filter(|name| uses(&root, name)).cloned().collect();
+            return Err(CompileError::new(source, vec![issue]).with_variables(used));
+        }
 
         let estimated_cost = estimate::estimate(&root, &self.variables);
         let result_type = root.checked.clone();
@@ -68,6 +73,17 @@ impl Env {
     }
 }
 
+fn uses(root: &Expr, variable: &str) -> bool {
+    let mut pending = vec![root];
+    while let Some(expr) = pending.pop() {
+        if matches!(&expr.kind, Kind::Variable(name) if **name == *variable) {
+            return true;
+        }
+        pending.extend(&expr.operands);
+    }
+    false
+}
+
 impl Program {
     /// The type of the result, without bounds: compare it with `Type::Bool`, for example.
     pub fn result_type(&self) -> &Type {
@@ -76,14 +92,7 @@ impl Program {
 
     /// Whether the expression refers to a declared variable.
     pub fn uses(&self, variable: &str) -> bool {
-        let mut pending = vec![&self.root];
-        while let Some(expr) = pending.pop() {
-            if matches!(&expr.kind, Kind::Variable(name) if **name == *variable) {
-                return true;
-            }
-            pending.extend(&expr.operands);
-        }
-        false
+        uses(&self.root, variable)
     }
 
     /// The sum of [`Pattern::compiled_bytes`] over the constant regular expressions, which the program retains.

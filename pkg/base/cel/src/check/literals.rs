@@ -13,8 +13,8 @@ use crate::value::{List, Map, Value};
 /// For all regular expressions of one expression, which the program retains.
 const PATTERN_BYTES_MAX: usize = 32 << 20;
 
-/// Also compiles the regular expressions.
-pub(super) fn validate(root: &mut Expr) -> Vec<Issue> {
+/// Also compiles the regular expressions. Without other issues, it returns the late one, if any.
+pub(super) fn validate(root: &mut Expr) -> Result<Option<Issue>, Vec<Issue>> {
     let mut validator = Validator {
         issues: Vec::new(),
         late_issue: None,
@@ -22,10 +22,10 @@ pub(super) fn validate(root: &mut Expr) -> Vec<Issue> {
     };
     validator.visit(root, false);
     if validator.issues.is_empty() {
-        validator.issues.extend(validator.late_issue);
+        return Ok(validator.late_issue);
     }
     validator.issues.truncate(ISSUES_MAX);
-    validator.issues
+    Err(validator.issues)
 }
 
 struct Validator {

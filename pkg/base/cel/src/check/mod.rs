@@ -15,7 +15,8 @@ use crate::types::{Opaque, Type};
 /// No variable, type or function has a name with more parts.
 const NAME_PARTS_MAX: usize = 4;
 
-pub(crate) fn check(root: &mut Expr, variables: &[(String, Type)]) -> Result<(), Vec<Issue>> {
+/// An expression that passes the check can still have an issue that cel-go finds when it builds the program.
+pub(crate) fn check(root: &mut Expr, variables: &[(String, Type)]) -> Result<Option<Issue>, Vec<Issue>> {
     let mut checker = Checker {
         variables,
         locals: Vec::new(),
@@ -31,12 +32,10 @@ pub(crate) fn check(root: &mut Expr, variables: &[(String, Type)]) -> Result<(),
             message: "expression has too complex a type".into(),
         }]);
     }
-    let issues = if checker.issues.is_empty() {
-        literals::validate(root)
-    } else {
-        checker.issues
-    };
-    if issues.is_empty() { Ok(()) } else { Err(issues) }
+    if !checker.issues.is_empty() {
+        return Err(checker.issues);
+    }
+    literals::validate(root)
 }
 
 struct Checker<'e> {

@@ -153,9 +153,22 @@ pub(super) fn optional<'a>(function: F, arguments: &[Value<'a>], meter: &mut Met
         (F::First | F::Last, [Value::List(list)]) if list.is_empty() => Ok(Value::Optional(None)),
         (F::First, [Value::List(list)]) => Value::present(list.get(0, meter)?),
         (F::Last, [Value::List(list)]) => Value::present(list.get(list.len() - 1, meter)?),
-        (F::Unwrap, [Value::List(list)]) => build_list(list.to_vec(meter)?, &vec![true; list.len()]),
+        (F::Unwrap, [Value::List(list)]) => unwrap_all(list.to_vec(meter)?),
         _ => Err(EvalError::no_overload()),
     }
+}
+
+/// cel-go selects the overload by the first item, and the function checks the others.
+fn unwrap_all(items: Vec<Value<'_>>) -> Result<Value<'_>> {
+    let mut present = Vec::with_capacity(items.len());
+    for (index, item) in items.into_iter().enumerate() {
+        match item {
+            Value::Optional(inner) => present.extend(inner.as_deref().cloned()),
+            _ if index == 0 => return Err(EvalError::no_overload()),
+            _ => fail!("value {item:?} is not optional"),
+        }
+    }
+    List::value(present)
 }
 
 fn is_zero(value: &Value<'_>) -> bool {

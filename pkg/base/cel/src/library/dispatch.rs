@@ -30,7 +30,9 @@ pub(super) fn no_overload(call: &Call, arguments: &[Value<'_>], meter: &mut Mete
     meter.work(SIGNATURES_WORK)?;
     for signature in declaration.signatures(call.is_member, 0) {
         let mut pairs = signature.parameters.iter().zip(arguments);
-        if signature.parameters.len() == arguments.len()
+        // `fits` ignores the items of a list, by which `unwrapOpt` is selected.
+        if declaration.function != F::Unwrap
+            && signature.parameters.len() == arguments.len()
             && pairs.all(|(expected, value)| fits(expected, value))
         {
             // The function itself has failed, for example on an item of a list.

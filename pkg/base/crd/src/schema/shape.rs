@@ -130,7 +130,7 @@ pub(super) struct Rule {
 pub(super) struct Compiled {
     pub declared: Declared,
     /// One entry per rule.
-    pub programs: Box<[Result<Programs, String>]>,
+    pub programs: Box<[Result<Programs, InvalidRule>]>,
 }
 
 /// The CEL type of a value.
@@ -143,6 +143,21 @@ pub(super) struct Programs {
     pub rule: Program,
     pub uses_old_self: bool,
     pub message: Option<Result<Program, String>>,
+}
+
+/// A rule that does not compile.
+pub(super) struct InvalidRule {
+    pub detail: String,
+    pub uses_old_self: bool,
+}
+
+impl From<String> for InvalidRule {
+    fn from(detail: String) -> Self {
+        Self {
+            detail,
+            uses_old_self: false,
+        }
+    }
 }
 
 /// The position of a subschema under its keyword.

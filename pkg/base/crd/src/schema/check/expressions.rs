@@ -174,10 +174,13 @@ pub(super) fn check_programs(
                     None => {}
                 }
             }
-            Err(detail) => report.push(invalid("rule", detail)),
+            Err(error) => report.push(invalid("rule", &error.detail)),
         }
 
-        let uses_old_self = programs.as_ref().is_ok_and(|programs| programs.uses_old_self);
+        let uses_old_self = match programs {
+            Ok(programs) => programs.uses_old_self,
+            Err(error) => error.uses_old_self,
+        };
         if let Some(list) = placement.uncorrelatable.filter(|_| uses_old_self) {
             let detail =
                 format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {list}");

@@ -12,7 +12,7 @@ pub(super) use declared::REQUEST_BYTES_MAX;
 use super::correlation::{OldItems, is_unchanged};
 use super::limits::{ERRORS_MAX, FAILED_REGEX_BYTES, RegexBudget};
 use super::report::{Location, Report};
-use super::shape::{Compiled, Programs, Rule, Shape};
+use super::shape::{Compiled, InvalidRule, Programs, Rule, Shape};
 
 /// MaxEvaluatedMessageExpressionSizeBytes
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
@@ -52,7 +52,7 @@ fn compiled_within<'a>(shape: &'a Shape, is_root: bool, regexes: &RegexBudget) -
     compiled.as_deref()
 }
 
-fn compile(rule: &Rule, type_: &Type, regexes: &RegexBudget) -> Result<Programs, String> {
+fn compile(rule: &Rule, type_: &Type, regexes: &RegexBudget) -> Result<Programs, InvalidRule> {
     regexes.check()?;
     let old_type = match rule.optional_old_self {
         Some(true) => Type::optional(type_.clone()),
@@ -72,9 +72,12 @@ fn compile(rule: &Rule, type_: &Type, regexes: &RegexBudget) -> Result<Programs,
         program
     };
 
-    let program = compile(&rule.expression).map_err(|error| format!("compilation failed: {error}"))?;
+    let program = compile(&rule.expression).map_err(|error| InvalidRule {
+        detail: format!("compilation failed: {error}"),
+        uses_old_self: error.uses("oldSelf"),
+    })?;
     if *program.result_type() != Type::Bool {
-        return Err("cel expression must evaluate to a bool".to_string());
+        return Err("cel expression must evaluate to a bool".to_string().into());
     }
     let message = (!rule.message_expression.is_empty()).then(|| match compile(&rule.message_expression) {
         Ok(program) if *program.result_type() == Type::String => Ok(program),
@@ -204,7 +207,8 @@ impl Evaluator<'_> {
                 // A missing expression is reported as such, not for the default of its node.
                 Err(_) if rule.expression.trim().is_empty() => continue,
                 Err(error) => {
-                    self.report.push(invalid(format!("rule compile error: {error}")));
+                    self.report
+                        .push(invalid(format!("rule compile error: {}", error.detail)));
                     continue;
                 }
             };
