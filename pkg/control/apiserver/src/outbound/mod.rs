@@ -138,13 +138,16 @@ impl Outbound {
         let bytes_max = RESPONSE_BYTES_BASE.saturating_add(body.len().saturating_mul(2));
         let route = endpoints::route(&self.store, target)?;
 
-        // The server may have closed an idle connection. Repeating is safe: webhooks must be idempotent.
+        // The server may have closed an idle connection. A webhook can have side effects, so only a request of
+        // which nothing was written moves to a new one (`shouldRetryRequest` in Go's net/http, for a POST).
         if let Some(mut idle) = self.pool.take(target, &route) {
             *is_connected = true;
-            if idle.sender.ready().await.is_ok()
-                && let Ok(response) = idle.sender.send_request(request()?).await
-            {
-                return self.read(idle, response, bytes_max).await;
+            if idle.sender.ready().await.is_ok() {
+                match idle.sender.try_send_request(request()?).await {
+                    Ok(response) => return self.read(idle, response, bytes_max).await,
+                    Err(failed) if failed.message().is_some() => {}
+                    Err(failed) => return Err(describe(&failed.into_error())),
+                }
             }
             *is_connected = false;
         }

@@ -73,6 +73,23 @@ async fn bad_responses_follow_the_failure_policy() {
 }
 
 #[tokio::test]
+async fn a_review_that_has_reached_the_webhook_is_not_sent_again() {
+    let server = Running::start().await;
+    let mock = Mock::start().await;
+    let webhooks = [mock.webhook("a", "/allow"), mock.webhook("b", "/close")];
+    configure(&server, MUTATING, &webhooks).await;
+
+    // The second call uses the connection of the first.
+    let (code, status) = attempt(&server).await;
+    assert_eq!(code, 500, "{status}");
+    assert_eq!(mock.paths(), ["/allow", "/close"]);
+    assert_eq!(mock.connections(), 1);
+
+    configure(&server, MUTATING, &webhooks[..1]).await;
+    assert_eq!(attempt(&server).await.0, 201);
+}
+
+#[tokio::test]
 async fn the_certificate_must_come_from_the_bundle() {
     let (server, mock, other) = (
         Running::start().await,

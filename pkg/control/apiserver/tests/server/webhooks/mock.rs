@@ -1,6 +1,6 @@
 //! A webhook server on loopback. The first segment of a request's path selects its behavior.
 
-use std::convert::Infallible;
+use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -134,7 +134,7 @@ async fn serve(listener: TcpListener, acceptor: TlsAcceptor, state: Arc<State>) 
     }
 }
 
-async fn respond(request: Request<Incoming>, state: Arc<State>) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn respond(request: Request<Incoming>, state: Arc<State>) -> io::Result<Response<Full<Bytes>>> {
     let uri = request.uri().clone();
     let review: Value = serde_json::from_slice(&request.collect().await.unwrap().to_bytes()).unwrap();
     state
@@ -155,6 +155,7 @@ async fn respond(request: Request<Incoming>, state: Arc<State>) -> Result<Respon
         }
         ("convert", _) => converted(&review["request"]),
         ("hang", _) => std::future::pending().await,
+        ("close", _) => return Err(io::ErrorKind::ConnectionAborted.into()),
         ("huge", _) => return raw(200, " ".repeat(9 << 20)),
         ("garbage", _) => return raw(200, "<html>".to_string()),
         _ => return raw(500, "broken".to_string()),
