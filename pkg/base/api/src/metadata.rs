@@ -114,7 +114,6 @@ fn accepts_unqualified_finalizers(kind: &Kind) -> bool {
 
 /// Errors are reported at the path of the list, except for unqualified names.
 fn validate_finalizers(kind: &Kind, finalizers: &Field<'_>, old: Option<&Value>) -> Vec<FieldError> {
-    const STANDARD: [&str; 3] = ["kubernetes", "orphan", "foregroundDeletion"];
     let names: Vec<&str> = finalizers.items().map(|finalizer| finalizer.text()).collect();
     let checked = names
         .iter()
@@ -124,11 +123,7 @@ fn validate_finalizers(kind: &Kind, finalizers: &Field<'_>, old: Option<&Value>)
         errors.push(finalizers.invalid("finalizer orphan and foregroundDeletion cannot be both set"));
     }
     if !accepts_unqualified_finalizers(kind) {
-        let bare = finalizers
-            .items()
-            .filter(|finalizer| !finalizer.text().contains('/') && !STANDARD.contains(&finalizer.text()));
-        let detail = "name is neither a standard finalizer name nor is it fully qualified";
-        errors.extend(bare.map(|finalizer| finalizer.invalid(detail)));
+        errors.extend(unqualified_finalizers(finalizers));
     }
     let Some(old) = old.filter(|old| old.has("deletionTimestamp")) else {
         return errors;
@@ -145,6 +140,16 @@ fn validate_finalizers(kind: &Kind, finalizers: &Field<'_>, old: Option<&Value>)
         )));
     }
     errors
+}
+
+/// The errors for names that have no domain, and are not Kubernetes' own.
+pub(crate) fn unqualified_finalizers(finalizers: &Field<'_>) -> Vec<FieldError> {
+    const STANDARD: [&str; 3] = ["kubernetes", "orphan", "foregroundDeletion"];
+    let bare = finalizers
+        .items()
+        .filter(|finalizer| !finalizer.text().contains('/') && !STANDARD.contains(&finalizer.text()));
+    let detail = "name is neither a standard finalizer name nor is it fully qualified";
+    bare.map(|finalizer| finalizer.invalid(detail)).collect()
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
 use crate::kind::{Column, Kind, NameRule};
+use crate::metadata::unqualified_finalizers;
 use crate::names;
 use crate::rules::{Field, Fields, object_in, set_default};
 
@@ -26,7 +27,6 @@ pub(crate) const KIND: Kind = Kind {
     name_rule: NameRule::Label1123,
     finalize: true,
     undeletable: &["default", "kube-system", "kube-public"],
-    filled_in: &[&["spec", "finalizers"]],
     ..Kind::BASE
 };
 
@@ -38,24 +38,27 @@ const COLUMNS: [Column; 3] = [
     AGE,
 ];
 
-fn default(new: &mut Value, old: Option<&Value>) {
+fn default(new: &mut Value, _old: Option<&Value>) {
     let name = new["metadata"].text("name").to_string();
     if !name.is_empty() {
         object_in(&mut new["metadata"], "labels").insert(LABEL_NAME.to_string(), json!(name));
     }
-    let spec = object_in(new, "spec");
-    if old.is_none() {
-        spec.insert("finalizers".to_string(), json!(["kubernetes"]));
-    }
+    object_in(new, "spec");
     set_default(object_in(new, "status"), "phase", "Active");
 }
 
-fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
+fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let finalizers = Field::of(new, "spec").get("finalizers");
-    finalizers
+    let mut errors: Vec<FieldError> = finalizers
         .items()
         .flat_map(|finalizer| finalizer.check(names::qualified_name))
-        .collect()
+        .collect();
+
+    // Earlier releases stored unqualified names, and their namespaces must stay writable.
+    if old.is_none() {
+        errors.extend(unqualified_finalizers(&finalizers));
+    }
+    errors
 }
 
 #[cfg(test)]
@@ -70,17 +73,13 @@ mod tests {
             new,
             json!({
                 "metadata": {"name": "team-a", "labels": {"kubernetes.io/metadata.name": "team-a"}},
-                "spec": {"finalizers": ["kubernetes"]}, "status": {"phase": "Active"},
+                "spec": {}, "status": {"phase": "Active"},
             })
         );
         assert_eq!(KIND.validate(&new, None), []);
         let mut dying = new.clone();
-        dying["spec"] = json!({});
         dying["status"]["phase"] = json!("Terminating");
         default(&mut dying, Some(&new));
-        assert_eq!(
-            (&dying["spec"], &dying["status"]["phase"]),
-            (&json!({}), &json!("Terminating"))
-        );
+        assert_eq!(dying["status"]["phase"], "Terminating");
     }
 }

@@ -466,6 +466,10 @@ impl Call {
         };
         let schema = self.schema()?;
         let merge = |current: &Value| {
+            if self.info.subresource == "scale" {
+                object::scale::check_types(current, self.scale_paths())?;
+            }
+
             let now = object::now();
             let writer = managed::Writer {
                 kind,

@@ -3,10 +3,11 @@
 use serde_json::{Value, json};
 use svcnet_api::registry::SCALE;
 use svcnet_api::selector::LabelSelector;
-use svcnet_api::{ApiError, FieldError, FieldPath, Kind};
+use svcnet_api::{ApiError, FieldError, FieldPath, Kind, Reason};
 use svcnet_crd::definition::Scale as Paths;
 use svcnet_crd::schema::Part;
 
+use super::managed::{go_text, go_type};
 use super::{meta_text, metadata};
 
 /// The Scale of a workload. `paths` locates the fields of a custom resource.
@@ -40,6 +41,19 @@ pub(crate) fn of(workload: &Value, paths: Option<&Paths>) -> Value {
     })
 }
 
+/// Fails if a field of the Scale has another type in a custom resource, as one that was written in another
+/// version or under an earlier schema can have.
+pub(crate) fn check_types(workload: &Value, paths: Option<&Paths>) -> Result<(), ApiError> {
+    let Some(paths) = paths else {
+        return Ok(());
+    };
+
+    let failed = |why: String| ApiError::new(Reason::Unknown, why);
+    read_count(workload, &paths.spec_replicas_path).map_err(failed)?;
+    read_count(workload, &paths.status_replicas_path).map_err(failed)?;
+    check_selector(workload, paths).map_err(failed)
+}
+
 /// Fails if a custom resource has no replica count.
 pub(crate) fn check_present(workload: &Value, paths: Option<&Paths>) -> Result<(), ApiError> {
     match paths.map(|paths| &paths.spec_replicas_path) {
@@ -59,29 +73,48 @@ pub(crate) fn validate(object: &Value, paths: &Paths, part: Part) -> Vec<FieldEr
     let spec = Some(&paths.spec_replicas_path).filter(|_| part == Part::Object);
     let mut errors = Vec::new();
     for path in spec.into_iter().chain([&paths.status_replicas_path]) {
-        let value = field(object, path);
-        let (shown, detail) = match value.as_i64() {
-            Some(count) if count < 0 => (count, "should be a non-negative integer".to_string()),
-            Some(count) if count > i32::MAX.into() => {
+        let (shown, detail) = match read_count(object, path) {
+            Ok(count) if count < 0 => (count, "should be a non-negative integer".to_string()),
+            Ok(count) if count > i32::MAX.into() => {
                 (count, format!("should be less than or equal to {}", i32::MAX))
             }
-            None if !value.is_null() => (0, format!("{path} accessor error: {value} is not an int64")),
-            _ => continue,
+            Ok(_) => continue,
+            Err(why) => (0, why),
         };
         errors.push(FieldError::invalid(FieldPath::new(path), shown, detail));
     }
 
     if let Some(path) = &paths.label_selector_path
-        && let value = field(object, path)
-        && !(value.is_null() || value.is_string())
+        && let Err(why) = check_selector(object, paths)
     {
-        errors.push(FieldError::invalid(
-            FieldPath::new(path),
-            "",
-            format!("{path} accessor error: {value} is not a string"),
-        ));
+        errors.push(FieldError::invalid(FieldPath::new(path), "", why));
     }
     errors
+}
+
+/// A missing count is zero.
+fn read_count(object: &Value, path: &str) -> Result<i64, String> {
+    match field(object, path) {
+        Value::Null => Ok(0),
+        value => value.as_i64().ok_or_else(|| type_error(path, value, "int64")),
+    }
+}
+
+fn check_selector(object: &Value, paths: &Paths) -> Result<(), String> {
+    let Some(path) = &paths.label_selector_path else {
+        return Ok(());
+    };
+    match field(object, path) {
+        Value::Null | Value::String(_) => Ok(()),
+        value => Err(type_error(path, value, "string")),
+    }
+}
+
+/// The error of `unstructured.NestedInt64` and `NestedString` in Kubernetes.
+fn type_error(path: &str, value: &Value, expected: &str) -> String {
+    let text = go_text(value);
+    let found = go_type(value);
+    format!("{path} accessor error: {text} is of the type {found}, expected {expected}")
 }
 
 pub(crate) fn replicas_path(paths: Option<&Paths>) -> &str {

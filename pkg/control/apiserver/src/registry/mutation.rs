@@ -9,8 +9,8 @@ use super::catalog::CustomKind;
 use super::interception::Chain;
 use super::update::{bump_generation, counts, prepare, set_namespace};
 use super::{
-    Registry, WriteRequest, certificates, default_class, limit_range, replaced, rules, runtime_class,
-    service_account,
+    Registry, WriteRequest, certificates, default_class, limit_range, namespace, replaced, rules,
+    runtime_class, service_account,
 };
 use crate::object::{self, managed, meta_text, scale};
 
@@ -50,7 +50,7 @@ impl Registry {
         // A custom resource is read with its defaults, so one that only the written version has is a change.
         let mut is_edited = custom.is_some() && request.subresource.is_empty()
             || old.is_some_and(|old| counts(request, old, &new));
-        rules::default(request.kind, custom, &mut new, old)?;
+        rules::default(request, custom, &mut new, old)?;
         track_fields(request, custom, old, &given, &mut new)?;
         object::check_depth(&new)?;
         self.set_built_in(request, old, &mut new)?;
@@ -68,7 +68,7 @@ impl Registry {
             };
             if patched != new {
                 is_edited |= counts(request, &new, &patched);
-                rules::default(request.kind, custom, &mut patched, old)?;
+                rules::default(request, custom, &mut patched, old)?;
                 object::check_depth(&patched)?;
                 // As in Kubernetes, built-in admission also applies to what webhooks have added.
                 self.set_built_in(request, old, &mut patched)?;
@@ -76,6 +76,9 @@ impl Registry {
             }
         }
 
+        if old.is_none() {
+            namespace::add_finalizer(request.kind, &mut new);
+        }
         if is_edited && old.is_some_and(|old| counts(request, old, &new)) {
             bump_generation(&mut new);
         }

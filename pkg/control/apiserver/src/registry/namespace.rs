@@ -1,12 +1,29 @@
-//! New objects need a namespace that exists and is not being deleted.
+//! New objects need a namespace that exists and is not being deleted, and a namespace outlasts its objects.
 
-use serde_json::json;
-use svcnet_api::ApiError;
+use serde_json::{Value, json};
 use svcnet_api::registry::by_resource;
+use svcnet_api::{ApiError, Fields as _, Kind};
 use svcnet_store::Key;
 
 use super::{Registry, WriteRequest};
 use crate::object;
+
+/// The namespace controller removes it once the namespace is empty.
+const FINALIZER: &str = "kubernetes";
+
+/// Adds the finalizer to those of a new Namespace. It is not a default: mutating webhooks neither see nor
+/// remove it (`PrepareForCreate` in Kubernetes).
+pub(super) fn add_finalizer(kind: &Kind, new: &mut Value) {
+    if !kind.finalize {
+        return;
+    }
+
+    let mut finalizers = new["spec"].list("finalizers").to_vec();
+    if !finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
+        finalizers.push(FINALIZER.into());
+        new["spec"]["finalizers"] = finalizers.into();
+    }
+}
 
 /// Checks the namespace of a new object. The write is committed only if the namespace is still at the
 /// returned revision.

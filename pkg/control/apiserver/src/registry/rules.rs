@@ -8,7 +8,7 @@ use svcnet_crd::schema::Part;
 use svcnet_crd::status::CLEANUP_FINALIZER;
 
 use super::catalog::{self, CustomKind};
-use super::{Registry, WriteRequest, address_pools};
+use super::{Registry, WriteRequest, address_pools, update};
 use crate::object::decode::{self, FieldValidation};
 use crate::object::{self, meta_text, scale};
 
@@ -21,14 +21,16 @@ fn is_definition(kind: &Kind) -> bool {
 }
 
 pub(super) fn default(
-    kind: &Kind,
+    request: &WriteRequest,
     custom: Option<&CustomKind>,
     new: &mut Value,
     old: Option<&Value>,
 ) -> Result<(), ApiError> {
     if let Some(custom) = custom {
-        return custom.complete(new);
+        return default_custom(custom, &request.subresource, new);
     }
+
+    let kind = request.kind;
     if is_definition(kind) {
         definition::default(new, old);
     } else if kind.group == GROUP_ADMISSION {
@@ -36,6 +38,21 @@ pub(super) fn default(
     }
     (kind.default)(new, old);
     schema::complete(kind, new);
+    Ok(())
+}
+
+/// Kubernetes defaults the request's body, so a write to a subresource adds no defaults of its version to the
+/// rest of the object.
+fn default_custom(custom: &CustomKind, subresource: &str, new: &mut Value) -> Result<(), ApiError> {
+    match subresource {
+        "scale" => _ = custom.schema()?.prune(new),
+        "status" => {
+            let mut completed = new.clone();
+            custom.complete(&mut completed)?;
+            update::take(new, &mut completed, "status");
+        }
+        _ => custom.complete(new)?,
+    }
     Ok(())
 }
 

@@ -159,7 +159,7 @@ fn annotations_of(object: &Value) -> Option<&serde_json::Map<String, Value>> {
 }
 
 /// Moves a field to another object, or removes it there if the source lacks it.
-fn take(into: &mut Value, from: &mut Value, field: &str) {
+pub(super) fn take(into: &mut Value, from: &mut Value, field: &str) {
     let Some(into) = into.as_object_mut() else { return };
     match from.as_object_mut().and_then(|f| f.remove(field)) {
         Some(value) => into.insert(field.to_string(), value),

@@ -349,6 +349,10 @@ impl Registry {
             self.review(request, &attempt, old, &new).await?;
         }
         if let Some(custom) = &attempt.custom {
+            // Reads rely on stored defaults, and a write to the scale is validated without them.
+            if request.subresource == "scale" && custom.version().storage {
+                custom.complete(&mut new)?;
+            }
             new = self.encode(new, custom).await?;
         }
         if attempt.calls_out() {

@@ -20,11 +20,12 @@ impl Call {
     pub(super) async fn scale(&self) -> Result<Response, ApiError> {
         let workload =
             object::parse(&read::one(&self.server.registry, &self.info, self.custom.as_ref()).await?)?;
+        scale::check_types(&workload, self.scale_paths())?;
         scale::check_present(&workload, self.scale_paths())?;
         self.scale_of(&workload)
     }
 
-    fn scale_paths(&self) -> Option<&Scale> {
+    pub(super) fn scale_paths(&self) -> Option<&Scale> {
         self.custom.as_ref()?.version().scale.as_ref()
     }
 
@@ -48,7 +49,10 @@ impl Call {
             Box::new(move |_| Ok(scale.clone()))
         };
         let paths = self.scale_paths();
-        let rescale = |workload: &Value| scale::apply(workload, &change(&scale::of(workload, paths))?, paths);
+        let rescale = |workload: &Value| {
+            scale::check_types(workload, paths)?;
+            scale::apply(workload, &change(&scale::of(workload, paths))?, paths)
+        };
         let done = self
             .server
             .registry

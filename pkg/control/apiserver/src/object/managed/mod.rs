@@ -68,7 +68,7 @@ pub(crate) struct Writer<'a> {
 
 pub(crate) use self::scale::rescale;
 pub(crate) use self::shape::Versions;
-pub(crate) use self::walk::go_text;
+pub(crate) use self::walk::{go_text, go_type};
 
 /// An empty object as kube-apiserver's decoder creates it, with the fields that its Go type always has. The
 /// creator of an object owns everything else.

@@ -183,11 +183,12 @@ fn wrong_scalar(type_: Type, value: &Value) -> Option<String> {
     }
 }
 
-/// `%T`
-fn go_type(value: &Value) -> &'static str {
+/// The type of a value in the format of Go's `%T`.
+pub(crate) fn go_type(value: &Value) -> &'static str {
     match value {
         Value::Null => "<nil>",
         Value::Bool(_) => "bool",
+        Value::Number(number) if !number.is_i64() => "float64",
         Value::Number(_) => "int64",
         Value::String(_) => "string",
         Value::Array(_) => "[]interface {}",

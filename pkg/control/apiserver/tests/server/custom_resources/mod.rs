@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use crate::actor::{Actor, create, grant, rule};
 use crate::collect::until;
 use crate::harness::Running;
-use crate::webhooks::{message, with};
+use crate::webhooks::mock::Mock;
+use crate::webhooks::{REGISTRATION, message, rules, with};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const DEFINITION: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/widgets.example.com";
@@ -178,6 +179,110 @@ async fn status_and_scale_change_only_their_own_fields() {
     let table = server.kubectl(&["get", "widget/a", "--subresource=scale"]).await;
     let cells: Vec<&str> = table.split_whitespace().take(7).collect();
     assert_eq!(cells, ["NAME", "DESIRED", "AVAILABLE", "AGE", "a", "5", "2"]);
+}
+
+#[tokio::test]
+async fn a_write_to_the_scale_is_validated_without_defaults_and_needs_typed_fields() {
+    let server = Running::start().await;
+    let mut strict = version("v1", true);
+    strict["schema"]["openAPIV3Schema"]["properties"]["spec"]["x-kubernetes-validations"] =
+        json!([{"rule": "has(self.host) || !has(self.color)"}]);
+    let mut loose = version("v2", false);
+    loose["subresources"] = json!({});
+    loose["selectableFields"] = json!([]);
+    loose["schema"]["openAPIV3Schema"] =
+        json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    let versions = json!({"spec": {"versions": [strict, loose]}});
+    define(&server, with(definition("Widget"), &versions)).await;
+    let scale = json!({"spec": {"replicas": 2}});
+
+    // The write creates the spec, whose default color would violate the rule.
+    create(
+        &server,
+        WIDGETS,
+        json!({"kind": "Widget", "metadata": {"name": "a"}}),
+    )
+    .await;
+    let (code, body) = merge(&server, &format!("{WIDGETS}/a/scale"), &scale).await;
+    assert_eq!(code, 200, "{body}");
+    let (_, stored) = server.get(&format!("{WIDGETS}/a")).await;
+    assert_eq!(stored["spec"], json!({"color": "red", "replicas": 2}));
+
+    let mistyped = json!({"kind": "Widget", "metadata": {"name": "b"}, "spec": {"replicas": "one"}});
+    create(&server, &WIDGETS.replace("/v1/", "/v2/"), mistyped).await;
+    let path = format!("{WIDGETS}/b/scale");
+    for (code, status) in [server.get(&path).await, merge(&server, &path, &scale).await] {
+        assert_eq!(
+            (code, message(&status)),
+            (
+                500,
+                ".spec.replicas accessor error: one is of the type string, expected int64"
+            )
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_write_to_a_subresource_adds_no_defaults_of_its_version_to_the_spec() {
+    let server = Running::start().await;
+    let mut other = version("v2", false);
+    let parts = &mut other["schema"]["openAPIV3Schema"]["properties"];
+    parts["spec"]["properties"]["host"]["default"] = "a".into();
+    parts["status"]["properties"]["replicas"]["default"] = 7.into();
+    let versions = json!({"spec": {"versions": [version("v1", true), other]}});
+    define(&server, with(definition("Widget"), &versions)).await;
+    create(&server, WIDGETS, widget("a", &json!({}))).await;
+
+    let path = format!("{}/a", WIDGETS.replace("/v1/", "/v2/"));
+    for (subresource, patch) in [
+        ("status", json!({"status": {}})),
+        ("scale", json!({"spec": {"replicas": 2}})),
+    ] {
+        let (code, body) = merge(&server, &format!("{path}/{subresource}"), &patch).await;
+        assert_eq!(code, 200, "{body}");
+    }
+    let (_, stored) = server.get(&format!("{WIDGETS}/a")).await;
+    assert_eq!(stored["spec"], json!({"color": "red", "replicas": 2}));
+    assert_eq!(stored["status"], json!({"replicas": 7}));
+}
+
+#[tokio::test]
+async fn a_rule_with_an_invalid_constant_still_counts_as_using_old_self() {
+    let server = Running::start().await;
+    for (rule, expected) in [
+        ("oldSelf.hasValue() && uint('1.0') == 1u", 1),
+        ("uint('1.0') == 1u", 2),
+    ] {
+        let mut definition = definition("Widget");
+        let spec = &mut definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"];
+        spec["x-kubernetes-validations"] = json!([{"rule": rule, "optionalOldSelf": true}]);
+
+        let (_, status) = server.post(DEFINITIONS, &definition).await;
+        let causes = status["details"]["causes"].as_array().map(Vec::len);
+        assert_eq!(causes, Some(expected), "{status}");
+    }
+}
+
+#[tokio::test]
+async fn a_webhook_cannot_mistype_the_metadata() {
+    let server = server_with_widgets().await;
+    let mock = Mock::start().await;
+    let for_widgets = json!({"rules": rules("example.com", "v1", "widgets")});
+    let configuration =
+        json!({"metadata": {"name": "a"}, "webhooks": [with(mock.webhook("a", "/reply"), &for_widgets)]});
+    create(
+        &server,
+        &format!("{REGISTRATION}/mutatingwebhookconfigurations"),
+        configuration,
+    )
+    .await;
+
+    mock.reply_with_patch(&json!([{"op": "add", "path": "/metadata/labels", "value": 1}]));
+    let (code, status) = server.post(WIDGETS, &widget("a", &json!({}))).await;
+    assert!(
+        code == 500 && message(&status).contains("a patch with an invalid result"),
+        "{status}"
+    );
 }
 
 #[tokio::test]

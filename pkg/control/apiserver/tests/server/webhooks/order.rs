@@ -3,7 +3,8 @@
 use http::Method;
 use serde_json::json;
 
-use super::{CONFIG_MAPS, config_map, deny_by_policy, message, rules, with};
+use super::mock::Mock;
+use super::{CONFIG_MAPS, MUTATING, config_map, configure, deny_by_policy, message, rules, with};
 use crate::actor::{Actor, DEFAULT, create};
 use crate::harness::Running;
 
@@ -85,4 +86,39 @@ async fn an_apply_creates_an_object_that_has_a_resource_version() {
         .send(Method::PATCH, &path, "application/apply-patch+yaml", &exported)
         .await;
     assert_eq!(code, 201, "{created}");
+}
+
+#[tokio::test]
+async fn a_namespace_gets_its_finalizer_after_the_mutating_webhooks() {
+    let server = Running::start().await;
+    let mock = Mock::start().await;
+    let for_namespaces = json!({"rules": rules("", "v1", "namespaces")});
+    configure(
+        &server,
+        MUTATING,
+        &[with(mock.webhook("a", "/reply"), &for_namespaces)],
+    )
+    .await;
+    let path = "/api/v1/namespaces?dryRun=All";
+    let namespace = json!({"metadata": {"name": "a"}});
+
+    mock.reply(json!({"allowed": true}));
+    let created = create(&server, path, namespace.clone()).await;
+    assert_eq!(mock.calls()[0].1["request"]["object"]["spec"], json!({}));
+    assert_eq!(created["spec"]["finalizers"], json!(["kubernetes"]));
+
+    let spec = json!({"finalizers": ["example.com/hold"]});
+    let both = json!(["example.com/hold", "kubernetes"]);
+    let created = create(&server, path, with(namespace.clone(), &json!({"spec": spec}))).await;
+    assert_eq!(created["spec"]["finalizers"], both);
+
+    let unqualified = with(namespace.clone(), &json!({"spec": {"finalizers": ["hold"]}}));
+    let (code, status) = server.post(path, &unqualified).await;
+    assert!(
+        code == 422 && message(&status).contains("fully qualified"),
+        "{status}"
+    );
+
+    mock.reply_with_patch(&json!([{"op": "add", "path": "/spec", "value": spec}]));
+    assert_eq!(create(&server, path, namespace).await["spec"]["finalizers"], both);
 }
