@@ -12,7 +12,6 @@ OTHER_NAME = "the object does not have the node's name"
 OTHER_VERSION = "the manager wrote in another version"
 OTHER_VERSIONS = "a manager wrote in another version"
 MISMATCH = "the object or the discarded status does not match the schema of a version"
-NO_SPEC = "the stored object has no spec"
 SENT_NULL = "the client sent null"
 SENT_UNKNOWN = "the client sent an unknown field"
 

@@ -83,6 +83,7 @@ def custom_resources():
         yield differs(action, "spec.a", "a", ...)
         yield only(action, "spec.a", ACCEPTED, "422 spec.a: Invalid value: failed rule: self > 1", "accepts")
         yield only(action, "spec.a", REFUSED, "accepts", "422 spec.a: Required value")
+        yield only(action, "spec", REFUSED, "accepts", "422 failed rule: has(self.a)")
         yield only(action, "", REFUSED, "accepts", "500 failed to convert new object")
         yield only(action, ".status.a", ACCEPTED, "409 Apply failed with 1 conflict: A: .status.a", "accepts")
         yield causes(action, ["spec.a: Required value", "spec.b: Required value"], ["spec.a: Required value"])
@@ -211,7 +212,7 @@ CONDITIONAL = (
     ("custom", facts.OTHER_VERSION, differs("replace", f"managedFields.{V1}.f:status", ..., {})),
     ("custom", facts.OTHER_VERSION, differs("replace status", f"managedFields.{V1}.f:spec", ..., {})),
     ("custom", facts.OTHER_VERSIONS, only("apply status", ".spec.a", ACCEPTED, '409 "A" using v1: .spec.a', "accepts")),
-    ("custom", facts.NO_SPEC, only("apply scale", "spec", REFUSED, "accepts", "422 failed rule: has(self.a)")),
+    ("custom", facts.OTHER_VERSIONS, only("apply", "", ACCEPTED, "500 .spec.b: expected list, got &{1}", "accepts")),
     ("custom", facts.SENT_UNKNOWN, causes("apply", [TOO_MANY.format(4)], [TOO_MANY.format(3)])),
     ("custom", facts.SENT_NULL, only("apply", "a", ACCEPTED, 'Invalid value: "null": a in body must be of type', "")),
     ("dns", facts.NO_NAME, record("TXT of a Service", "code", "NOERROR", "NXDOMAIN")),

@@ -91,6 +91,11 @@ def selectors(random: Random) -> Json:
     return result
 
 
+def is_scoped(criteria: Json) -> bool:
+    """Shrinking can remove this selector. The criteria would then also intercept the requests of the test itself."""
+    return IN_SCOPE in criteria.get("namespaceSelector", {}).get("matchExpressions", [])
+
+
 def requirement(random: Random, key: str) -> Json:
     operator = random.choice(("In", "NotIn", "Exists", "DoesNotExist"))
     if operator in ("In", "NotIn"):

@@ -28,11 +28,10 @@ def explained(differences: list[Difference], served: Served, step: Step, before:
 
     version = step.target.partition("/")[0]
     found = []
-    if before and not before.get("spec"):
-        found.append(facts.NO_SPEC)
     if any(value is None for _, value in leaves(step.body)):
         found.append(facts.SENT_NULL)
-    if has_unknown_field(step.body, schema(served, version)):
+    # Shrinking may have removed the step's version from the definition.
+    if version in served.versions() and has_unknown_field(step.body, schema(served, version)):
         found.append(facts.SENT_UNKNOWN)
     if versions(str(before.get("metadata", {}).get("managedFields"))) - {version}:
         found.append(facts.OTHER_VERSIONS)

@@ -5,7 +5,7 @@ import re
 from collections import Counter
 from random import Random
 
-from ..admission import policies, subjects
+from ..admission import criteria, policies, subjects
 from ..admission.answers import outcome, subject
 from ..admission.configurations import BINDING, MARKER, MARKER_RULE, MARKER_SELECTOR, POLICY, Configurations
 from ..both import Both
@@ -36,6 +36,9 @@ class Admission:
 
     def play(self, case: Case, counts: Counter[str]) -> Comparisons:
         configured = [step for step in case if step.action in (POLICY, BINDING)]
+        if not all(criteria.is_scoped(step.body.get("matchConstraints", {})) for step in configured if step.action == POLICY):
+            return
+
         with_many_parameters = {step.target for step in configured if "selector" in step.body.get("paramRef", {})}
         try:
             for step in configured:

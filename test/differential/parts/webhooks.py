@@ -6,7 +6,7 @@ from collections import Counter
 from copy import deepcopy
 from random import Random
 
-from ..admission import server, subjects, webhooks
+from ..admission import criteria, server, subjects, webhooks
 from ..admission.answers import content, outcome, subject
 from ..admission.configurations import MARKER_RULE, MARKER_SELECTOR, MUTATING, VALIDATING, Configurations
 from ..both import Both
@@ -47,6 +47,9 @@ class Webhooks:
 
     def play(self, case: Case, counts: Counter[str]) -> Comparisons:
         configured = [step for step in case if step.action in (MUTATING, VALIDATING)]
+        if not all(criteria.is_scoped(webhook) for step in configured for webhook in step.body.get("webhooks", [])):
+            return
+
         try:
             for step in configured:
                 answers, differences = self.configurations.create(step.action, step.target, self.trusting(step.body))
