@@ -25,6 +25,7 @@ pub fn default(kind: &Kind, new: &mut Value) {
         set(new, "spec", json!({}));
         if let Some(spec) = new.get_mut("spec") {
             set(spec, "failurePolicy", json!("Fail"));
+            omit_empty_lists(spec);
         }
     }
     for pointer in ["/spec/matchConstraints", "/spec/matchResources"] {
@@ -42,6 +43,13 @@ fn criteria(criteria: &mut Value) {
         for rule in items(criteria, list) {
             set(rule, "scope", json!("*"));
         }
+    }
+}
+
+/// Go omits them, and a policy needs only one of `validations` and `auditAnnotations`.
+fn omit_empty_lists(spec: &mut Value) {
+    if let Some(fields) = spec.as_object_mut() {
+        fields.retain(|_, value| !value.as_array().is_some_and(Vec::is_empty));
     }
 }
 

@@ -19,6 +19,7 @@ use std::path::PathBuf;
 use tokio_util::sync::CancellationToken;
 
 pub use client::create::create;
+pub use client::denial::is_policy_denial;
 pub use client::node_kubeconfig::node_of;
 pub use client::reason::{reason, short};
 pub use client::tls_reason::{join_again, refused_certificate};

@@ -185,6 +185,9 @@ catalogue! {
     NamespaceStuck: Warning, Deletion, "Namespace is stuck in deletion", "repair the controllers of the remaining finalizers";
     DefinitionStuck: Warning, Deletion, "CustomResourceDefinition is stuck in deletion",
         "repair the controllers of the remaining finalizers";
+
+    PolicyDeniesWrites: Warning, Extension, "Admission policy denies svcnet's writes", "correct the policy, or delete its binding";
+    NodeUpdateDenied: Warning, Extension, "Agent may not update its Node", "correct the policy, or delete its binding";
 }
 
 impl FindingId {

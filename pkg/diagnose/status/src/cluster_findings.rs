@@ -195,7 +195,7 @@ impl fmt::Display for ClusterFindings {
         }
 
         for (section, title) in [
-            (Section::Extension, "Webhooks and APIServices:"),
+            (Section::Extension, "Webhooks, policies and APIServices:"),
             (Section::Deletion, "Deletions that do not finish:"),
             (
                 Section::Port,

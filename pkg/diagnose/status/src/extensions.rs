@@ -17,6 +17,7 @@ pub(crate) struct Extensions {
     pub(crate) definitions: Option<Vec<Definition>>,
     pub(crate) unavailable_apis: Vec<UnavailableApi>,
     pub(crate) failures: Vec<Failure>,
+    pub(crate) denials: Vec<Denial>,
 }
 
 /// An admission webhook.
@@ -52,12 +53,24 @@ pub(crate) struct Failure {
     pub(crate) message: String,
 }
 
+/// A recent write of a node or controller that an admission policy has denied.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Denial {
+    pub(crate) policy: String,
+    pub(crate) resource: String,
+    pub(crate) name: String,
+    pub(crate) message: String,
+}
+
 #[derive(Deserialize)]
 pub(crate) struct Calls {
     failures: Vec<Failure>,
     /// The webhooks of replaced components, as `CONFIGURATION/WEBHOOK`.
     #[serde(default)]
     skipped: Vec<String>,
+    /// Grouped by policy, oldest first.
+    #[serde(default)]
+    denials: Vec<Denial>,
 }
 
 /// A CustomResourceDefinition without its schemas, which can have megabytes.
@@ -85,10 +98,12 @@ struct DefinitionSpec {
 
 impl Extensions {
     /// Adds what the server reports about its calls.
-    pub(crate) fn add_calls(&mut self, Calls { failures, skipped }: Calls) {
+    pub(crate) fn add_calls(&mut self, calls: Calls) {
+        let skipped = calls.skipped;
         self.webhooks
             .retain(|webhook| !skipped.contains(&format!("{}/{}", webhook.configuration, webhook.name)));
-        self.failures = failures;
+        self.failures = calls.failures;
+        self.denials = calls.denials;
     }
 }
 

@@ -90,10 +90,10 @@ impl InventoryReader {
             definitions,
             unavailable_apis: apis.iter().flatten().filter_map(UnavailableApi::of).collect(),
             failures: Vec::new(),
+            denials: Vec::new(),
         };
 
-        let has_webhooks = !extensions.webhooks.is_empty() || !extensions.conversions.is_empty();
-        if has_webhooks && let Some(calls) = self.get(CALLS_PATH).await {
+        if let Some(calls) = self.get(CALLS_PATH).await {
             extensions.add_calls(calls);
         }
         extensions
@@ -155,7 +155,7 @@ mod tests {
             let inventory = reader.read().await;
             assert_eq!(inventory.with_server_token, ["n2"]);
             assert!(inventory.extensions.definitions.is_none());
-            assert_eq!(refusals.load(Ordering::Relaxed), 5);
+            assert_eq!(refusals.load(Ordering::Relaxed), 6);
         }
     }
 }

@@ -11,6 +11,7 @@
 mod apply;
 mod clone_guard;
 mod compat;
+mod denials;
 mod desired;
 mod heartbeat;
 pub mod host_address;

@@ -18,16 +18,18 @@ use svcnet_netlink::underlay::Choice;
 use svcnet_ports::Arbiter;
 use svcnet_runtime::shared_address::AddressHolders;
 use svcnet_runtime::{
-    Change, Component, Context, HostId, NameTaken, Reconciler, Scope, SyncError, Trigger, if_any, reconcile,
+    Change, Component, Context, HostId, NameTaken, Reconciler, Scope, SyncError, Trigger, if_any,
+    is_policy_denial, reconcile,
 };
 use tokio::sync::{mpsc, watch};
 
 use crate::apply::apply;
+use crate::denials::{Denials, Denied};
 use crate::desired::{DesiredNode, Machine, desired, fault, is_managed_by_kubelet};
 use crate::kubelet_certificate::KubeletCertificate;
 use crate::node_ownership::Owner;
 use crate::overlap::Overlap;
-use crate::plan::plan;
+use crate::plan::{Operation, Plan, plan};
 use crate::restart;
 use crate::{heartbeat, host_ports};
 
@@ -101,6 +103,7 @@ impl NodeRole {
                 owner: owner.subscribe(),
                 kubelet,
                 component,
+                denials: Denials::new(&context.health),
                 facts,
             },
             owner,
@@ -190,6 +193,7 @@ struct Registration {
     /// Whether a kubelet registers the node and renews its Lease.
     kubelet: watch::Sender<bool>,
     component: Component,
+    denials: Denials,
     /// The facts last published to the health component.
     facts: Facts,
 }
@@ -234,33 +238,16 @@ impl Reconciler for Registration {
         let taken = self.taken.clone();
         self.desired.fault = taken.or_else(|| self.node.as_deref().and_then(fault));
         let plan = plan(&self.desired, self.node.as_deref());
-        if plan.0.is_empty() {
-            return Ok(());
-        }
-        if owner == Owner::Unknown {
+        if owner == Owner::Unknown && !plan.0.is_empty() {
             // Two hosts with the same name would overwrite each other's Node.
             return Err(SyncError::Waiting(
                 "waiting for the node's Lease, which shows whether another host uses this node name"
                     .to_string(),
             ));
         }
-        let (text, is_routine) = (plan.to_string(), plan.is_routine());
-        for op in plan.0 {
-            let stored = apply(&self.api, &self.desired, op, Timestamp::now()).await;
-            if let Err(kube::Error::Api(status)) = &stored
-                && matches!(status.code, 404 | 409)
-            {
-                // Read the Node directly, because the watch lags behind.
-                self.node = self.api.get_opt(&self.desired.name).await?.map(Arc::new);
-            }
-            self.node = Some(Arc::new(stored?));
-        }
-        let node = &self.desired.name;
-        if is_routine {
-            tracing::debug!(node, plan = text, "updated the Node");
-        } else {
-            tracing::info!(node, plan = text, "updated the Node");
-        }
+
+        let denied = self.write(plan).await?;
+        self.denials.report(&self.desired.name, &denied);
         Ok(())
     }
 
@@ -281,6 +268,42 @@ impl Reconciler for Registration {
 }
 
 impl Registration {
+    /// Applies a plan, and returns the updates that admission policies have denied. The node works without
+    /// them, so they do not affect readiness, and the next check tries again.
+    async fn write(&mut self, plan: Plan) -> Result<Vec<Denied>, kube::Error> {
+        let mut applied = Plan::default();
+        let mut denied = Vec::new();
+        for operation in plan.0 {
+            match apply(&self.api, &self.desired, operation.clone(), Timestamp::now()).await {
+                Ok(node) => {
+                    self.node = Some(Arc::new(node));
+                    applied.0.push(operation);
+                }
+                Err(kube::Error::Api(status))
+                    if operation != Operation::Register && is_policy_denial(&status) =>
+                {
+                    let message = status.message;
+                    denied.push(Denied { operation, message });
+                }
+                Err(error) => {
+                    if matches!(&error, kube::Error::Api(status) if matches!(status.code, 404 | 409)) {
+                        // Read the Node directly, because the watch lags behind.
+                        self.node = self.api.get_opt(&self.desired.name).await?.map(Arc::new);
+                    }
+                    return Err(error);
+                }
+            }
+        }
+
+        let node = &self.desired.name;
+        if !applied.is_routine() {
+            tracing::info!(node, plan = applied.to_string(), "updated the Node");
+        } else if !applied.0.is_empty() {
+            tracing::debug!(node, plan = applied.to_string(), "updated the Node");
+        }
+        Ok(denied)
+    }
+
     fn publish_facts(&mut self) {
         let node = self.node.as_deref();
         let facts = Facts {

@@ -40,6 +40,22 @@ spec:
     readinessProbe: {tcpSocket: {port: 8443}}
 ";
 
+const FROZEN_NODES: &str = "
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: frozen}
+spec:
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: ['*'], apiVersions: ['*'], resources: [nodes, leases], operations: ['*']}
+  validations: [{expression: 'false', reason: Forbidden}]
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: frozen}
+spec: {policyName: frozen, validationActions: [Deny]}
+";
+
 /// A webhook behind the Service `kitchen`, for all resources of a group.
 fn configuration(group: &str, ca: &str) -> String {
     let service = json!({"namespace": "default", "name": "kitchen"});
@@ -127,4 +143,46 @@ fn a_dead_webhook_for_everything_leaves_the_network_and_the_administrator_workin
             .ok
     );
     until("writes succeed again", || create().ok.then_some(()));
+
+    a_policy_on_nodes_and_leases_does_not_affect_readiness(&lab);
+}
+
+fn a_policy_on_nodes_and_leases_does_not_affect_readiness(lab: &Lab) {
+    let svcnet = binary().to_string_lossy().into_owned();
+    let status = || lab.exec("n1", &[&svcnet, "status"]).out;
+
+    // The restarted agent has a label to restore.
+    lab.lab(&["node", "stop"], &["n2", "--keep-pods"]).text();
+    lab.kubectl(&["label", "node", "n2", "kubernetes.io/os-"]).text();
+    lab.apply(FROZEN_NODES);
+    lab.lab(&["node", "stop"], &["n1", "--keep-pods"]).text();
+    for node in ["n1", "n2"] {
+        lab.lab(&["node", "start"], &[node, "--no-wait"]).text();
+    }
+    for node in ["n1", "n2"] {
+        lab.exec(node, &[&svcnet, "wait"]).text();
+    }
+
+    let findings = [
+        "[PolicyDeniesWrites] policy frozen keeps nodes or controllers from writing nodes n",
+        "[NodeUpdateDenied] the agent of n2 cannot update its Node (label kubernetes.io/os=linux)",
+    ];
+    until("status reports the policy and the update", || {
+        let text = status();
+        eprintln!("{text}");
+        findings
+            .iter()
+            .all(|finding| text.contains(finding))
+            .then_some(())
+    });
+    let label = "{.metadata.labels.kubernetes\\.io/os}";
+    lab.assert_unset("node/n2", label);
+
+    lab.kubectl(&["delete", "validatingadmissionpolicybinding", "frozen"])
+        .text();
+    until("the label is restored", || lab.value("node/n2", label));
+    until("the findings are gone", || {
+        let text = status();
+        (text.contains("n2") && !text.contains("frozen")).then_some(())
+    });
 }

@@ -5,6 +5,7 @@ pub(crate) mod causes;
 pub mod clock;
 pub mod connect;
 pub(crate) mod create;
+pub(crate) mod denial;
 pub mod foreign;
 pub(crate) mod identity;
 pub mod kubeconfig;

@@ -46,9 +46,11 @@ pub enum ProblemId {
     AcmeOrderFailed,
     AcmeSkipped,
     FastPathUnavailable,
+    // `Unknown` must be the last variant, and keeps its released discriminant.
+    NodeUpdateDenied = 11,
     /// A problem that a later release reports.
     #[serde(other)]
-    Unknown,
+    Unknown = 10,
 }
 
 impl Problem {

@@ -12,7 +12,7 @@ use svcnet_api::read::node;
 use tokio::sync::watch;
 
 use crate::backoff::Backoff;
-use crate::{Change, reason};
+use crate::{Change, is_policy_denial, reason};
 
 /// The desired and the observed value.
 #[derive(Debug)]
@@ -26,8 +26,8 @@ pub struct NodePart<D, O> {
 }
 
 impl<D: Clone, O: Clone> NodePart<D, O> {
-    /// Writes the strategic merge patches that `plan` returns, until a sender is dropped. Stops if the API
-    /// does not allow it, as with the permissions of kube-proxy.
+    /// Writes the strategic merge patches that `plan` returns, until a sender is dropped. Stops if the
+    /// permission is missing, as it is for kube-proxy. What a policy denies is retried.
     pub async fn keep(mut self, client: kube::Client, node: &str, plan: impl Fn(&D, &O) -> Option<Value>) {
         let nodes = Api::<Node>::all(client);
         let mut backoff = Backoff::default();
@@ -44,7 +44,7 @@ impl<D: Clone, O: Clone> NodePart<D, O> {
                 // status.
                 match nodes.patch_status(node, &PatchParams::default(), &patch).await {
                     Ok(_) => _ = backoff.reset(),
-                    Err(kube::Error::Api(status)) if status.is_forbidden() => {
+                    Err(kube::Error::Api(status)) if status.is_forbidden() && !is_policy_denial(&status) => {
                         let reason = status.message;
                         return tracing::info!(reason, "not allowed to write the Node's {}", self.name);
                     }

@@ -1,4 +1,5 @@
-//! The webhooks whose last call from this server failed, and those that it skips, for `svcnet status`.
+//! For `svcnet status`: the webhooks whose last call from this server failed, those that it skips, and the
+//! infrastructure writes that policies have denied.
 
 use std::sync::Arc;
 
@@ -43,8 +44,17 @@ async fn failures(
         .map(|it| json!({"caller": it.caller, "message": it.message, "since": it.since.to_string()}))
         .collect();
     let skipped = replaced::skipped_webhooks(&server.registry);
-    Ok(response::json(
-        200,
-        &json!({"failures": failures, "skipped": skipped}),
-    ))
+    let mut body = json!({"failures": failures, "skipped": skipped});
+
+    // Denials contain the names and messages of policies.
+    let policies = Attributes {
+        verb: "list",
+        group: "admissionregistration.k8s.io",
+        resource: "validatingadmissionpolicies",
+        ..Attributes::default()
+    };
+    if server.registry.authorizer.decide(&caller.user, &policies).is_ok() {
+        body["denials"] = json!(server.registry.interceptors.denials());
+    }
+    Ok(response::json(200, &body))
 }

@@ -513,7 +513,7 @@ async fn failed_webhooks_are_reported_to_those_who_may_list_webhooks() {
     let path = "/svcnet/v1/extensions";
     assert_eq!(
         server.get(path).await,
-        (200, json!({"failures": [], "skipped": []}))
+        (200, json!({"failures": [], "skipped": [], "denials": []}))
     );
     assert_eq!(Actor::user(&server, "alice").get(path).await, 403);
     assert_eq!(

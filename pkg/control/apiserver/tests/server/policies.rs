@@ -339,6 +339,68 @@ async fn only_a_policy_that_names_nodes_applies_to_their_own_writes() {
 }
 
 #[tokio::test]
+async fn denied_writes_of_nodes_are_reported_until_the_policy_changes() {
+    let server = Running::start().await;
+    let for_nodes = json!({"matchConstraints": {"resourceRules": rules("", "v1", "nodes")}});
+    install(&server, &for_nodes, &json!({})).await;
+    // The write of the policy's status is a change too.
+    type_warnings(&server, 1).await;
+
+    // A user sees the response.
+    let object = |name: &str| json!({"metadata": {"name": name}});
+    assert_eq!(server.post("/api/v1/nodes", &object("n1")).await.0, 422);
+    let (_, status) = Actor::node(&server, "n2")
+        .post("/api/v1/nodes", &object("n2"))
+        .await;
+    let path = "/svcnet/v1/extensions";
+    assert_eq!(
+        server.get(path).await.1["denials"],
+        json!([{"policy": "p", "resource": "nodes", "name": "n2", "message": message(&status)}])
+    );
+
+    server.delete(&format!("{REGISTRATION}/{BINDINGS}/p")).await;
+    assert_eq!(server.get(path).await.1["denials"], json!([]));
+}
+
+#[tokio::test]
+async fn a_policy_for_leases_stops_neither_heartbeats_nor_elections() {
+    let server = audited_server().await;
+    let for_leases = json!({"matchConstraints": {"resourceRules": rules("*", "*", "leases")}});
+    let policies = format!("{REGISTRATION}/{POLICIES}");
+    let (warnings, _) = notes(&server, &policies, &policy(&for_leases), "test").await;
+    assert!(warnings[0].contains("does not apply when nodes"), "{warnings:?}");
+    create(
+        &server,
+        &format!("{REGISTRATION}/{BINDINGS}"),
+        policy_binding(&json!({})),
+    )
+    .await;
+
+    let controller = Actor::user(&server, "controller").in_group("system:controller");
+    let admin = Actor::user(&server, "admin").in_group("system:masters");
+    for (writer, namespace, code) in [
+        (Actor::node(&server, "n2"), "kube-node-lease", 201),
+        (controller, "kube-system", 201),
+        (admin, "default", 422),
+    ] {
+        let path = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
+        let (got, body) = writer.post(&path, &json!({"metadata": {"name": "n2"}})).await;
+        assert_eq!(got, code, "{body}");
+    }
+}
+
+#[tokio::test]
+async fn the_empty_lists_of_a_policy_are_omitted() {
+    let server = Running::start().await;
+    let annotation = json!({"key": "a", "valueExpression": "'a'"});
+    let only_audits = policy(&json!({"validations": [], "auditAnnotations": [annotation]}));
+
+    let created = create(&server, &format!("{REGISTRATION}/{POLICIES}"), only_audits).await;
+    assert_eq!(created["spec"].get("validations"), None);
+    assert_eq!(created["spec"]["auditAnnotations"], json!([annotation]));
+}
+
+#[tokio::test]
 async fn expressions_are_type_checked_against_built_in_kinds() {
     let server = Running::start().await;
     let constraints = json!({"resourceRules": rules("apps", "v1", "deployments")});

@@ -1,4 +1,6 @@
-//! Webhooks and APIServices that are down, and the requests that fail as a result.
+//! Webhooks and APIServices that are down, the requests that fail as a result, and policies that block svcnet.
+
+use std::collections::BTreeSet;
 
 use svcnet_api::read::service;
 use svcnet_api::types::ObjectKey;
@@ -7,7 +9,7 @@ use svcnet_why::cluster::is_replaced;
 use super::ServiceIndex;
 use crate::abbreviated_list;
 use crate::catalogue::FindingId as Id;
-use crate::extensions::{Conversion, Extensions, UnavailableApi, Webhook};
+use crate::extensions::{Conversion, Denial, Extensions, UnavailableApi, Webhook};
 use crate::finding::{Finding, ObjectRef};
 
 /// Why a webhook is considered down.
@@ -35,6 +37,9 @@ pub(super) fn check(extensions: &Extensions, index: &ServiceIndex<'_>) -> Vec<Fi
         found.extend(outage.map(|outage| of_conversion(conversion, outage)));
     }
     found.extend(extensions.unavailable_apis.iter().map(of_api));
+
+    let by_policy = extensions.denials.chunk_by(|a, b| a.policy == b.policy);
+    found.extend(by_policy.filter_map(of_policy));
     found
 }
 
@@ -122,6 +127,21 @@ fn of_api(UnavailableApi { name, message }: &UnavailableApi) -> Finding {
     .remedy(format!(
         "repair its server, or remove it: kubectl delete apiservice {name}"
     ))
+}
+
+fn of_policy(denials: &[Denial]) -> Option<Finding> {
+    let Denial { policy, message, .. } = denials.last()?;
+    let objects: BTreeSet<String> = denials
+        .iter()
+        .map(|denial| format!("{} {}", denial.resource, denial.name))
+        .collect();
+
+    let cause = format!(
+        "policy {policy} keeps nodes or controllers from writing {}. Last denial: {message}",
+        abbreviated_list(&objects)
+    );
+    let object = ObjectRef::new("ValidatingAdmissionPolicy", policy);
+    Some(Finding::new(Id::PolicyDeniesWrites, object, cause).remedy(Id::PolicyDeniesWrites.remedy()))
 }
 
 #[cfg(test)]

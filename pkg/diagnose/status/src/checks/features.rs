@@ -27,6 +27,7 @@ fn id(problem: ProblemId) -> Id {
         ProblemId::AcmeOrderFailed => Id::AcmeOrderFailed,
         ProblemId::AcmeSkipped => Id::AcmeSkipped,
         ProblemId::FastPathUnavailable => Id::FastPathUnavailable,
+        ProblemId::NodeUpdateDenied => Id::NodeUpdateDenied,
         _ => Id::SettingWithoutEffect,
     }
 }

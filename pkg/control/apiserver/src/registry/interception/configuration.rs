@@ -8,6 +8,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
 
 use serde_json::Value;
 use svcnet_admission::{Binding, GROUP, Policy, Webhook};
@@ -16,6 +17,7 @@ use svcnet_api::registry::by_resource;
 use svcnet_api::schema;
 use svcnet_store::{Entry, Range, Store, Watcher};
 
+use super::denials::{Denial, Denials};
 use super::exemptions::Exemption;
 use crate::outbound::{Outbound, Target};
 
@@ -40,6 +42,8 @@ pub(super) struct Configuration {
     pub(super) validating: Vec<Arc<Hook>>,
     /// Only policies that have bindings.
     pub(super) policies: Vec<BoundPolicy>,
+    /// What these policies have denied. A change starts over, so that a corrected policy is not reported.
+    pub(super) denials: Denials,
     unreadable: Vec<Unreadable>,
 }
 
@@ -101,6 +105,10 @@ impl Interceptors {
 
     pub(crate) fn are_readable(&self) -> bool {
         self.current().unreadable.is_empty()
+    }
+
+    pub(crate) fn denials(&self) -> Vec<Denial> {
+        self.current().denials.list(Instant::now())
     }
 
     /// Watches the four resources from now on. `None` if the store's history has just been compacted.

@@ -8,11 +8,13 @@ use svcnet_api::{metallb, unstored};
 use crate::auth::{Role, User};
 use crate::registry::WriteRequest;
 
+pub(super) const LEASES: (&str, &str) = ("coordination.k8s.io", "leases");
+
 /// The resources that keep nodes and Services working, by group, including their subresources.
 pub(super) const INFRASTRUCTURE: [(&str, &str); 8] = [
     ("", "nodes"),
     ("", "endpoints"),
-    ("coordination.k8s.io", "leases"),
+    LEASES,
     ("discovery.k8s.io", "endpointslices"),
     ("networking.k8s.io", "ipaddresses"),
     ("networking.k8s.io", "servicecidrs"),
@@ -51,6 +53,11 @@ impl Exemption {
         {
             // Kubelets authenticate and authorize their clients with reviews.
             return if is_own { Self::Full } else { Self::Review };
+        }
+
+        // Without their Leases, all nodes count as down and no controller runs.
+        if is_own && resource == LEASES {
+            return Self::Full;
         }
 
         let is_exempt = match (resource, request.subresource.as_str()) {
@@ -102,7 +109,9 @@ mod tests {
         let impostor = user("system:apiserver", "developers");
 
         for (user, operation, resource, expected) in [
-            (&node, Update, "leases", Infrastructure),
+            (&node, Update, "leases", Full),
+            (&controller, Create, "leases", Full),
+            (&admin, Update, "leases", None),
             (&node, Create, "nodes", Infrastructure),
             (&node, Update, "pods/status", Infrastructure),
             (&node, Create, "pods", Infrastructure),

@@ -3,6 +3,7 @@
 
 mod configuration;
 mod context;
+mod denials;
 mod exemptions;
 mod policies;
 mod registration;
@@ -104,12 +105,17 @@ impl Chain {
 
         let name = context::name(request, new);
         let context = Context::new(registry, request, self.operation, &name);
-        let Configuration {
-            policies, validating, ..
-        } = &*self.configuration;
-        Box::pin(policies::validate(&context, policies, self.exemption, old, new)).await?;
+        let configuration = &*self.configuration;
+        Box::pin(policies::validate(
+            &context,
+            configuration,
+            self.exemption,
+            old,
+            new,
+        ))
+        .await?;
         if self.exemption.calls_webhooks() {
-            Box::pin(webhooks::validate(&context, validating, old, new)).await?;
+            Box::pin(webhooks::validate(&context, &configuration.validating, old, new)).await?;
         }
         Ok(())
     }

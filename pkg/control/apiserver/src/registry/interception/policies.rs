@@ -1,11 +1,15 @@
 //! Evaluates ValidatingAdmissionPolicies for each of their bindings and parameter objects.
 
+use std::sync::Arc;
+use std::time::Instant;
+
 use serde_json::Value;
 use svcnet_admission::{Binding, Inputs, ParamRef, Policy, Verdict};
 use svcnet_api::{ApiError, Kind};
 
-use super::configuration::BoundPolicy;
+use super::configuration::Configuration;
 use super::context::{Context, Versioned};
+use super::denials::Denial;
 use super::exemptions::Exemption;
 use crate::object;
 
@@ -23,36 +27,58 @@ struct Run<'a> {
 
 pub(super) async fn validate(
     context: &Context<'_>,
-    policies: &[BoundPolicy],
+    configuration: &Configuration,
     exemption: Exemption,
     old: Option<&Value>,
     new: Option<&Value>,
 ) -> Result<(), ApiError> {
     let mut verdict = Verdict::default();
-    for (policy, bindings) in policies {
+    let mut first_denial = None;
+    for (policy, bindings) in &configuration.policies {
         if exemption.covers(policy, context.write) {
             continue;
         }
-        let mut run = match Run::start(context, policy, old, new) {
-            Ok(Some(run)) => run,
-            Ok(None) => continue,
-            Err(why) => {
-                verdict.misconfigured(policy, None, &why);
-                continue;
-            }
-        };
-        for binding in bindings {
-            if let Err(why) = run.evaluate(binding, &mut verdict).await {
-                verdict.misconfigured(policy, Some(binding), &why);
-            }
+        evaluate(context, policy, bindings, old, new, &mut verdict).await;
+        if first_denial.is_none() {
+            let error = verdict.denial(&context.request.attributes);
+            first_denial = error.map(|error| (policy, error));
         }
     }
 
-    context
-        .write
+    let write = context.write;
+    write
         .notes
         .set(verdict.warnings().to_vec(), verdict.annotations());
-    verdict.denial(&context.request.attributes).map_or(Ok(()), Err)
+    let Some((policy, error)) = first_denial else {
+        return Ok(());
+    };
+
+    if exemption == Exemption::Infrastructure && !write.dry_run {
+        let denial = Denial::new(&policy.name, write, &error.message);
+        configuration.denials.record(denial, Instant::now());
+    }
+    Err(error)
+}
+
+/// Adds the results of one policy to the verdict.
+async fn evaluate(
+    context: &Context<'_>,
+    policy: &Policy,
+    bindings: &[Arc<Binding>],
+    old: Option<&Value>,
+    new: Option<&Value>,
+    verdict: &mut Verdict,
+) {
+    let mut run = match Run::start(context, policy, old, new) {
+        Ok(Some(run)) => run,
+        Ok(None) => return,
+        Err(why) => return verdict.misconfigured(policy, None, &why),
+    };
+    for binding in bindings {
+        if let Err(why) = run.evaluate(binding, verdict).await {
+            verdict.misconfigured(policy, Some(binding), &why);
+        }
+    }
 }
 
 impl<'a> Run<'a> {

@@ -1,11 +1,11 @@
 //! The checks of webhook configurations, policies and bindings that depend on the user or on the server.
 
 use serde_json::Value;
-use svcnet_admission::{GROUP, Webhook};
+use svcnet_admission::{GROUP, Policy, Webhook};
 use svcnet_api::registry::by_resource;
 use svcnet_api::{ApiError, FieldError, FieldPath, Fields as _};
 
-use super::exemptions::INFRASTRUCTURE;
+use super::exemptions::{INFRASTRUCTURE, LEASES};
 use crate::auth::Attributes;
 use crate::object;
 use crate::registry::{Registry, WriteRequest};
@@ -18,6 +18,11 @@ pub(super) fn check(
 ) -> Result<(), ApiError> {
     for webhook in new.list("webhooks") {
         warn_of_exemptions(request, &Webhook::parse(webhook, false));
+    }
+
+    if new["spec"].has("matchConstraints") && Policy::parse(new).criteria.names(LEASES.1) {
+        let warning = "the policy does not apply when nodes or svcnet's controllers write leases";
+        request.notes.warn(warning.to_string());
     }
 
     // A policy's messages can disclose its parameters, so its author must be able to read them.

@@ -1,0 +1,57 @@
+//! Reports the updates of this machine's Node that admission policies deny.
+
+use svcnet_runtime::Health;
+use svcnet_runtime::feature::{Feature, Problem, ProblemId};
+
+use crate::plan::Operation;
+
+const COMPONENT: &str = "node-updates";
+const REMEDY: &str = "make the policy admit the update, or delete its binding";
+
+pub(crate) struct Denied {
+    pub(crate) operation: Operation,
+    /// The server's response, which names the policy and its binding.
+    pub(crate) message: String,
+}
+
+pub(crate) struct Denials {
+    health: Health,
+    is_logged: bool,
+}
+
+impl Denials {
+    pub(crate) fn new(health: &Health) -> Self {
+        Self {
+            health: health.clone(),
+            is_logged: false,
+        }
+    }
+
+    /// Replaces the reported denials with those of the last sync.
+    pub(crate) fn report(&mut self, node: &str, denied: &[Denied]) {
+        let mut problems = Vec::new();
+        for Denied { operation, message } in denied {
+            let cause = format!("the agent of {node} cannot update its Node ({operation}): {message}");
+            problems.push(Problem::new(
+                ProblemId::NodeUpdateDenied,
+                ("Node", node),
+                cause,
+                REMEDY,
+            ));
+        }
+        Feature::new(Vec::new(), problems).report(&self.health, COMPONENT);
+
+        match denied.first() {
+            Some(first) if !self.is_logged => {
+                tracing::warn!(
+                    node,
+                    reason = first.message,
+                    "a policy denies updates of the Node, retrying"
+                );
+            }
+            None if self.is_logged => tracing::info!(node, "the Node is up to date again"),
+            _ => {}
+        }
+        self.is_logged = !denied.is_empty();
+    }
+}
