@@ -212,7 +212,7 @@ CONDITIONAL = (
     ("custom", facts.OTHER_VERSION, differs("replace", f"managedFields.{V1}.f:status", ..., {})),
     ("custom", facts.OTHER_VERSION, differs("replace status", f"managedFields.{V1}.f:spec", ..., {})),
     ("custom", facts.OTHER_VERSIONS, only("apply status", ".spec.a", ACCEPTED, '409 "A" using v1: .spec.a', "accepts")),
-    ("custom", facts.OTHER_VERSIONS, only("apply", "", ACCEPTED, "500 .spec.b: expected list, got &{1}", "accepts")),
+    ("custom", facts.MISMATCH, only("apply", "", ACCEPTED, "500 .spec.b: expected list, got &{1}", "accepts")),
     ("custom", facts.SENT_UNKNOWN, causes("apply", [TOO_MANY.format(4)], [TOO_MANY.format(3)])),
     ("custom", facts.SENT_NULL, only("apply", "a", ACCEPTED, 'Invalid value: "null": a in body must be of type', "")),
     ("dns", facts.NO_NAME, record("TXT of a Service", "code", "NOERROR", "NXDOMAIN")),

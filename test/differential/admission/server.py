@@ -126,8 +126,5 @@ def patch(name: str, behaviour: str, document: Json) -> Json:
     if behaviour == "append" or behaviour in EXTRA_OPERATIONS:
         calls = (metadata.get("annotations") or {}).get("calls", "")
         append = {"op": "add", "path": "/metadata/annotations", "value": {"calls": f"{calls} {name}"}}
-        if behaviour == "mistyped" and document.get("kind") == "Widget":
-            # For a custom resource, only svcnet refuses this patch (docs/admission.md).
-            return [append]
         return [append, *EXTRA_OPERATIONS.get(behaviour, [])]
     return PATCHES.get(behaviour)

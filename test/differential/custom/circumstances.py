@@ -35,7 +35,8 @@ def explained(differences: list[Difference], served: Served, step: Step, before:
         found.append(facts.SENT_UNKNOWN)
     if versions(str(before.get("metadata", {}).get("managedFields"))) - {version}:
         found.append(facts.OTHER_VERSIONS)
-    if any(each.field == "managedFields" for each in differences) and is_mismatched(served, step, before):
+    is_suspect = any(each.field == "managedFields" or each.reference.startswith("500 .") for each in differences)
+    if is_suspect and is_mismatched(served, step, before):
         found.append(facts.MISMATCH)
 
     result = []

@@ -36,7 +36,8 @@ class Admission:
 
     def play(self, case: Case, counts: Counter[str]) -> Comparisons:
         configured = [step for step in case if step.action in (POLICY, BINDING)]
-        if not all(criteria.is_scoped(step.body.get("matchConstraints", {})) for step in configured if step.action == POLICY):
+        constraints = [step.body.get("matchConstraints", {}) for step in configured if step.action == POLICY]
+        if not all(criteria.is_scoped(each) for each in constraints):
             return
 
         with_many_parameters = {step.target for step in configured if "selector" in step.body.get("paramRef", {})}

@@ -17,6 +17,7 @@ from ..programs import scratch
 
 # The text after this comes from the libraries for HTTP, JSON and JSON Patch.
 FAILURE = re.compile(r'(Internal error occurred: (failed calling webhook "[^"]+")?).*', re.DOTALL)
+MISTYPED = re.compile(r"patch with an invalid result: .* ObjectMeta\.metadata\.labels ")
 VALIDATOR = re.compile(r'webhook "(v\w+)\.example\.com"')
 
 Reviews = list[tuple[str, Json]]
@@ -64,7 +65,8 @@ class Webhooks:
                 reviews = [own_reviews(each.reviews) for each in self.servers]
                 counts["allowed requests" if answers[0].accepted else "denied requests"] += 1
                 counts["reviews"] += len(reviews[0])
-                yield compare_reviews(step, *reviews) or compare(step, answers)
+                found = mistyped_metadata(step, answers, *reviews) or compare_reviews(step, *reviews)
+                yield found or compare(step, answers)
         finally:
             self.configurations.clear()
 
@@ -98,6 +100,17 @@ def own_reviews(reviews: Reviews) -> Reviews:
     own = [(name, review) for name, review in reviews if review["request"]["userInfo"]["username"] == subjects.USER]
     mutating = [entry for entry in own if entry[0].startswith("m")]
     return mutating + sorted((entry for entry in own if entry[0].startswith("v")), key=lambda entry: entry[0])
+
+
+def mistyped_metadata(step: Step, answers: Answers, kubernetes: Reviews, svcnet: Reviews) -> list[Difference]:
+    """One difference if svcnet stops at such a patch of a custom resource, so that a row of the table can name it."""
+    if not svcnet or (svcnet[-1][1]["request"].get("object") or {}).get("kind") != "Widget":
+        return []
+    if not MISTYPED.search(answers[1].body.get("message", "")):
+        return []
+
+    found = compare_reviews(step, kubernetes[: len(svcnet)], svcnet)
+    return [*found, Difference(subject(step), "", "stops at a patch", str(answers[0]), str(answers[1]))]
 
 
 def compare_reviews(step: Step, kubernetes: Reviews, svcnet: Reviews) -> list[Difference]:

@@ -8,6 +8,9 @@ use svcnet_api::wellknown::{ANNOTATION_HOST_PORTS, ANNOTATION_KUBELET_CERTIFICAT
 
 use crate::desired::{DesiredNode, is_managed_by_kubelet};
 
+/// A part of [`Operation::Status`].
+const ADDRESSES: &str = "addresses";
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Operation {
     Register,
@@ -23,6 +26,17 @@ pub(crate) enum Operation {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Plan(pub(crate) Vec<Operation>);
+
+impl Operation {
+    /// Whether other nodes cannot reach this one's pods without it.
+    pub(crate) fn is_essential(&self) -> bool {
+        match self {
+            Self::Register => true,
+            Self::Status(parts) => parts.contains(&ADDRESSES),
+            Self::Label(_) | Self::HostPorts(_) | Self::KubeletCertificate(_) => false,
+        }
+    }
+}
 
 impl Plan {
     /// Whether the operation only concerns ports in use, which change frequently.
@@ -72,7 +86,7 @@ pub(crate) fn plan(desired: &DesiredNode, observed: Option<&Node>) -> Plan {
     let nothing = NodeStatus::default();
     let status = node.status.as_ref().unwrap_or(&nothing);
     let parts = [
-        ("addresses", has_addresses(desired, status)),
+        (ADDRESSES, has_addresses(desired, status)),
         ("machine", has_machine(desired, status)),
         ("ready", has_readiness(desired, status)),
     ];

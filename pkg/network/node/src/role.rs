@@ -29,7 +29,7 @@ use crate::desired::{DesiredNode, Machine, desired, fault, is_managed_by_kubelet
 use crate::kubelet_certificate::KubeletCertificate;
 use crate::node_ownership::Owner;
 use crate::overlap::Overlap;
-use crate::plan::{Operation, Plan, plan};
+use crate::plan::{Plan, plan};
 use crate::restart;
 use crate::{heartbeat, host_ports};
 
@@ -268,8 +268,8 @@ impl Reconciler for Registration {
 }
 
 impl Registration {
-    /// Applies a plan, and returns the updates that admission policies have denied. The node works without
-    /// them, so they do not affect readiness, and the next check tries again.
+    /// Applies a plan, and returns the updates that admission policies have denied. They do not affect
+    /// readiness, and the next sync tries again. The denial of an essential one is an error.
     async fn write(&mut self, plan: Plan) -> Result<Vec<Denied>, kube::Error> {
         let mut applied = Plan::default();
         let mut denied = Vec::new();
@@ -279,9 +279,7 @@ impl Registration {
                     self.node = Some(Arc::new(node));
                     applied.0.push(operation);
                 }
-                Err(kube::Error::Api(status))
-                    if operation != Operation::Register && is_policy_denial(&status) =>
-                {
+                Err(kube::Error::Api(status)) if !operation.is_essential() && is_policy_denial(&status) => {
                     let message = status.message;
                     denied.push(Denied { operation, message });
                 }
