@@ -226,6 +226,7 @@ async fn a_write_to_the_scale_is_validated_without_defaults_and_needs_typed_fiel
 async fn a_write_to_a_subresource_adds_no_defaults_of_its_version_to_the_spec() {
     let server = Running::start().await;
     let mut other = version("v2", false);
+    other["selectableFields"] = json!([]);
     let parts = &mut other["schema"]["openAPIV3Schema"]["properties"];
     parts["spec"]["properties"]["host"]["default"] = "a".into();
     parts["status"]["properties"]["replicas"]["default"] = 7.into();
