@@ -139,13 +139,13 @@ catalogue! {
     AnnouncerNotReady: Error, Service, "Announcing node is not ready", "repair the node";
     AddressOutsideNodeNetworks: Error, Service, "Address is in no node's network", "use a pool in the nodes' network";
     AddressNotAdvertised: Error, NotAnnounced, "Address is not advertised",
-        "create an L2Advertisement that selects the pool, the Service and a node";
+        "create an L2Advertisement or a BGPAdvertisement that selects the pool, the Service and a node";
     PoolInvalid: Error, LoadBalancer, "Address configuration is invalid", "correct the object";
     PoolOutsideNodeNetworks: Warning, LoadBalancer, "Pool is in no node's network", "use addresses of the nodes' network";
     PoolMisconfigured: Warning, LoadBalancer, "Pool is not used as written", "correct the object";
     AddressFamilyPending: Warning, LoadBalancer, "One address family is missing", "add addresses of that family to a pool";
     AddressRouted: Note, NotAnnounced, "Address must be routed",
-        "route the address to a node, or create an L2Advertisement for its pool";
+        "route the address to a node, or advertise its pool with BGP";
     IngressOnNodeAddresses: Note, LoadBalancer, "Ingress uses the nodes' addresses",
         "create an IPAddressPool to get one address that fails over";
 

@@ -292,13 +292,14 @@ fn load_balancers_without_address_or_announcement_say_why() {
     let mut world = World::new().load_balancer("web", "", "172.30.0.240").pods();
     let why = (
         "172.30.0.240".parse().unwrap(),
-        "no L2Advertisement selects its pool".to_string(),
+        "no L2Advertisement or BGPAdvertisement selects its pool".to_string(),
     );
     world.cluster.unannounced = [("default/web".to_string(), why)].into();
     for target in ["web:80", "172.30.0.240:80"] {
         assert_eq!(
             end(&world.why("outside", target)),
-            "no node announces 172.30.0.240 of the Service default/web: no L2Advertisement selects its pool\n\
+            "no node announces 172.30.0.240 of the Service default/web: \
+             no L2Advertisement or BGPAdvertisement selects its pool\n\
              hint: an L2Advertisement or a BGPAdvertisement must select it: \
              kubectl -n metallb-system get l2advertisements,bgpadvertisements -o yaml\n"
         );

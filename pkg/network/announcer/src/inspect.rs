@@ -60,7 +60,7 @@ pub struct State {
 pub struct AddressState {
     /// The links on which this node answers for the address. Empty if it does not.
     pub links: Vec<String>,
-    /// Why this node does not answer for the address.
+    /// Why this node does not answer for the address. [`BGP_ADVERTISED`] is also set if it answers.
     pub not_announced: Option<Cause>,
     /// A device outside the cluster that answers for the address. Only the elected node detects that
     /// reliably.
@@ -113,26 +113,28 @@ impl Inspector {
         Ok(state)
     }
 
-    /// Replaces the causes of addresses that are not meant for layer 2.
+    /// Adds the routes that this node advertises, and replaces the causes of addresses that are not meant for
+    /// layer 2.
     fn add_bgp(&self, state: &mut State) {
         let unselected = [NotAnnounced::NoAdvertisement, NotAnnounced::ServiceSelector].map(|why| why.name());
         for (address, routers) in self.1.borrow().iter() {
-            let Some(cause) = state
-                .addresses
-                .get_mut(address)
-                .and_then(|state| state.not_announced.as_mut())
-            else {
+            let Some(state) = state.addresses.get_mut(address) else {
                 continue;
             };
+            let cause = state.not_announced.as_ref();
+            let is_unselected = cause.is_some_and(|cause| unselected.contains(&cause.name.as_str()));
             let (name, text) = match routers {
                 Ok(routers) => (
                     BGP_ADVERTISED,
                     Vec::from_iter(routers.iter().map(IpAddr::to_string)).join(", "),
                 ),
-                Err(why) if unselected.contains(&cause.name.as_str()) => (BGP_NOT_ADVERTISED, why.clone()),
+                Err(why) if is_unselected => (BGP_NOT_ADVERTISED, why.clone()),
                 Err(_) => continue,
             };
-            (cause.name, cause.text) = (name.to_string(), text);
+            state.not_announced = Some(Cause {
+                name: name.to_string(),
+                text,
+            });
         }
     }
 }

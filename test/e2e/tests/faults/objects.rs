@@ -56,7 +56,7 @@ const FAULTS: [(&str, &str); 27] = [
     ("visitor 192.0.2.50:80", "the proxy ignores 192.0.2.50:80 tcp of the Service default/external"),
     ("172.30.0.100 first:80", "allows only clients in 192.0.2.0/24, not 172.30.0.100"),
     ("outside second:80", "all addresses of the IPAddressPool \"one\" are in use"),
-    ("outside silent:80", "the nodeSelectors of its pool's L2Advertisements select no node"),
+    ("outside silent:80", "the nodeSelectors of its pool's advertisements select no node"),
     ("outside http://shop.tset/", "no Ingress matches the host shop.tset; similar: shop.test"),
     ("outside http://shop.test/ap", "the host has only the paths /api"),
     ("outside http://class.test/", "its class traefik does not exist"),

@@ -223,7 +223,7 @@ fn services_are_announced_by_choice() {
     lab.apply(BY_CHOICE);
     let ip = external_ip(&lab);
     let url = format!("http://{ip}/");
-    let why = format!("{ip}): the serviceSelectors of its pool's L2Advertisements do not select the Service");
+    let why = format!("{ip}): the serviceSelectors of its pool's advertisements do not select the Service");
     until("the status explains why the Service is not announced", || {
         let status = on_n1(&lab, &["status"]);
         status.out.contains(&why).then_some(())

@@ -18,6 +18,7 @@ use svcnet_sort::CompactSort as _;
 use svcnet_why::Cluster;
 use svcnet_why::findings::node_address_remedy;
 use svcnet_why::gather::Objects;
+use svcnet_why::gather::balancing::Omission;
 
 use super::ServiceIndex;
 use crate::abbreviated_list;
@@ -27,6 +28,9 @@ use crate::finding::{Finding, ObjectRef};
 
 /// Announcer reasons that are transient, or that mean that BGP or another implementation handles the address.
 const NO_FAULT: [&str; 4] = ["settling", "probing", "other_class", BGP_ADVERTISED];
+
+/// The component of an agent whose node a BGPPeer selects.
+const BGP_COMPONENT: &str = "bgp";
 
 /// The subnets of all nodes.
 struct Networks {
@@ -43,6 +47,7 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>) -> Vec<Finding
     let missing = balancing.missing_addresses(&cluster.nodes, services());
     let missing: HashMap<&str, &MissingAddress> =
         missing.iter().map(|one| (one.service.as_str(), one)).collect();
+    let omissions = balancing.omissions(&cluster.nodes, services());
     let networks = Networks::of(view);
 
     let mut found = of_configuration(view);
@@ -64,8 +69,8 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>) -> Vec<Finding
             let predicate = format!("has no {family} LoadBalancer address: {cause}");
             found.push(Finding::of_service(Id::AddressFamilyPending, &key, &predicate).remedy(remedy));
         }
-        if let Some((address, why)) = cluster.unannounced.get(&key.to_string()) {
-            found.push(not_advertised(&key, *address, why, &networks));
+        if let Some((address, why)) = omissions.get(&key.to_string()) {
+            found.push(not_advertised(view, &key, *address, *why, &networks));
         } else if index.has_endpoints(&key) {
             let addresses = service::load_balancer_ips(service);
             let faults: Vec<Finding> = addresses
@@ -145,16 +150,29 @@ fn pending(
         .maybe_remedy(of_ports.or(missing.map(|missing| missing.remedy.as_str())))
 }
 
-/// Clients in a node's subnet need an announcement. Any other address may be routed to the nodes.
-fn not_advertised(key: &ObjectKey, address: IpAddr, why: &str, networks: &Networks) -> Finding {
-    let is_meant_to_be_announced = why.contains("select no node");
+/// Clients in a node's subnet need an announcement. Any other address needs a route: from the nodes if they
+/// have BGP peers, or else a static one, which svcnet cannot see.
+fn not_advertised(
+    view: &ClusterView,
+    key: &ObjectKey,
+    address: IpAddr,
+    why: Omission,
+    networks: &Networks,
+) -> Finding {
     let cause = format!("{key} ({address}): {why}");
     let object = ObjectRef::new("Service", key);
-    if networks.contain(address) || is_meant_to_be_announced {
-        Finding::new(Id::AddressNotAdvertised, object, cause).remedy(Id::AddressNotAdvertised.remedy())
-    } else {
-        Finding::new(Id::AddressRouted, object, cause)
+    if networks.contain(address) || why == Omission::NodeSelector {
+        return Finding::new(Id::AddressNotAdvertised, object, cause).remedy(Id::AddressNotAdvertised.remedy());
     }
+
+    // An address outside the pools was assigned by another implementation.
+    let mut reports = view.answered();
+    let uses_bgp = reports.any(|(_, report)| report.roles.contains_key(BGP_COMPONENT));
+    if uses_bgp && why != Omission::NoPool {
+        let remedy = "create a BGPAdvertisement that selects the pool and the Service";
+        return Finding::new(Id::AddressNotAdvertised, object, cause).remedy(remedy);
+    }
+    Finding::new(Id::AddressRouted, object, cause)
 }
 
 /// Checks an address against the announcers' actual state.
@@ -179,7 +197,8 @@ fn of_address(view: &ClusterView, key: &ObjectKey, address: IpAddr, networks: &N
     if states.iter().any(|(_, state)| !state.links.is_empty()) {
         // A router with an address in the pool's subnet may share the link with the nodes.
         let is_requested = states.iter().any(|(_, state)| state.is_requested);
-        if networks.contain(address) || !networks.is_complete || is_requested {
+        let has_bgp_route = states.iter().any(|(_, state)| is_advertised_with_bgp(state));
+        if networks.contain(address) || !networks.is_complete || is_requested || has_bgp_route {
             return None;
         }
         let predicate = format!(
@@ -220,6 +239,11 @@ fn of_address(view: &ClusterView, key: &ObjectKey, address: IpAddr, networks: &N
     Some(Finding::of_service(Id::AddressUnanswered, key, &predicate).remedy(Id::AddressUnanswered.remedy()))
 }
 
+fn is_advertised_with_bgp(state: &AddressState) -> bool {
+    let cause = state.not_announced.as_ref();
+    cause.is_some_and(|cause| cause.name == BGP_ADVERTISED)
+}
+
 fn announcer_not_ready(view: &ClusterView, key: &ObjectKey) -> Option<Finding> {
     let name = view.objects.balancing.announcers.get(key)?;
     let holder = view.objects.cluster.node(name)?;
@@ -257,14 +281,11 @@ fn pools_outside(view: &ClusterView, networks: &Networks) -> Vec<Finding> {
         .filter(|_| is_inspected && !networks.known.is_empty())
     {
         let key = ObjectKey::of(&pool.metadata);
-        let mut advertisements = balancing.layer2_advertisements();
-        let is_advertised = advertisements
-            .any(|one| one.spec.ip_address_pools.is_empty() || one.spec.ip_address_pools.contains(&key.name));
         let mut ranges = pool.ranges().unwrap_or_default().into_iter();
         let outside =
             ranges.find(|range| !networks.contain(range.first()) && !networks.contain(range.last()));
 
-        if let Some(range) = outside.filter(|_| is_advertised) {
+        if let Some(range) = outside && balancing.is_layer2_only(pool) {
             let (first, last) = (range.first(), range.last());
             let cause = format!(
                 "IPAddressPool {key}: {first}-{last} is in no node's network: {}",

@@ -113,6 +113,14 @@ impl World {
             .with("/gateways/-", json!({"metadata": named("default", "edge")}))
     }
 
+    /// The pool is outside the nodes' network.
+    fn in_another_network(mut self) -> Self {
+        for node in NODES {
+            self = self.with(&format!("/{node}/host/networks"), json!(["192.0.2.0/24"]));
+        }
+        self
+    }
+
     fn with_policy(self, rules: Value) -> Self {
         let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": rules});
         self.with(
@@ -398,16 +406,12 @@ fn addresses_that_clients_cannot_reach_are_errors() {
     because("no_link").with("/n3/announcer", Value::Null).has(&[], "");
     World::working()
         .with("/advertisements", json!([]))
-        .has(&[AddressNotAdvertised], "no L2Advertisement selects its pool");
+        .has(&[AddressNotAdvertised], "no L2Advertisement or BGPAdvertisement selects its pool");
 }
 
 #[test]
 fn a_pool_in_no_network_is_an_error_once_it_is_announced() {
-    let elsewhere = || {
-        let moved =
-            |world: World, node| world.with(&format!("/{node}/host/networks"), json!(["192.0.2.0/24"]));
-        NODES.into_iter().fold(World::working(), moved)
-    };
+    let elsewhere = || World::working().in_another_network();
     elsewhere().has(
         &[AddressOutsideNodeNetworks, PoolOutsideNodeNetworks],
         "in no node's network: the nodes are in 192.0.2.0/24",
@@ -423,6 +427,29 @@ fn a_pool_in_no_network_is_an_error_once_it_is_announced() {
     elsewhere()
         .with("/advertisements", json!([]))
         .has(&[AddressRouted], ADDRESS);
+}
+
+#[test]
+fn with_bgp_peers_an_address_in_no_network_needs_an_advertisement() {
+    let unadvertised = World::working()
+        .in_another_network()
+        .with("/advertisements", json!([]))
+        .with("/n2/roles/bgp", json!({"ready": true}));
+    unadvertised.has(&[AddressNotAdvertised], "create a BGPAdvertisement");
+}
+
+#[test]
+fn an_address_with_a_bgp_route_may_be_announced_in_no_network() {
+    let route = json!({"name": "bgp_advertised", "text": "192.0.2.1"});
+    for node in ["n1", "n2"] {
+        // The selectors of a BGPAdvertisement have no name.
+        let bgp = json!({"metadata": {"namespace": "metallb-system"}, "spec": {}});
+        World::working()
+            .in_another_network()
+            .with("/advertisements/-", bgp)
+            .with(&format!("/{node}/announcer/addresses/{ADDRESS}/notAnnounced"), route.clone())
+            .has(&[], "");
+    }
 }
 
 #[test]

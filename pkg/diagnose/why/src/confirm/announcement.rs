@@ -53,6 +53,10 @@ impl<'a> Confirmer<'a> {
         let check = match (&conflict, &unrouted, announcers.unasked.values().next()) {
             (Some(conflict), ..) => Check::no(Stage::Announce, conflict),
             (_, Some(unrouted), _) => Check::doubt(Stage::Announce, unrouted.clone()),
+            _ if !holders.is_empty() && !routes.is_empty() => Check::ok(
+                Stage::Announce,
+                format!("{address} is announced by {}, and advertised with BGP by {}", list(&holders), list(&routes)),
+            ),
             _ if !holders.is_empty() => Check::ok(
                 Stage::Announce,
                 format!("{address} is announced by {}", list(&holders)),
@@ -163,7 +167,8 @@ fn outside_networks(address: IpAddr, announcers: &Announcers) -> Option<Reason> 
     let networks = &announcers.states.get(node)?.networks;
     // A host that has sent an ARP or NDP request for the address has a route to that link.
     let is_routed = states(address, announcers).any(|(_, state)| state.is_requested);
-    if is_routed || networks.iter().any(|network| network.contains(&address)) {
+    let has_bgp_route = announcers.advertisers(address).next().is_some();
+    if is_routed || has_bgp_route || networks.iter().any(|network| network.contains(&address)) {
         return None;
     }
     let of_family = networks

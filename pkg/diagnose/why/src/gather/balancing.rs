@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
 use kube::api::{DynamicObject, ListParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Api, ResourceExt as _};
-use svcnet_api::metallb::layer2::{Advertisement, Announcing, Coverage, Pool};
+use svcnet_api::metallb::layer2::{Advertisement, Announcing, Coverage, Pool, Unadvertised};
 use svcnet_api::metallb::{CONFIG_MAP_NAME, GROUP, IPAddressPool, L2Advertisement, VERSION, bgp};
 use svcnet_api::node_addresses;
 use svcnet_api::read::service;
@@ -27,6 +27,30 @@ pub struct Balancing {
     pub namespaces: Vec<Namespace>,
     /// The node that announces each Service.
     pub announcers: BTreeMap<ObjectKey, String>,
+}
+
+/// Why the configuration lets no node announce or advertise an address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Omission {
+    #[error("no IPAddressPool contains it")]
+    NoPool,
+    #[error("no L2Advertisement or BGPAdvertisement selects its pool")]
+    NoAdvertisement,
+    #[error("the serviceSelectors of its pool's advertisements do not select the Service")]
+    ServiceSelector,
+    #[error("the nodeSelectors of its pool's advertisements select no node")]
+    NodeSelector,
+}
+
+impl Omission {
+    fn of(why: Unadvertised) -> Self {
+        match why {
+            Unadvertised::NoPool => Self::NoPool,
+            Unadvertised::NoAdvertisement => Self::NoAdvertisement,
+            Unadvertised::ServiceSelector => Self::ServiceSelector,
+        }
+    }
 }
 
 /// Reads the objects. Errors count as missing objects, because no other result depends on them.
@@ -89,6 +113,13 @@ impl Balancing {
             .filter(|advertisement| advertisement.metadata.name.is_some())
     }
 
+    /// Whether an L2Advertisement selects the pool, and no BGPAdvertisement does.
+    pub fn is_layer2_only(&self, pool: &IPAddressPool) -> bool {
+        let all = self.advertisements.iter().flatten();
+        let bgp = all.filter(|advertisement| advertisement.metadata.name.is_none());
+        is_selected(pool, self.layer2_advertisements()) && !is_selected(pool, bgp)
+    }
+
     /// Services without one or all of their LoadBalancer addresses, and why.
     pub fn missing_addresses<'a>(
         &'a self,
@@ -104,13 +135,25 @@ impl Balancing {
         })
     }
 
-    /// For each Service, the first LoadBalancer address that the configuration lets no node announce, and
-    /// why.
+    /// [`Self::omissions`], with the reasons as text.
     pub fn unannounced<'a>(
         &self,
         nodes: &[Node],
         services: impl IntoIterator<Item = &'a Service>,
     ) -> BTreeMap<String, (IpAddr, String)> {
+        let omissions = self.omissions(nodes, services).into_iter();
+        omissions
+            .map(|(service, (address, why))| (service, (address, why.to_string())))
+            .collect()
+    }
+
+    /// For each Service, the first LoadBalancer address that the configuration lets no node announce, and
+    /// why.
+    pub fn omissions<'a>(
+        &self,
+        nodes: &[Node],
+        services: impl IntoIterator<Item = &'a Service>,
+    ) -> BTreeMap<String, (IpAddr, Omission)> {
         let Some(announcing) = self.announcing() else {
             return BTreeMap::new();
         };
@@ -134,14 +177,13 @@ impl Balancing {
             };
             let mut addresses =
                 service::load_balancer_ips(found).filter(|_| service::load_balancer_class(found).is_none());
-            let why = "the nodeSelectors of its pool's L2Advertisements select no node";
-            Some((addresses.find(lacks_node)?, why.to_string()))
+            Some((addresses.find(lacks_node)?, Omission::NodeSelector))
         };
         let omitted = services.into_iter().filter_map(|found| {
             let omitted = announcing
                 .omits(found)
                 .filter(|_| !node_addresses::is_in_use(found))
-                .map(|(address, why)| (address, why.to_string()));
+                .map(|(address, why)| (address, Omission::of(why)));
             Some((
                 ObjectKey::of(&found.metadata).to_string(),
                 omitted.or_else(|| without_node(found))?,
@@ -159,4 +201,25 @@ impl Balancing {
             self.config_map.as_ref(),
         ))
     }
+}
+
+/// Whether one of the advertisements selects the pool, for any Service.
+fn is_selected<'a>(object: &IPAddressPool, advertisements: impl Iterator<Item = &'a L2Advertisement>) -> bool {
+    let Ok(Some(pool)) = Pool::read(object) else {
+        return false;
+    };
+    let ranges = object.ranges().unwrap_or_default();
+    let Some(range) = ranges.as_slice().first() else {
+        return false;
+    };
+
+    let advertisements: Vec<Advertisement> = advertisements
+        .filter_map(|one| Advertisement::read(one).ok()?)
+        .collect();
+    let mut coverage = Coverage::default();
+    coverage.add([&pool], &advertisements);
+    matches!(
+        coverage.of(range.first(), &BTreeMap::new()),
+        Ok(_) | Err(Unadvertised::ServiceSelector)
+    )
 }
