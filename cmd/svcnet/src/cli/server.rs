@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
+use svcnet_agent_api::NoParameters;
 use svcnet_api_address::ApiAddress;
 use svcnet_check::cluster_ranges::{NodeStart, RangesOf};
 use svcnet_controller::alloc::ServiceAllocator;
@@ -11,6 +12,7 @@ use svcnet_netlink::Rtnl;
 use svcnet_node::{NodeName, ServerLabel, host_address};
 use svcnet_overlay::Mode;
 use svcnet_runtime::{Context, Health, node_of, output};
+use svcnet_why::gather::API_ADDRESS;
 
 use super::agent::{self, Agent, AgentFlags};
 use super::apiserver::{self, ApiFlags, ApiServerOptions};
@@ -146,6 +148,7 @@ async fn start(
         // A separate connection, on which no watch can delay its health checks.
         let ctx = process.context(&controller_config, &name, dirs, None).await?;
         process.spawn("api-address", ApiAddress::new(address, &ctx).run());
+        process.routes.add(API_ADDRESS, move |NoParameters {}| Ok(address));
     }
     if !args.disable_agent {
         let mut cluster = args.cluster.clone();

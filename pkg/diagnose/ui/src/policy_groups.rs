@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpAdd as _, IpNet};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde::{Serialize, Serializer};
 use svcnet_api::read::pod;
 use svcnet_api::types::{ObjectKey, Pod, Protocol};
@@ -169,7 +170,7 @@ pub(crate) fn groups(view: &View, pods: &[Pod]) -> Vec<Group> {
 pub(crate) fn workload_name(pod: &Pod) -> String {
     let meta = &pod.metadata;
     let mut owners = meta.owner_references.iter().flatten();
-    let Some(owner) = owners.find(|owner| owner.controller == Some(true) && owner.kind != "Node") else {
+    let Some(owner) = owners.find(|owner| owner.controller == Some(true) && !is_node(owner)) else {
         return meta.name.clone().unwrap_or_default();
     };
     // Operators that manage ReplicaSets like a Deployment prefix the label, as in `rollouts-pod-template-hash`.
@@ -177,6 +178,11 @@ pub(crate) fn workload_name(pod: &Pod) -> String {
     let hash = labels.find_map(|(label, value)| label.ends_with("pod-template-hash").then_some(value));
     let deployment = hash.and_then(|hash| owner.name.strip_suffix(hash)?.strip_suffix('-'));
     deployment.unwrap_or(&owner.name).to_string()
+}
+
+/// A Node owns the mirror Pods of its static pods, which are not one workload.
+fn is_node(owner: &OwnerReference) -> bool {
+    owner.api_version == "v1" && owner.kind == "Node"
 }
 
 fn contains(block: &Block, address: IpAddr) -> bool {
@@ -225,5 +231,21 @@ fn after(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(v4) => v4.saturating_add(1).into(),
         IpAddr::V6(v6) => v6.saturating_add(1).into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_core_kind_node_is_no_workload() {
+        for (api_version, expected) in [("v1", "db-0"), ("chain.test/v1", "db")] {
+            let owner = json!({"apiVersion": api_version, "kind": "Node", "name": "db", "uid": "u", "controller": true});
+            let pod = json!({"metadata": {"name": "db-0", "ownerReferences": [owner]}});
+            assert_eq!(workload_name(&serde_json::from_value(pod).unwrap()), expected);
+        }
     }
 }

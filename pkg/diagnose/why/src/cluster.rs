@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Event, Namespace, Node, NodeCondition, Service};
+use k8s_openapi::api::core::v1::{Event, Namespace, Node, NodeCondition, ObjectReference, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -18,7 +18,7 @@ use svcnet_cni::ipam::is_used_up;
 use svcnet_proxy::inspect::OnNode;
 use svcnet_readiness::{REASON_ADDRESS_TAKEN, REASON_NODES_UNREACHABLE};
 
-use crate::workload::{Controller, Workload};
+use crate::workload::{Controller, Workload, bare_kind, group_of, qualified_kind};
 
 /// The grace period added to a Lease's duration, to allow for clock skew.
 const LEASE_GRACE_SECONDS: i64 = 10;
@@ -141,7 +141,7 @@ impl Cluster {
             .collect()
     }
 
-    /// The reason and message of each Event about an object, newest first.
+    /// The reason and message of each Event about an object, newest first. `kind` is qualified.
     pub(crate) fn events<'a>(
         &'a self,
         kind: &'a str,
@@ -150,7 +150,7 @@ impl Cluster {
     ) -> impl Iterator<Item = (&'a str, &'a str)> {
         let is_about = move |event: &&Event| {
             let object = &event.involved_object;
-            object.kind.as_deref() == Some(kind)
+            is_of_kind(object, kind)
                 && object.name.as_deref() == Some(name)
                 && object.namespace.as_deref() == Some(namespace)
         };
@@ -296,4 +296,13 @@ pub fn published_addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
 pub fn is_replaced(service: &Service) -> bool {
     let annotations = service.metadata.annotations.as_ref();
     annotations.is_some_and(|all| all.contains_key("svcnet.io/replaced-by"))
+}
+
+/// The API version of a reference is optional.
+fn is_of_kind(object: &ObjectReference, qualified: &str) -> bool {
+    let kind = object.kind.as_deref().unwrap_or_default();
+    match object.api_version.as_deref() {
+        None | Some("") => kind == bare_kind(qualified),
+        Some(version) => qualified_kind(group_of(version), kind) == qualified,
+    }
 }

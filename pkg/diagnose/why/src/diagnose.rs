@@ -17,6 +17,7 @@ use crate::cluster::{Cluster, key, name, namespace};
 use crate::missing_pods::missing_pods;
 use crate::pod_problem::pod_problem;
 use crate::reason::{PodProblem, Reason, labels_text, list, reason};
+use crate::workload::shown_kind;
 
 /// The maximum number of suggested pods.
 const SUGGESTIONS_MAX: usize = 3;
@@ -99,7 +100,7 @@ fn none_ready(cluster: &Cluster, service: &Service, pods: &[&Pod]) -> Reason {
     let mut causes: Vec<Reason> = Vec::new();
     for pod in pods {
         let called = match cluster.creator(pod) {
-            Some(creator) => format!("its {} {}", creator.kind, creator.name),
+            Some(creator) => format!("its {} {}", shown_kind(&creator.kind), creator.name),
             None => format!("its pod {}", name(&pod.metadata)),
         };
         let cause = problem_of(cluster, service, pod, &called);

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Service;
 
 use crate::cluster::{Cluster, key, name, namespace};
 use crate::reason::{Reason, labels_text, reason};
-use crate::workload::{Controller, NoPodsReason, Workload, is_built_in};
+use crate::workload::{Controller, NoPodsReason, Workload, is_built_in, shown_kind};
 
 type Labels = BTreeMap<String, String>;
 
@@ -67,7 +67,9 @@ fn no_pods_of(
     selector: &Labels,
     workload: &Workload,
 ) -> Option<Reason> {
-    let (kind, called, of_namespace) = (workload.kind, &workload.name, &workload.namespace);
+    let kind = shown_kind(workload.kind);
+    let called = &workload.name;
+    let of_namespace = &workload.namespace;
     let resource = workload.resource();
     let (cause, why, hint) = match workload.idle {
         Some(NoPodsReason::ScaledToZero) => (
@@ -107,7 +109,7 @@ fn no_pods_of(
     Some(match custom_owner(cluster, workload) {
         Some(owner) if workload.idle.is_some() => reason.hint(format!(
             "change its owner, the {} {}: kubectl -n {of_namespace} edit {}",
-            owner.kind,
+            shown_kind(&owner.kind),
             owner.name,
             owner.resource()
         )),
@@ -116,7 +118,7 @@ fn no_pods_of(
 }
 
 fn no_pods_yet(service: &Service, selector: &Labels, workload: &Workload) -> Reason {
-    let why = format!("its {} {} has created no pods yet", workload.kind, workload.name);
+    let why = format!("its {} {} has created no pods yet", shown_kind(workload.kind), workload.name);
     let controller = if is_built_in(workload.kind) {
         "svcnet server (or kube-controller-manager)"
     } else {
@@ -189,7 +191,7 @@ fn other_labels(service: &Service, selector: &Labels, workloads: &[&Workload]) -
         "NoPodMatches",
         {service: shown, selector: labels, near, cause: "OtherLabels", workload},
         "has no endpoints: it selects pods with {labels}, but the pods of the {} {} have {}",
-        meant.kind,
+        shown_kind(meant.kind),
         meant.name,
         differing.join(" and ")
     );

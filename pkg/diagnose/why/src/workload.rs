@@ -24,7 +24,7 @@ pub(crate) const BUILT_IN_GROUPS: [&str; 3] = ["", "apps", "batch"];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Workload {
-    /// The kind, such as `Deployment`.
+    /// The kind, such as `Deployment`. A custom kind includes its group, as in `Rollout.argoproj.io`.
     pub kind: &'static str,
     pub namespace: String,
     pub name: String,
@@ -43,6 +43,7 @@ pub struct Workload {
 /// The entry of `metadata.ownerReferences` that controls an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Controller {
+    /// The kind, in the form of [`Workload::kind`].
     pub kind: String,
     pub name: String,
 }
@@ -62,9 +63,8 @@ impl Controller {
     pub fn of(metadata: &ObjectMeta) -> Option<Self> {
         let mut owners = metadata.owner_references.iter().flatten();
         let owner = owners.find(|owner| owner.controller == Some(true))?;
-        let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
         Some(Self {
-            kind: qualified_kind(group, &owner.kind),
+            kind: qualified_kind(group_of(&owner.api_version), &owner.kind),
             name: owner.name.clone(),
         })
     }
@@ -79,13 +79,29 @@ pub(crate) fn is_built_in(kind: &str) -> bool {
     BUILT_IN_KINDS.iter().any(|(known, _)| *known == kind)
 }
 
-/// A kind, with its group if it has the name of a built-in one, as in `StatefulSet.apps.kruise.io`.
+pub(crate) fn group_of(api_version: &str) -> &str {
+    api_version.split_once('/').map_or("", |(group, _)| group)
+}
+
+/// Identifies a kind. A custom one includes its group, because several groups may have a kind of that name.
 pub(crate) fn qualified_kind(group: &str, kind: &str) -> String {
-    if is_built_in(kind) && !BUILT_IN_GROUPS.contains(&group) {
-        format!("{kind}.{group}")
-    } else {
+    if BUILT_IN_GROUPS.contains(&group) {
         kind.to_string()
+    } else {
+        format!("{kind}.{group}")
     }
+}
+
+/// A qualified kind without its group.
+pub(crate) fn bare_kind(qualified: &str) -> &str {
+    qualified.split_once('.').map_or(qualified, |(kind, _)| kind)
+}
+
+/// A qualified kind for messages. It keeps its group only if it has the name of a built-in one, as in
+/// `StatefulSet.apps.kruise.io`.
+pub(crate) fn shown_kind(qualified: &str) -> &str {
+    let bare = bare_kind(qualified);
+    if is_built_in(bare) { qualified } else { bare }
 }
 
 impl Workload {

@@ -76,6 +76,7 @@ fn why_knows_next_hops_addresses_names_and_certificates() {
     follows_each_next_hop(&lab);
     knows_further_addresses(&lab);
     resolves_names(&lab);
+    finds_what_stops_lan_queries(&lab);
     checks_canaries_and_certificates(&lab);
 }
 
@@ -155,6 +156,24 @@ fn resolves_names(lab: &Lab) {
         "none.local:80",
         &["mDNS has no address for none.local"],
     );
+}
+
+fn finds_what_stops_lan_queries(lab: &Lab) {
+    kubectl(lab, "-n kube-system annotate service lan-dns metallb.io/loadBalancerIPs=10.45.0.2");
+    let mut machines = ["n1", "n2"].map(|node| Machine::of(lab, node));
+    for machine in &mut machines {
+        machine.run(
+            "nft 'add table inet fw; add chain inet fw input { type filter hook input priority 0; };
+              add rule inet fw input ip saddr 172.30.0.100 udp dport { 5353, 10053 } drop'",
+        );
+    }
+    why(lab, "client", "web.lab.home.arpa:80", &["suspected: queries to the Service kube-system/lan-dns fail", "inet fw"]);
+    why(lab, "client", "http://shop.local", &["suspected: mDNS queries fail", "inet fw"]);
+
+    for machine in &mut machines {
+        machine.run("nft delete table inet fw");
+    }
+    why(lab, "client", "web.lab.home.arpa:80", &["verdict: works"]);
 }
 
 fn checks_canaries_and_certificates(lab: &Lab) {
@@ -260,7 +279,7 @@ fn follows_custom_workloads(lab: &Lab) {
     shows(
         lab,
         &["status"],
-        &["its Shop idle is scaled to 0; kubectl -n default scale shop/idle --replicas=1"],
+        &["its Shop idle is scaled to 0; kubectl -n default scale shop.mall.test/idle --replicas=1"],
     );
 
     applies(lab, &shop("busy", 1));

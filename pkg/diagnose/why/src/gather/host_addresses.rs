@@ -23,6 +23,8 @@ use crate::trace::{Plan, TraceResult, plan, plan_with_holder};
 
 /// The path of the agent's handler for [`own_addresses`].
 pub const ADDRESSES: &str = "/inspect/why/addresses";
+/// The path of a server's handler that returns its `--api-address`.
+pub const API_ADDRESS: &str = "/inspect/why/api-address";
 /// The component of a server that takes part in the election for `--api-address`.
 const API_ADDRESS_COMPONENT: &str = "api-address";
 
@@ -121,14 +123,19 @@ impl Inquiry<'_> {
             else {
                 continue;
             };
-            let states = feature.states.iter().filter(|state| mentions(state, *address));
-            checks.extend(states.map(|state| Check::ok(Stage::Announce, state)));
+            match self.post::<IpAddr>(node, API_ADDRESS, &NoParameters {}).await {
+                Ok(configured) if configured == *address => {}
+                Err(error) if !feature.problems.is_empty() => {
+                    let text = format!("{node} cannot use its API address, which may be {address}: {error}");
+                    checks.push(Check::unseen(Stage::Announce, text));
+                    continue;
+                }
+                _ => continue,
+            }
 
-            for problem in feature
-                .problems
-                .iter()
-                .filter(|problem| mentions(&problem.cause, *address))
-            {
+            let states = feature.states.iter();
+            checks.extend(states.map(|state| Check::ok(Stage::Announce, state)));
+            for problem in &feature.problems {
                 // Another server, or the other device, may still answer.
                 let reason = reason!("ApiAddressUnavailable", {address, node}, "{}", problem.cause);
                 let reason = reason.hint(&problem.remedy).suspected();
@@ -143,10 +150,4 @@ impl Inquiry<'_> {
         let at = name.map_or(0, |name| name + 1);
         report.checks.splice(at..at, checks);
     }
-}
-
-fn mentions(text: &str, address: IpAddr) -> bool {
-    let address = address.to_string();
-    let mut words = text.split(' ');
-    words.any(|word| matches!(word.strip_prefix(&address), Some("" | "," | ":")))
 }

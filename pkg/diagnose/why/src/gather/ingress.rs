@@ -139,7 +139,7 @@ impl Inquiry<'_> {
         }
         report.checks.extend(doubt);
         if let Some(lookup) = lookup {
-            lookup.add_to(&mut report);
+            self.add_lookup(cluster, &query.source, &plan, lookup, &mut report).await;
         }
         let has_other_backends = !is_direct && !resolution.other_backends.is_empty();
         report.sentences = Some(if is_direct {

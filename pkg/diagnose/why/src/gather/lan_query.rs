@@ -23,7 +23,7 @@ const MDNS_COMPONENT: &str = "mdns";
 const ZONE_COMPONENT: &str = "lan-zone";
 
 /// RFC 6762, section 3.
-const MDNS_PORT: u16 = 5353;
+pub(super) const MDNS_PORT: u16 = 5353;
 const MDNS_GROUP_V4: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
 const MDNS_GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xfb);
 /// How long to wait for the first response. Responders delay theirs by at most 500 ms.
@@ -90,7 +90,7 @@ impl LanQuery {
     }
 
     /// Sends a one-shot query on each link (RFC 6762, section 5.1), which responders answer by unicast.
-    fn send_multicast(&self) -> anyhow::Result<BTreeSet<IpAddr>> {
+    pub(super) fn send_multicast(&self) -> anyhow::Result<BTreeSet<IpAddr>> {
         let mut sources = uplink_addresses()?;
         // One link-local address for each link is enough for IPv6.
         sources.retain(|source| match source.net.addr() {

@@ -35,10 +35,14 @@ pub(super) enum Lookup {
         /// The address that the client is assumed to use.
         address: IpAddr,
         text: String,
+        /// The query that a client on the LAN sends.
+        lan_query: Option<LanQuery>,
     },
     /// The name does not resolve to its target. A missing address is only a suspicion, because the client
     /// may have other sources.
     Missing(Reason),
+    /// The nodes have no address for a LAN name. That too is only a suspicion.
+    Unpublished(LanQuery, Reason),
     /// The feature is in use, but no node has answered.
     Unchecked(Reason),
 }
@@ -52,13 +56,13 @@ impl Lookup {
         if addresses.len() > 1 {
             text += &format!("; the result is for {address}");
         }
-        Some(Self::Found { address, text })
+        Some(Self::Found { address, text, lan_query: None })
     }
 
     pub(super) fn address(&self) -> Option<IpAddr> {
         match self {
             Self::Found { address, .. } => Some(*address),
-            Self::Missing(_) | Self::Unchecked(_) => None,
+            Self::Missing(_) | Self::Unpublished(..) | Self::Unchecked(_) => None,
         }
     }
 
@@ -73,6 +77,14 @@ impl Lookup {
             Self::Missing(reason) => {
                 let check = Check::no(Stage::Name, &reason);
                 report.set_fault(reason);
+                check
+            }
+            Self::Unpublished(_, reason) => {
+                let check = Check::no(Stage::Name, &reason);
+                // A name is not published while its address is not announced, so another fault is the cause.
+                if !report.has_fault() {
+                    report.set_fault(reason);
+                }
                 check
             }
             Self::Unchecked(reason) => Check::doubt(Stage::Name, reason),
@@ -213,9 +225,14 @@ fn of_lan_answers(query: &LanQuery, origin: &Origin, answers: Vec<LanAnswer>) ->
         );
         let hint = "a name needs an Ingress, a Gateway or an annotated Service with an address; \
              svcnet status shows conflicts";
-        return Some(Lookup::Missing(reason.hint(hint).suspected()));
+        return Some(Lookup::Unpublished(query.clone(), reason.hint(hint).suspected()));
     }
-    Lookup::found(name, &Vec::from_iter(addresses), origin, resolver)
+
+    let mut found = Lookup::found(name, &Vec::from_iter(addresses), origin, resolver)?;
+    if let Lookup::Found { lan_query, .. } = &mut found {
+        *lan_query = Some(query.clone());
+    }
+    Some(found)
 }
 
 fn with_entries(node: &str) -> String {
@@ -245,7 +262,7 @@ mod tests {
         assert!(lookup(vec![too_old(), Ok(None)]).is_none());
         assert!(matches!(
             lookup(vec![Ok(Some(BTreeSet::new()))]),
-            Some(Lookup::Missing(_))
+            Some(Lookup::Unpublished(..))
         ));
 
         let found = lookup(vec![too_old(), Ok(Some(BTreeSet::from([address])))]);

@@ -8,9 +8,10 @@ use svcnet_api::wellknown::DEFAULT_CLUSTER_DOMAIN;
 use svcnet_netlink::netns::NetNs;
 use svcnet_proxy::Protocol;
 
+use super::agents::Answer;
 use super::inquiry::Inquiry;
 use super::lookup::Lookup;
-use super::{ObservationSources, Settings, cluster, custom_workloads, workloads};
+use super::{ObservationSources, Settings, cluster, custom_workloads, lan_path, workloads};
 use crate::SourceArg;
 use crate::args::{Destination, Host, PortArg, TargetArg};
 use crate::check::Stage;
@@ -18,6 +19,7 @@ use crate::cluster::Cluster;
 use crate::explain::Outcome;
 use crate::report::Report;
 use crate::trace::{Plan, TraceResult, is_unknown_source, plan};
+use crate::workload::Controller;
 
 #[derive(Debug, Clone)]
 #[non_exhaustive]
@@ -134,19 +136,24 @@ impl Inquiry<'_> {
         if let Some(address) = lookup.as_ref().and_then(Lookup::address) {
             resolved.host = Host::Address(address);
         }
+        // The state of the Service may explain why its name is not published.
+        let requester = match &lookup {
+            Some(Lookup::Unpublished(lan_query, _)) => lan_path::requester(cluster, lan_query),
+            _ => None,
+        };
+        if let Some(service) = &requester {
+            resolved.host = service.clone();
+        }
 
-        let mut report = self
-            .connection(cluster, &query.source, &resolved, query.probe)
-            .await
-            .report;
+        let Answer { mut report, plan, .. } = self.connection(cluster, &query.source, &resolved, query.probe).await;
         report.to = target.to_string();
         if let Some(lookup) = lookup {
-            if lookup.address().is_none() {
+            if lookup.address().is_none() && requester.is_none() {
                 // The trace has looked for the name among the cluster's objects.
                 report.checks.retain(|check| check.stage == Stage::Source);
                 report.outcome = Outcome::Leads(target.to_string());
             }
-            lookup.add_to(&mut report);
+            self.add_lookup(cluster, &query.source, &plan, lookup, &mut report).await;
         }
         report
     }
@@ -170,11 +177,21 @@ impl Inquiry<'_> {
         };
 
         let client = self.agents.client();
-        let kinds = custom_workloads::kinds(client).await;
-        let kind = kinds
-            .iter()
-            .find(|kind| kind.aliases.contains(&word.to_lowercase()))?;
+        let mut kinds = custom_workloads::kinds(client).await;
+        kinds.retain(|kind| kind.aliases.contains(&word.to_lowercase()));
+        if kinds.is_empty() {
+            return None;
+        }
         workloads::read_with(client, cluster, Some(namespace)).await;
+
+        // Several groups may have a kind of that name.
+        let kind = kinds.iter().min_by_key(|kind| {
+            let object = Controller {
+                kind: kind.name.clone(),
+                name: name.to_string(),
+            };
+            cluster.workload(namespace, &object).is_none()
+        })?;
         Some(SourceArg::Named {
             namespace: Some(namespace.to_string()),
             name: format!("{}/{name}", kind.name),

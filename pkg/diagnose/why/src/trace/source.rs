@@ -14,7 +14,7 @@ use crate::cluster::{self, Cluster};
 use crate::names;
 use crate::pod_problem::pod_problem;
 use crate::reason::{Reason, count, reason, suggest};
-use crate::workload::{BUILT_IN_KINDS, Controller};
+use crate::workload::{BUILT_IN_KINDS, Controller, bare_kind, shown_kind};
 
 /// An origin and its description.
 type Found = Result<(Origin, String), Reason>;
@@ -74,7 +74,7 @@ impl Tracer<'_> {
         if let Some(kind) = workload_kind(kind) {
             return self.workload_origin(namespace, kind, name);
         }
-        if let Some(kind) = custom_kind(cluster, namespace, kind) {
+        if let Some(kind) = custom_kind(cluster, namespace, kind, name) {
             return self.workload_origin(namespace, &kind, name);
         }
 
@@ -110,11 +110,12 @@ impl Tracer<'_> {
             )
         });
 
+        let shown = shown_kind(kind);
         let Some(pod) = best else {
             let reason = reason!(
                 "WorkloadWithoutPods",
                 {workload: kind, namespace, name},
-                "no running pod in the namespace {namespace} belongs to a {kind} {name:?}"
+                "no running pod in the namespace {namespace} belongs to a {shown} {name:?}"
             );
             let word = kind.to_lowercase();
             return Err(reason.hint(format!(
@@ -122,7 +123,7 @@ impl Tracer<'_> {
             )));
         };
         let (all, chosen) = (count(pods.len(), "pod"), cluster::name(&pod.metadata));
-        let text = format!("the {kind} {namespace}/{name} has {all}; the result is for {chosen}");
+        let text = format!("the {shown} {namespace}/{name} has {all}; the result is for {chosen}");
         self.ok(Stage::Source, text);
         pod_origin(self.cluster, pod)
     }
@@ -160,8 +161,9 @@ fn workload_kind(word: &str) -> Option<&'static str> {
     found.map(|(kind, _)| kind)
 }
 
-/// The kind with this name, if an object of it controls a pod or a workload in the namespace.
-fn custom_kind(cluster: &Cluster, namespace: &str, word: &str) -> Option<String> {
+/// The qualified kind that `word` names, if an object of it controls a pod or a workload in the namespace.
+/// Among the kinds of several groups, the one that has the object `name` is preferred.
+fn custom_kind(cluster: &Cluster, namespace: &str, word: &str, name: &str) -> Option<String> {
     let pods = cluster.pods.iter().map(|pod| &pod.metadata);
     let pods = pods.filter(|pod| cluster::namespace(pod) == namespace);
     let workloads = cluster.workloads.iter();
@@ -171,9 +173,11 @@ fn custom_kind(cluster: &Cluster, namespace: &str, word: &str) -> Option<String>
         .filter_map(Controller::of)
         .chain(workloads.filter_map(|workload| workload.controller.clone()));
     // A Node owns mirror Pods, but is a source of its own.
-    owners
-        .map(|owner| owner.kind)
-        .find(|kind| kind.eq_ignore_ascii_case(word) && kind != "Node")
+    let named = owners.filter(|owner| owner.kind != "Node").filter(|owner| {
+        owner.kind.eq_ignore_ascii_case(word) || bare_kind(&owner.kind).eq_ignore_ascii_case(word)
+    });
+    let best = named.min_by_key(|owner| owner.name != name);
+    best.map(|owner| owner.kind)
 }
 
 /// Workloads are not always read. Deployments and CronJobs own pods through objects that they name after

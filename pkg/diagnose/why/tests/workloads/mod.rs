@@ -422,3 +422,64 @@ fn the_remedy_for_a_workload_with_a_custom_owner_changes_the_owner() {
         "{reason}"
     );
 }
+
+impl World {
+    /// A pod whose controller is the object `web` of a kind.
+    fn owned_pod(self, api_version: &str, kind: &str, status: &Value) -> Self {
+        let mut world = self.replica("web-1-a", &on("n2"), status);
+        let pod = world.cluster.pods.last_mut().unwrap();
+        let owner = &mut pod.metadata.owner_references.as_mut().unwrap()[0];
+        owner.api_version = api_version.to_string();
+        owner.kind = kind.to_string();
+        owner.name = "web".to_string();
+        world
+    }
+}
+
+#[test]
+fn an_owner_is_not_confused_with_a_kind_of_another_group() {
+    let failing = waiting("ErrImagePull", "not found");
+    let none = json!({});
+    let of_other_group = Some("other");
+    for (kind, other, shown) in [
+        ("Shop", "Shop.b.test", "Shop"),
+        ("StatefulSet", "StatefulSet", "StatefulSet.a.test"),
+    ] {
+        let reason = world()
+            .owned_pod("a.test/v1", kind, &failing)
+            .workload(other, "web", of_other_group, &none, &none, &none)
+            .reason();
+        let remedy = format!("edit {}.a.test/web", kind.to_lowercase());
+        assert!(
+            reason.contains(&format!("its {shown} web cannot")) && reason.ends_with(&remedy),
+            "{reason}"
+        );
+    }
+}
+
+#[test]
+fn a_custom_kind_is_a_source_even_if_it_is_called_node() {
+    let running = json!({"phase": "Running", "podIP": "10.244.2.9", "podIPs": [{"ip": "10.244.2.9"}]});
+    let world = world().owned_pod("a.test/v1", "Node", &running);
+    for source in ["node/web", "node.a.test/web"] {
+        let text = world.why(source, "web:80");
+        assert!(text.contains("the Node default/web has 1 pod"), "{text}");
+    }
+}
+
+#[test]
+fn events_belong_to_the_kind_of_their_group() {
+    let app = json!({"app": "nginx"});
+    for (kind, api_version, is_own) in [
+        ("StatefulSet", "apps/v1", true),
+        ("StatefulSet", "a.test/v1", false),
+        ("StatefulSet.a.test", "a.test/v1", true),
+        ("StatefulSet.a.test", "b.test/v1", false),
+    ] {
+        let mut world = world()
+            .workload(kind, "web", None, &app, &json!({"replicas": 1}), &json!({}))
+            .event("StatefulSet", "web", "FailedCreate", "no such class");
+        world.cluster.events[0].involved_object.api_version = Some(api_version.to_string());
+        assert_eq!(world.reason().contains("no such class"), is_own, "{kind}, {api_version}");
+    }
+}

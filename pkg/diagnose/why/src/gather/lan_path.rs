@@ -1,0 +1,154 @@
+//! Checks that the query for a LAN name reaches the nodes. That they resolve the name among themselves says
+//! nothing about the path from the client.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use k8s_openapi::api::core::v1::Service;
+use kube::ResourceExt as _;
+use svcnet_api::read::service;
+use svcnet_api::wellknown::NAMESPACE_SYSTEM;
+use svcnet_proxy::Protocol;
+use svcnet_runtime::task::spawn_blocking;
+
+use super::dns;
+use super::inquiry::Inquiry;
+use super::lan_query::{LanQuery, MDNS_PORT};
+use super::lookup::Lookup;
+use crate::args::{Host, PortArg, SourceArg, TargetArg};
+use crate::cluster::{Cluster, name, namespace};
+use crate::reason::{Reason, reason};
+use crate::report::{Report, Verdict};
+use crate::trace::Plan;
+
+/// The Service in `kube-system` to which routers forward the LAN zone.
+const ZONE_SERVICE: &str = "lan-dns";
+/// The annotations of a Service that list its LAN names, separated by commas.
+const NAME_ANNOTATIONS: [&str; 2] = ["svcnet.io/hostname", "external-dns.alpha.kubernetes.io/hostname"];
+
+impl Inquiry<'_> {
+    /// Adds the steps of a lookup to the report of the planned connection.
+    pub(super) async fn add_lookup(
+        &self,
+        cluster: &mut Cluster,
+        source: &SourceArg,
+        plan: &Plan,
+        lookup: Lookup,
+        report: &mut Report,
+    ) {
+        let obstacle = match &lookup {
+            Lookup::Found { lan_query: Some(query), .. } if query.is_multicast() => {
+                self.multicast_obstacle(cluster, source, plan, query).await
+            }
+            Lookup::Found { lan_query: Some(_), .. } => self.zone_obstacle(cluster, source).await,
+            Lookup::Unpublished(query, _) if query.is_multicast() && !report.has_fault() => {
+                self.responder_fault(cluster, source, plan).await.map(Lookup::Missing)
+            }
+            _ => None,
+        };
+
+        // Each step is inserted before the earlier ones.
+        if let Some(obstacle) = obstacle {
+            obstacle.add_to(report);
+        }
+        lookup.add_to(report);
+    }
+
+    /// The client represents its resolver, which is unknown. So a fault is only suspected.
+    async fn zone_obstacle(&self, cluster: &mut Cluster, source: &SourceArg) -> Option<Lookup> {
+        // Without an address, resolvers can only query the nodes directly.
+        let zone = cluster.service(NAMESPACE_SYSTEM, ZONE_SERVICE)?;
+        service::load_balancer_ips(zone).next()?;
+
+        let target = udp_target(host_of(zone), dns::PORT);
+        let report = self.connection(cluster, source, &target, false).await.report;
+        let cause = report.cause()?.clone();
+        let subject = format!("queries to the Service {NAMESPACE_SYSTEM}/{ZONE_SERVICE}");
+        match report.verdict() {
+            Verdict::Works => None,
+            // The ranges may admit the resolver, but not its clients.
+            _ if report.has_fault() && cause.kind != "SourceRange" => {
+                Some(Lookup::Missing(cause.about(&format!("{subject} fail:")).suspected()))
+            }
+            _ => Some(Lookup::Unchecked(cause.about(&format!("{subject} may fail:")))),
+        }
+    }
+
+    /// Sends the query from the client, if this process can enter it.
+    async fn multicast_obstacle(
+        &self,
+        cluster: &mut Cluster,
+        source: &SourceArg,
+        plan: &Plan,
+        query: &LanQuery,
+    ) -> Option<Lookup> {
+        let client = self.client.clone()?;
+        let own = query.clone();
+        let sending = spawn_blocking(move || client.netns.run(|| own.send_multicast())?);
+        let sent: anyhow::Result<BTreeSet<IpAddr>> = sending.await.unwrap_or_else(|error| Err(error.into()));
+
+        let name = &query.name;
+        match sent {
+            Ok(addresses) if !addresses.is_empty() => return None,
+            Ok(_) => {}
+            Err(error) => {
+                let text = format!("the client did not query mDNS for {name}: {error:#}");
+                return Some(Lookup::Unchecked(Reason::not_checked(text)));
+            }
+        }
+
+        if let Some(fault) = self.responder_fault(cluster, source, plan).await {
+            return Some(Lookup::Missing(fault));
+        }
+        let reason = reason!("NameNotResolved", { name }, "the nodes resolve {name}, but the client's mDNS query gets no response");
+        let hint = "the client must be on the nodes' link, and UDP port 5353 must be open on the nodes";
+        Some(Lookup::Missing(reason.hint(hint).suspected()))
+    }
+
+    /// What stops a datagram to the mDNS port of the node that receives the connection, which also answers
+    /// for its name. Multicast is not simulated, so this only explains a query that has failed.
+    async fn responder_fault(&self, cluster: &mut Cluster, source: &SourceArg, plan: &Plan) -> Option<Reason> {
+        let host = Host::Named {
+            namespace: None,
+            name: plan.facts.attempt.as_ref()?.node.clone()?,
+        };
+        let target = udp_target(host, MDNS_PORT);
+        let report = self.connection(cluster, source, &target, false).await.report;
+        if !report.has_fault() {
+            return None;
+        }
+        Some(report.cause()?.clone().about("mDNS queries fail:").suspected())
+    }
+}
+
+/// The LoadBalancer Service that requests a name, if only one does.
+pub(super) fn requester(cluster: &Cluster, query: &LanQuery) -> Option<Host> {
+    let mut services = cluster.services.iter().filter(|found| requests(found, &query.name));
+    let first = services.next()?;
+    if services.next().is_some() {
+        return None;
+    }
+    Some(host_of(first))
+}
+
+fn requests(found: &Service, wanted: &str) -> bool {
+    let lists = NAME_ANNOTATIONS.iter().filter_map(|annotation| found.annotations().get(*annotation));
+    let mut names = lists.flat_map(|list| list.split(','));
+    service::is_load_balancer(found)
+        && names.any(|one| one.trim().trim_end_matches('.').eq_ignore_ascii_case(wanted))
+}
+
+fn host_of(found: &Service) -> Host {
+    Host::Named {
+        namespace: Some(namespace(&found.metadata).to_string()),
+        name: name(&found.metadata).to_string(),
+    }
+}
+
+fn udp_target(host: Host, port: u16) -> TargetArg {
+    TargetArg {
+        host,
+        port: Some(PortArg::Number(port)),
+        protocol: Some(Protocol::Udp),
+    }
+}
