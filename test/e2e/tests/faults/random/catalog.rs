@@ -1,5 +1,7 @@
 //! Draws faults. Most are near the connection of the case, but many of those do not break it.
 
+mod features;
+
 use nix::sys::signal::Signal;
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
@@ -9,7 +11,7 @@ use svcnet_e2e::lived_in::OPERATOR_PORT;
 use super::Random;
 use super::connection::{Connection, Source, Target};
 use super::fault::{Action, Fault, Impact};
-use super::world::{FIXTURE_POOL, NODES, Node, OWN_POOL, World, advertisement, aliases};
+use super::world::{FIXTURE_POOL, NODES, Node, OWN_POOL, Site, World, advertisement};
 
 /// An address on the LAN that no host has.
 const ABSENT_GATEWAY: &str = "172.30.0.99";
@@ -57,11 +59,9 @@ impl Draw<'_> {
     fn fault(&mut self) -> Option<Fault> {
         let uses_service = self.connection.uses_service();
         let is_on_lan = self.connection.source == Source::Client
-            && matches!(
-                self.connection.target,
-                Target::LoadBalancer | Target::Ingress | Target::Gateway
-            );
-        match self.random.random_range(0..26) {
+            && (self.connection.is_through_ingress()
+                || matches!(self.connection.target, Target::LoadBalancer | Target::LanName(_)));
+        match self.random.random_range(0..30) {
             0..=2 => Some(self.route()),
             3..=5 => Some(self.rule()),
             6..=7 => Some(self.sysctl()),
@@ -70,25 +70,10 @@ impl Draw<'_> {
             12 => Some(self.iptables()),
             13..=15 => Some(self.policy()),
             16..=18 => uses_service.then(|| self.service()),
-            19..=21 => self.feature(),
-            22..=23 => is_on_lan.then(|| self.lan()),
-            24 => Some(self.harmless()),
+            19..=25 => self.feature(),
+            26..=27 => is_on_lan.then(|| self.lan()),
+            28 => Some(self.harmless()),
             _ => Some(self.stopped_agent()),
-        }
-    }
-
-    /// A mistake in an object that only this kind of target has.
-    fn feature(&mut self) -> Option<Fault> {
-        match self.connection.target {
-            Target::Ingress => Some(self.ingress()),
-            Target::Gateway => Some(self.route_object()),
-            Target::Alias => Some(self.dns_entry()),
-            Target::Routed => Some(Self::without_advertisement(
-                "BGPAdvertisement",
-                FIXTURE_POOL,
-                "lived-in-routed",
-            )),
-            _ => None,
         }
     }
 
@@ -222,7 +207,7 @@ impl Draw<'_> {
             format!("ip saddr {prefix}"),
             format!("ip daddr {prefix} ct state new"),
             format!("iifname svcnet0 ip saddr {prefix} meta l4proto tcp"),
-            "tcp dport 80".to_string(),
+            "tcp dport { 80, 443 }".to_string(),
             "tcp dport { 22, 443, 8000-8999 } tcp dport != 443".to_string(),
             "tcp sport 80".to_string(),
             "udp dport 8472".to_string(),
@@ -369,7 +354,7 @@ impl Draw<'_> {
         }
     }
 
-    fn ingress(&mut self) -> Fault {
+    fn ingress(&mut self, site: Site) -> Fault {
         const BACKEND: &str = "/spec/rules/0/http/paths/0/backend/service";
         let (pointer, value, word) = self.pick(&[
             (format!("{BACKEND}/name"), json!("shpo"), "shpo"),
@@ -378,7 +363,7 @@ impl Draw<'_> {
         ]);
         Self::edit(
             "ingress",
-            &self.connection.service.ingress(),
+            &self.connection.service.ingress(site),
             &pointer,
             value,
             &[&[word]],
@@ -394,20 +379,6 @@ impl Draw<'_> {
         ]);
         let route = self.connection.service.route();
         Self::edit("HTTPRoute", &route, &pointer, value, &[&[word]], Impact::Broken)
-    }
-
-    fn dns_entry(&self) -> Fault {
-        let service = self.connection.service;
-        let pointer = format!("/data/{}.override", service.name());
-        let entry = format!("rewrite name {} shpo.default.svc.cluster.local", service.alias());
-        Self::edit(
-            "DNS entry",
-            &aliases(),
-            &pointer,
-            json!(entry),
-            &[&["shpo"]],
-            Impact::Partial,
-        )
     }
 
     fn without_advertisement(kind: &str, name: &str, pool: &str) -> Fault {
@@ -435,7 +406,7 @@ impl Draw<'_> {
 
     fn lan(&mut self) -> Fault {
         let pool = match self.connection.target {
-            Target::Ingress => FIXTURE_POOL,
+            Target::Ingress(_) => FIXTURE_POOL,
             _ => OWN_POOL,
         };
         let unadvertised = Self::without_advertisement("L2Advertisement", pool, pool);

@@ -1,23 +1,24 @@
 //! The connection of a case: as a question for `svcnet why`, and for real.
 
 use std::fmt;
-use std::io::{Read as _, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
-use hickory_proto::op::{Message, Query};
-use hickory_proto::rr::{Name, RecordType};
+use anyhow::Context as _;
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 use serde_json::Value;
 use svcnet_netlink::netns::NetNs;
 
 use super::Random;
-use super::world::{CLIENT, GATEWAY_ADDRESS, HOST_PORT, NODES, Node, Service, World};
+use super::client::{Request, resolve};
+use super::world::{API_ADDRESS, CLIENT, GATEWAY_ADDRESS, HOST_PORT, Lan, NODES, Node, Service, Site, World, ZONE_ADDRESS};
 
 /// Connections over three equally likely paths. They miss a broken one with a probability of 0.03 %.
 const ATTEMPTS_FOR_ALL_ENDPOINTS: usize = 20;
+const CLUSTER_DNS: (Ipv4Addr, u16) = (Ipv4Addr::new(10, 96, 0, 10), 53);
+const MDNS_GROUP: (Ipv4Addr, u16) = (Ipv4Addr::new(224, 0, 0, 251), 5353);
+const API_PORT: u16 = 6443;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
@@ -31,17 +32,28 @@ pub(super) enum Target {
     PodAddress,
     ClusterIp,
     Name,
-    /// A name from an entry in `coredns-custom`.
+    /// A name that an entry in `coredns-custom` rewrites.
     Alias,
+    /// A name from a `hosts` entry there.
+    Record,
+    /// The LAN name of a LoadBalancer Service.
+    LanName(Lan),
     NodePort(Node),
     /// A LoadBalancer Service on the addresses of the nodes.
     NodeAddress(Node),
+    /// The same, on an address that the Node does not list.
+    SecondAddress(Node),
+    /// The same, on the API's virtual address.
+    ApiAddress,
+    /// The API server, on that address.
+    Api,
     LoadBalancer,
     /// An address that all nodes advertise to the client with BGP.
     Routed,
     HostPort,
-    Ingress,
+    Ingress(Site),
     Gateway,
+    SecureGateway,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -70,15 +82,24 @@ impl Connection {
             Target::NodeAddress(entry),
             Target::LoadBalancer,
             Target::HostPort,
-            Target::Ingress,
+            Target::Ingress(Site::Plain),
             Target::Gateway,
+            Target::SecondAddress(entry),
+            *[Target::Api, Target::ApiAddress].choose(random).unwrap(),
+            Target::Ingress(Site::Secure),
+            *[Target::Ingress(Site::Issued), Target::SecureGateway].choose(random).unwrap(),
         ];
         match source {
             Source::Pod(_) => {
-                targets.extend([Target::PodAddress, Target::ClusterIp, Target::Name, Target::Alias])
+                targets.extend([Target::PodAddress, Target::ClusterIp, Target::Name, Target::Alias, Target::Record])
             }
             Source::Node(_) => targets.extend([Target::PodAddress, Target::ClusterIp]),
-            Source::Client => targets.extend([Target::LoadBalancer, Target::Routed, Target::Routed]),
+            Source::Client => {
+                targets.extend([Target::LoadBalancer, Target::Routed, Target::Routed]);
+                for lan in [Lan::Mdns, Lan::Zone] {
+                    targets.extend([Target::LanName(lan), Target::LanName(lan), Target::Ingress(Site::Published(lan))]);
+                }
+            }
         }
         Self {
             source,
@@ -89,31 +110,57 @@ impl Connection {
     }
 
     pub(super) fn uses_service(&self) -> bool {
-        !matches!(self.target, Target::PodAddress | Target::HostPort)
+        !matches!(self.target, Target::PodAddress | Target::HostPort | Target::Api)
     }
 
     /// The Service that the connection uses.
     pub(super) fn service_manifest(&self) -> Value {
         match self.target {
-            Target::NodeAddress(_) => self.service.node_address_manifest(),
+            Target::NodeAddress(_) | Target::SecondAddress(_) | Target::ApiAddress => self.service.node_address_manifest(),
             Target::Routed => self.service.routed_manifest(),
             _ => self.service.manifest(),
         }
     }
 
-    fn host(&self) -> String {
+    /// The name by which the client knows the target.
+    pub(super) fn host(&self) -> String {
         match self.target {
-            Target::Gateway => self.service.gateway_host(),
-            _ => self.service.host(),
+            Target::Name => format!("{}.default.svc.cluster.local", self.service.name()),
+            Target::Alias => self.service.alias(),
+            Target::Record => self.service.record(),
+            Target::LanName(lan) => self.service.lan_name(lan),
+            Target::Ingress(site) => self.service.host(site),
+            Target::Gateway | Target::SecureGateway => self.service.gateway_host(),
+            Target::Api => API_ADDRESS.to_string(),
+            _ => self.service.host(Site::Plain),
         }
     }
 
-    /// The name that the client resolves first.
-    fn dns_name(&self) -> Option<String> {
+    pub(super) fn lan(&self) -> Option<Lan> {
         match self.target {
-            Target::Name => Some(format!("{}.default.svc.cluster.local.", self.service.name())),
-            Target::Alias => Some(format!("{}.", self.service.alias())),
+            Target::LanName(lan) | Target::Ingress(Site::Published(lan)) => Some(lan),
             _ => None,
+        }
+    }
+
+    /// Where the client resolves that name, if it does.
+    fn resolver(&self) -> Option<SocketAddr> {
+        match (self.target, self.lan()) {
+            (Target::Name | Target::Alias | Target::Record, _) => Some(CLUSTER_DNS.into()),
+            (_, Some(Lan::Mdns)) => Some(MDNS_GROUP.into()),
+            (_, Some(Lan::Zone)) => Some((ZONE_ADDRESS, 53).into()),
+            (_, None) => None,
+        }
+    }
+
+    pub(super) fn is_through_ingress(&self) -> bool {
+        matches!(self.target, Target::Ingress(_) | Target::Gateway | Target::SecureGateway)
+    }
+
+    fn has_tls(&self) -> bool {
+        match self.target {
+            Target::Ingress(site) => site.has_tls(),
+            target => matches!(target, Target::SecureGateway | Target::Api),
         }
     }
 
@@ -123,7 +170,7 @@ impl Connection {
         match self.target {
             Target::Routed => true,
             // From inside the cluster, the address routes to the ingress of any node.
-            Target::Ingress | Target::Gateway if self.source != Source::Client => true,
+            _ if self.is_through_ingress() && self.source != Source::Client => true,
             _ => has_several_endpoints,
         }
     }
@@ -134,10 +181,17 @@ impl Connection {
         if let Source::Pod(node) | Source::Node(node) = self.source {
             nodes.push(node);
         }
-        if let Target::NodePort(node) | Target::NodeAddress(node) = self.target {
-            nodes.push(node);
-        }
+        nodes.extend(self.entry());
         nodes
+    }
+
+    /// The node that has the target's address.
+    pub(super) fn entry(&self) -> Option<Node> {
+        match self.target {
+            Target::NodePort(node) | Target::NodeAddress(node) | Target::SecondAddress(node) => Some(node),
+            Target::ApiAddress | Target::Api => Some(NODES[0]),
+            _ => None,
+        }
     }
 
     pub(super) fn backend_pod(&self) -> String {
@@ -167,14 +221,19 @@ impl Connection {
     pub(super) fn address(&self, world: &World) -> SocketAddr {
         SocketAddr::from(match self.target {
             Target::PodAddress => (world.pod_ips[&self.backend.pod()], 80),
-            Target::ClusterIp | Target::Name | Target::Alias => (self.service.cluster_ip(), 80),
+            Target::ClusterIp | Target::Name | Target::Alias | Target::Record => (self.service.cluster_ip(), 80),
             Target::NodePort(node) => (node.address(), self.service.node_port()),
-            Target::LoadBalancer => (self.service.external_ip(), 80),
+            Target::LoadBalancer | Target::LanName(_) => (self.service.external_ip(), 80),
             Target::NodeAddress(node) => (node.address(), self.service.node_address_port()),
+            Target::SecondAddress(node) => (node.second_address(), self.service.node_address_port()),
+            Target::ApiAddress => (API_ADDRESS, self.service.node_address_port()),
+            Target::Api => (API_ADDRESS, API_PORT),
+            Target::SecureGateway => (GATEWAY_ADDRESS, 443),
             Target::Routed => (self.service.routed_ip(), 80),
             Target::Gateway => (GATEWAY_ADDRESS, 80),
             Target::HostPort => (self.backend.address(), HOST_PORT),
-            Target::Ingress => (world.ingress_ip, 80),
+            Target::Ingress(site) if site.has_tls() => (world.ingress_ip, 443),
+Target::Ingress(_) => (world.ingress_ip, 80),
         })
     }
 
@@ -182,8 +241,9 @@ impl Connection {
     pub(super) fn question(&self, world: &World) -> [String; 2] {
         let target = match self.target {
             Target::Name => format!("{}:80", self.service.name()),
-            Target::Alias => format!("{}:80", self.service.alias()),
-            Target::Ingress | Target::Gateway => format!("http://{}/", self.host()),
+            Target::Alias | Target::Record | Target::LanName(_) => format!("{}:80", self.host()),
+            _ if self.is_through_ingress() && self.has_tls() => format!("https://{}/", self.host()),
+            _ if self.is_through_ingress() => format!("http://{}/", self.host()),
             _ => self.address(world).to_string(),
         };
         [self.member(), target]
@@ -195,25 +255,39 @@ impl Connection {
         if self.source == Source::Client {
             crate::shell(&world.lab, "client", "ip neighbour flush dev eth0");
         }
-        let attempts = if self.has_several_paths() {
-            ATTEMPTS_FOR_ALL_ENDPOINTS
-        } else {
-            1
-        };
-
         let netns = NetNs::open(&world.lab.namespace(&self.member())).unwrap();
-        let result = netns.run(|| {
-            if let Some(name) = self.dns_name() {
-                resolve(&name, timeout).context("DNS")?;
-            }
-            (0..attempts).try_for_each(|_| request(self.address(world), &self.host(), timeout))
-        });
+        let result = netns.run(|| self.attempt_here(world, timeout));
         result.unwrap().map_err(|error| format!("{error:#}"))
     }
+
+    fn attempt_here(&self, world: &World, timeout: Duration) -> anyhow::Result<()> {
+        let mut to = self.address(world);
+        if let Some(resolver) = self.resolver() {
+            // Each node is an endpoint of the zone's Service.
+            for _ in 0..attempts(self.lan() == Some(Lan::Zone)) {
+                let address = resolve(resolver, &format!("{}.", self.host()), timeout).context("DNS")?;
+                to.set_ip(address.into());
+            }
+        }
+
+        let request = Request {
+            host: self.host(),
+            path: if self.target == Target::Api { "/livez" } else { "/" },
+            tls: if self.has_tls() { Some(world.tls.clone()) } else { None },
+        };
+        (0..attempts(self.has_several_paths())).try_for_each(|_| request.send(to, timeout))
+    }
+}
+
+fn attempts(has_several_paths: bool) -> usize {
+    if has_several_paths { ATTEMPTS_FOR_ALL_ENDPOINTS } else { 1 }
 }
 
 impl fmt::Display for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.target == Target::Api {
+            return write!(f, "{} -> Api", self.member());
+        }
         let to = if self.uses_service() {
             self.service.name()
         } else {
@@ -221,33 +295,4 @@ impl fmt::Display for Connection {
         };
         write!(f, "{} -> {:?} of {to}", self.member(), self.target)
     }
-}
-
-fn resolve(name: &str, timeout: Duration) -> anyhow::Result<()> {
-    let name = Name::from_ascii(name)?;
-    let mut query = Message::query();
-    query.add_query(Query::query(name, RecordType::A));
-
-    let socket = UdpSocket::bind("0.0.0.0:0")?;
-    socket.connect("10.96.0.10:53")?;
-    socket.set_read_timeout(Some(timeout))?;
-    socket.send(&query.to_vec()?)?;
-    let mut response = [0; 512];
-    let length = socket.recv(&mut response)?;
-    ensure!(
-        !Message::from_vec(&response[..length])?.answers.is_empty(),
-        "no record"
-    );
-    Ok(())
-}
-
-fn request(to: SocketAddr, host: &str, timeout: Duration) -> anyhow::Result<()> {
-    let mut stream = TcpStream::connect_timeout(&to, timeout).context("connect")?;
-    stream.set_read_timeout(Some(timeout))?;
-    stream.write_all(format!("GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").as_bytes())?;
-
-    let mut status = [0; "HTTP/1.1 200".len()];
-    stream.read_exact(&mut status).context("response")?;
-    ensure!(status.ends_with(b" 200"), "{}", String::from_utf8_lossy(&status));
-    Ok(())
 }

@@ -1,9 +1,12 @@
 //! A fault: how it starts and ends, and how a diagnosis must name it.
 
 use std::fmt;
+use std::net::{Ipv4Addr, TcpListener};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use svcnet_e2e::{Lab, Ran, binary, until};
+use svcnet_netlink::netns::NetNs;
 
 use super::world::{Node, World};
 
@@ -15,6 +18,9 @@ pub(super) enum Action {
     /// The arguments of `kubectl delete`.
     Delete(String),
     Signal(Node, Signal),
+    /// A program of the host listens on a port until it has it, and then exits.
+    Reserve(Node, u16),
+    Release(Node, u16),
 }
 
 /// What `svcnet status` has to make of a fault.
@@ -53,6 +59,10 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The keys of Secrets would fill the report.
+        if self.class == "certificate" {
+            return write!(f, "{}: {:?}", self.class, self.names);
+        }
         write!(f, "{}: {:?}", self.class, self.inject)
     }
 }
@@ -70,6 +80,8 @@ pub(super) fn perform(world: &World, actions: &[Action]) {
                     .collect();
                 lab.kubectl(&words).text();
             }
+            Action::Reserve(node, port) => reserve(lab, *node, *port),
+            Action::Release(node, port) => _ = ports(lab, *node, &["release", &port.to_string()]).text(),
             Action::Signal(node, signal) => {
                 let state = lab.state();
                 let mut members = state["members"].as_array().unwrap().iter();
@@ -78,4 +90,30 @@ pub(super) fn perform(world: &World, actions: &[Action]) {
             }
         }
     }
+}
+
+fn reserve(lab: &Lab, node: Node, port: u16) {
+    let netns = NetNs::open(&lab.namespace(&node.name())).unwrap();
+    let program = netns.run(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))).unwrap().unwrap();
+    await_port_state(lab, node, port, "waiting");
+
+    drop(program);
+    await_port_state(lab, node, port, "reserved");
+}
+
+fn await_port_state(lab: &Lab, node: Node, port: u16, state: &str) {
+    let port = format!("{port}/TCP");
+    until(&format!("{} lists {port} as {state}", node.name()), || {
+        let listed = ports(lab, node, &[]);
+        let mut rows = listed.text().lines().map(|row| Vec::from_iter(row.split_whitespace()));
+        rows.any(|row| row[0] == port && row[2] == state).then_some(())
+    });
+}
+
+/// Runs `svcnet ports` on a node.
+fn ports(lab: &Lab, node: Node, arguments: &[&str]) -> Ran {
+    let binary = binary().to_string_lossy().into_owned();
+    let node = node.name();
+    let directory = format!("--data-dir={}", crate::data_dir(lab, &node));
+    lab.exec(&node, &[&[binary.as_str(), "ports", &directory], arguments].concat())
 }

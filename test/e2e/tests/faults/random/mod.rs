@@ -3,8 +3,10 @@
 
 mod case;
 mod catalog;
+mod client;
 mod connection;
 mod fault;
+mod tls;
 mod world;
 
 use std::collections::BTreeMap;

@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 use serde_json::{Value, json};
 use svcnet_e2e::lived_in::Variant;
 use svcnet_e2e::{Lab, Ran, binary, until};
+
+use super::tls::Authority;
 
 /// A node, by its number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,6 +18,13 @@ pub(super) const NODES: [Node; 3] = [Node(1), Node(2), Node(3)];
 pub(super) const CLIENT: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 100);
 pub(super) const HOST_PORT: u16 = 8081;
 pub(super) const GATEWAY_ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 239);
+/// The fixture's `--api-address`, which the first node holds.
+pub(super) const API_ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 10);
+/// The address of the Service `lan-dns`, in the fixture's pool.
+pub(super) const ZONE_ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 167);
+/// The Secret of the Gateway's HTTPS listener, and the name in its certificate.
+pub(super) const GATEWAY_SECRET: &str = "shops";
+pub(super) const GATEWAY_HOSTS: &str = "*.gateway.test";
 /// The pool of the Services and of the Gateway, and its advertisement.
 pub(super) const OWN_POOL: &str = "lan";
 /// The fixture's pool, which has the address of the ingress, and its advertisements.
@@ -31,6 +41,11 @@ impl Node {
         Ipv4Addr::new(172, 30, 0, 10 + self.0)
     }
 
+    /// An address that its Node does not list.
+    pub(super) fn second_address(self) -> Ipv4Addr {
+        Ipv4Addr::new(172, 30, 0, 20 + self.0)
+    }
+
     /// The pod that its Service selects, which is also a client.
     pub(super) fn pod(self) -> String {
         format!("web-n{}", self.0)
@@ -38,6 +53,42 @@ impl Node {
 
     pub(super) fn host_port_pod(self) -> String {
         format!("port-n{}", self.0)
+    }
+}
+
+/// How a client on the LAN resolves a name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lan {
+    Mdns,
+    Zone,
+}
+
+impl Lan {
+    fn domain(self) -> &'static str {
+        match self {
+            Self::Mdns => "local",
+            Self::Zone => "lab.home.arpa",
+        }
+    }
+}
+
+/// One of the Ingresses of a Service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Site {
+    Plain,
+    /// Its host is a LAN name.
+    Published(Lan),
+    /// With a certificate from an administrator.
+    Secure,
+    /// With a certificate from the ACME CA.
+    Issued,
+}
+
+impl Site {
+    const ALL: [Self; 5] = [Self::Plain, Self::Published(Lan::Mdns), Self::Published(Lan::Zone), Self::Secure, Self::Issued];
+
+    pub(super) fn has_tls(self) -> bool {
+        matches!(self, Self::Secure | Self::Issued)
     }
 }
 
@@ -54,8 +105,38 @@ impl Service {
         format!("shop{}", self.number())
     }
 
-    pub(super) fn host(self) -> String {
-        format!("{}.test", self.name())
+    /// The name of an Ingress, and of its Secret.
+    pub(super) fn site_name(self, site: Site) -> String {
+        let prefix = match site {
+            Site::Plain => "shop",
+            Site::Published(Lan::Mdns) => "mdns",
+            Site::Published(Lan::Zone) => "zone",
+            Site::Secure => "secure",
+            Site::Issued => "issued",
+        };
+        format!("{prefix}{}", self.number())
+    }
+
+    pub(super) fn host(self, site: Site) -> String {
+        let domain = match site {
+            Site::Published(lan) => lan.domain(),
+            _ => "test",
+        };
+        format!("{}.{domain}", self.site_name(site))
+    }
+
+    /// A name in the Service's annotation.
+    pub(super) fn lan_name(self, lan: Lan) -> String {
+        format!("{}.{}", self.name(), lan.domain())
+    }
+
+    /// A name that a `hosts` entry in `coredns-custom` gives to the ClusterIP.
+    pub(super) fn record(self) -> String {
+        format!("{}.record.test", self.name())
+    }
+
+    pub(super) fn hosts_entry(self, address: Ipv4Addr) -> String {
+        format!("hosts {{\n{address} {}\nfallthrough\n}}", self.record())
     }
 
     pub(super) fn gateway_host(self) -> String {
@@ -135,8 +216,10 @@ impl Service {
     }
 
     pub(super) fn manifest(self) -> Value {
+        let names = [Lan::Mdns, Lan::Zone].map(|lan| self.lan_name(lan)).join(",");
         json!({
-            "apiVersion": "v1", "kind": "Service", "metadata": {"name": self.name()},
+            "apiVersion": "v1", "kind": "Service",
+            "metadata": {"name": self.name(), "annotations": {"svcnet.io/hostname": names}},
             "spec": {
                 "type": "LoadBalancer", "selector": self.selector(), "clusterIP": self.cluster_ip(), "loadBalancerIP": self.external_ip(),
                 "externalTrafficPolicy": "Cluster", "internalTrafficPolicy": "Cluster",
@@ -145,15 +228,22 @@ impl Service {
         })
     }
 
-    pub(super) fn ingress(self) -> Value {
+    pub(super) fn ingress(self, site: Site) -> Value {
         let backend = json!({"service": {"name": self.name(), "port": {"number": 80}}});
-        json!({
-            "apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": self.name()},
+        let mut ingress = json!({
+            "apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": self.site_name(site)},
             "spec": {
                 "ingressClassName": "nginx",
-                "rules": [{"host": self.host(), "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}}],
+                "rules": [{"host": self.host(site), "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}}],
             },
-        })
+        });
+        if site.has_tls() {
+            ingress["spec"]["tls"] = json!([{"hosts": [self.host(site)], "secretName": self.site_name(site)}]);
+        }
+        if site == Site::Issued {
+            ingress["metadata"]["annotations"] = json!({"kubernetes.io/tls-acme": "true"});
+        }
+        ingress
     }
 }
 
@@ -162,26 +252,31 @@ pub(super) struct World {
     pub(super) pod_ips: BTreeMap<String, Ipv4Addr>,
     /// The address that the Ingresses publish.
     pub(super) ingress_ip: Ipv4Addr,
+    pub(super) authority: Authority,
+    pub(super) tls: Arc<rustls::ClientConfig>,
 }
 
 impl World {
     pub(super) fn start() -> Self {
         let lab = Lab::lived_in(Variant::Ingress, &[]);
+        let authority = Authority::new();
         let mut objects = vec![
+            authority.secret(GATEWAY_SECRET, GATEWAY_HOSTS).to_string(),
             POOL.to_string(),
             advertisement("L2Advertisement", OWN_POOL, OWN_POOL).to_string(),
             gateway().to_string(),
-            aliases().to_string(),
+            dns_entries().to_string(),
         ];
         for service in Service::all() {
             let manifests = [
                 service.manifest(),
                 service.routed_manifest(),
                 service.node_address_manifest(),
-                service.ingress(),
                 service.route(),
+                authority.secret(&service.site_name(Site::Secure), &service.host(Site::Secure)),
             ];
             objects.extend(manifests.iter().map(Value::to_string));
+            objects.extend(Site::ALL.map(|site| service.ingress(site).to_string()));
         }
         for node in NODES {
             let own = format!("--label=pod={}", node.pod());
@@ -192,9 +287,12 @@ impl World {
                 &[&own, "--container-port=80"],
             );
             objects.push(host_port_pod(node).to_string());
+            crate::shell(&lab, &node.name(), &format!("ip address add {}/32 dev eth0", node.second_address()));
         }
         // With a separator first, kubectl does not take a document for the start of a JSON stream.
         lab.apply(&format!("---\n{}", objects.join("\n---\n")));
+        let request = format!("metallb.io/loadBalancerIPs={ZONE_ADDRESS}");
+        lab.kubectl(&["annotate", "--namespace=kube-system", "service/lan-dns", &request]).text();
 
         let pods = NODES
             .into_iter()
@@ -210,6 +308,8 @@ impl World {
             (address.octets()[3] >= 160).then_some(address)
         });
         Self {
+            tls: authority.client(&lab),
+            authority,
             lab,
             pod_ips,
             ingress_ip,
@@ -239,21 +339,28 @@ fn gateway() -> Value {
         "apiVersion": "gateway.networking.k8s.io/v1", "kind": "Gateway", "metadata": {"name": "shops"},
         "spec": {
             "gatewayClassName": "svcnet", "addresses": [{"value": GATEWAY_ADDRESS}],
-            "listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}],
+            "listeners": [
+                {"name": "http", "port": 80, "protocol": "HTTP"},
+                {
+                    "name": "https", "port": 443, "protocol": "HTTPS", "hostname": GATEWAY_HOSTS,
+                    "tls": {"certificateRefs": [{"name": GATEWAY_SECRET}]},
+                },
+            ],
         },
     })
 }
 
-/// One key for each Service's alias. Applying it keeps the fixture's entries.
-pub(super) fn aliases() -> Value {
+/// One key for each Service's alias and record. Applying it keeps the fixture's entries.
+pub(super) fn dns_entries() -> Value {
     let mut map = json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "coredns-custom", "namespace": "kube-system"},
     });
     for service in Service::all() {
         let name = service.name();
         let entry = format!(
-            "rewrite name {} {name}.default.svc.cluster.local",
-            service.alias()
+            "rewrite name {} {name}.default.svc.cluster.local\n{}",
+            service.alias(),
+            service.hosts_entry(service.cluster_ip())
         );
         map["data"][format!("{name}.override")] = json!(entry);
     }
