@@ -148,7 +148,9 @@ async fn start(
         // A separate connection, on which no watch can delay its health checks.
         let ctx = process.context(&controller_config, &name, dirs, None).await?;
         process.spawn("api-address", ApiAddress::new(address, &ctx).run());
-        process.routes.add(API_ADDRESS, move |NoParameters {}| Ok(address));
+        process
+            .routes
+            .add(API_ADDRESS, move |NoParameters {}| Ok(address));
     }
     if !args.disable_agent {
         let mut cluster = args.cluster.clone();

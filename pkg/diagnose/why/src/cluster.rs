@@ -163,7 +163,7 @@ impl Cluster {
 
     /// The object that a user created to run a pod, such as the Deployment of its ReplicaSet.
     pub(crate) fn creator(&self, pod: &Pod) -> Option<Controller> {
-        self.owners(namespace(&pod.metadata), Controller::of(&pod.metadata))
+        self.owners(namespace(&pod.metadata), Controller::qualified(&pod.metadata))
             .pop()
     }
 

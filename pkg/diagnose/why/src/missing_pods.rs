@@ -118,7 +118,11 @@ fn no_pods_of(
 }
 
 fn no_pods_yet(service: &Service, selector: &Labels, workload: &Workload) -> Reason {
-    let why = format!("its {} {} has created no pods yet", shown_kind(workload.kind), workload.name);
+    let why = format!(
+        "its {} {} has created no pods yet",
+        shown_kind(workload.kind),
+        workload.name
+    );
     let controller = if is_built_in(workload.kind) {
         "svcnet server (or kube-controller-manager)"
     } else {

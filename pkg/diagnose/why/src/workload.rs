@@ -43,7 +43,6 @@ pub struct Workload {
 /// The entry of `metadata.ownerReferences` that controls an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Controller {
-    /// The kind, in the form of [`Workload::kind`].
     pub kind: String,
     pub name: String,
 }
@@ -60,7 +59,15 @@ pub enum NoPodsReason {
 }
 
 impl Controller {
+    /// The controller, with its kind as the reference has it.
     pub fn of(metadata: &ObjectMeta) -> Option<Self> {
+        let mut controller = Self::qualified(metadata)?;
+        controller.kind = bare_kind(&controller.kind).to_string();
+        Some(controller)
+    }
+
+    /// The controller, with its kind in the form of [`Workload::kind`].
+    pub(crate) fn qualified(metadata: &ObjectMeta) -> Option<Self> {
         let mut owners = metadata.owner_references.iter().flatten();
         let owner = owners.find(|owner| owner.controller == Some(true))?;
         Some(Self {
@@ -134,7 +141,7 @@ impl Workload {
             kind,
             namespace: metadata.namespace.clone().unwrap_or_default(),
             name: metadata.name.clone().unwrap_or_default(),
-            controller: Controller::of(metadata),
+            controller: Controller::qualified(metadata),
             // The selector of a ReplicationController is a plain map.
             selector: if kind == "ReplicationController" {
                 labels(spec, "selector")

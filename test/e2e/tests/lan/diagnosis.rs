@@ -159,7 +159,10 @@ fn resolves_names(lab: &Lab) {
 }
 
 fn finds_what_stops_lan_queries(lab: &Lab) {
-    kubectl(lab, "-n kube-system annotate service lan-dns metallb.io/loadBalancerIPs=10.45.0.2");
+    kubectl(
+        lab,
+        "-n kube-system annotate service lan-dns metallb.io/loadBalancerIPs=10.45.0.2",
+    );
     let mut machines = ["n1", "n2"].map(|node| Machine::of(lab, node));
     for machine in &mut machines {
         machine.run(
@@ -167,8 +170,21 @@ fn finds_what_stops_lan_queries(lab: &Lab) {
               add rule inet fw input ip saddr 172.30.0.100 udp dport { 5353, 10053 } drop'",
         );
     }
-    why(lab, "client", "web.lab.home.arpa:80", &["suspected: queries to the Service kube-system/lan-dns fail", "inet fw"]);
-    why(lab, "client", "http://shop.local", &["suspected: mDNS queries fail", "inet fw"]);
+    why(
+        lab,
+        "client",
+        "web.lab.home.arpa:80",
+        &[
+            "suspected: queries to the Service kube-system/lan-dns fail",
+            "inet fw",
+        ],
+    );
+    why(
+        lab,
+        "client",
+        "http://shop.local",
+        &["suspected: mDNS queries fail", "inet fw"],
+    );
 
     for machine in &mut machines {
         machine.run("nft delete table inet fw");

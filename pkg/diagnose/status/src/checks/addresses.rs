@@ -29,7 +29,7 @@ use crate::finding::{Finding, ObjectRef};
 /// Announcer reasons that are transient, or that mean that BGP or another implementation handles the address.
 const NO_FAULT: [&str; 4] = ["settling", "probing", "other_class", BGP_ADVERTISED];
 
-/// The component of an agent whose node a BGPPeer selects.
+/// The component of an agent that has BGP sessions, or problems with their configuration.
 const BGP_COMPONENT: &str = "bgp";
 
 /// The subnets of all nodes.
@@ -69,7 +69,9 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>) -> Vec<Finding
             let predicate = format!("has no {family} LoadBalancer address: {cause}");
             found.push(Finding::of_service(Id::AddressFamilyPending, &key, &predicate).remedy(remedy));
         }
-        if let Some((address, why)) = omissions.get(&key.to_string()) {
+        if let Some((address, why)) = omissions.get(&key.to_string())
+            && !has_bgp_route(view, *address)
+        {
             found.push(not_advertised(view, &key, *address, *why, &networks));
         } else if index.has_endpoints(&key) {
             let addresses = service::load_balancer_ips(service);
@@ -151,7 +153,7 @@ fn pending(
 }
 
 /// Clients in a node's subnet need an announcement. Any other address needs a route: from the nodes if they
-/// have BGP peers, or else a static one, which svcnet cannot see.
+/// use BGP, or else a static one, which svcnet cannot see.
 fn not_advertised(
     view: &ClusterView,
     key: &ObjectKey,
@@ -162,7 +164,8 @@ fn not_advertised(
     let cause = format!("{key} ({address}): {why}");
     let object = ObjectRef::new("Service", key);
     if networks.contain(address) || why == Omission::NodeSelector {
-        return Finding::new(Id::AddressNotAdvertised, object, cause).remedy(Id::AddressNotAdvertised.remedy());
+        return Finding::new(Id::AddressNotAdvertised, object, cause)
+            .remedy(Id::AddressNotAdvertised.remedy());
     }
 
     // An address outside the pools was assigned by another implementation.
@@ -197,8 +200,8 @@ fn of_address(view: &ClusterView, key: &ObjectKey, address: IpAddr, networks: &N
     if states.iter().any(|(_, state)| !state.links.is_empty()) {
         // A router with an address in the pool's subnet may share the link with the nodes.
         let is_requested = states.iter().any(|(_, state)| state.is_requested);
-        let has_bgp_route = states.iter().any(|(_, state)| is_advertised_with_bgp(state));
-        if networks.contain(address) || !networks.is_complete || is_requested || has_bgp_route {
+        if networks.contain(address) || !networks.is_complete || is_requested || has_bgp_route(view, address)
+        {
             return None;
         }
         let predicate = format!(
@@ -239,9 +242,14 @@ fn of_address(view: &ClusterView, key: &ObjectKey, address: IpAddr, networks: &N
     Some(Finding::of_service(Id::AddressUnanswered, key, &predicate).remedy(Id::AddressUnanswered.remedy()))
 }
 
-fn is_advertised_with_bgp(state: &AddressState) -> bool {
-    let cause = state.not_announced.as_ref();
-    cause.is_some_and(|cause| cause.name == BGP_ADVERTISED)
+/// Whether an announcer advertises the address. It may know advertisements that this user cannot read.
+fn has_bgp_route(view: &ClusterView, address: IpAddr) -> bool {
+    let announcers = view
+        .evidence
+        .values()
+        .filter_map(|evidence| evidence.announcer.as_ref());
+    let mut causes = announcers.filter_map(|state| state.addresses.get(&address)?.not_announced.as_ref());
+    causes.any(|cause| cause.name == BGP_ADVERTISED)
 }
 
 fn announcer_not_ready(view: &ClusterView, key: &ObjectKey) -> Option<Finding> {
@@ -285,7 +293,9 @@ fn pools_outside(view: &ClusterView, networks: &Networks) -> Vec<Finding> {
         let outside =
             ranges.find(|range| !networks.contain(range.first()) && !networks.contain(range.last()));
 
-        if let Some(range) = outside && balancing.is_layer2_only(pool) {
+        if let Some(range) = outside
+            && balancing.is_layer2_only(pool)
+        {
             let (first, last) = (range.first(), range.last());
             let cause = format!(
                 "IPAddressPool {key}: {first}-{last} is in no node's network: {}",

@@ -404,9 +404,10 @@ fn addresses_that_clients_cannot_reach_are_errors() {
         because(harmless).has(&[], "");
     }
     because("no_link").with("/n3/announcer", Value::Null).has(&[], "");
-    World::working()
-        .with("/advertisements", json!([]))
-        .has(&[AddressNotAdvertised], "no L2Advertisement or BGPAdvertisement selects its pool");
+    World::working().with("/advertisements", json!([])).has(
+        &[AddressNotAdvertised],
+        "no L2Advertisement or BGPAdvertisement selects its pool",
+    );
 }
 
 #[test]
@@ -436,6 +437,11 @@ fn with_bgp_peers_an_address_in_no_network_needs_an_advertisement() {
         .with("/advertisements", json!([]))
         .with("/n2/roles/bgp", json!({"ready": true}));
     unadvertised.has(&[AddressNotAdvertised], "create a BGPAdvertisement");
+
+    let route = json!({"notAnnounced": {"name": "bgp_advertised", "text": "192.0.2.1"}});
+    unadvertised
+        .with(&format!("/n1/announcer/addresses/{ADDRESS}"), route)
+        .has(&[], "");
 }
 
 #[test]
@@ -447,7 +453,10 @@ fn an_address_with_a_bgp_route_may_be_announced_in_no_network() {
         World::working()
             .in_another_network()
             .with("/advertisements/-", bgp)
-            .with(&format!("/{node}/announcer/addresses/{ADDRESS}/notAnnounced"), route.clone())
+            .with(
+                &format!("/{node}/announcer/addresses/{ADDRESS}/notAnnounced"),
+                route.clone(),
+            )
             .has(&[], "");
     }
 }

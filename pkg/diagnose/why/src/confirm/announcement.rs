@@ -55,7 +55,11 @@ impl<'a> Confirmer<'a> {
             (_, Some(unrouted), _) => Check::doubt(Stage::Announce, unrouted.clone()),
             _ if !holders.is_empty() && !routes.is_empty() => Check::ok(
                 Stage::Announce,
-                format!("{address} is announced by {}, and advertised with BGP by {}", list(&holders), list(&routes)),
+                format!(
+                    "{address} is announced by {}, and advertised with BGP by {}",
+                    list(&holders),
+                    list(&routes)
+                ),
             ),
             _ if !holders.is_empty() => Check::ok(
                 Stage::Announce,

@@ -116,6 +116,7 @@ impl Balancing {
     /// Whether an L2Advertisement selects the pool, and no BGPAdvertisement does.
     pub fn is_layer2_only(&self, pool: &IPAddressPool) -> bool {
         let all = self.advertisements.iter().flatten();
+        // The selectors of BGPAdvertisements have no name.
         let bgp = all.filter(|advertisement| advertisement.metadata.name.is_none());
         is_selected(pool, self.layer2_advertisements()) && !is_selected(pool, bgp)
     }
@@ -204,7 +205,10 @@ impl Balancing {
 }
 
 /// Whether one of the advertisements selects the pool, for any Service.
-fn is_selected<'a>(object: &IPAddressPool, advertisements: impl Iterator<Item = &'a L2Advertisement>) -> bool {
+fn is_selected<'a>(
+    object: &IPAddressPool,
+    advertisements: impl Iterator<Item = &'a L2Advertisement>,
+) -> bool {
     let Ok(Some(pool)) = Pool::read(object) else {
         return false;
     };

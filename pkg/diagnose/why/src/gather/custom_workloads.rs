@@ -93,7 +93,7 @@ fn owner_kinds(cluster: &Cluster, namespaces: &BTreeSet<String>) -> BTreeSet<Str
     let workloads = workloads.filter(|workload| namespaces.contains(&workload.namespace));
 
     let owners = pods
-        .filter_map(Controller::of)
+        .filter_map(Controller::qualified)
         .chain(workloads.filter_map(|workload| workload.controller.clone()));
     owners.map(|owner| owner.kind).collect()
 }

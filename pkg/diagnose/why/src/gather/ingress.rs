@@ -139,7 +139,8 @@ impl Inquiry<'_> {
         }
         report.checks.extend(doubt);
         if let Some(lookup) = lookup {
-            self.add_lookup(cluster, &query.source, &plan, lookup, &mut report).await;
+            self.add_lookup(cluster, &query.source, &plan, lookup, &mut report)
+                .await;
         }
         let has_other_backends = !is_direct && !resolution.other_backends.is_empty();
         report.sentences = Some(if is_direct {

@@ -23,7 +23,7 @@ use crate::trace::Plan;
 
 /// The Service in `kube-system` to which routers forward the LAN zone.
 const ZONE_SERVICE: &str = "lan-dns";
-/// The annotations of a Service that list its LAN names, separated by commas.
+/// The annotations of a Service that list its LAN names, separated by commas. Only the first one that it has counts.
 const NAME_ANNOTATIONS: [&str; 2] = ["svcnet.io/hostname", "external-dns.alpha.kubernetes.io/hostname"];
 
 impl Inquiry<'_> {
@@ -37,12 +37,17 @@ impl Inquiry<'_> {
         report: &mut Report,
     ) {
         let obstacle = match &lookup {
-            Lookup::Found { lan_query: Some(query), .. } if query.is_multicast() => {
-                self.multicast_obstacle(cluster, source, plan, query).await
-            }
-            Lookup::Found { lan_query: Some(_), .. } => self.zone_obstacle(cluster, source).await,
+            Lookup::Found {
+                lan_query: Some(query),
+                ..
+            } if query.is_multicast() => self.multicast_obstacle(cluster, source, plan, query).await,
+            Lookup::Found {
+                lan_query: Some(_), ..
+            } => self.zone_obstacle(cluster, source).await,
             Lookup::Unpublished(query, _) if query.is_multicast() && !report.has_fault() => {
-                self.responder_fault(cluster, source, plan).await.map(Lookup::Missing)
+                // The name may lack a holder, and a firewall may admit only the multicast group.
+                let fault = self.responder_fault(cluster, source, plan).await;
+                fault.map(|fault| Lookup::Unchecked(fault.about("mDNS queries may fail:")))
             }
             _ => None,
         };
@@ -67,9 +72,9 @@ impl Inquiry<'_> {
         match report.verdict() {
             Verdict::Works => None,
             // The ranges may admit the resolver, but not its clients.
-            _ if report.has_fault() && cause.kind != "SourceRange" => {
-                Some(Lookup::Missing(cause.about(&format!("{subject} fail:")).suspected()))
-            }
+            _ if report.has_fault() && cause.kind != "SourceRange" => Some(Lookup::Missing(
+                cause.about(&format!("{subject} fail:")).suspected(),
+            )),
             _ => Some(Lookup::Unchecked(cause.about(&format!("{subject} may fail:")))),
         }
     }
@@ -98,16 +103,25 @@ impl Inquiry<'_> {
         }
 
         if let Some(fault) = self.responder_fault(cluster, source, plan).await {
-            return Some(Lookup::Missing(fault));
+            return Some(Lookup::Missing(fault.about("mDNS queries fail:").suspected()));
         }
-        let reason = reason!("NameNotResolved", { name }, "the nodes resolve {name}, but the client's mDNS query gets no response");
+        let reason = reason!(
+            "NameNotResolved",
+            { name },
+            "the nodes resolve {name}, but the client's mDNS query gets no response"
+        );
         let hint = "the client must be on the nodes' link, and UDP port 5353 must be open on the nodes";
         Some(Lookup::Missing(reason.hint(hint).suspected()))
     }
 
     /// What stops a datagram to the mDNS port of the node that receives the connection, which also answers
     /// for its name. Multicast is not simulated, so this only explains a query that has failed.
-    async fn responder_fault(&self, cluster: &mut Cluster, source: &SourceArg, plan: &Plan) -> Option<Reason> {
+    async fn responder_fault(
+        &self,
+        cluster: &mut Cluster,
+        source: &SourceArg,
+        plan: &Plan,
+    ) -> Option<Reason> {
         let host = Host::Named {
             namespace: None,
             name: plan.facts.attempt.as_ref()?.node.clone()?,
@@ -117,13 +131,16 @@ impl Inquiry<'_> {
         if !report.has_fault() {
             return None;
         }
-        Some(report.cause()?.clone().about("mDNS queries fail:").suspected())
+        report.cause().cloned()
     }
 }
 
 /// The LoadBalancer Service that requests a name, if only one does.
 pub(super) fn requester(cluster: &Cluster, query: &LanQuery) -> Option<Host> {
-    let mut services = cluster.services.iter().filter(|found| requests(found, &query.name));
+    let mut services = cluster
+        .services
+        .iter()
+        .filter(|found| requests(found, &query.name));
     let first = services.next()?;
     if services.next().is_some() {
         return None;
@@ -132,8 +149,10 @@ pub(super) fn requester(cluster: &Cluster, query: &LanQuery) -> Option<Host> {
 }
 
 fn requests(found: &Service, wanted: &str) -> bool {
-    let lists = NAME_ANNOTATIONS.iter().filter_map(|annotation| found.annotations().get(*annotation));
-    let mut names = lists.flat_map(|list| list.split(','));
+    let list = NAME_ANNOTATIONS
+        .iter()
+        .find_map(|annotation| found.annotations().get(*annotation));
+    let mut names = list.map_or("", String::as_str).split(',');
     service::is_load_balancer(found)
         && names.any(|one| one.trim().trim_end_matches('.').eq_ignore_ascii_case(wanted))
 }

@@ -56,7 +56,11 @@ impl Lookup {
         if addresses.len() > 1 {
             text += &format!("; the result is for {address}");
         }
-        Some(Self::Found { address, text, lan_query: None })
+        Some(Self::Found {
+            address,
+            text,
+            lan_query: None,
+        })
     }
 
     pub(super) fn address(&self) -> Option<IpAddr> {

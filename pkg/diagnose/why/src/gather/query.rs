@@ -145,7 +145,9 @@ impl Inquiry<'_> {
             resolved.host = service.clone();
         }
 
-        let Answer { mut report, plan, .. } = self.connection(cluster, &query.source, &resolved, query.probe).await;
+        let Answer { mut report, plan, .. } = self
+            .connection(cluster, &query.source, &resolved, query.probe)
+            .await;
         report.to = target.to_string();
         if let Some(lookup) = lookup {
             if lookup.address().is_none() && requester.is_none() {
@@ -153,7 +155,8 @@ impl Inquiry<'_> {
                 report.checks.retain(|check| check.stage == Stage::Source);
                 report.outcome = Outcome::Leads(target.to_string());
             }
-            self.add_lookup(cluster, &query.source, &plan, lookup, &mut report).await;
+            self.add_lookup(cluster, &query.source, &plan, lookup, &mut report)
+                .await;
         }
         report
     }

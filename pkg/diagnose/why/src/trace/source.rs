@@ -114,7 +114,7 @@ impl Tracer<'_> {
         let Some(pod) = best else {
             let reason = reason!(
                 "WorkloadWithoutPods",
-                {workload: kind, namespace, name},
+                {workload: shown, namespace, name},
                 "no running pod in the namespace {namespace} belongs to a {shown} {name:?}"
             );
             let word = kind.to_lowercase();
@@ -170,7 +170,7 @@ fn custom_kind(cluster: &Cluster, namespace: &str, word: &str, name: &str) -> Op
     let workloads = workloads.filter(|workload| workload.namespace == namespace);
 
     let owners = pods
-        .filter_map(Controller::of)
+        .filter_map(Controller::qualified)
         .chain(workloads.filter_map(|workload| workload.controller.clone()));
     // A Node owns mirror Pods, but is a source of its own.
     let named = owners.filter(|owner| owner.kind != "Node").filter(|owner| {
@@ -183,7 +183,7 @@ fn custom_kind(cluster: &Cluster, namespace: &str, word: &str, name: &str) -> Op
 /// Workloads are not always read. Deployments and CronJobs own pods through objects that they name after
 /// themselves, with a hash or a time as suffix.
 fn belongs_to(cluster: &Cluster, pod: &Pod, kind: &str, name: &str) -> bool {
-    let Some(owner) = Controller::of(&pod.metadata) else {
+    let Some(owner) = Controller::qualified(&pod.metadata) else {
         return false;
     };
     let suffix = owner

@@ -480,6 +480,10 @@ fn events_belong_to_the_kind_of_their_group() {
             .workload(kind, "web", None, &app, &json!({"replicas": 1}), &json!({}))
             .event("StatefulSet", "web", "FailedCreate", "no such class");
         world.cluster.events[0].involved_object.api_version = Some(api_version.to_string());
-        assert_eq!(world.reason().contains("no such class"), is_own, "{kind}, {api_version}");
+        assert_eq!(
+            world.reason().contains("no such class"),
+            is_own,
+            "{kind}, {api_version}"
+        );
     }
 }

@@ -24,7 +24,11 @@ pub(super) fn resolve(server: SocketAddr, name: &str, timeout: Duration) -> anyh
     query.add_query(Query::query(Name::from_ascii(name)?, RecordType::A));
 
     // The source address selects the link of a multicast packet.
-    let source = if server.ip().is_multicast() { CLIENT } else { Ipv4Addr::UNSPECIFIED };
+    let source = if server.ip().is_multicast() {
+        CLIENT
+    } else {
+        Ipv4Addr::UNSPECIFIED
+    };
     let socket = UdpSocket::bind((source, 0))?;
     if !server.ip().is_multicast() {
         socket.connect(server)?;

@@ -12,7 +12,9 @@ use svcnet_netlink::netns::NetNs;
 
 use super::Random;
 use super::client::{Request, resolve};
-use super::world::{API_ADDRESS, CLIENT, GATEWAY_ADDRESS, HOST_PORT, Lan, NODES, Node, Service, Site, World, ZONE_ADDRESS};
+use super::world::{
+    API_ADDRESS, CLIENT, GATEWAY_ADDRESS, HOST_PORT, Lan, NODES, Node, Service, Site, World, ZONE_ADDRESS,
+};
 
 /// Connections over three equally likely paths. They miss a broken one with a probability of 0.03 %.
 const ATTEMPTS_FOR_ALL_ENDPOINTS: usize = 20;
@@ -87,17 +89,27 @@ impl Connection {
             Target::SecondAddress(entry),
             *[Target::Api, Target::ApiAddress].choose(random).unwrap(),
             Target::Ingress(Site::Secure),
-            *[Target::Ingress(Site::Issued), Target::SecureGateway].choose(random).unwrap(),
+            *[Target::Ingress(Site::Issued), Target::SecureGateway]
+                .choose(random)
+                .unwrap(),
         ];
         match source {
-            Source::Pod(_) => {
-                targets.extend([Target::PodAddress, Target::ClusterIp, Target::Name, Target::Alias, Target::Record])
-            }
+            Source::Pod(_) => targets.extend([
+                Target::PodAddress,
+                Target::ClusterIp,
+                Target::Name,
+                Target::Alias,
+                Target::Record,
+            ]),
             Source::Node(_) => targets.extend([Target::PodAddress, Target::ClusterIp]),
             Source::Client => {
                 targets.extend([Target::LoadBalancer, Target::Routed, Target::Routed]);
                 for lan in [Lan::Mdns, Lan::Zone] {
-                    targets.extend([Target::LanName(lan), Target::LanName(lan), Target::Ingress(Site::Published(lan))]);
+                    targets.extend([
+                        Target::LanName(lan),
+                        Target::LanName(lan),
+                        Target::Ingress(Site::Published(lan)),
+                    ]);
                 }
             }
         }
@@ -116,7 +128,9 @@ impl Connection {
     /// The Service that the connection uses.
     pub(super) fn service_manifest(&self) -> Value {
         match self.target {
-            Target::NodeAddress(_) | Target::SecondAddress(_) | Target::ApiAddress => self.service.node_address_manifest(),
+            Target::NodeAddress(_) | Target::SecondAddress(_) | Target::ApiAddress => {
+                self.service.node_address_manifest()
+            }
             Target::Routed => self.service.routed_manifest(),
             _ => self.service.manifest(),
         }
@@ -154,7 +168,10 @@ impl Connection {
     }
 
     pub(super) fn is_through_ingress(&self) -> bool {
-        matches!(self.target, Target::Ingress(_) | Target::Gateway | Target::SecureGateway)
+        matches!(
+            self.target,
+            Target::Ingress(_) | Target::Gateway | Target::SecureGateway
+        )
     }
 
     fn has_tls(&self) -> bool {
@@ -221,7 +238,9 @@ impl Connection {
     pub(super) fn address(&self, world: &World) -> SocketAddr {
         SocketAddr::from(match self.target {
             Target::PodAddress => (world.pod_ips[&self.backend.pod()], 80),
-            Target::ClusterIp | Target::Name | Target::Alias | Target::Record => (self.service.cluster_ip(), 80),
+            Target::ClusterIp | Target::Name | Target::Alias | Target::Record => {
+                (self.service.cluster_ip(), 80)
+            }
             Target::NodePort(node) => (node.address(), self.service.node_port()),
             Target::LoadBalancer | Target::LanName(_) => (self.service.external_ip(), 80),
             Target::NodeAddress(node) => (node.address(), self.service.node_address_port()),
@@ -233,7 +252,7 @@ impl Connection {
             Target::Gateway => (GATEWAY_ADDRESS, 80),
             Target::HostPort => (self.backend.address(), HOST_PORT),
             Target::Ingress(site) if site.has_tls() => (world.ingress_ip, 443),
-Target::Ingress(_) => (world.ingress_ip, 80),
+            Target::Ingress(_) => (world.ingress_ip, 80),
         })
     }
 
@@ -273,14 +292,22 @@ Target::Ingress(_) => (world.ingress_ip, 80),
         let request = Request {
             host: self.host(),
             path: if self.target == Target::Api { "/livez" } else { "/" },
-            tls: if self.has_tls() { Some(world.tls.clone()) } else { None },
+            tls: if self.has_tls() {
+                Some(world.tls.clone())
+            } else {
+                None
+            },
         };
         (0..attempts(self.has_several_paths())).try_for_each(|_| request.send(to, timeout))
     }
 }
 
 fn attempts(has_several_paths: bool) -> usize {
-    if has_several_paths { ATTEMPTS_FOR_ALL_ENDPOINTS } else { 1 }
+    if has_several_paths {
+        ATTEMPTS_FOR_ALL_ENDPOINTS
+    } else {
+        1
+    }
 }
 
 impl fmt::Display for Connection {

@@ -21,6 +21,11 @@ pub(super) enum Action {
     /// A program of the host listens on a port until it has it, and then exits.
     Reserve(Node, u16),
     Release(Node, u16),
+    /// Waits until the controllers have recorded the claim of a namespace to a name.
+    AwaitClaim {
+        name: String,
+        namespace: &'static str,
+    },
 }
 
 /// What `svcnet status` has to make of a fault.
@@ -80,6 +85,7 @@ pub(super) fn perform(world: &World, actions: &[Action]) {
                     .collect();
                 lab.kubectl(&words).text();
             }
+            Action::AwaitClaim { name, namespace } => await_claim(lab, name, namespace),
             Action::Reserve(node, port) => reserve(lab, *node, *port),
             Action::Release(node, port) => _ = ports(lab, *node, &["release", &port.to_string()]).text(),
             Action::Signal(node, signal) => {
@@ -92,9 +98,23 @@ pub(super) fn perform(world: &World, actions: &[Action]) {
     }
 }
 
+fn await_claim(lab: &Lab, name: &str, namespace: &str) {
+    until(&format!("{namespace} has claimed {name}"), || {
+        let output = "--output=go-template={{range .data}}{{println .}}{{end}}";
+        let claims = lab.kubectl(&["get", "--namespace=kube-system", "configmap/svcnet-names", output]);
+        let mut lines = claims.out.lines();
+        lines
+            .any(|line| line.starts_with(name) && line.contains(namespace))
+            .then_some(())
+    });
+}
+
 fn reserve(lab: &Lab, node: Node, port: u16) {
     let netns = NetNs::open(&lab.namespace(&node.name())).unwrap();
-    let program = netns.run(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))).unwrap().unwrap();
+    let program = netns
+        .run(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)))
+        .unwrap()
+        .unwrap();
     await_port_state(lab, node, port, "waiting");
 
     drop(program);
@@ -105,8 +125,12 @@ fn await_port_state(lab: &Lab, node: Node, port: u16, state: &str) {
     let port = format!("{port}/TCP");
     until(&format!("{} lists {port} as {state}", node.name()), || {
         let listed = ports(lab, node, &[]);
-        let mut rows = listed.text().lines().map(|row| Vec::from_iter(row.split_whitespace()));
-        rows.any(|row| row[0] == port && row[2] == state).then_some(())
+        let mut rows = listed
+            .text()
+            .lines()
+            .map(|row| Vec::from_iter(row.split_whitespace()));
+        rows.any(|row| row.first() == Some(&port.as_str()) && row.get(2) == Some(&state))
+            .then_some(())
     });
 }
 
@@ -115,5 +139,8 @@ fn ports(lab: &Lab, node: Node, arguments: &[&str]) -> Ran {
     let binary = binary().to_string_lossy().into_owned();
     let node = node.name();
     let directory = format!("--data-dir={}", crate::data_dir(lab, &node));
-    lab.exec(&node, &[&[binary.as_str(), "ports", &directory], arguments].concat())
+    lab.exec(
+        &node,
+        &[&[binary.as_str(), "ports", &directory], arguments].concat(),
+    )
 }

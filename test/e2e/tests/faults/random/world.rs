@@ -85,7 +85,13 @@ pub(super) enum Site {
 }
 
 impl Site {
-    const ALL: [Self; 5] = [Self::Plain, Self::Published(Lan::Mdns), Self::Published(Lan::Zone), Self::Secure, Self::Issued];
+    const ALL: [Self; 5] = [
+        Self::Plain,
+        Self::Published(Lan::Mdns),
+        Self::Published(Lan::Zone),
+        Self::Secure,
+        Self::Issued,
+    ];
 
     pub(super) fn has_tls(self) -> bool {
         matches!(self, Self::Secure | Self::Issued)
@@ -238,7 +244,8 @@ impl Service {
             },
         });
         if site.has_tls() {
-            ingress["spec"]["tls"] = json!([{"hosts": [self.host(site)], "secretName": self.site_name(site)}]);
+            ingress["spec"]["tls"] =
+                json!([{"hosts": [self.host(site)], "secretName": self.site_name(site)}]);
         }
         if site == Site::Issued {
             ingress["metadata"]["annotations"] = json!({"kubernetes.io/tls-acme": "true"});
@@ -287,12 +294,17 @@ impl World {
                 &[&own, "--container-port=80"],
             );
             objects.push(host_port_pod(node).to_string());
-            crate::shell(&lab, &node.name(), &format!("ip address add {}/32 dev eth0", node.second_address()));
+            crate::shell(
+                &lab,
+                &node.name(),
+                &format!("ip address add {}/32 dev eth0", node.second_address()),
+            );
         }
         // With a separator first, kubectl does not take a document for the start of a JSON stream.
         lab.apply(&format!("---\n{}", objects.join("\n---\n")));
         let request = format!("metallb.io/loadBalancerIPs={ZONE_ADDRESS}");
-        lab.kubectl(&["annotate", "--namespace=kube-system", "service/lan-dns", &request]).text();
+        lab.kubectl(&["annotate", "--namespace=kube-system", "service/lan-dns", &request])
+            .text();
 
         let pods = NODES
             .into_iter()

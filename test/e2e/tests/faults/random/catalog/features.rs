@@ -34,7 +34,9 @@ impl Draw<'_> {
             Target::Gateway | Target::SecureGateway => self.route_object(),
             Target::LanName(lan) => self.lan_name(lan),
             Target::Alias | Target::Record => self.dns_entry(),
-            Target::Routed => Self::without_advertisement("BGPAdvertisement", FIXTURE_POOL, "lived-in-routed"),
+            Target::Routed => {
+                Self::without_advertisement("BGPAdvertisement", FIXTURE_POOL, "lived-in-routed")
+            }
             Target::SecondAddress(node) if !is_specific => Self::removed_address(node),
             Target::Api | Target::ApiAddress if !is_specific && self.connection.source == Source::Client => {
                 Self::device_with_api_address()
@@ -50,11 +52,24 @@ impl Draw<'_> {
         let (entry, word) = match self.connection.target {
             // The last valid entries stay in effect.
             _ if self.random.random_bool(0.25) => ("hosts {".to_string(), "DnsEntriesInvalid".to_string()),
-            Target::Record => (service.hosts_entry(ABSENT_CLUSTER_IP), ABSENT_CLUSTER_IP.to_string()),
-            _ => (format!("rewrite name {} shpo.default.svc.cluster.local", service.alias()), "shpo".to_string()),
+            Target::Record => (
+                service.hosts_entry(ABSENT_CLUSTER_IP),
+                ABSENT_CLUSTER_IP.to_string(),
+            ),
+            _ => (
+                format!("rewrite name {} shpo.default.svc.cluster.local", service.alias()),
+                "shpo".to_string(),
+            ),
         };
         let pointer = format!("/data/{}.override", service.name());
-        Self::edit("DNS entry", &dns_entries(), &pointer, json!(entry), &[&[&word]], Impact::Partial)
+        Self::edit(
+            "DNS entry",
+            &dns_entries(),
+            &pointer,
+            json!(entry),
+            &[&[&word]],
+            Impact::Partial,
+        )
     }
 
     fn lan_name(&mut self, lan: Lan) -> Fault {
@@ -76,10 +91,24 @@ impl Draw<'_> {
         let wrong = format!("x{}", self.connection.host());
         let words: &[&[&str]] = &[&["NameNotResolved"], &["IngressUnknownHost"]];
         if let Target::Ingress(site) = self.connection.target {
-            return Self::edit("ingress", &service.ingress(site), "/spec/rules/0/host", json!(wrong), words, Impact::Partial);
+            return Self::edit(
+                "ingress",
+                &service.ingress(site),
+                "/spec/rules/0/host",
+                json!(wrong),
+                words,
+                Impact::Partial,
+            );
         }
         let annotations = json!({"svcnet.io/hostname": wrong});
-        Self::edit("service", &service.manifest(), "/metadata/annotations", annotations, words, Impact::Partial)
+        Self::edit(
+            "service",
+            &service.manifest(),
+            "/metadata/annotations",
+            annotations,
+            words,
+            Impact::Partial,
+        )
     }
 
     /// A Service of another namespace, which has no endpoints, claims the name while it is free.
@@ -90,12 +119,24 @@ impl Draw<'_> {
             "spec": {"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": [{"port": 80}]},
         });
         let release = self.misspelled_name();
+        let claim = vec![
+            Action::Apply(rival.to_string()),
+            Action::AwaitClaim {
+                name: self.connection.host(),
+                namespace: "kube-system",
+            },
+        ];
+        let mut causes = names(&[&["rival"], &["NameTaken"]]);
+        if self.connection.lan() == Some(Lan::Mdns) {
+            // No node announces the rival's address, so none answers for the name.
+            causes.extend(names(&[&["NameNotResolved"]]));
+        }
         Fault {
             class: "name",
             subject: release.subject,
-            inject: [release.inject, vec![Action::Apply(rival.to_string())], release.revert].concat(),
+            inject: [release.inject, claim, release.revert].concat(),
             revert: vec![Action::Delete("service rival -n kube-system".to_string())],
-            names: names(&[&["rival"], &["NameTaken"], &["NameNotResolved"]]),
+            names: causes,
             impact: Impact::Broken,
         }
     }
@@ -103,7 +144,9 @@ impl Draw<'_> {
     fn closed_port(&self, node: Node, matches: &str) -> Fault {
         let table = format!("guard{}", self.index);
         let scripts = [
-            format!("nft 'table ip {table} {{ chain c {{ type filter hook input priority 0; {matches} drop; }}; }}'"),
+            format!(
+                "nft 'table ip {table} {{ chain c {{ type filter hook input priority 0; {matches} drop; }}; }}'"
+            ),
             format!("nft delete table ip {table}"),
         ];
         Self::on_host("nftables", node, &table, scripts, &[&table])
@@ -112,16 +155,22 @@ impl Draw<'_> {
     fn certificate(&mut self, secret: &str, host: &str) -> Fault {
         let authority = &self.world.authority;
         let (inject, cause) = match self.random.random_range(0..3) {
-            0 => (Action::Delete(format!("secret {secret}")), "Default"),
-            1 => (Action::Apply(authority.secret(secret, "other.test").to_string()), "other.test"),
-            _ => (Action::Apply(authority.expired_secret(secret, host).to_string()), "Expired"),
+            0 => (Action::Delete(format!("secret {secret}")), "DefaultCertificate"),
+            1 => (
+                Action::Apply(authority.secret(secret, "other.test").to_string()),
+                "other.test",
+            ),
+            _ => (
+                Action::Apply(authority.expired_secret(secret, host).to_string()),
+                "CertificateExpired",
+            ),
         };
         Fault {
             class: "certificate",
             subject: "certificate".to_string(),
             inject: vec![inject],
             revert: vec![Action::Apply(authority.secret(secret, host).to_string())],
-            names: names(&[&[cause], &["DefaultCertificate"], &["Secret", secret]]),
+            names: names(&[&[cause], &["Secret", secret]]),
             impact: Impact::Broken,
         }
     }
@@ -136,7 +185,9 @@ impl Draw<'_> {
         ];
 
         let mut fault = Self::on_host("order", NODES[0], "", scripts, &[]);
-        fault.inject.push(Action::Delete(format!("secret {secret} --ignore-not-found")));
+        fault
+            .inject
+            .push(Action::Delete(format!("secret {secret} --ignore-not-found")));
         fault.names = names(&[&["DefaultCertificate"]]);
         fault.impact = Impact::Broken;
         fault
@@ -169,7 +220,10 @@ impl Draw<'_> {
     /// The switch itself plays a device that has the address.
     fn device_with_api_address() -> Fault {
         let [add, delete] = ["add", "delete"].map(|verb| {
-            Action::Shell("lan".to_string(), format!("ip address {verb} {API_ADDRESS}/24 dev lan"))
+            Action::Shell(
+                "lan".to_string(),
+                format!("ip address {verb} {API_ADDRESS}/24 dev lan"),
+            )
         });
         Fault {
             class: "device",
