@@ -37,7 +37,6 @@ impl Draw<'_> {
             Target::Routed => {
                 Self::without_advertisement("BGPAdvertisement", FIXTURE_POOL, "lived-in-routed")
             }
-            Target::SecondAddress(node) if !is_specific => Self::removed_address(node),
             Target::Api | Target::ApiAddress if !is_specific && self.connection.source == Source::Client => {
                 Self::device_with_api_address()
             }
@@ -206,15 +205,6 @@ impl Draw<'_> {
             names: names(&[&["PortUnavailable", &node.name()]]),
             impact: Impact::Partial,
         })
-    }
-
-    fn removed_address(node: Node) -> Fault {
-        let address = node.second_address().to_string();
-        let scripts = ["delete", "add"].map(|verb| format!("ip address {verb} {address}/32 dev eth0"));
-        Fault {
-            names: names(&[&["NeighbourFailed", &address]]),
-            ..Self::on_host("address", node, "", scripts, &[])
-        }
     }
 
     /// The switch itself plays a device that has the address.
