@@ -1,9 +1,12 @@
 //! A fault: how it starts and ends, and how a diagnosis must name it.
 
 use std::fmt;
+use std::net::{Ipv4Addr, TcpListener};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use svcnet_e2e::{Lab, Ran, binary, until};
+use svcnet_netlink::netns::NetNs;
 
 use super::world::{Node, World};
 
@@ -15,6 +18,14 @@ pub(super) enum Action {
     /// The arguments of `kubectl delete`.
     Delete(String),
     Signal(Node, Signal),
+    /// A program of the host listens on a port until it has it, and then exits.
+    Reserve(Node, u16),
+    Release(Node, u16),
+    /// Waits until the controllers have recorded the claim of a namespace to a name.
+    AwaitClaim {
+        name: String,
+        namespace: &'static str,
+    },
 }
 
 /// What `svcnet status` has to make of a fault.
@@ -53,6 +64,10 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The keys of Secrets would fill the report.
+        if self.class == "certificate" {
+            return write!(f, "{}: {:?}", self.class, self.names);
+        }
         write!(f, "{}: {:?}", self.class, self.inject)
     }
 }
@@ -70,6 +85,9 @@ pub(super) fn perform(world: &World, actions: &[Action]) {
                     .collect();
                 lab.kubectl(&words).text();
             }
+            Action::AwaitClaim { name, namespace } => await_claim(lab, name, namespace),
+            Action::Reserve(node, port) => reserve(lab, *node, *port),
+            Action::Release(node, port) => _ = ports(lab, *node, &["release", &port.to_string()]).text(),
             Action::Signal(node, signal) => {
                 let state = lab.state();
                 let mut members = state["members"].as_array().unwrap().iter();
@@ -78,4 +96,51 @@ pub(super) fn perform(world: &World, actions: &[Action]) {
             }
         }
     }
+}
+
+fn await_claim(lab: &Lab, name: &str, namespace: &str) {
+    until(&format!("{namespace} has claimed {name}"), || {
+        let output = "--output=go-template={{range .data}}{{println .}}{{end}}";
+        let claims = lab.kubectl(&["get", "--namespace=kube-system", "configmap/svcnet-names", output]);
+        let mut lines = claims.out.lines();
+        lines
+            .any(|line| line.starts_with(name) && line.contains(namespace))
+            .then_some(())
+    });
+}
+
+fn reserve(lab: &Lab, node: Node, port: u16) {
+    let netns = NetNs::open(&lab.namespace(&node.name())).unwrap();
+    let program = netns
+        .run(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)))
+        .unwrap()
+        .unwrap();
+    await_port_state(lab, node, port, "waiting");
+
+    drop(program);
+    await_port_state(lab, node, port, "reserved");
+}
+
+fn await_port_state(lab: &Lab, node: Node, port: u16, state: &str) {
+    let port = format!("{port}/TCP");
+    until(&format!("{} lists {port} as {state}", node.name()), || {
+        let listed = ports(lab, node, &[]);
+        let mut rows = listed
+            .text()
+            .lines()
+            .map(|row| Vec::from_iter(row.split_whitespace()));
+        rows.any(|row| row.first() == Some(&port.as_str()) && row.get(2) == Some(&state))
+            .then_some(())
+    });
+}
+
+/// Runs `svcnet ports` on a node.
+fn ports(lab: &Lab, node: Node, arguments: &[&str]) -> Ran {
+    let binary = binary().to_string_lossy().into_owned();
+    let node = node.name();
+    let directory = format!("--data-dir={}", crate::data_dir(lab, &node));
+    lab.exec(
+        &node,
+        &[&[binary.as_str(), "ports", &directory], arguments].concat(),
+    )
 }
