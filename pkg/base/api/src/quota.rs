@@ -70,7 +70,9 @@ fn is_claim_in_scope(claim: &Value, scope: &str, operator: &str, values: &[Value
     ];
     classes.retain(|class| !class.is_empty());
 
-    let selected = classes.iter().filter(|class| values.iter().any(|value| value == *class));
+    let selected = classes
+        .iter()
+        .filter(|class| values.iter().any(|value| value == *class));
     let selected = selected.count();
     match (scope, operator) {
         ("VolumeAttributesClass", "In") => selected > 0,
