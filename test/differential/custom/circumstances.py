@@ -35,7 +35,7 @@ def explained(differences: list[Difference], served: Served, step: Step, before:
         found.append(facts.SENT_UNKNOWN)
     if versions(str(before.get("metadata", {}).get("managedFields"))) - {version}:
         found.append(facts.OTHER_VERSIONS)
-    is_suspect = any(each.field == "managedFields" or each.reference.startswith("500 .") for each in differences)
+    is_suspect = any(each.field == "managedFields" or each.reference.startswith("500 ") for each in differences)
     if is_suspect and is_mismatched(served, step, before):
         found.append(facts.MISMATCH)
 

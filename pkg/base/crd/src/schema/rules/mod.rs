@@ -217,10 +217,7 @@ impl Evaluator<'_> {
                 continue;
             }
 
-            let outcome = variables(&new, &old, programs, is_optional).and_then(|variables| {
-                let is_valid = programs.rule.eval(&variables, self.budget)?.as_bool() == Some(true);
-                Ok((!is_valid).then_some(variables))
-            });
+            let outcome = evaluate(programs, &new, &old, is_optional, self.budget);
             let name = if rule.message.is_empty() {
                 &rule.expression
             } else {
@@ -326,24 +323,31 @@ impl Evaluator<'_> {
 
 type Variables<'a> = Vec<(&'static str, CelValue<'a>)>;
 
-fn variables<'a>(
+/// Evaluates a rule, and returns its variables if it is violated.
+///
+/// A value of the wrong type is left undefined, so that it fails only the operands that read it, and `||` can
+/// absorb that. An optional `oldSelf` of the wrong type is present, with the value null.
+fn evaluate<'a>(
+    programs: &'a Programs,
     new: &Result<CelValue<'a>, EvalError>,
     old: &Result<Option<CelValue<'a>>, EvalError>,
-    programs: &Programs,
     is_optional: bool,
-) -> Result<Variables<'a>, EvalError> {
-    // An old value of the wrong type only affects the rules that read it.
-    let old = if programs.uses_old_self {
-        old.clone()?
+    budget: &mut Budget,
+) -> Result<Option<Variables<'a>>, EvalError> {
+    let old_self = if is_optional {
+        Some(CelValue::optional(old.clone().unwrap_or(Some(CelValue::Null))))
     } else {
         old.clone().unwrap_or_default()
     };
-    let old = if is_optional {
-        Some(CelValue::optional(old))
-    } else {
-        old
-    };
-    let mut variables = vec![("self", new.clone()?)];
-    variables.extend(old.map(|old| ("oldSelf", old)));
-    Ok(variables)
+    let mut variables = Variables::new();
+    variables.extend(new.iter().map(|new| ("self", new.clone())));
+    variables.extend(old_self.map(|old| ("oldSelf", old)));
+
+    let result = programs.rule.eval(&variables, budget);
+    match (result.map(|value| value.as_bool() == Some(true)), new, old) {
+        (Ok(is_valid), ..) => Ok((!is_valid).then_some(variables)),
+        (Err(EvalError::Failed(_)), _, Err(mistyped)) if programs.uses_old_self => Err(mistyped.clone()),
+        (Err(EvalError::Failed(_)), Err(mistyped), _) => Err(mistyped.clone()),
+        (Err(error), ..) => Err(error),
+    }
 }

@@ -187,6 +187,8 @@ async fn a_write_to_the_scale_is_validated_without_defaults_and_needs_typed_fiel
     let mut strict = version("v1", true);
     strict["schema"]["openAPIV3Schema"]["properties"]["spec"]["x-kubernetes-validations"] =
         json!([{"rule": "has(self.host) || !has(self.color)"}]);
+    strict["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["hostname"]["x-kubernetes-validations"] =
+        json!([{"rule": "oldSelf.hasValue() || self == 'a'", "optionalOldSelf": true}]);
     let mut loose = version("v2", false);
     loose["subresources"] = json!({});
     loose["selectableFields"] = json!([]);
@@ -207,6 +209,13 @@ async fn a_write_to_the_scale_is_validated_without_defaults_and_needs_typed_fiel
     assert_eq!(code, 200, "{body}");
     let (_, stored) = server.get(&format!("{WIDGETS}/a")).await;
     assert_eq!(stored["spec"], json!({"color": "red", "replicas": 2}));
+
+    // The rule of the mistyped hostname does not read it.
+    let spec = json!({"host": "a", "hostname": 1});
+    let unread = json!({"kind": "Widget", "metadata": {"name": "c"}, "spec": spec});
+    create(&server, &WIDGETS.replace("/v1/", "/v2/"), unread).await;
+    let (code, body) = merge(&server, &format!("{WIDGETS}/c/scale"), &scale).await;
+    assert_eq!(code, 200, "{body}");
 
     let mistyped = json!({"kind": "Widget", "metadata": {"name": "b"}, "spec": {"replicas": "one"}});
     create(&server, &WIDGETS.replace("/v1/", "/v2/"), mistyped).await;
