@@ -164,8 +164,8 @@ fn a_policy_on_nodes_and_leases_does_not_affect_readiness(lab: &Lab) {
     }
 
     let findings = [
-        "[PolicyDeniesWrites] policy frozen keeps nodes or controllers from writing nodes n",
-        "[NodeUpdateDenied] the agent of n2 cannot update its Node (label kubernetes.io/os=linux)",
+        "[PolicyDeniesWrites] Warning: policy frozen keeps nodes or controllers from writing nodes n",
+        "[NodeUpdateDenied] Warning: the agent of n2 cannot update its Node (label kubernetes.io/os=linux)",
     ];
     until("status reports the policy and the update", || {
         let text = status();
