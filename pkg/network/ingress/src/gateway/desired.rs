@@ -290,7 +290,12 @@ fn usable(
     backend: &BackendRef,
     backends: &mut Backends<'_>,
 ) -> Result<(Arc<Backend>, Option<BackendTls>), String> {
-    let service = check(view, attempt.kind, attempt.key, backend).map_err(|why| why.to_string())?;
+    let service = check(view, attempt.kind, attempt.key, backend).map_err(|why| match why {
+        Unusable::BackendNotFound(service) if view.services.get(&service).is_some() => {
+            format!("the Service {service} has no port {}", backend.port)
+        }
+        why => why.to_string(),
+    })?;
     let port = view::BackendRef {
         service: service.name.clone(),
         port: PortRef::Number(backend.port),
