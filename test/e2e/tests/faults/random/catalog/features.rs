@@ -40,7 +40,10 @@ impl Draw<'_> {
             Target::Api | Target::ApiAddress if !is_specific && self.connection.source == Source::Client => {
                 Self::device_with_api_address()
             }
-            Target::Api => self.closed_port(NODES[0], "tcp dport 6443 ip saddr != 172.30.0.0/27"),
+            // The agents keep their connections.
+            Target::Api => {
+                self.closed_port(NODES[0], "iifname != lo tcp dport 6443 ip saddr != 172.30.0.0/27")
+            }
             Target::NodeAddress(_) | Target::SecondAddress(_) | Target::ApiAddress => self.reserved_port()?,
             _ => return None,
         })
