@@ -147,10 +147,7 @@ async fn start(
     if let Some(address) = args.api_address {
         // A separate connection, on which no watch can delay its health checks.
         let ctx = process.context(&controller_config, &name, dirs, None).await?;
-        process.spawn("api-address", ApiAddress::new(address, &ctx).run());
-        process
-            .routes
-            .add(API_ADDRESS, move |NoParameters {}| Ok(address));
+        start_api_address(process, address, &ctx);
     }
     if !args.disable_agent {
         let mut cluster = args.cluster.clone();
@@ -184,6 +181,13 @@ async fn start(
         print_next_steps(&url, &admin_config, overlay);
     });
     Ok(())
+}
+
+fn start_api_address(process: &mut Process, address: IpAddr, ctx: &Context) {
+    process.spawn("api-address", ApiAddress::new(address, ctx).run());
+    process
+        .routes
+        .add(API_ADDRESS, move |NoParameters {}| Ok(address));
 }
 
 fn start_controllers(
