@@ -109,22 +109,29 @@ pub(crate) fn decide(
             .push(Claim { claimant, standing });
     }
 
-    // An object can then be replaced by another one of its namespace, although other namespaces are waiting.
-    for (name, claims) in &mut decision.claims.0 {
-        let previous = match past {
-            Past::Claims(previous) => previous.of(name).first(),
-            Past::Unrecorded { .. } => None,
-        };
-        let Some(holder) = previous else { continue };
-        let namespace = &holder.claimant.key.namespace;
-        if let Some(next) = claims
-            .iter()
-            .position(|claim| claim.claimant.key.namespace == *namespace)
-        {
-            claims[..=next].rotate_right(1);
+    if let Past::Claims(previous) = past {
+        for (name, claims) in &mut decision.claims.0 {
+            pass_on_positions(previous.of(name), claims);
         }
     }
     decision
+}
+
+/// Gives the position of each ended claim to the next claim of its namespace. An object can then be replaced by
+/// another one, although other namespaces are waiting.
+fn pass_on_positions(previous: &[Claim], claims: &mut [Claim]) {
+    let mut position = 0;
+    for claim in previous {
+        let namespace = &claim.claimant.key.namespace;
+        let remaining = &mut claims[position..];
+        if let Some(next) = remaining
+            .iter()
+            .position(|next| next.claimant.key.namespace == *namespace)
+        {
+            remaining[..=next].rotate_right(1);
+            position += 1;
+        }
+    }
 }
 
 /// `earlier` are the claims that precede the candidate's.

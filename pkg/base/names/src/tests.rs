@@ -124,7 +124,7 @@ fn route(namespace: &str, hostnames: &[&str], accepted: &str) -> Value {
     });
     json!({
         "apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute", "metadata": metadata(namespace),
-        "spec": {"hostnames": hostnames}, "status": {"parents": [parent]},
+        "spec": {"hostnames": hostnames, "parentRefs": [parent["parentRef"]]}, "status": {"parents": [parent]},
     })
 }
 
@@ -335,6 +335,33 @@ fn a_route_keeps_its_name_while_it_is_not_accepted() {
         holders.check_certificate("shop.test", &object(Kind::Ingress, "red")),
         Err(Refusal::HeldBy(&object(Kind::HttpRoute, "blue")))
     );
+}
+
+#[test]
+fn a_namespace_keeps_its_position_for_the_name_of_a_listener() {
+    let mut cluster = Cluster::default();
+    let listener = json!({"protocol": "HTTP", "hostname": "shop.test", "allowedRoutes": {"namespaces": {"from": "All"}}});
+    cluster.apply(gateway(&json!([listener])));
+    cluster.apply(route("blue", &[], "True"));
+    cluster.apply(ingress("red", "shop.test"));
+    let order = |holders: Holders| -> Vec<String> {
+        let claims = holders.decision.claims.of("shop.test").iter();
+        claims
+            .map(|claim| claim.claimant.key.namespace.to_string())
+            .collect()
+    };
+
+    assert_eq!(
+        order(cluster.apply(route("blue", &[], "False"))),
+        ["infra", "blue", "red"]
+    );
+
+    let mut successor = route("blue", &[], "True");
+    successor["metadata"]["name"] = json!("successor");
+    assert_eq!(order(cluster.apply(successor)), ["infra", "blue", "red", "blue"]);
+
+    cluster.delete(&route("blue", &[], "False"));
+    assert_eq!(order(cluster.record()), ["infra", "blue", "red"]);
 }
 
 #[test]

@@ -65,6 +65,8 @@ pub(super) struct Route {
     hostnames: Vec<String>,
     /// The Gateways and ListenerSets that have accepted the route.
     parents: Vec<Parent>,
+    /// Those that the route's spec refers to.
+    references: Vec<Parent>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -73,6 +75,23 @@ struct Parent {
     key: ObjectKey,
     section: Option<String>,
     port: Option<i64>,
+}
+
+impl Parent {
+    /// `namespace` is that of the route.
+    fn of(reference: &Value, namespace: &str) -> Option<Self> {
+        let kind = match reference.text("kind") {
+            "" | "Gateway" => Kind::Gateway,
+            "ListenerSet" => Kind::ListenerSet,
+            _ => return None,
+        };
+        Some(Self {
+            kind,
+            key: parent_key(reference, namespace),
+            section: reference["sectionName"].as_str().map(str::to_string),
+            port: reference["port"].as_i64(),
+        })
+    }
 }
 
 impl Gateway {
@@ -207,35 +226,35 @@ impl Route {
 
         let mut request = Request::new(&route.metadata);
         request.listed = hostnames.iter().cloned().collect();
-        let mut parents = Vec::new();
-        for status in route.data["status"]
-            .list("parents")
-            .iter()
+
+        let statuses = route.data["status"].list("parents").iter();
+        let parents = statuses
             .filter(|status| has_condition(status, "Accepted"))
-        {
-            let parent = &status["parentRef"];
-            let kind = match parent.text("kind") {
-                "" | "Gateway" => Kind::Gateway,
-                "ListenerSet" => Kind::ListenerSet,
-                _ => continue,
-            };
-            parents.push(Parent {
-                kind,
-                key: parent_key(parent, namespace),
-                section: parent["sectionName"].as_str().map(str::to_string),
-                port: parent["port"].as_i64(),
-            });
-        }
+            .filter_map(|status| Parent::of(&status["parentRef"], namespace));
+        let references = route.data["spec"].list("parentRefs").iter();
+        let references = references.filter_map(|reference| Parent::of(reference, namespace));
         Some(Self {
             request,
             hostnames,
-            parents,
+            parents: parents.collect(),
+            references: references.collect(),
         })
     }
 
     /// `labels` are those of the route's namespace.
     pub(super) fn request(&self, route: &Claimant, labels: Option<&Labels>, parents: Parents<'_>) -> Request {
         let mut request = self.request.clone();
+        for (listeners, ..) in self
+            .references
+            .iter()
+            .filter_map(|reference| parents.get(reference))
+        {
+            let hostnames = listeners.iter().map(|listener| &listener.hostname);
+            request
+                .listed
+                .extend(hostnames.filter(|hostname| self.inherits(hostname)).cloned());
+        }
+
         for parent in &self.parents {
             let Some((listeners, addresses, created)) = parents.get(parent) else {
                 continue;

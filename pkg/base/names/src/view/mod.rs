@@ -44,8 +44,8 @@ pub struct Request {
     /// By name in lower case, without a trailing dot. The first label may be `*`. A name without addresses is
     /// claimed, but not published.
     pub(crate) names: BTreeMap<String, BTreeSet<IpAddr>>,
-    /// The names of a route's spec. A claim to one of them outlasts a time in which no Gateway accepts the
-    /// route, which another tenant may be able to cause.
+    /// The names of a route's spec, and of the listeners that it refers to. A claim to one of them outlasts a
+    /// time in which no Gateway accepts the route, which another tenant may be able to cause.
     listed: BTreeSet<String>,
     /// The names that a route has from a listener, each with the creation time of the listener's object.
     inherited: BTreeMap<String, i64>,
