@@ -24,8 +24,8 @@ use crate::view::{self, View};
 use crate::watch::referenced_objects::{Name, ReferencedObjects};
 use crate::{CONTROLLER, NAMESPACE};
 
-/// How long Gateways wait for the claims to hosts. A node that was just upgraded has no journal of them, and
-/// must serve although the API is down.
+/// How long a node waits for the claims to hosts. After an upgrade it has no journal of them, and must serve
+/// although the API is down. The status publisher waits without a limit, because a wrong status has lasting effects.
 const CLAIMS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The ConfigMap of the controller.
@@ -48,7 +48,7 @@ pub(crate) struct Feed {
     configs: Index<Config>,
     /// The claims to hosts. The watch has at most one object.
     orders: Index<Arc<ClaimOrder>>,
-    /// `None` once the claims are no longer awaited.
+    awaits_claims: bool,
     claims_deadline: Option<Instant>,
     /// Unsupported options of the ConfigMap that were already logged. Only one process of a node logs them.
     logged: Option<Vec<Finding>>,
@@ -79,7 +79,8 @@ impl Feed {
             ),
             configs: Index::default(),
             orders: Index::default(),
-            claims_deadline: Some(Instant::now() + CLAIMS_TIMEOUT),
+            awaits_claims: true,
+            claims_deadline: with_endpoints.then(|| Instant::now() + CLAIMS_TIMEOUT),
             logged: with_endpoints.then(Vec::new),
             ingresses: informers.subscribe(Scope::default()),
             classes: informers.subscribe(Scope::default()),
@@ -141,10 +142,12 @@ impl Feed {
             Some(change) = self.claims.recv() => {
                 let updates = self.orders.take(change, |map| Some(Arc::new(ClaimOrder::of(map))));
                 let has_gateways = view.gateway.own_gateways().next().is_some();
-                let was_awaited = self.claims_deadline.take().is_some();
+                let was_awaited = std::mem::take(&mut self.awaits_claims);
+                self.claims_deadline = None;
                 shared(has_gateways && (was_awaited || !updates.is_empty()))
             }
             () = if_any(self.claims_deadline.map(sleep_until)) => {
+                self.awaits_claims = false;
                 self.claims_deadline = None;
                 shared(true)
             }
@@ -191,7 +194,7 @@ impl Feed {
             view.classes.is_synced(),
             view.services.is_synced(),
             view.gateway.is_listed(),
-            self.claims_deadline.is_none() || view.gateway.own_gateways().next().is_none(),
+            !self.awaits_claims || view.gateway.own_gateways().next().is_none(),
         ];
         let slices = self.slices.is_none() || view.slices.is_synced();
         lists.iter().all(|listed| *listed) && slices && self.configs.is_synced()
