@@ -25,6 +25,8 @@ use crate::link::{Frame, Link, Place};
 
 /// The interval at which the link is checked and the address is renewed.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
+/// More frames than a socket's default buffer holds. The limit keeps a flood from delaying the heartbeats.
+const QUEUED_FRAMES_MAX: usize = 1024;
 const COMPONENT: &str = "api-address";
 
 pub struct ApiAddress {
@@ -123,10 +125,10 @@ impl ApiAddress {
             tokio::select! {
                 biased;
                 () = self.context.shutdown.cancelled() => return Ok(()),
-                frame = link.receive() => match frame? {
-                    Frame::Heartbeat(heartbeat) => election.receive(heartbeat, Instant::now()),
-                    Frame::Claim(mac) => election.claimed_by(mac, Instant::now()),
-                },
+                frame = link.receive() => {
+                    observe(election, frame?);
+                    observe_queued(election, link).await?;
+                }
                 Ok(()) = health.changed() => {}
                 () = tokio::time::sleep_until(election.deadline().into()) => {}
             }
@@ -197,4 +199,24 @@ async fn check_api(client: kube::Client, health: &watch::Sender<Readiness>) {
         };
         tokio::time::sleep(INTERVAL).await;
     }
+}
+
+fn observe(election: &mut Election, frame: Frame) {
+    match frame {
+        Frame::Heartbeat(heartbeat) => election.receive(heartbeat, Instant::now()),
+        Frame::Claim(mac) => election.claimed_by(mac, Instant::now()),
+    }
+}
+
+/// After a suspension, only the last queued heartbeat of a server describes its current state.
+async fn observe_queued(election: &mut Election, link: &Link) -> std::io::Result<()> {
+    for _ in 0..QUEUED_FRAMES_MAX {
+        tokio::select! {
+            biased;
+            // Without a budget, tokio does not report an empty socket while frames are waiting.
+            frame = tokio::task::unconstrained(link.receive()) => observe(election, frame?),
+            () = std::future::ready(()) => break,
+        }
+    }
+    Ok(())
 }
