@@ -63,6 +63,7 @@ impl Connection {
             connection: self,
             body,
             after_batch: None,
+            must_flush: false,
         })
     }
 
@@ -83,6 +84,8 @@ struct Batched {
     body: Incoming,
     /// What ended the last batch, to be returned next.
     after_batch: Option<Next>,
+    /// Whether an error follows the last batch. On an error, hyper discards the data that it has not sent yet.
+    must_flush: bool,
 }
 
 impl Batched {
@@ -106,6 +109,10 @@ impl hyper::body::Body for Batched {
     type Error = hyper::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Next> {
+        if std::mem::take(&mut self.must_flush) {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         if let Some(next) = self.after_batch.take() {
             return Poll::Ready(next);
         }
@@ -125,6 +132,7 @@ impl hyper::body::Body for Batched {
             if batch.is_empty() {
                 return Poll::Ready(next);
             }
+            self.must_flush = matches!(next, Some(Err(_)));
             self.after_batch = Some(next);
             break;
         }
@@ -196,6 +204,7 @@ mod tests {
         drop(upstream);
 
         assert_eq!(data(&mut body).await, "line\nline\n");
+        assert!(body.frame().now_or_never().is_none(), "no time to send the data");
         assert!(body.frame().await.unwrap().is_err());
     }
 }
