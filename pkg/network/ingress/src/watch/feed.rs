@@ -102,14 +102,6 @@ impl Feed {
                 None => std::future::pending().await,
             }
         };
-        // Objects that any Ingress may depend on.
-        let shared = |changed: bool| {
-            if changed {
-                Changes::all()
-            } else {
-                Changes::default()
-            }
-        };
         let changes = tokio::select! {
             Some(change) = self.ingresses.recv() => {
                 Changes::of_ingresses(view.ingresses.take(change, |object| Some(view::Ingress::of(object))))
@@ -229,6 +221,15 @@ impl Config {
             defaults: Defaults::parse(&data),
             ..Self::default()
         })
+    }
+}
+
+/// The changes for an object that any Ingress may depend on.
+fn shared(changed: bool) -> Changes {
+    if changed {
+        Changes::all()
+    } else {
+        Changes::default()
     }
 }
 
