@@ -7,7 +7,7 @@
 //! opened. The writer checks the free space before each round ([`check_space`]), so a refusal leaves nothing
 //! half done, and writes work again when there is space.
 
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -342,7 +342,24 @@ fn without_panic<T>(call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| Err(io::Error::other("sled failed")))
 }
 
+/// sled's threads keep its file locked for a moment after the database is dropped. If the lock stays, sled reports it.
+fn wait_until_released(dir: &Path) {
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    const INTERVAL: Duration = Duration::from_millis(10);
+
+    let Ok(file) = File::open(dir.join("db")) else {
+        return;
+    };
+    let deadline = Instant::now() + TIMEOUT;
+    while matches!(file.try_lock(), Err(TryLockError::WouldBlock)) && Instant::now() < deadline {
+        std::thread::sleep(INTERVAL);
+    }
+    // Closing alone would leave the lock with a process that was forked meanwhile.
+    _ = file.unlock();
+}
+
 fn open_sled(dir: &Path) -> sled::Result<sled::Db> {
+    wait_until_released(dir);
     sled::Config::new()
         .path(dir)
         .cache_capacity(CACHE_BYTES)

@@ -339,3 +339,18 @@ async fn disk_use_stays_within_a_multiple_of_the_live_data() {
         store.close().await;
     }
 }
+
+#[tokio::test]
+async fn opening_waits_for_the_threads_of_a_closed_store() {
+    let dir = tempfile::tempdir().unwrap();
+    open(dir.path()).close().await;
+    let file = std::fs::File::open(dir.path().join("db")).unwrap();
+    file.lock().unwrap();
+    let closing = std::thread::spawn(move || {
+        std::thread::sleep(std::time::Duration::from_millis(500));
+        file.unlock().unwrap();
+    });
+
+    open(dir.path()).close().await;
+    closing.join().unwrap();
+}
