@@ -44,6 +44,9 @@ pub(crate) fn rejected(reason: &'static str) {
 
 /// Records the number of addresses and peers in each state.
 pub(crate) fn states(core: &Core) {
+    // The series exists before its first event, so that an alert on its rate sees that event.
+    counter!("svcnet_announcer_heartbeats_rejected_total", "reason" => "authentication").increment(0);
+
     let mut counts: BTreeMap<&str, u32> = NotAnnounced::NAMES.iter().map(|name| (*name, 0)).collect();
     for (_, status) in core.statuses() {
         let name = status.as_ref().map_or_else(NotAnnounced::name, |_| "announced");

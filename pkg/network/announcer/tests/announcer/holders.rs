@@ -49,6 +49,7 @@ fn a_paused_announcer_loses_its_addresses() {
     let first = segment.start(1);
     segment.owners(&all, &[1]);
     let _second = segment.start(2);
+    segment.await_heartbeats(2);
 
     first.signal(Signal::SIGSTOP);
     segment.owners(&all, &[2]);
