@@ -45,7 +45,7 @@ struct Scan {
     cluster_links: Vec<u32>,
     /// The addresses of all other links.
     present: BTreeSet<Address>,
-    /// Those among them that are the host's own.
+    /// The host addresses: the subset of `present` that the node reports.
     own: BTreeSet<IpAddr>,
 }
 

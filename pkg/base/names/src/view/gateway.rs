@@ -65,7 +65,7 @@ pub(super) struct Route {
     hostnames: Vec<String>,
     /// The Gateways and ListenerSets that have accepted the route.
     parents: Vec<Parent>,
-    /// Those that the route's spec refers to.
+    /// `spec.parentRefs`, whether accepted or not.
     references: Vec<Parent>,
 }
 

@@ -30,7 +30,7 @@ pub(crate) enum Pattern {
     Stream,
     /// Messages in both directions on an upgraded connection.
     Echo,
-    /// The same, with enough messages for the fast path to cache the connection.
+    /// An `Echo` flow that exceeds the fast path's threshold.
     Busy,
 }
 

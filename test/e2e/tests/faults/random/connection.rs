@@ -43,9 +43,9 @@ pub(super) enum Target {
     NodePort(Node),
     /// A LoadBalancer Service on the addresses of the nodes.
     NodeAddress(Node),
-    /// The same, on an address that the Node does not list.
+    /// That Service on a node's secondary address, which is not in the Node's status.
     SecondAddress(Node),
-    /// The same, on the API's virtual address.
+    /// That Service on the API's virtual address.
     ApiAddress,
     /// The API server, on that address.
     Api,

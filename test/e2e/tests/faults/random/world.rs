@@ -76,7 +76,7 @@ impl Lan {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Site {
     Plain,
-    /// Its host is a LAN name.
+    /// With a hostname that is published by mDNS or in the LAN zone.
     Published(Lan),
     /// With a certificate from an administrator.
     Secure,
