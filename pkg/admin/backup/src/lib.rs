@@ -1,0 +1,1 @@
+//! Writes and restores the backup of a server.

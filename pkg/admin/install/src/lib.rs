@@ -1,0 +1,1 @@
+//! Installs, upgrades and removes svcnet on a host.

@@ -1,0 +1,1 @@
+//! Obtains, verifies and keeps the upstream programs that a node runs.

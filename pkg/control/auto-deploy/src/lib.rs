@@ -1,0 +1,1 @@
+//! Applies the files of a server's manifests folder.
