@@ -60,6 +60,18 @@ def find() -> Path:
     return installed
 
 
+def svcnet_binary() -> Path:
+    """The program under test: the file that SVCNET_BIN names, else a debug build."""
+    if given := os.environ.get("SVCNET_BIN"):
+        return Path(given).resolve()
+    command = ["cargo", "build", "--locked", "--bin", "svcnet", "--message-format=short"]
+    if subprocess.run(command, cwd=REPOSITORY, check=False).returncode:
+        raise Missing("the build failed")
+    host = subprocess.run(["rustc", "-vV"], check=True, capture_output=True, text=True).stdout
+    target = next(line.removeprefix("host: ") for line in host.splitlines() if line.startswith("host: "))
+    return Path(os.environ.get("CARGO_TARGET_DIR", REPOSITORY / "target"), target, "debug/svcnet")
+
+
 def kubectls(folder: Path) -> list[Path]:
     """The oldest and the newest kubectl. Others may be beside the one on the PATH, as kubectl.1.NN."""
     found = shutil.which("kubectl")

@@ -91,15 +91,18 @@ def fetch(cache, say):
     return Root(tree)
 
 
-def download(cache, wanted):
-    """The package files of `wanted` with their dependencies; the kernel without, because it depends on an init system."""
+def download(cache: Path, wanted: set[str], installed: str = "") -> list[Path]:
+    """The package files of `wanted` with their dependencies; the kernel without, because it depends on an init system.
+
+    `installed` is dpkg's status file of the system that they are for.
+    """
     files = cache / "debs"
     shutil.rmtree(files, ignore_errors=True)
     (files / "partial").mkdir(parents=True)
-    # Pretend that nothing is installed, to fetch every dependency, and use the cache directory, to work without root.
-    nothing = cache / "nothing-installed"
-    nothing.write_text("")
-    apt = ["apt-get", "-q", "-y", "-o", f"Dir::State::status={nothing}", "-o", f"Dir::Cache::archives={files}"]
+    # Ignore this machine's packages, to fetch every dependency, and use the cache directory, to work without root.
+    status = cache / "installed"
+    status.write_text(installed)
+    apt = ["apt-get", "-q", "-y", "-o", f"Dir::State::status={status}", "-o", f"Dir::Cache::archives={files}"]
     apt += ["-o", "Debug::NoLocking=1", "-o", "APT::Sandbox::User="]
     if os.geteuid() == 0:
         run(["apt-get", "-q", "update"])
@@ -111,7 +114,7 @@ def download(cache, wanted):
     return sorted(files.glob("*.deb"))
 
 
-def unpack(files, tree):
+def unpack(files: list[Path], tree: Path) -> None:
     shutil.rmtree(tree, ignore_errors=True)
     tree.mkdir()
     for file in files:

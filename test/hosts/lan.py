@@ -1,0 +1,95 @@
+"""The LAN. The sandbox is its switch, router and name server, and has no route to any real network."""
+
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+
+from machine import command
+
+# A tmpfs of the sandbox.
+STATE = Path("/run/hosts")
+SWITCH = "switch"
+ROUTER = "192.168.1.1"
+# Addresses of the router's loopback interface.
+REGISTRY = "192.168.1.5"
+INTERNET = "203.0.113.10"
+REGISTRY_NAME = "registry.example.com"
+INTERNET_NAMES = ("dl.k8s.io", "github.com", "registry-1.docker.io", "mirror.example.com")
+
+FIREWALL = f"""
+table ip router {{
+    set online {{ type ipv4_addr; }}
+    chain input {{
+        type filter hook input priority 0
+        iifname {SWITCH} ip daddr {INTERNET} ip saddr != @online reject with icmp type net-unreachable
+    }}
+}}
+"""
+
+
+def start() -> None:
+    command("ip", "link", "set", "lo", "up")
+    command("ip", "link", "add", SWITCH, "address", "02:00:00:00:00:01", "up", "type", "bridge")
+    command("ip", "address", "add", f"{ROUTER}/24", "dev", SWITCH)
+    for address in (REGISTRY, INTERNET):
+        command("ip", "address", "add", address, "dev", "lo")
+    command("nft", "--file", "-", input=FIREWALL)
+    # A switch does not filter.
+    for parameter in Path("/proc/sys/net/bridge").glob("bridge-nf-call-*"):
+        parameter.write_text("0")
+
+    records = {REGISTRY_NAME: REGISTRY} | dict.fromkeys(INTERNET_NAMES, INTERNET)
+    options = [f"--host-record={name},{address}" for name, address in records.items()]
+    command("dnsmasq", "--conf-file=/dev/null", "--pid-file", "--no-hosts", "--no-resolv", "--local=/#/", *options)
+
+
+@dataclass(frozen=True)
+class Port:
+    """A network namespace with an interface on the LAN. `number` is the last byte of its address."""
+
+    name: str
+    number: int
+
+    @property
+    def address(self) -> str:
+        return f"192.168.1.{self.number}"
+
+    @property
+    def enter(self) -> list[str]:
+        """The prefix that runs a program of this machine in the namespace."""
+        return ["nsenter", f"--net=/run/netns/{self.name}"]
+
+    def connect(self) -> None:
+        command("ip", "netns", "add", self.name)
+        peer = ("peer", "name", "eth0", "address", f"02:00:00:00:00:{self.number:02x}", "netns", self.name)
+        command("ip", "link", "add", self.name, "master", SWITCH, "up", "type", "veth", *peer)
+
+        # A new namespace inherits forwarding from this machine.
+        command(*self.enter, "sh", "-c", "echo 0 >/proc/sys/net/ipv4/ip_forward")
+        setup = f"""
+            link set lo up
+            link set eth0 up
+            address add {self.address}/24 dev eth0
+            route add default via {ROUTER}
+        """
+        command(*self.enter, "ip", "-batch", "-", input=setup)
+
+    def disconnect(self) -> None:
+        command("ip", "link", "delete", self.name)
+        command("ip", "netns", "delete", self.name)
+
+    def set_online(self, is_online: bool) -> None:
+        """Whether the router lets this address reach the internet."""
+        element = f"element ip router online {{ {self.address} }}"
+        command("nft", "--file", "-", input=f"add {element}\n" + ("" if is_online else f"delete {element}\n"))
+
+    def get(self, url: str, *options: str) -> str:
+        """The body of a successful HTTP response."""
+        return command(*self.enter, "curl", "--fail", "--silent", "--show-error", "--max-time", "10", *options, url)
+
+    def inspect(self, script: str) -> str:
+        """Runs this machine's tools in the namespace, for those that a host lacks."""
+        return subprocess.run([*self.enter, "sh", "-ec", script], check=True, capture_output=True, text=True).stdout
+
+
+LAPTOP = Port("laptop", 50)
