@@ -9,11 +9,11 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-import packages
-import programs
+import runtime_bundle
 from machine import command
 from programs import Missing
 from shared import REPOSITORY
+from vm import packages
 
 CACHE = Path(os.environ.get("SVCNET_HOSTS_CACHE", REPOSITORY / "target/hosts")).resolve()
 RUN_SECONDS_MAX = 2 * 3600
@@ -30,6 +30,14 @@ TOOLS = {
     "nft": "nftables",
     "openssl": "openssl",
     "strip": "binutils",
+    "zstd": "zstd",
+}
+GUIDE_TOOLS = {
+    "avahi-daemon": "avahi-daemon libnss-mdns",
+    "bird": "bird2",
+    "dbus-daemon": "dbus",
+    "etcd": "etcd-server",
+    "pebble": "pebble",
 }
 # These write to the disk at times of their own, or need devices that a host does not have.
 MASKED_UNITS = (
@@ -44,8 +52,8 @@ MASKED_UNITS = (
 )
 
 
-def require_tools() -> None:
-    lacking = sorted(package for program, package in TOOLS.items() if not shutil.which(program))
+def require(tools: dict[str, str]) -> None:
+    lacking = sorted(package for program, package in tools.items() if not shutil.which(program))
     if lacking:
         raise Missing(f"install these packages first: apt install {' '.join(lacking)}")
 
@@ -116,33 +124,8 @@ def unpacked(name: str) -> Path:
     return cached(f"unpacked-{name}", create)
 
 
-def kubernetes() -> Path:
-    """The folder with the kubelet and kubectl."""
-    if given := os.environ.get("SVCNET_KUBERNETES_BIN"):
-        return Path(given).resolve()
-
-    wanted = [package for package in programs.PACKAGES if package.startswith(("kubernetes-node", "kubernetes-client"))]
-    return cached("kubernetes", lambda scratch: programs.install(scratch / "env", *wanted)) / "env/bin"
-
-
 def node_programs() -> dict[str, Path]:
-    """The programs that stand in for the upstream releases. Files in SVCNET_HOSTS_PROGRAMS take precedence."""
-    tree = unpacked("containerd")
-    found = {
-        "kubelet": kubernetes() / "kubelet",
-        "kubectl": kubernetes() / "kubectl",
-        "containerd": tree / "usr/bin/containerd",
-        "containerd-shim-runc-v2": tree / "usr/bin/containerd-shim-runc-v2",
-        "ctr": tree / "usr/bin/ctr",
-        "runc": tree / "usr/sbin/runc",
-    }
-
-    if given := os.environ.get("SVCNET_HOSTS_PROGRAMS"):
-        others = {name: Path(given, name).resolve() for name in found if Path(given, name).is_file()}
-        if not others:
-            raise Missing(f"SVCNET_HOSTS_PROGRAMS: {given} has none of {', '.join(found)}")
-        found |= others
-    return found
+    return runtime_bundle.find(unpacked("containerd"))
 
 
 def registry_program() -> Path:

@@ -4,6 +4,7 @@ Its state is in files, so that any process of the sandbox can control it.
 """
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -20,12 +21,15 @@ import pki
 from shared import HERE
 from wait import until
 
-NUMBERS = {"box": 11, "two": 12, "three": 13}
+NAMES = ("box", "two", "three")
+# The last byte of each address. The guide for three servers has names of its own.
+NUMBERS = {"box": 11, "two": 12, "three": 13, "s1": 11, "s2": 12, "s3": 13}
 # The name of the sandbox's control group.
 GROUP_FILE = lan.STATE / "cgroup"
 ENVIRONMENT = ("HOME=/root", "USER=root", "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
 NAMESPACES = ("--mount", "--uts", "--ipc", "--pid")
 COMMAND_TIMEOUT_SECONDS = 900
+WAIT_SECONDS = float(os.environ.get("SVCNET_HOSTS_TIMEOUT", "300"))
 # systemd powers off when it receives this signal.
 POWER_OFF = signal.SIGRTMIN + 4
 
@@ -71,6 +75,26 @@ class Host:
         if done.returncode:
             raise RuntimeError(f"{self.name}: `{script}` exited with {done.returncode}:\n{done.stdout}{done.stderr}")
         return done.stdout.strip()
+
+    def until(self, script: str, expected: str = "", seconds: float = WAIT_SECONDS) -> None:
+        """Repeats a script until it succeeds and its output contains `expected`."""
+
+        def holds() -> bool:
+            output = self.run(script)
+            if expected not in output:
+                raise RuntimeError(f"it prints: {output}")
+            return True
+
+        until(f"{self.name}: `{script}` prints {expected!r}", holds, seconds, interval=1)
+
+    def fails(self, script: str, *expected: str) -> None:
+        """Runs a script that must fail, with output that matches each regular expression."""
+        done = self.attempt(script)
+        assert done.returncode != 0, f"{self.name}: `{script}` succeeded:\n{done.stdout}"
+        for pattern in expected:
+            assert re.search(pattern, done.stdout), (
+                f"{self.name}: `{script}` does not print {pattern!r}:\n{done.stdout}"
+            )
 
     def path(self, place: str) -> Path:
         """Where the sandbox sees a file on the host's disk."""
@@ -163,7 +187,9 @@ class Host:
     def _has_booted(self) -> bool:
         if not Path(f"/proc/{self._pid()}/root/run/systemd/private").exists():
             return False
-        state = subprocess.run(self.command("systemctl", "is-system-running"), capture_output=True, text=True, check=False)
+        state = subprocess.run(
+            self.command("systemctl", "is-system-running"), capture_output=True, text=True, check=False
+        )
         return state.stdout.strip() in ("running", "degraded")
 
     def _release(self) -> None:

@@ -16,10 +16,12 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import downloads
-import images
 import lan
 import pki
 import registry
+from runtime_bundle import COMPONENTS, sha256
+
+import images
 
 MIRROR_NAME = "mirror.example.com"
 MIRROR = f"https://{MIRROR_NAME}"
@@ -54,7 +56,7 @@ def failing(fault: Fault) -> Iterator[None]:
 def containerd_archive() -> Path:
     """containerd's programs in the format of its releases."""
     found = downloads.node_programs()
-    members = {name: found[name] for name in ("containerd", "containerd-shim-runc-v2", "ctr")}
+    members = {name: found[name] for name in COMPONENTS["containerd"]}
     key = hashlib.sha256(b"".join(sha256(path).encode() for path in members.values())).hexdigest()[:12]
 
     def create(folder: Path) -> None:
@@ -63,11 +65,6 @@ def containerd_archive() -> Path:
                 archive.add(path, f"bin/{name}")
 
     return downloads.cached(f"containerd-{key}", create) / "containerd.tar.gz"
-
-
-def sha256(path: Path) -> str:
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def release_file(url: str, files: dict[str, Path]) -> bytes | None:

@@ -14,6 +14,8 @@ ROUTER = "192.168.1.1"
 REGISTRY = "192.168.1.5"
 INTERNET = "203.0.113.10"
 REGISTRY_NAME = "registry.example.com"
+# The name for which the guide for one box orders a certificate.
+PUBLIC_NAME = "web.example.com"
 INTERNET_NAMES = ("dl.k8s.io", "github.com", "registry-1.docker.io", "mirror.example.com")
 
 FIREWALL = f"""
@@ -38,7 +40,7 @@ def start() -> None:
     for parameter in Path("/proc/sys/net/bridge").glob("bridge-nf-call-*"):
         parameter.write_text("0")
 
-    records = {REGISTRY_NAME: REGISTRY} | dict.fromkeys(INTERNET_NAMES, INTERNET)
+    records = {REGISTRY_NAME: REGISTRY, PUBLIC_NAME: "192.168.1.11"} | dict.fromkeys(INTERNET_NAMES, INTERNET)
     options = [f"--host-record={name},{address}" for name, address in records.items()]
     command("dnsmasq", "--conf-file=/dev/null", "--pid-file", "--no-hosts", "--no-resolv", "--local=/#/", *options)
 

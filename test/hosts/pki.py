@@ -28,11 +28,12 @@ class Authority:
         """The certificate and key of a server."""
         certificate = STATE / f"{names[0]}.crt"
         key = STATE / f"{names[0]}.key"
+        alternatives = [f"IP:{name}" if name[0].isdigit() else f"DNS:{name}" for name in names]
         command(
             *REQUEST,
             *("-CA", str(self.certificate), "-CAkey", str(self.key), "-subj", f"/CN={names[0]}"),
             *("-addext", "basicConstraints=CA:FALSE"),
-            *("-addext", "subjectAltName=" + ",".join(f"DNS:{name}" for name in names)),
+            *("-addext", "subjectAltName=" + ",".join(alternatives)),
             *("-keyout", str(key), "-out", str(certificate)),
         )
         return certificate, key

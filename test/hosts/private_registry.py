@@ -13,8 +13,11 @@ import pki
 import registry
 from wait import until
 
+import images
+
 PORT = 5000
 NAME = f"{lan.REGISTRY_NAME}:{PORT}"
+WEB_IMAGE = f"{NAME}/nginx:latest"
 USER = "deploy"
 PASSWORD = "correct-horse"
 # bcrypt, the only hash that the registry accepts.
@@ -37,8 +40,14 @@ def start() -> None:
     file.write_text(json.dumps(settings))
 
     with LOG.open("w") as log:
-        subprocess.Popen([downloads.registry_program(), "serve", file], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        subprocess.Popen(
+            [downloads.registry_program(), "serve", file], stdin=subprocess.DEVNULL, stdout=log, stderr=log
+        )
     until("the private registry answers", lambda: request("GET", "/v2/") is not None, 60, LOG.read_text)
+
+    archive = lan.STATE / "private.tar"
+    images.write(archive, {WEB_IMAGE: images.WEB})
+    push(archive)
 
 
 def push(archive: Path) -> None:
@@ -63,7 +72,9 @@ def request(method: str, path: str, body: bytes = b"", media_type: str = "applic
     context = ssl.create_default_context(cafile=pki.PRIVATE.certificate)
     context.check_hostname = False
 
-    with urllib.request.urlopen(urllib.request.Request(origin + path, body, headers, method=method), context=context) as reply:
+    with urllib.request.urlopen(
+        urllib.request.Request(origin + path, body, headers, method=method), context=context
+    ) as reply:
         return str(reply.headers.get("Location", "")).removeprefix(origin)
 
 

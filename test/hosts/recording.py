@@ -7,6 +7,7 @@ import stat
 from collections.abc import Iterator
 
 from host import Host
+from wait import until
 
 # Logs, and what the tests put on a host as its administrator's downloads.
 IGNORED_FILES = re.compile(r"/var/log/|/root/downloads(/|$)")
@@ -67,6 +68,16 @@ def describe(path: str) -> str:
     return f"{stat.filemode(status.st_mode)} {status.st_uid}:{status.st_gid} {content}"
 
 
-def differences(before: set[str], after: set[str]) -> str:
-    lines = [f"- {line}" for line in before - after] + [f"+ {line}" for line in after - before]
-    return "\n".join(sorted(lines, key=lambda line: line[2:]))
+def assert_unchanged(host: Host, before: set[str], others: str | None = None) -> None:
+    """Compares the host with a recording. `others` matches the lines that belong to other software."""
+    differences: list[str] = []
+
+    def is_unchanged() -> bool:
+        after = of(host)
+        lines = [f"- {line}" for line in before - after] + [f"+ {line}" for line in after - before]
+        differences[:] = [line for line in lines if not (others and re.match(others, line[2:]))]
+        differences.sort(key=lambda line: line[2:])
+        return not differences
+
+    # systemd unloads units, and the kernel removes links, a moment after their last use.
+    until(f"{host.name} is as before", is_unchanged, 15, lambda: "\n".join(differences[:100]), interval=2)

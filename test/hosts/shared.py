@@ -1,4 +1,4 @@
-"""Makes the modules of test/kubernetes and test/vm importable. Both have a `machine`: that of the first is used."""
+"""Makes the modules of test/kubernetes importable, and those of test/vm as the package `vm`."""
 
 import sys
 from pathlib import Path
@@ -7,4 +7,4 @@ HERE = Path(__file__).resolve().parent
 REPOSITORY = HERE.parent.parent
 
 sys.dont_write_bytecode = True
-sys.path += [str(HERE.parent / "kubernetes"), str(HERE.parent / "vm")]
+sys.path += [str(HERE.parent / "kubernetes"), str(HERE.parent)]

@@ -11,9 +11,9 @@ import subprocess
 import tarfile
 from pathlib import Path
 
-from node import SANDBOX_IMAGE
 from programs import Missing
 
+SANDBOX_IMAGE = "registry.k8s.io/pause:3.10.1"
 CLIENT_IMAGE = "docker.io/library/busybox:latest"
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 # Process 1 of a pod ends at once when asked.
@@ -31,14 +31,17 @@ ECHO_COMMANDS = {
 }
 
 
-def write(path: Path, commands: dict[str, list[str]] = COMMANDS) -> None:
-    """Writes an archive for `ctr images import`, with an image for each reference in `commands`."""
+def write(path: Path, commands: dict[str, list[str]] = COMMANDS, programs: dict[str, Path] | None = None) -> None:
+    """Writes an archive for `ctr images import`, with an image for each reference in `commands`.
+
+    `programs` are further files of the images, by their place.
+    """
     busybox = Path(shutil.which("busybox") or "busybox")
     program = busybox.read_bytes()
     if b"ld-linux" in program[:4096]:
         raise Missing(f"{busybox} needs shared libraries: apt install busybox-static")
     listed = subprocess.run([busybox, "--list"], check=True, capture_output=True, text=True)
-    layer = filesystem(program, [applet for applet in listed.stdout.split() if applet != "busybox"])
+    layer = filesystem(program, [applet for applet in listed.stdout.split() if applet != "busybox"], programs or {})
     digest = hashlib.sha256(layer).hexdigest()
     files = {f"{digest}.tar": layer}
     manifest = []
@@ -61,7 +64,7 @@ def write(path: Path, commands: dict[str, list[str]] = COMMANDS) -> None:
     aside.replace(path)
 
 
-def filesystem(busybox: bytes, applets: list[str]) -> bytes:
+def filesystem(busybox: bytes, applets: list[str], programs: dict[str, Path]) -> bytes:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as archive:
         pages = ("usr", "usr/share", "usr/share/nginx", "usr/share/nginx/html")
@@ -72,6 +75,8 @@ def filesystem(busybox: bytes, applets: list[str]) -> bytes:
         add(archive, "bin/busybox", busybox, 0o755)
         add(archive, "usr/share/nginx/html/index.html", WELCOME)
         add(archive, "etc/passwd", b"root:x:0:0:root:/:/bin/sh\n")
+        for place, source in programs.items():
+            add(archive, place, source.read_bytes(), 0o755)
         for applet in applets:
             entry = tarfile.TarInfo(f"bin/{applet}")
             entry.type, entry.linkname = tarfile.SYMTYPE, "busybox"

@@ -3,10 +3,10 @@
 import json
 from pathlib import Path
 
+from images import SANDBOX_IMAGE
 from machine import Machine
 from wait import until
 
-SANDBOX_IMAGE = "registry.k8s.io/pause:3.10.1"
 CONTAINERD = f"""version = 2
 [plugins."io.containerd.grpc.v1.cri"]
 sandbox_image = "{SANDBOX_IMAGE}"

@@ -9,7 +9,11 @@ class Timeout(Exception):
 
 
 def until(
-    what: str, holds: Callable[[], object], seconds: float = 60, explain: Callable[[], object] = lambda: ""
+    what: str,
+    holds: Callable[[], object],
+    seconds: float = 60,
+    explain: Callable[[], object] = lambda: "",
+    interval: float = 0.2,
 ) -> None:
     """Polls a condition. A RuntimeError of its commands counts as false, and is reported if it is the last one."""
     deadline = time.monotonic() + seconds
@@ -23,4 +27,4 @@ def until(
         if time.monotonic() > deadline:
             details = "\n".join(text for text in (failure, str(explain())) if text)
             raise Timeout(f"not within {seconds:g} s: {what}\n{details}".strip())
-        time.sleep(0.2)
+        time.sleep(interval)

@@ -51,6 +51,7 @@ SUITES = (
         "kubernetes-own-api", "test/kubernetes/run --api svcnet", 60, "containerd", "runc", settings=("SVCNET_ROLLOUT",)
     ),
     *(tests(f"upgrade-{commit}", f"test/upgrade {commit}", 60) for commit in ("this", *RELEASES)),
+    tests("hosts", "test/hosts/run", 120, "SVCNET_HOSTS_PROGRAMS"),
     tests("vm", "test/vm/run --timeout 1800", 45),
     tests("vm-ipvs-beside", "test/vm/run --timeout 1200 ipvs-beside", 30),
     tests("vm-vantage", "test/vm/run --memory 1536 --timeout 3000 vantage", 60),

@@ -1,0 +1,44 @@
+"""Later versions of svcnet and of the runtime: the same programs with other checksums, or ones that fail."""
+
+from pathlib import Path
+
+import downloads
+import runtime_bundle
+from host import Host
+from world import DOWNLOADS
+
+# It reports its version, as any build does, but cannot create a container.
+BROKEN_RUNC = """#!/bin/sh
+case " $* " in *" create "*) echo "this runc is broken" >&2; exit 1 ;; esac
+exec {working} "$@"
+"""
+BROKEN_MARK = "does-not-start"
+# Makes the service fail while the installed binary has the mark.
+FAILING_START = f"""[Service]
+ExecStartPre=/bin/sh -c '! tail -c 100 /usr/local/bin/svcnet | grep -aq {BROKEN_MARK}'
+"""
+
+
+def variant(host: Host, program: Path, mark: str) -> str:
+    """Puts a program on the host with text appended, which the loader ignores. Returns its place."""
+    place = f"{DOWNLOADS}/{mark}/{program.name}"
+    host.copy(program, place)
+    with host.path(place).open("a") as file:
+        file.write(mark)
+    return place
+
+
+def broken_runc(host: Host) -> str:
+    working = variant(host, downloads.node_programs()["runc"], "working")
+    place = f"{DOWNLOADS}/broken/runc"
+    host.write(place, BROKEN_RUNC.format(working=working))
+    host.path(place).chmod(0o755)
+    return place
+
+
+def bundle(host: Host, name: str, *replacements: str) -> str:
+    """Puts a bundle on the host in which these files of the host replace the programs of the same name."""
+    files = downloads.node_programs() | {Path(place).name: host.path(place) for place in replacements}
+    place = f"{DOWNLOADS}/{name}.tar.gz"
+    runtime_bundle.write(host.path(place), files)
+    return place
