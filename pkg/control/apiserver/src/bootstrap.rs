@@ -14,6 +14,7 @@ use svcnet_api::wellknown::{
 };
 use svcnet_api::{ApiError, Kind, Reason, reserved_addresses};
 
+use crate::handlers::cluster_api::test_pod;
 use crate::object;
 use crate::pki;
 use crate::registry::{DeleteOptions, Registry, WriteRequest, address_pools};
@@ -138,6 +139,7 @@ async fn keep_repairing(server: &Server, port: u16) {
             }
             _ = repair_tick.tick() => repair(server, port).await,
             _ = expire_tick.tick() => {
+                test_pod::delete_expired(&server.registry).await;
                 expire(&server.registry).await;
                 server.tokens.sweep(&server.authority).await;
             }
