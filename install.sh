@@ -1,13 +1,14 @@
 #!/bin/sh
-# Installs svcnet, upgrades it, and removes it.
+# Obtains the svcnet binary, which then installs, upgrades or removes itself.
 #
 #   ./install.sh server [FLAGS]    install svcnet and run `svcnet server` as a service, with these flags
 #   ./install.sh agent [FLAGS]     the same with `svcnet agent`: --server URL and --token-file FILE, or SVCNET_SERVER and
 #                                  SVCNET_TOKEN, say which cluster to join
-#                                  With --with-kubelet, this host also runs containers: it needs a kubelet, containerd and runc,
-#                                  and the script says how to install what is missing
+#                                  With --with-kubelet, this host also runs containers. What it lacks of the kubelet, containerd,
+#                                  runc and kubectl comes from a bundle beside this script, from the server, or from upstream
 #                                  With --core, either installs the network-only build, without the lab, workload controllers,
 #                                  ingress and dashboard; --full switches back. Upgrades keep the installed build
+#                                  --restore FILE restores a backup first; --dry-run only prints the plan
 #   ./install.sh stop              stop the service and the kubelet's pods, and remove what they set up in the kernel; data and
 #                                  settings stay (--force although other containers run)
 #   ./install.sh uninstall         remove svcnet from this host: service, kernel state, data, settings and binary
@@ -16,37 +17,32 @@
 #   ./install.sh lab               bring up a cluster of three network namespaces and show that it works
 #
 # Run it again to change flags or to upgrade: settings stay unless they are given again, and an upgrade that does not
-# become ready is taken back. --no-start installs the service without starting it, --no-enable without starting it at boot.
+# become ready is rolled back. --no-start installs the service without starting it, --no-enable without starting it at boot.
 #
 # The binary is SVCNET_BIN, else the one beside this script, else one built here, else the installed one. With
 # SVCNET_URL_BASE it is downloaded from there and compared with SHA256SUMS.
 set -eu
 
-if [ -f "$0" ]; then cd "$(dirname "$0")"; fi
+caller_dir=$PWD
+script=""
+if [ -f "$0" ]; then
+  cd "$(dirname "$0")"
+  script=$PWD/${0##*/}
+fi
 
-etc=/etc/svcnet
-config=${SVCNET_CONFIG:-$etc/config.yaml}
 target=${CARGO_TARGET_DIR:-target}
-ready_timeout_usual=60s
-ready_timeout=${SVCNET_READY_TIMEOUT:-$ready_timeout_usual}
 
 say() { printf '\n== %s\n' "$*"; }
 fail() {
   printf 'install.sh: %s\n' "$*" >&2
   exit 1
 }
+warn() { printf 'install.sh: warning: %s\n' "$*" >&2; }
 have() { command -v "$1" >/dev/null 2>&1; }
 
-# setting KEY DEFAULT: what the configuration file says.
-setting() {
-  value=$(sed -n "s/^$1: *[\"']\{0,1\}\([^\"'# ]*\).*/\1/p" "$config" 2>/dev/null) || value=""
-  printf '%s\n' "${value:-$2}"
-}
-data_dir() { setting data-dir /var/lib/svcnet; }
-
 usage() {
-  [ -f "$0" ] || fail "give a command: server, agent, stop, uninstall or lab"
-  sed -n '2,/^set -eu/{/^set -eu/d;s/^# \{0,1\}//;p;}' "$0"
+  [ -n "$script" ] || fail "give a command: server, agent, stop, uninstall or lab"
+  sed -n '2,/^set -eu/{/^set -eu/d;s/^# \{0,1\}//;p;}' "$script"
   exit "$1"
 }
 
@@ -57,6 +53,23 @@ if [ -z "${SVCNET_BIN_DIR:-}" ] && [ -d "$bin_dir" ] && ! [ -w "$bin_dir" ] && [
 fi
 bin=$bin_dir/svcnet
 
+# service_file ROLE: prints the file of the role's service, if it is installed.
+service_file() {
+  for file in "/etc/systemd/system/svcnet-$1.service" "/etc/init.d/svcnet-$1"; do
+    if [ -e "$file" ]; then echo "$file"; fi
+  done
+}
+
+# An installation stays in the directory that its service names.
+find_installed() {
+  if [ -n "${SVCNET_BIN_DIR:-}" ]; then return 0; fi
+  for file in $(service_file server) $(service_file agent); do
+    named=$(sed -n 's/^\(ExecStart\|command\)=\(\/[^ ]*\)\/svcnet\( .*\)\{0,1\}$/\2/p' "$file")
+    if [ -n "$named" ]; then bin_dir=$named; fi
+  done
+  bin=$bin_dir/svcnet
+}
+
 # completion SHELL: a file with which the shell gets the candidates from svcnet itself.
 completion() {
   case "$1" in
@@ -65,31 +78,6 @@ completion() {
   fish) echo 'svcnet completion fish | source' ;;
   *) fail "there is no completion for $1" ;;
   esac
-}
-completion_file() {
-  case "$1" in
-  bash) echo /usr/local/share/bash-completion/completions/svcnet ;;
-  zsh) echo /usr/local/share/zsh/site-functions/_svcnet ;;
-  fish) echo /usr/local/share/fish/vendor_completions.d/svcnet.fish ;;
-  esac
-}
-
-# put_completion: for the shells on this host. svcnet works without it, so a read-only /usr does not matter.
-put_completion() {
-  for shell in bash zsh fish; do
-    file=$(completion_file $shell)
-    if have $shell && mkdir -p "${file%/*}" 2>/dev/null && [ -w "${file%/*}" ]; then completion $shell >"$file"; fi
-  done
-}
-
-remove_completion() {
-  for shell in bash zsh fish; do
-    file=$(completion_file $shell)
-    if [ ! -e "$file" ]; then continue; fi
-    rm -f "$file"
-    # The directories too, if nothing else is in them.
-    (cd /usr/local/share && dir=${file%/*} && rmdir -p "${dir#/usr/local/share/}" 2>/dev/null) || :
-  done
 }
 
 # need PROGRAM PACKAGE WHY: installs the package if the program is missing.
@@ -118,6 +106,9 @@ build_of() {
   if "$1" version 2>/dev/null | grep -qx 'build: core'; then echo core; else echo full; fi
 }
 
+# Set if the host is to run containers.
+with_kubelet=""
+
 # built PROFILE: prints the path of an existing binary of the wanted build.
 built() {
   for root in "$target/core" "$target"; do
@@ -137,9 +128,27 @@ stale() {
   [ -n "$(find Cargo.toml Cargo.lock cmd pkg -newer "$1" \( -name '*.rs' -o -name 'Cargo.*' \) -print -quit 2>/dev/null)" ]
 }
 
+# check_before_build: reports what can be known without a binary, before the user waits for one.
+check_before_build() {
+  if [ -n "$with_kubelet" ] && ! grep -qsw memory /sys/fs/cgroup/cgroup.controllers && [ ! -d /sys/fs/cgroup/memory ]; then
+    fail "a kubelet needs the memory cgroup: add cgroup_enable=memory to the kernel's command line, and reboot"
+  fi
+  case "$(uname -r)" in
+  [1-5].* | 6.0.* | 6.0-*) warn "svcnet needs Linux 6.1 or later, and this is $(uname -r)" ;;
+  esac
+
+  if [ "$profile" != release ]; then return 0; fi
+  memory_kb=0
+  while read -r name amount _; do
+    case "$name" in MemTotal: | SwapTotal:) memory_kb=$((memory_kb + amount)) ;; esac
+  done </proc/meminfo
+  [ "$memory_kb" -gt 3800000 ] || warn "the build needs 4 GB of memory: build on another machine, and name the binary in SVCNET_BIN"
+}
+
 build() {
+  check_before_build
   need cc gcc "to build"
-  say "building svcnet (the first build takes some minutes)"
+  say "building svcnet (the README says how long this takes)"
   [ "$profile" != lab ] || say "this quick build is for labs: \`./install.sh server\` builds a smaller and faster one"
   if [ "$wanted_build" = core ]; then
     # A separate directory keeps it from overwriting the full binary.
@@ -187,42 +196,34 @@ find_binary() {
     binary=$SVCNET_BIN
   elif [ -n "${SVCNET_URL_BASE:-}" ]; then
     download
-  elif [ -f "$0" ] && [ -f ./svcnet ]; then
+  elif [ -n "$script" ] && [ -f ./svcnet ]; then
     binary=./svcnet
   elif binary=$(built release) && { ! have cargo || ! stale "$binary"; }; then
     :
   elif [ "$profile" = lab ] && binary=$(built lab) && { ! have cargo || ! stale "$binary"; }; then
     :
-  elif have cargo && [ -f "$0" ] && [ -f cmd/svcnet/Cargo.toml ]; then
+  elif have cargo && [ -n "$script" ] && [ -f cmd/svcnet/Cargo.toml ]; then
     build
   elif [ -x "$bin" ]; then
     binary=$bin
   else
     fail "there is no svcnet to install: name a binary in SVCNET_BIN, or install Rust 1.90 or later and run this in a checkout"
   fi
+  case "$binary" in /*) ;; *) binary=$PWD/$binary ;; esac
   "$binary" version >/dev/null 2>&1 || fail "$binary does not run on this machine ($(uname -m))"
-  found=$(build_of "$binary")
-  [ "$found" = "${wanted_build:-$found}" ] ||
-    fail "$binary is the $found build, but $wanted_because the $wanted_build build: nothing was changed.
-  Supply a binary of the $wanted_build build, or install the $found build with \`$0 server --$found\` (or agent)"
 }
 
-# put_binary: installs `binary`, and keeps the one before as svcnet.old. Sets `changed` if they differ.
-put_binary() {
-  if [ "$binary" = "$bin" ] || { [ -x "$bin" ] && cmp -s "$binary" "$bin"; }; then
-    say "$bin is up to date"
+can_install() { [ -x "$1" ] && "$1" install --help >/dev/null 2>&1; }
+
+# find_installer: sets `installer` to the binary that installs `binary`. Earlier releases cannot install themselves.
+find_installer() {
+  if can_install "$binary"; then
+    installer=$binary
+  elif can_install "$bin"; then
+    installer=$bin
   else
-    say "installing $bin"
-    mkdir -p "$bin_dir"
-    if [ -x "$bin" ]; then ln -f "$bin" "$bin.old"; fi
-    # Renamed into place: a running svcnet keeps the file that it was started from.
-    cp "$binary" "$bin.new"
-    chmod 0755 "$bin.new"
-    mv -f "$bin.new" "$bin"
-    changed="the binary"
+    fail "$binary is older than this script: use the install.sh of that version"
   fi
-  put_completion
-  "$bin" version
 }
 
 # run COMMAND…: shows a command as one would type it, and runs it.
@@ -271,15 +272,17 @@ lab() {
   need kubectl kubernetes-client "to talk to the cluster's API"
   need curl curl "to try the Services"
   # A service on this host runs the same binary.
-  if [ ! -e "$(unit_file server)" ] && [ ! -e "$(unit_file agent)" ]; then
+  if [ -z "$(service_file server)$(service_file agent)" ]; then
     profile=lab
   elif [ -x "$bin" ] && [ "$(build_of "$bin")" = core ]; then
     fail "labs need the full build, and this host's service runs the core build: switch with \`$0 server --full\` (or agent)"
   fi
   wanted_build=full
-  wanted_because="labs need"
   find_binary
-  put_binary
+  [ "$(build_of "$binary")" = full ] || fail "$binary is the core build, but labs need the full build: nothing was changed"
+  find_installer
+  "$installer" install binary --binary "$binary" --bin-dir "$bin_dir"
+  "$bin" version
   "$bin" check --quiet --lab
   say "bringing up a lab of three nodes"
   "$bin" lab up >/dev/null
@@ -324,28 +327,26 @@ See its network, live, in a browser on this machine:
 TEXT
 }
 
-# rotate NAME: limits the size of a service's log with logrotate, if installed.
-rotate() {
-  if [ ! -d /etc/logrotate.d ]; then return 0; fi
-  cat >"/etc/logrotate.d/$1" <<ROTATE
-/var/log/$1.log {
-  size 10M
-  rotate 4
-  missingok
-  notifempty
-  compress
-  copytruncate
-}
-ROTATE
-}
-
+# systemd_unit ROLE: for packages. A test compares it with the unit that `svcnet install` writes.
 systemd_unit() {
   after=network-online.target
-  if [ "$1" = kubelet ]; then after="$after containerd.service crio.service svcnet-server.service svcnet-agent.service"; fi
-  stop_post="
+  case "$1" in
+  kubelet)
+    after="$after containerd.service crio.service svcnet-containerd.service svcnet-server.service svcnet-agent.service"
+    extra=""
+    ;;
+  containerd)
+    extra="
+Delegate=yes
+TasksMax=infinity
+OOMScoreAdjust=-999"
+    ;;
+  *)
+    extra="
 # When the host shuts down, the keeper must send clients to other nodes while the network is still up.
 ExecStopPost=-/bin/sh -c 'if systemctl is-system-running | grep -qx stopping; then $bin stop-keeper; fi'"
-  if [ "$1" = kubelet ]; then stop_post=""; fi
+    ;;
+  esac
   cat <<UNIT
 [Unit]
 Description=svcnet $1
@@ -360,425 +361,81 @@ Restart=always
 RestartSec=5
 LimitNOFILE=1048576
 # Pods survive a restart, and so does the keeper, which serves clients meanwhile.
-KillMode=process$stop_post
+KillMode=process$extra
 
 [Install]
 WantedBy=multi-user.target
 UNIT
 }
 
-openrc_unit() {
-  after=firewall
-  if [ "$1" = kubelet ]; then after="$after containerd crio svcnet-server svcnet-agent"; fi
-  cat <<UNIT
-#!/sbin/openrc-run
-description="svcnet $1"
-supervisor=supervise-daemon
-command=$bin
-command_args=$1
-output_log=/var/log/svcnet-$1.log
-error_log=/var/log/svcnet-$1.log
-# No restart limit: the network may come up late.
-respawn_delay=5
-respawn_max=0
-depend() {
-  want net
-  after $after
-}
-UNIT
-  [ "$1" = kubelet ] || cat <<UNIT
-stop_post() {
-  if yesno "\$RC_GOINGDOWN"; then $bin stop-keeper || :; fi
-}
-UNIT
-}
-
-# Which program starts services here: systemd, openrc or none.
-init() {
-  if [ -d /run/systemd/system ]; then
-    echo systemd
-  elif have rc-service && [ -d /etc/init.d ]; then
-    echo openrc
-  else
-    echo none
-  fi
-}
-
-unit_file() {
-  case "$(init)" in
-  systemd) echo "/etc/systemd/system/svcnet-$1.service" ;;
-  openrc) echo "/etc/init.d/svcnet-$1" ;;
-  none) echo /nonexistent ;;
-  esac
-}
-
-# write_unit ROLE: sets `changed` if the unit is new or differs.
-write_unit() {
-  unit=$(unit_file "$1")
-  case "$(init)" in
-  systemd) systemd_unit "$1" >"$unit.new" ;;
-  openrc)
-    openrc_unit "$1" >"$unit.new"
-    chmod 0755 "$unit.new"
-    rotate "svcnet-$1"
-    ;;
-  none) return 0 ;;
-  esac
-  if cmp -s "$unit.new" "$unit"; then
-    rm -f "$unit.new"
-  else
-    mv -f "$unit.new" "$unit"
-    changed="${changed:+$changed and }the service"
-    if [ "$(init)" = systemd ]; then systemctl daemon-reload; fi
-  fi
-}
-
-is_running() {
-  case "$(init)" in
-  systemd) systemctl is-active --quiet "svcnet-$1" || [ "$(systemctl is-active "svcnet-$1")" = activating ] ;;
-  openrc) rc-service --quiet "svcnet-$1" status >/dev/null 2>&1 ;;
-  none) false ;;
-  esac
-}
-
-# control VERB ROLE: start, restart or stop.
-control() {
-  case "$(init)" in
-  systemd) systemctl "$1" "svcnet-$2" ;;
-  openrc) rc-service "svcnet-$2" "$1" ;;
-  none) ;;
-  esac
-}
-
-enable_at_boot() {
-  case "$(init)" in
-  systemd) systemctl enable --quiet "svcnet-$1" ;;
-  openrc) rc-update add "svcnet-$1" default >/dev/null ;;
-  none) ;;
-  esac
-}
-
-# remove_service ROLE: stops it and removes its unit.
-remove_service() {
-  unit=$(unit_file "$1")
-  [ -e "$unit" ] || return 0
-  control stop "$1" || :
-  case "$(init)" in
-  systemd) systemctl disable --quiet "svcnet-$1" ;;
-  openrc) rc-update del "svcnet-$1" >/dev/null 2>&1 || : ;;
-  none) ;;
-  esac
-  rm -f "$unit" "/etc/logrotate.d/svcnet-$1"
-  if [ "$(init)" = systemd ]; then systemctl daemon-reload; fi
-}
-
-show_log() {
-  case "$(init)" in
-  systemd) journalctl --no-pager --output=cat --lines=20 --unit="svcnet-$1" || : ;;
-  openrc) tail -n 20 "/var/log/svcnet-$1.log" || : ;;
-  none) ;;
-  esac
-}
-
-# snapshot: a copy of the server's data, named after the version that wrote it.
-snapshot() {
-  version=$("$bin" version | head -n 1 | tr ' ' '-')
-  file=$(data_dir)/before-upgrade-$version.snapshot
-  rm -f "$file.new"
-  "$bin" store snapshot --kubeconfig "$(setting kubeconfig-out $etc/kubeconfig.yaml)" "$file.new" >/dev/null ||
-    fail "cannot write a snapshot of the server's data before the upgrade: nothing was changed"
-  mv -f "$file.new" "$file"
-  say "the data before the upgrade: $file"
-}
-
-# take_back ROLE: the binary and settings before this run, after an upgrade that does not become ready.
-take_back() {
-  show_log "$1"
-  if [ -f "$config.before" ]; then mv -f "$config.before" "$config"; fi
-  if [ -n "${upgraded:-}" ]; then mv -f "$bin.old" "$bin"; fi
-  if "$bin" stop-keeper --help >/dev/null 2>&1; then
-    control restart "$1"
-  else
-    # That version cannot take over from a keeper, whose ports it needs.
-    control stop "$1" || :
-    "$binary" stop-keeper >/dev/null 2>&1 || :
-    control start "$1"
-  fi
-  # The previous version may not have this command. It gets the usual time, however little the new one had.
-  if "$binary" wait --timeout "$ready_timeout_usual"; then
-    fail "svcnet-$1 did not become ready (its log is above): the previous version and settings run again"
-  fi
-  fail "svcnet-$1 did not become ready (its log is above), and neither did the previous version"
-}
-
-hint_k3s() {
-  for pair in K3S_URL:SVCNET_SERVER K3S_TOKEN:SVCNET_TOKEN K3S_TOKEN_FILE:SVCNET_TOKEN_FILE \
-    K3S_NODE_NAME:SVCNET_NODE_NAME INSTALL_K3S_BIN_DIR:SVCNET_BIN_DIR; do
-    eval "value=\${${pair%%:*}:-}"
-    if [ -n "$value" ]; then printf 'install.sh: %s has no effect here: use %s\n' "${pair%%:*}" "${pair##*:}" >&2; fi
-  done
-}
-
-# choose_build BUILD: handles --core and --full.
-choose_build() {
-  [ "${wanted_build:-$1}" = "$1" ] || fail "--core and --full cannot be combined"
-  wanted_build=$1
-  wanted_because="--$1 selects"
-}
-
-# install_role ROLE OTHER-ROLE [--no-start] [--no-enable] [--with-kubelet] [--core|--full] [FLAGS]
+# install_role ROLE OTHER-ROLE [FLAGS]
 install_role() {
   role=$1
   other=$2
   shift 2
-  start=1
-  enable=1
-  # An upgrade keeps the kubelet.
-  kubelet=""
-  if [ -e "$(unit_file kubelet)" ]; then kubelet=1; fi
-  while :; do
-    case "${1:-}" in
-    --no-start) start="" ;;
-    --no-enable) enable="" ;;
-    --with-kubelet) kubelet=1 ;;
-    --core | --full) choose_build "${1#--}" ;;
-    *) break ;;
-    esac
-    shift
-  done
-  # After other flags too.
   for flag in "$@"; do
-    shift
     case "$flag" in
-    --with-kubelet) kubelet=1 ;;
-    --core | --full) choose_build "${flag#--}" ;;
-    *) set -- "$@" "$flag" ;;
+    -h | --help) usage 0 ;;
+    --with-kubelet) with_kubelet=1 ;;
+    --core | --full)
+      [ "${wanted_build:-${flag#--}}" = "${flag#--}" ] || fail "--core and --full cannot be combined"
+      wanted_build=${flag#--}
+      ;;
     esac
   done
-  if [ -z "$wanted_build" ] && [ -x "$bin" ]; then
-    wanted_build=$(build_of "$bin")
-    wanted_because="this host has"
-  fi
-  hint_k3s
-  # A joined agent removes the token from the settings, and cannot remove a file.
-  if [ -n "${SVCNET_TOKEN_FILE:-}" ]; then
-    SVCNET_TOKEN=$(cat "$SVCNET_TOKEN_FILE") || fail "cannot read SVCNET_TOKEN_FILE ($SVCNET_TOKEN_FILE)"
-    export SVCNET_TOKEN
-    unset SVCNET_TOKEN_FILE
-  fi
-  [ ! -e "$(unit_file "$other")" ] ||
+  if [ -z "$wanted_build" ] && [ -x "$bin" ]; then wanted_build=$(build_of "$bin"); fi
+
+  # The binary checks this too, but may take long to build.
+  [ -z "$(service_file "$other")" ] ||
     fail "this host runs svcnet-$other already, and a server contains an agent: \`$0 uninstall\` removes it first"
-  if [ -e /usr/lib/systemd/system/svcnet-server.service ]; then
-    fail "svcnet is installed as a package. Configure and start that one:
-  svcnet config set $role FLAGS && systemctl enable --now svcnet-$role"
-  fi
   find_binary
-  "$binary" config --help >/dev/null 2>&1 || fail "$("$binary" version) is older than this script: use the script of that version"
-  # Settings that the binary refuses change nothing here.
-  "$binary" config check "$role" "$@"
-  if [ -n "$kubelet" ] && ! "$binary" check --quiet --with-kubelet; then
-    fail "this host cannot run containers yet, and nothing was changed: do what is marked MISSING, then run this again"
+  find_installer
+
+  if [ -z "${SVCNET_BUNDLE:-}" ] && [ -n "$script" ]; then
+    bundle=$PWD/svcnet-runtime-$(machine 2>/dev/null || :).tar.gz
+    if [ -f "$bundle" ]; then export SVCNET_BUNDLE="$bundle"; fi
   fi
-  changed=""
-  upgraded=""
-  was_running=""
-  if is_running "$role"; then was_running=1; fi
-  if [ -n "$was_running" ] && ! cmp -s "$binary" "$bin"; then
-    upgraded=1
-    if [ "$role" = server ]; then snapshot; fi
-  fi
-  put_binary
-  if [ -z "$kubelet" ]; then "$bin" check --quiet; fi
-  mkdir -p "$etc"
-  rm -f "$config.before"
-  if [ -f "$config" ]; then cp -p "$config" "$config.before"; fi
-  runtimes "$role"
-  "$bin" config set "$role" "$@"
-  if ! cmp -s "$config" "$config.before"; then changed="${changed:+$changed and }the settings"; fi
-  if [ "$role" = agent ] && [ ! -f "$(data_dir)/agent/kubeconfig.yaml" ] && ! grep -qs '^server:' "$config"; then
-    fail "no cluster to join: run SVCNET_SERVER=https://BOX:6443 SVCNET_TOKEN=… $0 agent
-  (on the server: svcnet token create --role join --node $(uname -n))"
-  fi
-  write_unit "$role"
-  if [ -n "$kubelet" ]; then write_unit kubelet; fi
-  if [ "$(init)" = none ]; then
-    say "this host has neither systemd nor OpenRC. Start svcnet by hand:"
-    printf '  %s %s\n' "$bin" "$role"
-    if [ -n "$kubelet" ]; then printf '  %s kubelet\n' "$bin"; fi
-    rm -f "$config.before"
-    return 0
-  fi
-  if [ -n "$enable" ]; then
-    enable_at_boot "$role"
-    if [ -n "$kubelet" ]; then enable_at_boot kubelet; fi
-  fi
-  # A power cut must not take the new files away.
-  sync
-  if [ -z "$start" ]; then
-    say "svcnet-$role is installed and not started"
-    rm -f "$config.before"
-    return 0
-  fi
-  if [ -z "$was_running" ]; then
-    control start "$role"
-  elif [ -n "$changed" ]; then
-    say "restarting svcnet-$role: $changed changed"
-    control restart "$role"
-  fi
-  if "$bin" wait --timeout "$ready_timeout"; then
-    say "svcnet-$role is ready"
-  elif [ -n "$was_running" ] && [ -n "$changed" ]; then
-    take_back "$role"
-  else
-    show_log "$role"
-    rm -f "$config.before"
-    fail "svcnet-$role is not ready yet (its log is above); it keeps trying"
-  fi
-  rm -f "$config.before"
-  if [ -n "$kubelet" ]; then start_kubelet; fi
+  cd "$caller_dir"
+  "$installer" install "$role" --binary "$binary" --bin-dir "$bin_dir" "$@"
 }
 
-# start_kubelet: starts it, or restarts it with changed settings. Its pods keep running.
-start_kubelet() {
-  if ! is_running kubelet; then
-    control start kubelet
-  elif [ -n "$changed" ]; then
-    control restart kubelet
-  fi
-  if ! "$bin" wait --with-kubelet --timeout "$ready_timeout"; then
-    show_log kubelet
-    fail "the kubelet is not ready yet (its log is above); it keeps trying"
-  fi
-  say "the kubelet is ready: this host runs containers"
-}
-
-# runtimes ROLE: sets the directories in which containerd, CRI-O and podman look for their network, unless they are set.
-runtimes() {
-  for pair in cni-conf-dir=/etc/cni/net.d cni-bin-dir=/opt/cni/bin; do
-    if ! grep -qs "^${pair%%=*}:" "$config"; then "$bin" config set "$1" "--$pair"; fi
-  done
-  if [ -z "$kubelet" ] || ! have containerd; then return 0; fi
-  # containerd's configuration may name others, as that of Debian's package does.
-  for pair in conf_dir=cni-conf-dir=/etc/cni/net.d bin_dir=cni-bin-dir=/opt/cni/bin; do
-    flag=${pair#*=}
-    dir=$(containerd config dump 2>/dev/null |
-      sed -n "s/^ *${pair%%=*}s\{0,1\} = \[\{0,1\}[\"']\([^\"']\{1,\}\)[\"'].*/\1/p" | head -n 1)
-    if [ -n "$dir" ] && [ "$(setting "${flag%%=*}" "")" = "${flag#*=}" ] && [ "$dir" != "${flag#*=}" ]; then
-      "$bin" config set "$1" "--${flag%%=*}=$dir"
-    fi
-  done
-}
-
-server() {
-  install_role server agent "$@"
-  overlay=$(setting overlay vxlan)
-  if [ "$overlay" = vxlan ]; then overlay=""; fi
-  cat <<TEXT
-
-Next:
-  export KUBECONFIG=$(setting kubeconfig-out $etc/kubeconfig.yaml)
-  kubectl get nodes,svc -o wide
-  svcnet token create --role join --node NAME      # prints a token for ./install.sh agent${overlay:+ --overlay $overlay} on the host NAME
-TEXT
-  if [ -n "$kubelet" ] && [ "$(build_of "$bin")" = core ]; then
-    echo "  kubectl run web --image=nginx      # runs a container here"
-  elif [ -n "$kubelet" ]; then
-    echo "  kubectl create deployment web --image=nginx      # runs a container here"
-  fi
-}
-
-agent() {
-  install_role agent server "$@"
-}
-
-# stop_services: stops what runs here, and sets `stopped` to its roles, in the order of their start.
-stop_services() {
-  stopped=""
-  for role in kubelet server agent; do
-    if is_running "$role"; then
-      control stop "$role"
-      stopped="$role $stopped"
-    fi
-  done
-}
-
-# go_on: after a cleanup that has refused, starts the service again. One that has removed the pods' network did not refuse.
-go_on() {
-  if [ -n "$stopped" ] && [ -e /sys/class/net/svcnet0 ]; then
-    for role in $stopped; do
-      control start "$role"
-      say "svcnet-$role goes on"
-    done
-  fi
-}
-
-stop() {
-  case "$*" in
-  "" | --force) ;;
-  *) fail "stop: unknown flags $*: use --force" ;;
-  esac
-  stop_services
-  # Running pods would lose their network permanently.
-  if ! "$bin" cleanup "$@"; then
-    go_on
-    fail "not everything was removed"
-  fi
-  say "svcnet is stopped, and no traces of it remain in the kernel; data and settings stay"
-}
-
-uninstall() {
-  data=--data
-  force=""
-  dry=""
+# remove stop|uninstall [FLAGS]
+remove() {
+  verb=$1
+  shift
   for flag in "$@"; do
-    case "$flag" in
-    --keep-data) data="" ;;
-    --force) force=--force ;;
-    --dry-run) dry=--dry-run ;;
+    case "$verb $flag" in
+    *" --force" | *" --dry-run" | "uninstall --keep-data") ;;
+    stop*) fail "stop: unknown flag $flag: use --force or --dry-run" ;;
     *) fail "uninstall: unknown flag $flag: use --keep-data, --force or --dry-run" ;;
     esac
   done
-  files="$bin $bin.old $etc/config.yaml.before"
-  cni="$(setting cni-conf-dir /etc/cni/net.d) $(setting cni-bin-dir /opt/cni/bin)"
-  state=""
-  if [ -n "$data" ]; then
-    files="$files $etc"
-    state=$(data_dir)
-  fi
-  if [ -n "$dry" ]; then
-    if [ -x "$bin" ]; then "$bin" cleanup $data --dry-run; fi
-    for role in kubelet server agent; do files="$(unit_file $role) $files"; done
-    for shell in bash zsh fish; do files="$files $(completion_file $shell)"; done
-    for file in $files $state; do if [ -e "$file" ]; then echo "$file"; fi; done
+
+  if can_install "$bin"; then
+    binary=$bin
+  elif ! has_traces; then
+    say "svcnet is not installed: no traces of it remain on this host"
     return 0
+  else
+    # An earlier release is installed, or only data is left.
+    profile=lab
+    find_binary
+    can_install "$binary" || fail "$binary is older than this script: use the install.sh of that version"
   fi
-  if [ -x "$bin" ]; then
-    # With its pods still running, cleanup removes nothing and says why; the service goes on then.
-    stop_services
-    # Cleanup deletes its own files alone, and may refuse: then the snapshots go back.
-    aside=$(mktemp -d)
-    if [ -n "$state" ]; then mv "$state"/before-upgrade-*.snapshot "$aside/" 2>/dev/null || :; fi
-    # shellcheck disable=SC2086 # flags that may be absent
-    if ! "$bin" cleanup $data $force; then
-      if [ -n "$state" ]; then mv "$aside"/* "$state/" 2>/dev/null || :; fi
-      rmdir "$aside" || :
-      go_on
-      fail "svcnet was not removed"
-    fi
-    rm -rf "$aside"
-  fi
-  for role in kubelet server agent; do remove_service "$role"; done
-  remove_completion
-  for dir in $cni; do rmdir "$dir" "${dir%/*}" 2>/dev/null || :; done
-  # shellcheck disable=SC2086 # a list of words
-  rm -rf $files
-  left=""
-  for file in $files $state $(unit_file kubelet) $(unit_file server) $(unit_file agent); do
-    if [ -e "$file" ]; then left="$left $file"; fi
-  done
-  [ -z "$left" ] || fail "still there:$left"
-  say "svcnet is removed: no traces of it remain on this host"
+  "$binary" "$verb" --bin-dir "$bin_dir" "$@"
 }
+
+has_traces() {
+  for path in "$bin" /etc/svcnet /var/lib/svcnet /var/lib/svcnet-install /opt/svcnet/runtime $(service_file server) $(service_file agent); do
+    if [ -e "$path" ]; then return 0; fi
+  done
+  return 1
+}
+
+# An empty variable counts as unset.
+[ -n "${SVCNET_BIN_DIR:-}" ] || unset SVCNET_BIN_DIR
+[ -n "${SVCNET_READY_TIMEOUT:-}" ] || unset SVCNET_READY_TIMEOUT
+[ -n "${SVCNET_BUNDLE:-}" ] || unset SVCNET_BUNDLE
 
 command=${1:-}
 case "$command" in
@@ -786,7 +443,13 @@ lab | server | agent | stop | uninstall)
   shift
   [ "$(uname -s)" = Linux ] || fail "svcnet runs on Linux"
   [ "$(id -u)" = 0 ] || fail "run it as root: it installs $bin and creates network namespaces"
-  "$command" "$@"
+  find_installed
+  case "$command" in
+  lab) lab "$@" ;;
+  server) install_role server agent "$@" ;;
+  agent) install_role agent server "$@" ;;
+  *) remove "$command" "$@" ;;
+  esac
   ;;
 unit)
   # For packages: prints the unit of a role.

@@ -7,10 +7,10 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 const SERVICE: &str = "install.sh and the packages install a service: systemctl start, stop or restart svcnet-server (or svcnet-agent)";
 const KUBECTL: &str = "use kubectl itself: export KUBECONFIG=/etc/svcnet/kubeconfig.yaml";
-const REMOVE: &str = "`install.sh uninstall` removes svcnet from this host; `svcnet cleanup` only what it set up in the network";
+const REMOVE: &str = "`svcnet uninstall` removes svcnet from this host; `svcnet cleanup` only what it set up in the network";
 
 /// The words after `svcnet`, without flags, and their tips.
-const ALIASES: [(&str, &str); 21] = [
+const ALIASES: [(&str, &str); 18] = [
     (
         "logs",
         "journalctl -u svcnet-server (or svcnet-agent); in a lab: svcnet lab logs n1",
@@ -23,13 +23,7 @@ const ALIASES: [(&str, &str); 21] = [
         "it is /etc/svcnet/kubeconfig.yaml; for a lab: svcnet lab kubeconfig",
     ),
     ("start", SERVICE),
-    ("stop", SERVICE),
     ("restart", SERVICE),
-    (
-        "install",
-        "`install.sh server` installs svcnet as a service; `svcnet server` runs it in the foreground",
-    ),
-    ("uninstall", REMOVE),
     ("reset", REMOVE),
     ("up", "svcnet lab up"),
     ("down", "svcnet lab down"),

@@ -5,8 +5,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use svcnet_api::wellknown::DEFAULT_DATA_DIR;
+use svcnet_install::test_pod::{self, Route};
 use svcnet_node::Facts;
 use svcnet_runtime::{Status, ops, reported};
+use svcnet_why::gather::block_on;
 
 use crate::duration;
 use crate::flags::address_and_port;
@@ -30,12 +33,21 @@ pub(crate) struct Args {
     /// Also wait until this host's kubelet has reported the node as ready
     #[arg(long)]
     with_kubelet: bool,
+    /// Also run a test pod on this host, and wait until it answers through a Service
+    #[arg(long)]
+    with_pod: bool,
+    /// Data directory of the local agent, for --with-pod
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_DATA_DIR)]
+    data_dir: PathBuf,
 }
 
 pub(crate) fn run(args: &Args) -> ExitCode {
     let end = Instant::now() + args.timeout;
     loop {
         let missing = missing(args);
+        if missing.is_empty() && args.with_pod {
+            return run_test_pod(args, end.saturating_duration_since(Instant::now()));
+        }
         if missing.is_empty() {
             return ExitCode::SUCCESS;
         }
@@ -47,6 +59,17 @@ pub(crate) fn run(args: &Args) -> ExitCode {
     }
 }
 
+fn run_test_pod(args: &Args, timeout: Duration) -> ExitCode {
+    let kubeconfig = args.data_dir.join("agent/kubeconfig.yaml");
+    match block_on(async { Ok(test_pod::run(&kubeconfig, Route::Service, timeout).await?) }) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("svcnet: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
 /// Why svcnet is not ready.
 fn missing(args: &Args) -> Vec<String> {
     let address = args.metrics_bind_address;
@@ -54,7 +77,7 @@ fn missing(args: &Args) -> Vec<String> {
         Ok(status) if status.is_empty() => vec!["starting".to_string()],
         Ok(status) => {
             let mut reasons = not_ready(&status);
-            if args.with_kubelet
+            if (args.with_kubelet || args.with_pod)
                 && !reported(&status, "node").is_some_and(|node: Facts| node.has_ready_kubelet)
             {
                 reasons.push("the kubelet has not reported this node as ready".to_string());

@@ -1,1 +1,24 @@
 //! Installs, upgrades and removes svcnet on a host.
+//!
+//! | module | what |
+//! |---|---|
+//! | `install` | `svcnet install`: observe the host, derive the desired files, plan, apply, and roll back |
+//! | `upgrade` | `svcnet upgrade`: obtains a binary, and lets that binary install itself |
+//! | `remove` | `svcnet stop` and `svcnet uninstall` |
+//! | [`test_pod`] | checks that a pod on this node answers through a Service |
+//! | `host` | the service manager, svcnet binaries, settings, and the record of the installation |
+//!
+//! Every command can be interrupted and repeated. Files are replaced atomically, and plans follow from what
+//! is on the disk. The only state in between is the record: before an upgrade changes a running service, it
+//! saves there what a rollback needs.
+
+mod host;
+mod install;
+mod remove;
+pub mod test_pod;
+mod upgrade;
+
+pub use host::{Build, Environment, Role, SettingsReader};
+pub use install::{InstallRequest, install, install_binary};
+pub use remove::{RemoveRequest, stop, uninstall};
+pub use upgrade::{UpgradeRequest, upgrade};

@@ -46,6 +46,10 @@ fn a_server_is_installed_changed_upgraded_and_removed() {
     let main = |host: &mut Machine| host.run("cat /run/pids/main");
     let completion = "/usr/local/share/bash-completion/completions/svcnet";
 
+    let said = host.run("./install.sh server --dry-run");
+    assert!(said.contains("start svcnet-server"), "{said}");
+    host.run("find /etc /opt /var/lib /usr/local/share | diff files -");
+
     let said = host.run("./install.sh server --service-node-port-range 30000-31000 --node-ip 172.30.0.100");
     assert!(said.contains("svcnet-server is ready"), "{said}");
     host.run("KUBECONFIG=/etc/svcnet/kubeconfig.yaml kubectl get node box");
@@ -75,9 +79,13 @@ fn a_server_is_installed_changed_upgraded_and_removed() {
     host.run("KUBECONFIG=/etc/svcnet/kubeconfig.yaml kubectl get service kept");
 
     refusals(&mut host);
+    interrupted_upgrade(&mut host);
 
-    let said = host.run("./install.sh uninstall");
-    assert!(said.contains("no traces of it remain"), "{said}");
+    // The installed binary needs no script, and the script can repeat the removal.
+    for command in ["svcnet uninstall", "./install.sh uninstall"] {
+        let said = host.run(command);
+        assert!(said.contains("no traces of it remain"), "{said}");
+    }
     host.run("ip -o link | diff links - && nft list ruleset | diff rules - && find /etc /opt /var/lib /usr/local/share | diff files -");
 }
 
@@ -91,8 +99,8 @@ fn refusals(host: &mut Machine) {
         ("start", "unknown command start"),
         ("uninstall --all", "unknown flag --all"),
         (
-            "server --cluster-domain home.arpa --with-kubelet",
-            "nothing was changed: do what is marked MISSING",
+            "server --cluster-domain other.arpa --with-kubelet --runtime-mirror http://127.0.0.1:1",
+            "nothing was changed",
         ),
     ] {
         let (good, said) = host.try_run(&format!("./install.sh {command}"));
@@ -104,6 +112,22 @@ fn refusals(host: &mut Machine) {
     );
     let (good, said) =
         host.try_run("SVCNET_BIN=$PWD/broken SVCNET_READY_TIMEOUT=3s ./install.sh server --disable dns");
+    assert!(
+        !good && said.contains("the previous version and settings run again"),
+        "{said}"
+    );
+    host.run("cmp next /run/bin/svcnet && cmp kept.yaml /etc/svcnet/config.yaml");
+}
+
+/// An upgrade is killed after it has started a broken version. Its repetition still returns to the good one.
+fn interrupted_upgrade(host: &mut Machine) {
+    host.run(
+        "./next install server --binary broken --disable dns >killed 2>&1 & installer=$!
+        until grep -q restarting killed; do kill -0 $installer || break; sleep 0.1; done
+        kill -KILL $installer; wait $installer; cmp broken /run/bin/svcnet",
+    );
+
+    let (good, said) = host.try_run("./next upgrade --binary broken --ready-timeout 3s");
     assert!(
         !good && said.contains("the previous version and settings run again"),
         "{said}"

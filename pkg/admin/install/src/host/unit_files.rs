@@ -1,0 +1,163 @@
+//! The texts of systemd units and OpenRC scripts.
+
+use std::path::Path;
+
+use svcnet_files::READABLE;
+
+use super::disk::{DesiredFile, EXECUTABLE};
+use super::services::{Init, Unit};
+use super::{DEFAULT_CONFIG, Paths};
+
+/// The file that defines a service; `None` without a service manager.
+pub(crate) fn unit_file(init: Init, unit: Unit, paths: &Paths) -> Option<DesiredFile> {
+    let path = init.unit_file(unit)?;
+    if init == Init::OpenRc {
+        return Some(DesiredFile::new(path, openrc(unit, paths), EXECUTABLE));
+    }
+    Some(DesiredFile::new(path, systemd(unit, paths), READABLE))
+}
+
+/// Limits the size of the log of an OpenRC service.
+pub(crate) fn logrotate_file(unit: Unit) -> DesiredFile {
+    let log = unit.log_file();
+    let text = format!(
+        "{log} {{\n  size 10M\n  rotate 4\n  missingok\n  notifempty\n  compress\n  copytruncate\n}}\n"
+    );
+    DesiredFile::new(unit.logrotate_file(), text, READABLE)
+}
+
+fn config_flag(paths: &Paths) -> String {
+    if paths.config == Path::new(DEFAULT_CONFIG) {
+        return String::new();
+    }
+    format!(" --config {}", paths.config.display())
+}
+
+fn systemd(unit: Unit, paths: &Paths) -> String {
+    let binary = paths.binary();
+    let binary = binary.display();
+    let command = unit.command();
+    let config = config_flag(paths);
+
+    let after = match unit {
+        Unit::Kubelet => {
+            " containerd.service crio.service svcnet-containerd.service svcnet-server.service svcnet-agent.service"
+        }
+        _ => "",
+    };
+    let extra = match unit {
+        Unit::Server | Unit::Agent => format!(
+            "# When the host shuts down, the keeper must send clients to other nodes while the network is still up.\n\
+             ExecStopPost=-/bin/sh -c 'if systemctl is-system-running | grep -qx stopping; then {binary} stop-keeper{config}; fi'\n"
+        ),
+        // As in containerd's own unit. OOMScoreAdjust is ignored where it is not permitted.
+        Unit::Containerd => "Delegate=yes\nTasksMax=infinity\nOOMScoreAdjust=-999\n".to_string(),
+        Unit::Kubelet => String::new(),
+    };
+
+    format!(
+        "[Unit]
+Description=svcnet {command}
+Wants=network-online.target
+After=network-online.target{after}
+# No restart limit: the network may come up late.
+StartLimitIntervalSec=0
+
+[Service]
+ExecStart={binary} {command}{config}
+Restart=always
+RestartSec=5
+LimitNOFILE=1048576
+# Pods survive a restart, and so does the keeper, which serves clients meanwhile.
+KillMode=process
+{extra}
+[Install]
+WantedBy=multi-user.target
+"
+    )
+}
+
+fn openrc(unit: Unit, paths: &Paths) -> String {
+    let binary = paths.binary();
+    let binary = binary.display();
+    let command = unit.command();
+    let config = config_flag(paths);
+    let log = unit.log_file();
+
+    let after = match unit {
+        Unit::Kubelet => " cgroups containerd crio svcnet-containerd svcnet-server svcnet-agent",
+        Unit::Containerd => " cgroups",
+        Unit::Server | Unit::Agent => "",
+    };
+    let mut text = format!(
+        r#"#!/sbin/openrc-run
+description="svcnet {command}"
+supervisor=supervise-daemon
+command={binary}
+command_args="{command}{config}"
+output_log={log}
+error_log={log}
+# No restart limit: the network may come up late.
+respawn_delay=5
+respawn_max=0
+depend() {{
+  want net
+  after firewall{after}
+}}
+"#
+    );
+
+    if unit.is_main() {
+        text += &format!(
+            "stop_post() {{\n  if yesno \"$RC_GOINGDOWN\"; then {binary} stop-keeper{config} || :; fi\n}}\n"
+        );
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    fn paths(config: &str) -> Paths {
+        Paths {
+            bin_dir: "/usr/bin".into(),
+            config: config.into(),
+        }
+    }
+
+    /// Packages of another architecture are built without running their binary, so the script has a copy.
+    #[test]
+    fn packages_get_the_same_units() {
+        for unit in Unit::ALL {
+            let output = Command::new("../../../install.sh")
+                .args(["unit", unit.command()])
+                .env("SVCNET_BIN_DIR", "/usr/bin")
+                .output()
+                .unwrap();
+            assert_eq!(
+                String::from_utf8(output.stdout).unwrap(),
+                systemd(unit, &paths(DEFAULT_CONFIG))
+            );
+        }
+    }
+
+    #[test]
+    fn services_read_the_configuration_file_that_was_installed() {
+        let paths = paths("/srv/svcnet.yaml");
+        assert!(
+            systemd(Unit::Agent, &paths)
+                .contains("\nExecStart=/usr/bin/svcnet agent --config /srv/svcnet.yaml\n")
+        );
+
+        let script = openrc(Unit::Agent, &paths);
+        let shell = format!("{script}\necho \"$command $command_args\"");
+        let output = Command::new("sh").args(["-c", &shell]).output().unwrap();
+        assert_eq!(
+            output.stdout,
+            b"/usr/bin/svcnet agent --config /srv/svcnet.yaml\n"
+        );
+    }
+}

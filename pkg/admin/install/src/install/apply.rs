@@ -1,0 +1,342 @@
+//! Runs a plan, and rolls it back if it breaks a service that was working.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow};
+use svcnet_host_kubelet::host_programs;
+use svcnet_programs::{Directory, Offer, SetId};
+
+use super::desired::Desired;
+use super::plan::{FileOperation, ServiceOperation};
+use super::{InstallRequest, Prepared, checkpoint, runtime};
+use crate::host::record::{self, Checkpoint, Record, SavedBinary};
+use crate::host::services::{Unit, Verb};
+use crate::host::{Host, disk, say, warn};
+use crate::remove::{OWN_DIRECTORIES, shared_directories};
+use crate::test_pod::{self, Route, TestError};
+
+/// Why the services of a plan are not working.
+enum Failure {
+    Service {
+        unit: Unit,
+        error: anyhow::Error,
+    },
+    /// They are ready, but could not be tested.
+    Untested(anyhow::Error),
+}
+
+pub(super) async fn apply(host: &Host, request: &InstallRequest, prepared: &Prepared) -> anyhow::Result<()> {
+    let Prepared {
+        observed,
+        desired,
+        plan,
+        offer,
+    } = prepared;
+    let mut record = record(host, request, desired);
+
+    fetch_runtime(host, offer.as_ref()).await?;
+    let checkpoint = match begin(host, prepared, &mut record) {
+        Ok(checkpoint) => checkpoint,
+        Err(error) => {
+            discard_download(host, prepared);
+            return Err(error.context("nothing was changed"));
+        }
+    };
+
+    for operation in &plan.files {
+        say(operation);
+        if let Err(error) = apply_to_files(host, request, operation) {
+            return Err(undo_files(host, prepared, &mut record, &checkpoint, error));
+        }
+    }
+    for file in &plan.optional_files {
+        // /usr may be read-only.
+        _ = file.write();
+    }
+    // The service manager does not sync the links that enable services.
+    nix::unistd::sync();
+
+    let outcome = run_services(host, request, prepared).await;
+    let is_restarted = plan
+        .services
+        .iter()
+        .any(|operation| matches!(operation, ServiceOperation::Restart(_)));
+    if let Err(Failure::Service { unit, error }) = &outcome {
+        show_logs(host, desired, *unit);
+        if is_restarted && checkpoint::covers(&checkpoint, *unit) {
+            let failure = format!("{unit} did not become ready (its log is above): {error:#}");
+            return Err(roll_back(host, &mut record, &checkpoint, &failure));
+        }
+    }
+
+    record.checkpoint = None;
+    if outcome.is_ok() {
+        record.restored = None;
+    }
+    record.save()?;
+    if desired.runtime != observed.runtime || observed.was_interrupted {
+        // The shims of running pods come from the previous set.
+        let keep = Vec::from_iter(desired.runtime.iter().chain(&checkpoint.runtime).cloned());
+        prune(&keep);
+    }
+
+    match outcome {
+        Ok(()) => Ok(()),
+        Err(Failure::Untested(error)) => {
+            Err(error.context("svcnet is installed and ready, but no pod has run"))
+        }
+        Err(Failure::Service { unit, error }) => Err(error.context(format!(
+            "{unit} is not ready yet (its log is above); it keeps trying"
+        ))),
+    }
+}
+
+/// The record after this installation.
+pub(super) fn record(host: &Host, request: &InstallRequest, desired: &Desired) -> Record {
+    let mut record = host.record.clone().unwrap_or_else(|| Record {
+        role: request.role,
+        paths: host.paths.clone(),
+        mirror: None,
+        preexisting: preexisting(host, desired),
+        restored: None,
+        checkpoint: None,
+    });
+    record.role = request.role;
+    record.paths = host.paths.clone();
+    record.mirror = runtime::mirror(host, request);
+    record
+}
+
+fn preexisting(host: &Host, desired: &Desired) -> BTreeSet<PathBuf> {
+    let mut directories = shared_directories(&host.paths, &desired.settings);
+    directories.retain(|dir| disk::exists(dir));
+
+    // A release without a record has created these, if they were missing.
+    if host.installed_role().is_some() {
+        let settings = &desired.settings;
+        directories.retain(|dir| {
+            !settings.cni_conf_dir().starts_with(dir) && !settings.cni_bin_dir().starts_with(dir)
+        });
+        directories.retain(|dir| !dir.starts_with("/usr/local/share"));
+    }
+    directories.into_iter().collect()
+}
+
+pub(super) async fn fetch_runtime(host: &Host, offer: Option<&Offer>) -> anyhow::Result<()> {
+    let Some(offer) = offer else {
+        return Ok(());
+    };
+
+    say(format_args!("fetch {offer}"));
+    if let Err(error) = offer.stage(&Directory::standard()).await {
+        remove_own_directories(host);
+        return Err(error.context("nothing was changed"));
+    }
+    Ok(())
+}
+
+/// Saves the server's data and the checkpoint.
+fn begin(host: &Host, prepared: &Prepared, record: &mut Record) -> anyhow::Result<Checkpoint> {
+    if prepared.plan.snapshot
+        && let Err(error) = snapshot(host)
+    {
+        // The upgrade may be what repairs the server.
+        if prepared.observed.is_ready {
+            return Err(error);
+        }
+        warn(format_args!("{error:#}"));
+    }
+
+    let checkpoint = checkpoint::take(host, &prepared.observed, &prepared.plan)?;
+    // Without a running service, an interrupted run has nothing to restart or to return to.
+    if !checkpoint.running.is_empty() && !prepared.plan.files.is_empty() {
+        record.checkpoint = Some(checkpoint.clone());
+    }
+    record.save()?;
+    Ok(checkpoint)
+}
+
+/// Saves the server's data in a file that is named after the version that wrote it.
+fn snapshot(host: &Host) -> anyhow::Result<()> {
+    let settings = host.settings()?;
+    let installed = host.binary_at(&host.paths.binary());
+    let version = installed.version()?.name.replace([' ', '/'], "-");
+    let file = settings
+        .data_dir()
+        .join(format!("before-upgrade-{version}.snapshot"));
+    let draft = settings.data_dir().join("before-upgrade-draft.snapshot");
+
+    disk::remove_all(&draft)?;
+    let mut command = installed.command(&["store", "snapshot", "--kubeconfig"]);
+    command.arg(settings.admin_kubeconfig()).arg(&draft);
+    let saved = installed.output(&mut command);
+    saved.context("cannot write a snapshot of the server's data before the upgrade")?;
+    svcnet_files::rename(&draft, &file).map_err(|error| disk::write_error(error, &file))?;
+
+    say(format_args!(
+        "saved the data before the upgrade in {}",
+        file.display()
+    ));
+    Ok(())
+}
+
+fn apply_to_files(host: &Host, request: &InstallRequest, operation: &FileOperation) -> anyhow::Result<()> {
+    match operation {
+        FileOperation::InstallBinary(path) => disk::replace_program(&request.binary, path),
+        FileOperation::WriteSettings { file, .. } | FileOperation::WriteUnit(file) => file.write(),
+        FileOperation::ActivateRuntime(set) => Directory::standard().activate(Some(set)),
+        FileOperation::LinkKubectl(link) => {
+            let program = Directory::standard().program("kubectl");
+            let program = program.context("the runtime has no kubectl")?;
+            symlink(program, link).map_err(|error| disk::write_error(error, link))
+        }
+        FileOperation::ReloadUnits => host.init.reload(),
+        FileOperation::Enable(unit) => host.init.enable(*unit),
+    }
+}
+
+async fn run_services(host: &Host, request: &InstallRequest, prepared: &Prepared) -> Result<(), Failure> {
+    for &operation in &prepared.plan.services {
+        let unit = operation.unit();
+        let outcome = match operation {
+            ServiceOperation::Start(_) => {
+                say(format_args!("starting {unit}"));
+                host.init.control(Verb::Start, unit)
+            }
+            ServiceOperation::Restart(_) => {
+                say(format_args!("restarting {unit}"));
+                host.init.control(Verb::Restart, unit)
+            }
+            ServiceOperation::AwaitReady(_) => {
+                let outcome = host
+                    .own_binary()
+                    .wait(request.ready_timeout, unit == Unit::Kubelet);
+                outcome.inspect(|()| say(format_args!("{unit} is ready")))
+            }
+            ServiceOperation::RunTestPod => return run_test_pod(request, &prepared.desired).await,
+        };
+        outcome.map_err(|error| Failure::Service { unit, error })?;
+    }
+    Ok(())
+}
+
+async fn run_test_pod(request: &InstallRequest, desired: &Desired) -> Result<(), Failure> {
+    if host_programs::uses_other_runtime(desired.settings.path("cri-socket")).await {
+        warn("no pod was tried, because svcnet cannot import its test image into this container runtime");
+        return Ok(());
+    }
+
+    let has_proxy = !desired.settings.is_disabled("proxy");
+    let route = if has_proxy {
+        Route::Service
+    } else {
+        Route::PodAddress
+    };
+
+    match test_pod::run(&desired.settings.node_kubeconfig(), route, request.ready_timeout).await {
+        Ok(()) if has_proxy => say("a test pod answered through a Service: this host runs containers"),
+        Ok(()) => say("a test pod answered: this host runs containers"),
+        Err(error @ TestError::Unsupported) => warn(format_args!("no pod was tried: {error}")),
+        Err(error @ TestError::Rejected(_)) => return Err(Failure::Untested(error.into())),
+        Err(error @ TestError::Failed(_)) => {
+            return Err(Failure::Service {
+                unit: Unit::Kubelet,
+                error: error.into(),
+            });
+        }
+    }
+    Ok(())
+}
+
+fn show_logs(host: &Host, desired: &Desired, failed: Unit) {
+    if failed == Unit::Kubelet && desired.units.contains(&Unit::Containerd) {
+        host.init.show_log(Unit::Containerd);
+    }
+    host.init.show_log(failed);
+}
+
+/// Handles a failure before any service has been touched, and returns the error for the user.
+fn undo_files(
+    host: &Host,
+    prepared: &Prepared,
+    record: &mut Record,
+    checkpoint: &Checkpoint,
+    error: anyhow::Error,
+) -> anyhow::Error {
+    // The interrupted run may have restarted services.
+    if prepared.observed.was_interrupted {
+        return roll_back(host, record, checkpoint, &format!("{error:#}"));
+    }
+
+    if let Err(undo_error) =
+        checkpoint::restore_files(host, checkpoint).and_then(|()| forget(host, checkpoint))
+    {
+        return anyhow!("{error:#}\nThe changes could not be undone: {undo_error:#}");
+    }
+    discard_download(host, prepared);
+    error.context("nothing was changed")
+}
+
+/// Returns to the checkpoint, and returns the error for the user.
+fn roll_back(host: &Host, record: &mut Record, checkpoint: &Checkpoint, failure: &str) -> anyhow::Error {
+    say("rolling back");
+    if let Err(error) = checkpoint::restore_files(host, checkpoint) {
+        return anyhow!("{failure}\nThe rollback failed: {error:#}");
+    }
+    let restarted = checkpoint::restart_services(host, checkpoint);
+
+    record.checkpoint = None;
+    record.mirror = host.record.as_ref().and_then(|record| record.mirror.clone());
+    if let Err(error) = record.save() {
+        warn(format_args!("{error:#}"));
+    } else if checkpoint.binary == SavedBinary::Linked {
+        _ = disk::remove_all(&host.paths.old_binary());
+    }
+
+    match restarted {
+        Ok(()) => anyhow!("{failure}\nRolled back: the previous version and settings run again"),
+        Err(error) => {
+            anyhow!("{failure}\nRolled back, but the previous version is not ready either: {error:#}")
+        }
+    }
+}
+
+/// Puts back the record as it was before this run.
+fn forget(host: &Host, checkpoint: &Checkpoint) -> anyhow::Result<()> {
+    match &host.record {
+        Some(record) => record.save()?,
+        None => disk::remove_all(Path::new(record::DIRECTORY))?,
+    }
+    if checkpoint.binary == SavedBinary::Linked {
+        disk::remove_all(&host.paths.old_binary())?;
+    }
+    Ok(())
+}
+
+/// Removes a set that was downloaded and is not in use.
+fn discard_download(host: &Host, prepared: &Prepared) {
+    if prepared.offer.is_some() && !prepared.observed.was_interrupted {
+        prune(&Vec::from_iter(prepared.observed.runtime.clone()));
+    }
+    remove_own_directories(host);
+}
+
+fn prune(keep: &[SetId]) {
+    let directory = Directory::standard();
+    if directory.path().exists()
+        && let Err(error) = directory.prune(keep)
+    {
+        warn(format_args!("cannot remove unused programs: {error:#}"));
+    }
+}
+
+/// Removes the directories that a failed first installation has created.
+fn remove_own_directories(host: &Host) {
+    if host.installed_role().is_none() {
+        for dir in OWN_DIRECTORIES {
+            disk::remove_empty_directories(Path::new(dir));
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! `svcnet install`: installs a role as a service, changes its settings, or upgrades it.
+
+mod apply;
+mod checkpoint;
+mod desired;
+mod observed;
+mod plan;
+mod preflight;
+mod runtime;
+mod settings_draft;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use svcnet_programs::Offer;
+
+use self::desired::Desired;
+use self::observed::Observed;
+use self::plan::Plan;
+use self::settings_draft::Draft;
+use crate::host::binary::Binary;
+use crate::host::record::{Lock, Record};
+use crate::host::services::{Init, Unit};
+use crate::host::{Build, Environment, Host, Role, disk, require_root, say, user_files};
+
+pub(crate) const DEFAULT_READY_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct InstallRequest {
+    pub role: Role,
+    /// The binary to install.
+    pub binary: PathBuf,
+    /// The build that it must be. By default, that of the installed binary.
+    pub build: Option<Build>,
+    /// Flags of the role, which are merged into the configuration file.
+    pub flags: Vec<OsString>,
+    /// The settings for which `svcnet check` has a flag.
+    pub check_settings: Vec<String>,
+    pub with_kubelet: bool,
+    pub start: bool,
+    pub enable: bool,
+    pub bundle: Option<PathBuf>,
+    pub mirror: Option<String>,
+    /// A backup to restore before the first start.
+    pub backup: Option<PathBuf>,
+    /// How long each service may take to become ready.
+    pub ready_timeout: Duration,
+}
+
+impl InstallRequest {
+    pub fn new(role: Role, binary: PathBuf) -> Self {
+        Self {
+            role,
+            binary,
+            build: None,
+            flags: Vec::new(),
+            check_settings: Vec::new(),
+            with_kubelet: false,
+            start: true,
+            enable: true,
+            bundle: None,
+            mirror: None,
+            backup: None,
+            ready_timeout: DEFAULT_READY_TIMEOUT,
+        }
+    }
+}
+
+/// Everything that is known before the host is changed.
+struct Prepared {
+    observed: Observed,
+    desired: Desired,
+    plan: Plan,
+    /// The programs to download.
+    offer: Option<Offer>,
+}
+
+/// Returns once the services are ready, and with a kubelet, once a pod has answered.
+pub async fn install(environment: &Environment, request: &InstallRequest) -> anyhow::Result<()> {
+    require_root()?;
+    let _lock = Lock::acquire()?;
+    let mut host = Host::observe(environment)?;
+    let binary = host.binary_at(&request.binary);
+
+    let mut prepared = prepare(&host, request, &binary, environment.dry_run).await?;
+    let backup = pending_backup(&host, request);
+    if let Some(backup) = backup {
+        run_restore(&binary, request.role, backup, true)?;
+    }
+    if environment.dry_run {
+        say(prepared.plan.to_string().trim_end());
+        return Ok(());
+    }
+
+    if let Some(backup) = backup {
+        // The downloads come first: if they fail, the host has not changed.
+        apply::fetch_runtime(&host, prepared.offer.as_ref()).await?;
+        let mut record = apply::record(&host, request, &prepared.desired);
+        record.save()?;
+        run_restore(&binary, request.role, backup, false)?;
+        record.restored = Some(backup.to_path_buf());
+        record.save()?;
+
+        // The backup has brought its own settings.
+        host.record = Some(record);
+        prepared = prepare(&host, request, &binary, false).await?;
+    }
+
+    apply::apply(&host, request, &prepared).await?;
+    report(&host, request, &prepared);
+    Ok(())
+}
+
+/// Checks the request and the host, and plans. It changes nothing.
+async fn prepare(
+    host: &Host,
+    request: &InstallRequest,
+    binary: &Binary,
+    dry_run: bool,
+) -> anyhow::Result<Prepared> {
+    preflight::check_installation(host, request, binary)?;
+
+    let with_kubelet = request.with_kubelet || host.init.is_installed(Unit::Kubelet);
+    let draft = Draft::new(host, request, binary, with_kubelet).await?;
+    preflight::check_host(host, request, &draft.settings, with_kubelet)?;
+    if request.role == Role::Agent && request.backup.is_none() {
+        preflight::check_membership(&draft.settings, dry_run).await?;
+    }
+
+    let mut selection = runtime::Selection::default();
+    if with_kubelet {
+        selection = runtime::select(host, request, &draft.settings).await?;
+    }
+    if !selection.components.is_empty() && !binary.has_command("containerd") {
+        bail!(
+            "{} is too old to run the kubelet and containerd that svcnet provides: nothing was changed",
+            binary.path().display()
+        );
+    }
+
+    let desired = desired::desired(host, request, draft, with_kubelet, &selection);
+    let observed = Observed::read(host, request, &desired)?;
+    let plan = plan::plan(&desired, &observed);
+    Ok(Prepared {
+        observed,
+        desired,
+        plan,
+        offer: selection.offer,
+    })
+}
+
+/// The backup to restore, unless an interrupted run has restored it.
+fn pending_backup<'a>(host: &Host, request: &'a InstallRequest) -> Option<&'a Path> {
+    let backup = request.backup.as_deref()?;
+    let restored = host.record.as_ref().and_then(|record| record.restored.as_deref());
+    if restored == Some(backup) {
+        say(format_args!("{} is restored already", backup.display()));
+        return None;
+    }
+    Some(backup)
+}
+
+fn run_restore(binary: &Binary, role: Role, backup: &Path, dry_run: bool) -> anyhow::Result<()> {
+    let mut command = binary.command(&["restore", "--role", role.name()]);
+    command.arg(backup);
+    if dry_run {
+        command.arg("--dry-run");
+    }
+    let output = binary.output(&mut command).context("cannot restore the backup")?;
+    say(output.trim_end());
+    Ok(())
+}
+
+/// Says what the user can do now.
+fn report(host: &Host, request: &InstallRequest, prepared: &Prepared) {
+    let desired = &prepared.desired;
+    if host.init == Init::None {
+        say("This host has neither systemd nor OpenRC. Start svcnet by hand:");
+        for unit in &desired.units {
+            say(format_args!(
+                "  {} {}",
+                host.paths.binary().display(),
+                unit.command()
+            ));
+        }
+    } else if !request.start {
+        say(format_args!(
+            "{} is installed and not started",
+            request.role.unit()
+        ));
+    }
+    if request.role != Role::Server {
+        return;
+    }
+
+    say("\nNext:");
+    let kubeconfig = user_files::kubeconfig(&desired.settings);
+    if disk::read(&kubeconfig.path).ok().flatten() != Some(kubeconfig.content) {
+        say(format_args!(
+            "  export KUBECONFIG={}",
+            desired.settings.admin_kubeconfig().display()
+        ));
+    }
+    if user_files::has_program("kubectl") {
+        say("  kubectl get nodes,svc -o wide");
+    } else if host.paths.kubectl().exists() {
+        say(format_args!(
+            "  export PATH=$PATH:{}",
+            host.paths.bin_dir.display()
+        ));
+    } else {
+        say(
+            "  svcnet status                                   # kubectl is not installed; --with-kubelet provides it",
+        );
+    }
+    if desired.units.contains(&Unit::Kubelet) {
+        say("  kubectl run web --image=nginx                   # runs a container here");
+    }
+    say("  svcnet token create --role join --node NAME     # prints the line that joins the host NAME");
+}
+
+/// Installs only the binary and its completion, for labs.
+pub fn install_binary(environment: &Environment, source: &Path) -> anyhow::Result<()> {
+    require_root()?;
+    let _lock = Lock::acquire()?;
+    let host = Host::observe(environment)?;
+    host.binary_at(source).version()?;
+
+    let target = host.paths.binary();
+    if target.exists() && disk::have_same_content(source, &target)? {
+        say(format_args!("{} is up to date", target.display()));
+    } else {
+        say(format_args!("install {}", target.display()));
+        if environment.dry_run {
+            return Ok(());
+        }
+        // During an interrupted upgrade, svcnet.old is the version to return to.
+        let is_upgrading = matches!(
+            host.record,
+            Some(Record {
+                checkpoint: Some(_),
+                ..
+            })
+        );
+        if target.exists() && !is_upgrading {
+            disk::replace_with_link(&target, &host.paths.old_binary())?;
+        }
+        disk::replace_program(source, &target)?;
+    }
+
+    if !environment.dry_run {
+        for file in user_files::completion_files() {
+            _ = file.write();
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,207 @@
+//! The operations that turn the observed installation into the desired one.
+
+use std::fmt::{self, Display};
+use std::path::PathBuf;
+
+use svcnet_programs::SetId;
+
+use super::desired::Desired;
+use super::observed::{InstalledBinary, Observed};
+use crate::host::Role;
+use crate::host::disk::DesiredFile;
+use crate::host::services::Unit;
+
+/// The phases run in the order of the fields.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Plan {
+    /// Describes the programs to download.
+    pub(super) download: Option<String>,
+    /// Whether to save the server's data, because another version is about to open it.
+    pub(super) snapshot: bool,
+    /// Running services do not notice these. If one fails, all are undone.
+    pub(super) files: Vec<FileOperation>,
+    /// Their failure is ignored.
+    pub(super) optional_files: Vec<DesiredFile>,
+    pub(super) services: Vec<ServiceOperation>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum FileOperation {
+    InstallBinary(PathBuf),
+    WriteSettings { file: DesiredFile, keys: Vec<String> },
+    WriteUnit(DesiredFile),
+    ActivateRuntime(SetId),
+    LinkKubectl(PathBuf),
+    ReloadUnits,
+    Enable(Unit),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ServiceOperation {
+    Start(Unit),
+    Restart(Unit),
+    AwaitReady(Unit),
+    RunTestPod,
+}
+
+impl ServiceOperation {
+    /// The service that has failed if the operation fails.
+    pub(super) fn unit(self) -> Unit {
+        match self {
+            Self::Start(unit) | Self::Restart(unit) | Self::AwaitReady(unit) => unit,
+            Self::RunTestPod => Unit::Kubelet,
+        }
+    }
+}
+
+pub(super) fn plan(desired: &Desired, observed: &Observed) -> Plan {
+    let mut files = changes(desired, observed);
+    let is_changed = !files.is_empty() || observed.was_interrupted;
+
+    if let Some(link) = &desired.kubectl
+        && !observed.has_kubectl
+    {
+        files.push(FileOperation::LinkKubectl(link.clone()));
+    }
+    let has_stopped_unit = desired.units.iter().any(|unit| !observed.running.contains(unit));
+    if !desired.unit_files.is_empty() && (is_changed || has_stopped_unit) {
+        files.push(FileOperation::ReloadUnits);
+    }
+    if desired.enable {
+        let disabled = desired
+            .units
+            .iter()
+            .filter(|unit| !observed.enabled.contains(unit));
+        files.extend(disabled.copied().map(FileOperation::Enable));
+    }
+
+    let is_upgrade = observed.binary == InstalledBinary::Other;
+    Plan {
+        download: desired.download.clone(),
+        snapshot: is_upgrade && desired.role == Role::Server && observed.running.contains(&Unit::Server),
+        files,
+        optional_files: optional_files(desired, observed),
+        services: services(desired, observed, is_changed),
+    }
+}
+
+/// The operations after which running services must restart.
+fn changes(desired: &Desired, observed: &Observed) -> Vec<FileOperation> {
+    let mut operations = Vec::new();
+    if observed.binary != InstalledBinary::Desired {
+        operations.push(FileOperation::InstallBinary(desired.binary.clone()));
+    }
+    if differs(&desired.settings_file, observed) {
+        operations.push(FileOperation::WriteSettings {
+            file: desired.settings_file.clone(),
+            keys: desired.changed_keys.clone(),
+        });
+    }
+    if let Some(set) = &desired.runtime
+        && observed.runtime.as_ref() != Some(set)
+    {
+        operations.push(FileOperation::ActivateRuntime(set.clone()));
+    }
+    for file in &desired.unit_files {
+        if differs(file, observed) {
+            operations.push(FileOperation::WriteUnit(file.clone()));
+        }
+    }
+    operations
+}
+
+fn differs(file: &DesiredFile, observed: &Observed) -> bool {
+    observed.files.get(&file.path) != Some(&file.content)
+}
+
+fn optional_files(desired: &Desired, observed: &Observed) -> Vec<DesiredFile> {
+    let mut files = desired.optional_files.clone();
+    if let Some(kubeconfig) = &desired.kubeconfig {
+        let existing = observed.files.get(&kubeconfig.file.path);
+        if existing.is_none_or(|content| *content == kubeconfig.replaceable) {
+            files.push(kubeconfig.file.clone());
+        }
+    }
+
+    files.retain(|file| differs(file, observed));
+    files
+}
+
+fn services(desired: &Desired, observed: &Observed, is_changed: bool) -> Vec<ServiceOperation> {
+    if !desired.start {
+        return Vec::new();
+    }
+
+    let mut operations = Vec::new();
+    for &unit in &desired.units {
+        if !observed.running.contains(&unit) {
+            operations.push(ServiceOperation::Start(unit));
+        } else if is_changed || (unit == Unit::Containerd && observed.has_new_registries) {
+            operations.push(ServiceOperation::Restart(unit));
+        }
+
+        // The kubelet waits for containerd.
+        if unit != Unit::Containerd {
+            operations.push(ServiceOperation::AwaitReady(unit));
+        }
+        if unit == Unit::Kubelet {
+            operations.push(ServiceOperation::RunTestPod);
+        }
+    }
+    operations
+}
+
+impl Display for FileOperation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::InstallBinary(path) => write!(f, "install {}", path.display()),
+            Self::WriteSettings { file, keys } => {
+                write!(f, "write {} ({})", file.path.display(), keys.join(", "))
+            }
+            Self::WriteUnit(file) => write!(f, "write {}", file.path.display()),
+            Self::ActivateRuntime(set) => write!(f, "use the runtime {set}"),
+            Self::LinkKubectl(path) => write!(f, "link {}", path.display()),
+            Self::ReloadUnits => write!(f, "reload the service manager"),
+            Self::Enable(unit) => write!(f, "enable {unit}"),
+        }
+    }
+}
+
+impl Display for ServiceOperation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Start(unit) => write!(f, "start {unit}"),
+            Self::Restart(unit) => write!(f, "restart {unit}"),
+            Self::AwaitReady(unit) => write!(f, "wait for {unit}"),
+            Self::RunTestPod => write!(f, "run a test pod"),
+        }
+    }
+}
+
+impl Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == Self::default() {
+            return writeln!(f, "nothing to do");
+        }
+
+        if let Some(download) = &self.download {
+            writeln!(f, "fetch {download}")?;
+        }
+        if self.snapshot {
+            writeln!(f, "save a snapshot of the server's data")?;
+        }
+        for operation in &self.files {
+            writeln!(f, "{operation}")?;
+        }
+        for file in &self.optional_files {
+            writeln!(f, "write {}", file.path.display())?;
+        }
+        for operation in &self.services {
+            writeln!(f, "{operation}")?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,152 @@
+//! Checks that reject an installation before anything is changed.
+
+use std::env;
+
+use anyhow::{Context as _, bail};
+use svcnet_runtime::join::{JoinError, JoinToken, join};
+use svcnet_runtime::reason;
+
+use super::InstallRequest;
+use crate::host::binary::Binary;
+use crate::host::settings::Settings;
+use crate::host::{Host, is_packaged, say, warn};
+
+/// Variables of k3s's installer, and their equivalents.
+const K3S_VARIABLES: [(&str, &str); 5] = [
+    ("K3S_URL", "SVCNET_SERVER"),
+    ("K3S_TOKEN", "SVCNET_TOKEN"),
+    ("K3S_TOKEN_FILE", "SVCNET_TOKEN_FILE"),
+    ("K3S_NODE_NAME", "SVCNET_NODE_NAME"),
+    ("INSTALL_K3S_BIN_DIR", "SVCNET_BIN_DIR"),
+];
+/// The status with which a server refuses a node name that another host uses.
+const CONFLICT: u16 = 409;
+
+/// Checks that the role and the binary fit what is installed.
+pub(super) fn check_installation(
+    host: &Host,
+    request: &InstallRequest,
+    binary: &Binary,
+) -> anyhow::Result<()> {
+    for (variable, equivalent) in K3S_VARIABLES {
+        if env::var_os(variable).is_some_and(|value| !value.is_empty()) {
+            warn(format_args!("{variable} has no effect here: use {equivalent}"));
+        }
+    }
+
+    let role = request.role.name();
+    let other = request.role.other().unit();
+    if host.init.is_installed(other) {
+        bail!(
+            "this host runs {other} already, and a server contains an agent: `svcnet uninstall` removes it first"
+        );
+    }
+    if is_packaged() {
+        bail!(
+            "svcnet is installed as a package. Configure and start that one:\n  \
+             svcnet config set {role} FLAGS && systemctl enable --now svcnet-{role}"
+        );
+    }
+
+    let version = binary.version()?;
+    if !binary.has_command("config") {
+        bail!(
+            "{} is older than this installer: use the install.sh of that version",
+            version.name
+        );
+    }
+
+    let installed = host.installed_binary().and_then(|binary| binary.version().ok());
+    let (wanted, because) = match (request.build, installed) {
+        (Some(build), _) => (build, format!("--{build} selects")),
+        (None, Some(installed)) => (installed.build, "this host has".to_string()),
+        (None, None) => return Ok(()),
+    };
+    let found = version.build;
+    if found != wanted {
+        bail!(
+            "{} is the {found} build, but {because} the {wanted} build: nothing was changed.\n  \
+             Supply a binary of the {wanted} build, or install the {found} build with --{found}",
+            binary.path().display()
+        );
+    }
+    Ok(())
+}
+
+/// Runs `svcnet check` with the settings that are about to be installed.
+pub(super) fn check_host(
+    host: &Host,
+    request: &InstallRequest,
+    settings: &Settings,
+    with_kubelet: bool,
+) -> anyhow::Result<()> {
+    let binary = host.own_binary();
+    let mut command = binary.command(&["check", "--quiet"]);
+    if with_kubelet {
+        command.args(["--with-kubelet", "--before-install"]);
+    }
+    for key in &request.check_settings {
+        if let Some(value) = settings.get(key) {
+            command.arg(format!("--{key}={value}"));
+        }
+    }
+
+    if !binary.status(&mut command)?.success() {
+        bail!(
+            "this host is not ready for svcnet, and nothing was changed: do what is marked MISSING, then run this again"
+        );
+    }
+    Ok(())
+}
+
+/// Checks that an agent is a member of a cluster, or can become one.
+///
+/// It tries the token by requesting a certificate, which it discards. A server that cannot be reached is not
+/// an error, because hosts may be installed in any order.
+pub(super) async fn check_membership(settings: &Settings, dry_run: bool) -> anyhow::Result<()> {
+    if settings.node_kubeconfig().exists() {
+        return Ok(());
+    }
+
+    let node = node_name(settings);
+    let (Some(server), Some(token)) = (settings.get("server"), token(settings)?) else {
+        bail!(
+            "no cluster to join: on the server, `svcnet token create --role join --node {node}` prints a line to run \
+             here. Or set SVCNET_SERVER=https://SERVER:6443 and SVCNET_TOKEN"
+        );
+    };
+    let token: JoinToken = token.parse()?;
+    if dry_run {
+        return Ok(());
+    }
+
+    match join(server, &token, &node).await {
+        Ok(_) => Ok(()),
+        // Only the agent knows the address by which the server recognizes a host that returns.
+        Err(JoinError::Refused { code: CONFLICT, .. }) => Ok(()),
+        Err(error) if error.is_passing() => {
+            say(format_args!("{}; the agent will keep trying", reason(&error)));
+            Ok(())
+        }
+        Err(error) => Err(error).context("nothing was changed"),
+    }
+}
+
+pub(super) fn token(settings: &Settings) -> anyhow::Result<Option<String>> {
+    if let Some(token) = settings.get("token") {
+        return Ok(Some(token.trim().to_string()));
+    }
+    let Some(file) = settings.path("token-file") else {
+        return Ok(None);
+    };
+    let text = svcnet_text::read(file).with_context(|| format!("read {} (--token-file)", file.display()))?;
+    Ok(Some(text.trim().to_string()))
+}
+
+fn node_name(settings: &Settings) -> String {
+    if let Some(name) = settings.get("node-name") {
+        return name.to_string();
+    }
+    let host_name = nix::unistd::gethostname().unwrap_or_default();
+    host_name.to_string_lossy().to_lowercase()
+}

@@ -1,0 +1,122 @@
+//! Selects the programs that svcnet provides to a host with a kubelet, and their source.
+
+use std::collections::BTreeSet;
+
+use svcnet_host_kubelet::host_programs;
+use svcnet_programs::{Choice, Component, Directory, Offer, Server, Set, SetId, Sources};
+
+use super::{InstallRequest, preflight};
+use crate::host::settings::Settings;
+use crate::host::{Host, Role, warn};
+
+#[derive(Default)]
+pub(super) struct Selection {
+    /// The programs of svcnet's own set.
+    pub(super) components: Vec<Component>,
+    pub(super) set: Option<SetId>,
+    /// Present if the set must be downloaded.
+    pub(super) offer: Option<Offer>,
+}
+
+pub(super) fn has_managed_containerd() -> bool {
+    Directory::standard().program("containerd").is_some()
+}
+
+pub(super) async fn select(
+    host: &Host,
+    request: &InstallRequest,
+    settings: &Settings,
+) -> anyhow::Result<Selection> {
+    let current = Directory::standard().current()?;
+
+    // A program stays with its owner: what svcnet provides is not replaced by a package that appears later,
+    // and an upgrade does not replace the host's programs.
+    let managed: BTreeSet<Component> = current.iter().flat_map(Set::components).collect();
+    let mut wanted = managed.clone();
+    if request.with_kubelet {
+        wanted.extend(
+            host_programs::lacking(settings.path("kubelet-path"), settings.path("cri-socket")).await?,
+        );
+    }
+    if wanted.is_empty() {
+        return Ok(Selection::default());
+    }
+
+    let components = Vec::from_iter(wanted.iter().copied());
+    let sources = sources(host, request, settings).await?;
+    match sources.choose(&components, current.as_ref()).await {
+        Ok(Choice::Fetch(offer)) => Ok(Selection {
+            components,
+            set: Some(offer.id().clone()),
+            offer: Some(offer),
+        }),
+        Ok(Choice::Keep { warning }) => {
+            if let Some(warning) = warning {
+                warn(warning);
+            }
+            Ok(keep(current.as_ref()))
+        }
+        // An offline host with its own kubelet and runtime runs containers without kubectl.
+        Err(error)
+            if managed.is_empty() && components == [Component::Kubectl] && request.bundle.is_none() =>
+        {
+            warn(format_args!("kubectl is not installed: {error:#}"));
+            Ok(Selection::default())
+        }
+        Err(error) => Err(error.context("nothing was changed")),
+    }
+}
+
+fn keep(current: Option<&Set>) -> Selection {
+    Selection {
+        components: current.map(Set::components).unwrap_or_default(),
+        set: current.map(|set| set.id().clone()),
+        offer: None,
+    }
+}
+
+/// The mirror of this request, or else of an earlier one.
+pub(super) fn mirror(host: &Host, request: &InstallRequest) -> Option<String> {
+    let recorded = host.record.as_ref().and_then(|record| record.mirror.clone());
+    let mirror = request.mirror.clone().or(recorded)?;
+    // An empty value returns to upstream.
+    if mirror.is_empty() { None } else { Some(mirror) }
+}
+
+async fn sources(host: &Host, request: &InstallRequest, settings: &Settings) -> anyhow::Result<Sources> {
+    let mut sources = Sources::default();
+    if let Some(bundle) = &request.bundle {
+        sources = sources.with_bundle(bundle.clone());
+    }
+    if let Some(mirror) = mirror(host, request) {
+        sources = sources.with_mirror(mirror);
+    }
+    if request.role == Role::Agent
+        && let Some(server) = server(settings).await?
+    {
+        sources = sources.with_server(server);
+    }
+    Ok(sources)
+}
+
+/// The server that an agent has joined, or is about to join.
+async fn server(settings: &Settings) -> anyhow::Result<Option<Server>> {
+    // A token is only present for a first join, or for a new one.
+    if let (Some(url), Some(token)) = (settings.get("server"), settings.get("token")) {
+        return Server::with_token(url, token).await.map(Some);
+    }
+
+    let kubeconfig = settings.node_kubeconfig();
+    if kubeconfig.exists() {
+        // A kubeconfig of the user's own may belong to another Kubernetes.
+        if settings.get("kubeconfig").is_some() {
+            return Ok(None);
+        }
+        return Server::with_kubeconfig(&kubeconfig).await.map(Some);
+    }
+
+    match (settings.get("server"), preflight::token(settings)?) {
+        (Some(url), Some(token)) => Server::with_token(url, &token).await.map(Some),
+        _ => Ok(None),
+    }
+}

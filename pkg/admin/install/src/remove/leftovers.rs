@@ -1,0 +1,134 @@
+//! Releases what svcnet's containerd has left: processes and mounts. After a successful cleanup, these belong
+//! to containers that were not the kubelet's, or to a containerd that was started by hand.
+
+use std::ffi::OsString;
+use std::fs;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use nix::errno::Errno;
+use nix::mount::{MntFlags, umount2};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use svcnet_programs::Directory;
+
+/// Kills containerd, its shims and their containers, and unmounts everything below `directories`. Removing
+/// those then cannot delete files through a mount.
+pub(super) fn release(directories: &[PathBuf]) -> anyhow::Result<()> {
+    for pid in runtime_processes() {
+        // A container ends with its first process, which is a child of its shim.
+        for child in children(pid) {
+            _ = kill(child, Signal::SIGKILL);
+        }
+        _ = kill(pid, Signal::SIGKILL);
+    }
+
+    let table = fs::read("/proc/self/mountinfo").context("read /proc/self/mountinfo")?;
+    for dir in directories {
+        let Ok(dir) = fs::canonicalize(dir) else { continue };
+        for mount in mounts_below(&table, &dir).iter().rev() {
+            match umount2(mount, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
+                // It has gone with its parent.
+                Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => {}
+                Err(error) => return Err(error).with_context(|| format!("unmount {}", mount.display())),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The processes of svcnet's containerd and shims. kubectl is left alone.
+fn runtime_processes() -> Vec<Pid> {
+    let Ok(root) = fs::canonicalize(Directory::standard().path()) else {
+        return Vec::new();
+    };
+
+    let mut pids = Vec::new();
+    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        let Ok(pid) = entry.file_name().to_string_lossy().parse() else {
+            continue;
+        };
+        let Ok(program) = fs::read_link(entry.path().join("exe")) else {
+            continue;
+        };
+
+        let name = program.file_name().unwrap_or_default().to_string_lossy();
+        if program.starts_with(&root) && name.starts_with("containerd") && shares_pid_namespace(&entry.path())
+        {
+            pids.push(Pid::from_raw(pid));
+        }
+    }
+    pids
+}
+
+/// A container may have an installation of its own, with the same paths.
+fn shares_pid_namespace(process: &Path) -> bool {
+    fs::read_link(process.join("ns/pid")).ok() == fs::read_link("/proc/self/ns/pid").ok()
+}
+
+fn children(pid: Pid) -> Vec<Pid> {
+    let mut children = Vec::new();
+    for task in fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        let list = fs::read_to_string(task.path().join("children")).unwrap_or_default();
+        children.extend(
+            list.split_whitespace()
+                .filter_map(|pid| pid.parse().ok())
+                .map(Pid::from_raw),
+        );
+    }
+    children
+}
+
+/// The mount points strictly below a directory, in the order of mounting.
+fn mounts_below(mountinfo: &[u8], dir: &Path) -> Vec<PathBuf> {
+    mountinfo
+        .split(|byte| *byte == b'\n')
+        .filter_map(|line| line.split(|byte| *byte == b' ').nth(4))
+        .map(unescape)
+        .filter(|mount| mount.starts_with(dir) && mount != dir)
+        .collect()
+}
+
+/// The kernel writes blanks and backslashes as three octal digits after a backslash.
+fn unescape(field: &[u8]) -> PathBuf {
+    let mut bytes = Vec::new();
+    let mut rest = field;
+    loop {
+        match rest {
+            [] => return OsString::from_vec(bytes).into(),
+            [
+                b'\\',
+                high @ b'0'..=b'3',
+                middle @ b'0'..=b'7',
+                low @ b'0'..=b'7',
+                tail @ ..,
+            ] => {
+                bytes.push(((high - b'0') << 6) | ((middle - b'0') << 3) | (low - b'0'));
+                rest = tail;
+            }
+            [byte, tail @ ..] => {
+                bytes.push(*byte);
+                rest = tail;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_directory_itself_and_its_siblings_stay_mounted() {
+        let table = b"1 0 8:1 / /my\\040data/containerd rw - ext4 /dev/sdb rw\n\
+            2 1 0:2 / /my\\040data/containerd/a/rootfs rw - overlay overlay rw\n\
+            3 0 0:3 / /my\\040data/containerd2 rw - tmpfs tmpfs rw\n";
+        let mounts = mounts_below(table, Path::new("/my data/containerd"));
+        assert_eq!(mounts, [Path::new("/my data/containerd/a/rootfs")]);
+    }
+}

@@ -1,0 +1,230 @@
+//! `svcnet stop` and `svcnet uninstall`.
+//!
+//! `svcnet cleanup` terminates the pods and restores the kernel. These commands manage the services around it,
+//! and remove what `svcnet install` has added.
+
+mod apply;
+mod leftovers;
+mod plan;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::bail;
+use svcnet_host_kubelet::containerd::STATE_DIR as CONTAINERD_STATE;
+use svcnet_programs::Directory;
+
+use self::plan::{Observed, Scope};
+use crate::host::record::{self, Lock};
+use crate::host::services::Unit;
+use crate::host::settings::Settings;
+use crate::host::{CONFIG_DIR, Environment, Host, Paths, disk, is_packaged, require_root, say, user_files};
+
+const RUNTIME_ROOT: &str = "/opt/svcnet";
+/// Directories that an installation creates before its services have run.
+pub(crate) const OWN_DIRECTORIES: [&str; 3] = [RUNTIME_ROOT, CONFIG_DIR, record::DIRECTORY];
+/// Directories that containerd and the kubelet create at fixed paths.
+const RUNTIME_DIRECTORIES: [&str; 3] = ["/run/containerd", "/var/lib/cni", "/usr/libexec/kubernetes"];
+/// The parent of the completion directories.
+const SHARE_DIR: &str = "/usr/local/share";
+
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct RemoveRequest {
+    /// Continue although other containers would lose their network.
+    pub force: bool,
+    /// Keep data, volumes and settings. `stop` always keeps them.
+    pub keep_data: bool,
+}
+
+/// Stops the services and the kubelet's pods, and removes their kernel state.
+pub fn stop(environment: &Environment, request: RemoveRequest) -> anyhow::Result<()> {
+    if run(environment, request, Scope::Stop)? {
+        say("svcnet is stopped, and no traces of it remain in the kernel; data and settings stay");
+    }
+    Ok(())
+}
+
+pub fn uninstall(environment: &Environment, request: RemoveRequest) -> anyhow::Result<()> {
+    if is_packaged() {
+        bail!("svcnet is installed as a package: remove it with the package manager");
+    }
+
+    let scope = if request.keep_data {
+        Scope::Programs
+    } else {
+        Scope::Everything
+    };
+    if !run(environment, request, scope)? {
+        return Ok(());
+    }
+    if request.keep_data {
+        say("svcnet is removed; its data, volumes and settings stay");
+    } else {
+        say("svcnet is removed: no traces of it remain on this host");
+    }
+    Ok(())
+}
+
+/// Returns false for a dry run.
+fn run(environment: &Environment, request: RemoveRequest, scope: Scope) -> anyhow::Result<bool> {
+    require_root()?;
+    let _lock = Lock::acquire()?;
+    let host = Host::observe(environment)?;
+    let settings = host.settings()?;
+
+    let plan = plan::plan(scope, &observe(&host, &settings, scope)?);
+    if environment.dry_run {
+        apply::print(&host, &plan)?;
+        return Ok(false);
+    }
+    apply::apply(&host, &plan, request.force)?;
+
+    let data_dir = settings.data_dir();
+    if scope == Scope::Everything && data_dir.exists() && !disk::is_empty_directory(data_dir) {
+        bail!(
+            "svcnet is removed, but {} is still there, because it contains files of other programs",
+            data_dir.display()
+        );
+    }
+    Ok(true)
+}
+
+/// Directories that svcnet creates if they are missing, and that other programs may use too. Each precedes
+/// its parent.
+pub(crate) fn shared_directories(paths: &Paths, settings: &Settings) -> Vec<PathBuf> {
+    let mut directories = Vec::new();
+    for dir in [settings.cni_conf_dir(), settings.cni_bin_dir()] {
+        directories.push(dir.to_path_buf());
+        directories.extend(
+            dir.parent()
+                .filter(|parent| parent.ends_with("cni"))
+                .map(Path::to_path_buf),
+        );
+    }
+    for completion in &user_files::COMPLETIONS {
+        let parents = Path::new(completion.path).ancestors().skip(1);
+        directories.extend(
+            parents
+                .take_while(|dir| *dir != Path::new(SHARE_DIR))
+                .map(Path::to_path_buf),
+        );
+    }
+    directories.extend(RUNTIME_DIRECTORIES.map(PathBuf::from));
+    directories.push(user_files::KUBE_DIR.into());
+    directories.push(paths.bin_dir.clone());
+    directories
+}
+
+/// Whether the runtime leaves empty subdirectories in this directory.
+fn is_runtime_tree(dir: &Path) -> bool {
+    RUNTIME_DIRECTORIES.iter().any(|tree| dir == Path::new(tree))
+}
+
+fn observe(host: &Host, settings: &Settings, scope: Scope) -> anyhow::Result<Observed> {
+    let mut observed = Observed::default();
+    for unit in Unit::ALL {
+        if host.init.is_running(unit) {
+            observed.running.insert(unit);
+        }
+        if let Some(file) = host.init.unit_file(unit).filter(|file| file.exists()) {
+            observed.installed.push((unit, file));
+        }
+    }
+
+    let containerd_root = settings.data_dir().join("containerd");
+    let runtime = Directory::standard();
+    observed.has_containerd = runtime.program("containerd").is_some();
+    if Path::new(CONTAINERD_STATE).exists() || containerd_root.exists() {
+        observed.runtime_directories = vec![CONTAINERD_STATE.into(), containerd_root.clone()];
+    }
+
+    let mut files = vec![PathBuf::from(CONTAINERD_STATE)];
+    if scope == Scope::Everything {
+        files.push(containerd_root);
+    }
+    if scope != Scope::Stop {
+        files.extend(program_files(host, settings)?);
+        observed.empty_directories = removable_directories(host, settings);
+    }
+    if scope == Scope::Everything {
+        files.push(CONFIG_DIR.into());
+        files.push(host.paths.config.clone());
+        observed
+            .empty_directories
+            .insert(0, settings.data_dir().to_path_buf());
+    }
+    if scope != Scope::Stop {
+        // These come last, so that an interrupted run can be repeated.
+        files.push(record::DIRECTORY.into());
+        files.push(host.paths.binary());
+    }
+
+    files.retain(|path| disk::exists(path));
+    observed.files = files;
+    Ok(observed)
+}
+
+/// The files that an installation adds, apart from its services, data, settings and binary.
+fn program_files(host: &Host, settings: &Settings) -> anyhow::Result<Vec<PathBuf>> {
+    let paths = &host.paths;
+    let mut files = Vec::new();
+    for unit in Unit::ALL {
+        files.push(unit.logrotate_file());
+        files.extend(host.init.unit_file(unit).map(|file| svcnet_files::draft(&file)));
+    }
+    files.extend(
+        user_files::COMPLETIONS
+            .iter()
+            .map(|completion| PathBuf::from(completion.path)),
+    );
+
+    if fs::read_link(paths.kubectl()).is_ok_and(|target| target.starts_with(RUNTIME_ROOT)) {
+        files.push(paths.kubectl());
+    }
+    let kubeconfig = user_files::kubeconfig(settings);
+    if disk::read(&kubeconfig.path)? == Some(kubeconfig.content) {
+        if !preexisting(host).contains(Path::new(user_files::KUBE_DIR)) {
+            files.push(Path::new(user_files::KUBE_DIR).join("cache"));
+        }
+        files.push(kubeconfig.path);
+    }
+
+    files.push(Directory::standard().path().to_path_buf());
+    // Earlier releases kept the settings here during an upgrade.
+    files.push(Path::new(CONFIG_DIR).join("config.yaml.before"));
+    files.push(paths.old_binary());
+    files.push(paths.downloaded_binary());
+    files.extend(
+        [paths.binary(), paths.old_binary(), paths.downloaded_binary()]
+            .map(|path| svcnet_files::draft(&path)),
+    );
+    Ok(files)
+}
+
+fn preexisting(host: &Host) -> BTreeSet<PathBuf> {
+    if let Some(record) = &host.record {
+        return record.preexisting.clone();
+    }
+
+    // Releases without a record created none of these.
+    let mut directories = BTreeSet::from(RUNTIME_DIRECTORIES.map(PathBuf::from));
+    directories.insert(user_files::KUBE_DIR.into());
+    directories.insert(host.paths.bin_dir.clone());
+    directories
+}
+
+fn removable_directories(host: &Host, settings: &Settings) -> Vec<PathBuf> {
+    let mut directories = shared_directories(&host.paths, settings);
+    let preexisting = preexisting(host);
+    directories.retain(|dir| !preexisting.contains(dir));
+
+    // A containerd of the host's own needs its empty directories. It watches that of the CNI configuration, and
+    // would not notice a new one.
+    if Path::new("/run/containerd/containerd.sock").exists() {
+        directories.retain(|dir| dir != Path::new("/run/containerd") && dir != settings.cni_conf_dir());
+    }
+    directories.push(RUNTIME_ROOT.into());
+    directories
+}

@@ -1,0 +1,297 @@
+//! Checks that this node runs containers: a pod must start here, and answer through a Service.
+//!
+//! The server creates both on the node's request. The pod runs svcnet's sandbox image, so the test needs no
+//! registry.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+use http::{Method, Request, header};
+use serde::Deserialize;
+use serde_json::json;
+use svcnet_host_kubelet::sandbox_image;
+use svcnet_runtime::{connect, reason};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout};
+
+const PATH: &str = "/svcnet/v1/test-pod";
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const API_TIMEOUT: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const ANSWER: &[u8] = b"svcnet\n";
+const ANSWER_BYTES_MAX: u64 = 4096;
+
+/// How the test reaches the pod.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Route {
+    Service,
+    /// For nodes on which svcnet does not implement Services.
+    PodAddress,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum TestError {
+    #[error("the API server cannot create a test pod: it is not svcnet's, or older than this node")]
+    Unsupported,
+    /// For example, the node is full. This says nothing about the installation.
+    #[error("the kubelet rejected the test pod: {0}")]
+    Rejected(String),
+    #[error("{0}")]
+    Failed(String),
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Objects {
+    pod: Pod,
+    service: Service,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Pod {
+    metadata: Metadata,
+    status: PodStatus,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Metadata {
+    namespace: String,
+    name: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct PodStatus {
+    phase: Phase,
+    message: String,
+    #[serde(rename = "podIP")]
+    pod_ip: Option<IpAddr>,
+    container_statuses: Vec<ContainerStatus>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
+enum Phase {
+    Running,
+    Failed,
+    #[default]
+    #[serde(other)]
+    Other,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct ContainerStatus {
+    state: ContainerState,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct ContainerState {
+    waiting: Option<Waiting>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Waiting {
+    reason: String,
+    message: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Service {
+    spec: ServiceSpec,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct ServiceSpec {
+    #[serde(rename = "clusterIP")]
+    cluster_ip: Option<IpAddr>,
+    ports: Vec<ServicePort>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct ServicePort {
+    port: u16,
+}
+
+/// Runs the test with a node's credentials, and deletes the pod and the Service afterwards.
+pub async fn run(kubeconfig: &Path, route: Route, limit: Duration) -> Result<(), TestError> {
+    let client = connect::client(kubeconfig).await;
+    let client = client.map_err(|error| TestError::Failed(reason(&error)))?;
+    let started = Instant::now();
+
+    // The pod of an interrupted test would prove nothing about the runtime of today.
+    while let Err(error) = request(&client, Method::DELETE).await {
+        retry(error, started, limit).await?;
+    }
+
+    let outcome = poll(&client, route, started, limit).await;
+    // If this fails, the server deletes them later.
+    _ = request(&client, Method::DELETE).await;
+    outcome
+}
+
+async fn poll(
+    client: &kube::Client,
+    route: Route,
+    started: Instant,
+    limit: Duration,
+) -> Result<(), TestError> {
+    while let Err(error) = attempt(client, route).await {
+        retry(error, started, limit).await?;
+    }
+    Ok(())
+}
+
+/// Waits for the next attempt, or returns the error if it is final.
+async fn retry(error: TestError, started: Instant, limit: Duration) -> Result<(), TestError> {
+    if !matches!(error, TestError::Failed(_)) || started.elapsed() >= limit {
+        return Err(error);
+    }
+    sleep(POLL_INTERVAL).await;
+    Ok(())
+}
+
+async fn attempt(client: &kube::Client, route: Route) -> Result<(), TestError> {
+    let objects = request(client, Method::POST).await?;
+    let address = target(&objects, route)?;
+
+    match timeout(ANSWER_TIMEOUT, get(address)).await {
+        Ok(Ok(answer)) if answer.ends_with(ANSWER) => Ok(()),
+        Ok(Ok(_)) => Err(TestError::Failed(format!(
+            "another program than the test pod answers at {address}"
+        ))),
+        Ok(Err(error)) => Err(unreachable(address, &error)),
+        Err(elapsed) => Err(unreachable(address, &elapsed)),
+    }
+}
+
+fn unreachable(address: SocketAddr, error: &dyn std::error::Error) -> TestError {
+    TestError::Failed(format!(
+        "the test pod runs, but does not answer at {address} ({error}); `svcnet status` and `svcnet check` look for the cause"
+    ))
+}
+
+/// The address at which a running pod must answer.
+fn target(objects: &Objects, route: Route) -> Result<SocketAddr, TestError> {
+    let status = &objects.pod.status;
+    if status.phase == Phase::Failed {
+        return Err(TestError::Rejected(status.message.clone()));
+    }
+    if status.phase != Phase::Running {
+        return Err(TestError::Failed(not_running(&objects.pod)));
+    }
+
+    let ip = match route {
+        Route::Service => objects.service.spec.cluster_ip,
+        Route::PodAddress => status.pod_ip,
+    };
+    match (ip, objects.service.spec.ports.first()) {
+        (Some(ip), Some(port)) => Ok(SocketAddr::new(ip, port.port)),
+        _ => Err(TestError::Failed("the test pod has no address".to_string())),
+    }
+}
+
+fn not_running(pod: &Pod) -> String {
+    let container = pod.status.container_statuses.first();
+    let state = match container.and_then(|container| container.state.waiting.as_ref()) {
+        Some(waiting) => format!("{} {}", waiting.reason, waiting.message),
+        None => "the kubelet has not reported on it".to_string(),
+    };
+    let Metadata { namespace, name } = &pod.metadata;
+    format!(
+        "the test pod does not start ({}); `kubectl events -n {namespace} --for pod/{name}` shows the cause",
+        state.trim()
+    )
+}
+
+async fn request(client: &kube::Client, method: Method) -> Result<Objects, TestError> {
+    let body = json!({"image": sandbox_image::NAME}).to_string();
+    let request = Request::builder()
+        .method(method)
+        .uri(PATH)
+        .header(header::CONTENT_TYPE, "application/json")
+        .body(body.into_bytes())
+        .map_err(|error| TestError::Failed(reason(&error)))?;
+
+    let text = match timeout(API_TIMEOUT, client.request_text(request)).await {
+        Ok(Ok(text)) => text,
+        Ok(Err(kube::Error::Api(status))) if is_unsupported(&status) => return Err(TestError::Unsupported),
+        Ok(Err(error)) => {
+            return Err(TestError::Failed(format!(
+                "cannot request a test pod: {}",
+                reason(&error)
+            )));
+        }
+        Err(_) => return Err(TestError::Failed("the API server does not respond".to_string())),
+    };
+    serde_json::from_str(&text).map_err(|error| TestError::Failed(format!("invalid test pod: {error}")))
+}
+
+/// Servers without the route answer 404, or deny the path. A denial of the pod itself, as by a quota, names
+/// its kind.
+fn is_unsupported(status: &kube::core::Status) -> bool {
+    let names_kind = status
+        .details
+        .as_ref()
+        .is_some_and(|details| !details.kind.is_empty());
+    matches!(status.code, 403 | 404) && !names_kind
+}
+
+async fn get(address: SocketAddr) -> std::io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect(address).await?;
+    stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
+
+    let mut answer = Vec::new();
+    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await?;
+    Ok(answer)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    fn objects(status: Value) -> Objects {
+        let service = json!({"spec": {"clusterIP": "10.96.0.7", "ports": [{"port": 8080}]}});
+        let pod = json!({"metadata": {"namespace": "n", "name": "p"}, "status": status});
+        serde_json::from_value(json!({"pod": pod, "service": service})).unwrap()
+    }
+
+    #[test]
+    fn only_a_running_pod_is_connected_to() {
+        let running = objects(json!({"phase": "Running", "podIP": "10.244.0.5"}));
+        assert_eq!(
+            target(&running, Route::Service).unwrap().to_string(),
+            "10.96.0.7:8080"
+        );
+        assert_eq!(
+            target(&running, Route::PodAddress).unwrap().to_string(),
+            "10.244.0.5:8080"
+        );
+
+        let waiting = json!([{"state": {"waiting": {"reason": "ErrImageNeverPull"}}}]);
+        let pending = objects(json!({"phase": "Pending", "containerStatuses": waiting}));
+        let error = target(&pending, Route::Service).unwrap_err();
+        assert!(
+            matches!(&error, TestError::Failed(why) if why.contains("ErrImageNeverPull")),
+            "{error}"
+        );
+
+        let full = objects(json!({"phase": "Failed", "message": "Node didn't have enough resource: pods"}));
+        assert!(matches!(
+            target(&full, Route::Service),
+            Err(TestError::Rejected(_))
+        ));
+    }
+}
