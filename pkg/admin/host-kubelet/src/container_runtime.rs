@@ -150,6 +150,12 @@ pub struct RuntimeInfo {
     pub cni_bin_dirs: Vec<PathBuf>,
 }
 
+impl RuntimeInfo {
+    pub(crate) fn is_containerd(&self) -> bool {
+        self.name == "containerd"
+    }
+}
+
 impl fmt::Display for RuntimeInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.name, self.version)
@@ -192,6 +198,14 @@ pub async fn about(runtime: &Runtime) -> Result<RuntimeInfo, Error> {
             .filter_map(|dir| Some(dir.as_str()?.into()))
             .collect(),
     })
+}
+
+/// The configuration of containerd's CRI plugin; `null` for other runtimes.
+pub(crate) async fn configuration(runtime: &Runtime) -> Result<Value, Error> {
+    let request = StatusRequest { verbose: true };
+    let status: StatusResponse = runtime.call("RuntimeService/Status", &request).await?;
+    let text = status.info.get("config").map(String::as_str);
+    Ok(serde_json::from_str(text.unwrap_or_default()).unwrap_or_default())
 }
 
 /// Reads the cgroup driver from the configuration of containerd's CRI plugin.

@@ -51,6 +51,18 @@ impl Files {
         serde_json::from_slice(&fs::read(self.configuration_path()).ok()?).ok()
     }
 
+    /// The socket of the runtime that the kubelet was last started with.
+    pub(crate) fn runtime_socket(&self) -> Option<PathBuf> {
+        let configuration = self.configuration()?;
+        let endpoint = configuration["containerRuntimeEndpoint"].as_str()?;
+        Some(endpoint.trim_start_matches("unix://").into())
+    }
+
+    /// The record of the archives that were imported from the images folder.
+    pub(crate) fn image_record(&self) -> PathBuf {
+        self.0.join("images.json")
+    }
+
     pub fn remove(&self) -> io::Result<()> {
         fs::remove_dir_all(&self.0)
     }

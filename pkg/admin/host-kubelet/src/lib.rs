@@ -8,14 +8,25 @@
 //! | [`credentials`] | gives the kubelet the agent's certificate |
 //! | [`files`] | the directory with these files, and the user's own settings |
 //! | [`requirements`] | what a host lacks for a kubelet |
-//! | `packages` | the commands that install what is missing: pure |
+//! | [`host_programs`] | finds the programs and the runtime's socket |
+//! | [`containerd`] | configures svcnet's own containerd, and reads the settings of another one |
+//! | `registries` | registries.yaml |
+//! | [`images`] | imports the [`sandbox_image`] and the images folder |
 
 pub mod container_runtime;
+pub mod containerd;
 pub mod credentials;
 pub mod files;
-mod packages;
+pub mod host_programs;
+pub mod images;
+mod kubelet_fields;
+mod registries;
 pub mod requirements;
+pub mod sandbox_image;
+mod schema;
 pub mod settings;
+mod subprocess;
+mod toml;
 
 pub use files::Files;
 pub use settings::Settings;

@@ -2,24 +2,34 @@
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use svcnet_check::{Finding, Verdict};
-use svcnet_cni::cri::{Error, Runtime, SOCKETS};
+use svcnet_cni::cri::{Error, Runtime};
 use svcnet_netlink::listening_process::{ListeningProcess, listening_processes};
+use svcnet_programs::Component;
 
 use crate::container_runtime::{self, RuntimeInfo, lacks_cri};
-use crate::packages::{MissingPrograms, PackageManager, commands};
+use crate::containerd::{SOCKET, foreign};
+use crate::host_programs::{self, find, is_program, of_host};
+use crate::kubelet_fields::KUBELET_CONFIGURATION;
+use crate::schema::{Kind, Violation};
 use crate::{PORT, files};
 
 /// Written by kubeadm when a host joins a cluster.
 const KUBEADM_KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
-const CONTAINERD_CONFIG: &str = "/etc/containerd/config.toml";
-/// Additional directories to search. systemd's default PATH lacks the last one, which systems with a
-/// read-only /usr use.
-const MORE_DIRECTORIES: [&str; 3] = ["/usr/local/bin", "/usr/bin", "/opt/bin"];
+const INSTALL: &str = "svcnet install server --with-kubelet (or agent)";
+const RUNTIME: &str = "container runtime";
+const SETTINGS: &str = "kubelet settings";
+/// Where Go programs look for CA certificates, on Debian, Fedora, openSUSE and Alpine.
+const CA_BUNDLES: [&str; 5] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
 
 /// What a kubelet needs on this host.
 #[derive(Debug, Clone)]
@@ -44,49 +54,14 @@ impl Requirements<'_> {
     /// Returns the installation to start, and one finding per requirement. The installation is `None` if a
     /// requirement is missing.
     pub async fn check(&self) -> (Option<KubeletInstallation>, Vec<Finding>) {
-        let program = match self.program {
-            Some(named) => Some(named.to_path_buf()).filter(|path| is_program(path)),
-            None => find("kubelet"),
-        };
-        let usual = || {
-            SOCKETS
-                .into_iter()
-                .map(PathBuf::from)
-                .find(|socket| socket.exists())
-        };
-        let socket = self.runtime.map(Path::to_path_buf).or_else(usual);
-        let about = match &socket {
-            Some(socket) => Some(container_runtime::about(&Runtime::new(socket)).await),
-            None => None,
-        };
-        // CRI-O's packages include an OCI runtime.
-        let (has_containerd, has_crio) = (find("containerd").is_some(), find("crio").is_some());
-        let has_runtime = about.is_some() || has_containerd || has_crio;
-        let missing = MissingPrograms {
-            kubelet: program.is_none(),
-            runtime: !has_runtime,
-            runc: !has_crio && find("runc").or_else(|| find("crun")).is_none(),
-        };
         let mut findings = Vec::new();
-        if missing.is_any() {
-            findings.push(not_installed(missing, self.program));
-        }
-        if has_runtime {
-            findings.push(match &about {
-                Some(Ok(about)) => fine("container runtime", about),
-                Some(Err(error)) => lacks("container runtime", runtime_fault(error)),
-                None => {
-                    let service = if has_containerd { "containerd" } else { "crio" };
-                    let detail =
-                        format!("{service} is not running; remedy: systemctl enable --now {service}");
-                    lacks("container runtime", detail)
-                }
-            });
-        }
-        findings.extend([self.swap(), memory_groups(), Self::other_kubelet()]);
+        let program = self.kubelet().map_err(|finding| findings.push(finding));
+        let runtime = self.container_runtime(&mut findings).await;
+        findings.extend(self.host());
+
         let is_complete = findings.iter().all(|finding| finding.verdict != Verdict::Missing);
-        let found = match (program, socket, about) {
-            (Some(program), Some(runtime), Some(Ok(about))) if is_complete => Some(KubeletInstallation {
+        let found = match (program, runtime) {
+            (Ok(program), Some((runtime, about))) if is_complete => Some(KubeletInstallation {
                 program,
                 runtime,
                 about,
@@ -96,24 +71,111 @@ impl Requirements<'_> {
         (found, findings)
     }
 
-    fn swap(&self) -> Finding {
-        const WHAT: &str = "swap";
-        let swaps = fs::read_to_string("/proc/swaps").unwrap_or_default();
+    /// Checks all except what `svcnet install` provides. Also returns the socket that the kubelet will use.
+    pub async fn check_before_install(&self) -> (Option<PathBuf>, Vec<Finding>) {
+        let mut findings = Vec::new();
+        let mut socket = host_programs::cri_socket(self.runtime);
+        match host_programs::lacking(self.program, self.runtime).await {
+            Ok(lacking) if lacking.contains(&Component::Containerd) => socket = Some(SOCKET.into()),
+            Ok(_) if socket.as_deref() == Some(Path::new(SOCKET)) => {}
+            Ok(_) => _ = self.container_runtime(&mut findings).await,
+            Err(error) => findings.push(lacks("programs", format!("{error:#}"))),
+        }
+
+        findings.extend(self.host());
+        (socket, findings)
+    }
+
+    /// Reports the user's settings that are not fields of a KubeletConfiguration. They are errors, but the
+    /// kubelet starts with them, so [`Self::check`] omits them.
+    pub fn unknown_fields(&self) -> Vec<Finding> {
+        self.violations(|kind| matches!(kind, Kind::Unknown { .. }))
+    }
+
+    fn violations(&self, is_wanted: fn(&Kind) -> bool) -> Vec<Finding> {
         let (path, own) = self.own;
-        if !has_swap(&swaps) {
+        let mut violations: Vec<Violation> = KUBELET_CONFIGURATION.check(own);
+        violations.retain(|violation| is_wanted(&violation.kind));
+        let details = violations
+            .iter()
+            .map(|violation| format!("{}: {violation}", path.display()));
+        details.map(|detail| lacks(SETTINGS, detail)).collect()
+    }
+
+    fn kubelet(&self) -> Result<PathBuf, Finding> {
+        match self.program {
+            Some(path) if is_program(path) => Ok(path.to_path_buf()),
+            Some(path) => Err(lacks(
+                "kubelet",
+                format!("{} (--kubelet-path) is not a program", path.display()),
+            )),
+            None => find("kubelet").ok_or_else(|| not_installed("kubelet")),
+        }
+    }
+
+    /// Returns the runtime's socket and description if it responds.
+    async fn container_runtime(&self, findings: &mut Vec<Finding>) -> Option<(PathBuf, RuntimeInfo)> {
+        let Some(socket) = host_programs::cri_socket(self.runtime) else {
+            findings.push(no_runtime());
+            return None;
+        };
+        let about = match container_runtime::about(&Runtime::new(&socket)).await {
+            Ok(about) => about,
+            Err(error) => {
+                findings.push(lacks(RUNTIME, runtime_fault(&socket, &error)));
+                return None;
+            }
+        };
+
+        findings.push(fine(RUNTIME, &about));
+        if !about.is_containerd() {
+            let detail = format!(
+                "{} downloads its own: svcnet imports images only into containerd",
+                about.name
+            );
+            findings.push(finding("sandbox image", Verdict::Optional, detail));
+        } else if self.runtime.is_none() && find("runc").or_else(|| of_host("crun")).is_none() {
+            findings.push(not_installed("runc"));
+        }
+        Some((socket, about))
+    }
+
+    /// Checks what does not depend on the kubelet's and the runtime's programs.
+    fn host(&self) -> Vec<Finding> {
+        let swaps = fs::read_to_string("/proc/swaps").unwrap_or_default();
+        let mut findings = vec![self.swap(&swaps), memory_groups(), Self::other_kubelet()];
+        findings.extend(self.violations(|kind| matches!(kind, Kind::WrongType { .. })));
+
+        // These are the only programs that the kubelet cannot do without. systemd depends on them too.
+        if of_host("mount").is_none() || of_host("umount").is_none() {
+            let detail = "the kubelet needs mount and umount for volumes; remedy: install the package mount, or util-linux";
+            findings.push(lacks("mount", detail.to_string()));
+        }
+        if !Path::new("/dev/kmsg").exists() {
+            let detail = "it is missing, as in LXC containers, and the kubelet needs it by default; remedy: ln -s /dev/console /dev/kmsg";
+            findings.push(finding("/dev/kmsg", Verdict::Optional, detail.to_string()));
+        }
+        if !CA_BUNDLES.iter().any(|path| Path::new(path).exists()) {
+            let detail = "there are none, so public registries cannot be verified; remedy: install the package ca-certificates";
+            findings.push(finding("CA certificates", Verdict::Optional, detail.to_string()));
+        }
+        findings
+    }
+
+    fn swap(&self, swaps: &str) -> Finding {
+        const WHAT: &str = "swap";
+        let (path, own) = self.own;
+        if !has_swap(swaps) {
             return fine(WHAT, "off");
         }
-        if own["failSwapOn"] == Value::Bool(false) {
-            return fine(WHAT, format!("on, which {} allows", path.display()));
+        if own["failSwapOn"] != Value::Bool(true) {
+            return fine(WHAT, "on");
         }
-        lacks(
-            WHAT,
-            format!(
-                "it is on, and a kubelet does not start with it; remedy: swapoff -a, and remove it from /etc/fstab. To keep it: \
-                 echo 'failSwapOn: false' >>{}",
-                path.display()
-            ),
-        )
+        let detail = format!(
+            "it is on, which failSwapOn in {} forbids; remedy: remove that line, or swapoff -a",
+            path.display()
+        );
+        lacks(WHAT, detail)
     }
 
     /// Only one kubelet can run on a host.
@@ -168,53 +230,54 @@ fn memory_groups() -> Finding {
     lacks(WHAT, detail.to_string())
 }
 
-fn runtime_fault(error: &Error) -> String {
-    if !lacks_cri(error) {
-        return format!("{error}; remedy: systemctl restart containerd");
+fn runtime_fault(socket: &Path, error: &Error) -> String {
+    if socket == Path::new(SOCKET) {
+        return format!("{error}; remedy: systemctl restart svcnet-containerd, and read its log");
     }
-    let config = fs::read_to_string(CONTAINERD_CONFIG).unwrap_or_default();
-    let line = disabled_cri(&config).map_or_else(String::new, |line| format!(", line {line}"));
+    if !lacks_cri(error) {
+        let service = if socket.ends_with("crio.sock") {
+            "crio"
+        } else {
+            "containerd"
+        };
+        return format!("{error}; remedy: systemctl restart {service}");
+    }
+
+    let line = foreign::line_that_disables_cri().map_or_else(String::new, |line| format!(", line {line}"));
     format!(
-        "containerd runs without its CRI plugin, as Docker's package configures it; remedy: remove \"cri\" from disabled_plugins in \
-         {CONTAINERD_CONFIG}{line}, then systemctl restart containerd"
+        "containerd runs without its CRI plugin, as Docker's package configures it ({}{line}); remedy: {INSTALL}, which \
+         installs a separate one",
+        foreign::CONFIG
     )
 }
 
-/// The number of the line that disables containerd's CRI plugin.
-fn disabled_cri(config: &str) -> Option<usize> {
-    let mut lines = config.lines().map(str::trim_start);
-    let index = lines.position(|line| line.starts_with("disabled_plugins") && line.contains("cri"))?;
-    Some(index + 1)
-}
-
-fn not_installed(missing: MissingPrograms, named: Option<&Path>) -> Finding {
-    let manager = if find("apt-get").is_some() {
-        PackageManager::Apt
-    } else if find("dnf").is_some() {
-        PackageManager::Dnf
+fn no_runtime() -> Finding {
+    let service = if foreign::has_service() && foreign::line_that_disables_cri().is_none() {
+        "containerd"
+    } else if of_host("crio").is_some() {
+        "crio"
     } else {
-        PackageManager::Other
+        return not_installed("containerd");
     };
-    let detail = match named {
-        Some(path) if missing.kubelet => format!("{} (--kubelet-path) is not a program", path.display()),
-        // Put the commands on their own lines, so that they are easy to copy.
-        _ => format!(
-            "not installed. Run as root:\n\n{}\n",
-            commands(manager, missing).join("\n")
-        ),
-    };
-    lacks(&missing.names(), detail)
+    lacks(
+        RUNTIME,
+        format!("{service} is not running; remedy: systemctl enable --now {service}"),
+    )
 }
 
-fn fine(what: &str, detail: impl ToString) -> Finding {
+fn not_installed(program: &str) -> Finding {
+    lacks(program, format!("not installed; remedy: {INSTALL}"))
+}
+
+pub(crate) fn fine(what: &str, detail: impl ToString) -> Finding {
     finding(what, Verdict::Fine, detail.to_string())
 }
 
-fn lacks(what: &str, detail: String) -> Finding {
+pub(crate) fn lacks(what: &str, detail: String) -> Finding {
     finding(what, Verdict::Missing, detail)
 }
 
-fn finding(what: &str, verdict: Verdict, detail: String) -> Finding {
+pub(crate) fn finding(what: &str, verdict: Verdict, detail: String) -> Finding {
     Finding {
         what: what.to_string(),
         verdict,
@@ -222,39 +285,43 @@ fn finding(what: &str, verdict: Verdict, detail: String) -> Finding {
     }
 }
 
-fn find(program: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let usual = MORE_DIRECTORIES.map(PathBuf::from);
-    let mut files = std::env::split_paths(&path)
-        .chain(usual)
-        .map(|dir| dir.join(program));
-    files.find(|file| is_program(file))
-}
-
-fn is_program(path: &Path) -> bool {
-    fs::metadata(path).is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
-    #[test]
-    fn swap_is_on_if_the_kernel_lists_any() {
-        let header = "Filename\t\t\t\tType\t\tSize\t\tUsed\t\tPriority\n";
-        assert!(!has_swap("") && !has_swap(header));
-        assert!(has_swap(&format!(
-            "{header}/dev/zram0 partition\t8388604\t\t0\t\t100\n"
-        )));
+    fn requirements(own: &Value) -> Requirements<'_> {
+        Requirements {
+            program: None,
+            runtime: None,
+            own: (Path::new("kubelet.yaml"), own),
+        }
     }
 
     #[test]
-    fn the_line_that_disables_cri_is_named() {
-        let config = "# Copyright Docker\n\ndisabled_plugins = [\"cri\"]\n";
-        assert_eq!(disabled_cri(config), Some(3));
+    fn swap_is_a_problem_only_if_the_user_forbids_it() {
+        let off = "Filename\t\t\t\tType\t\tSize\t\tUsed\t\tPriority\n";
+        let on = format!("{off}/dev/zram0 partition\t8388604\t\t0\t\t100\n");
+        assert_eq!(requirements(&json!({})).swap(&on), fine("swap", "on"));
+
+        let forbidden = json!({"failSwapOn": true});
+        assert_eq!(requirements(&forbidden).swap(off), fine("swap", "off"));
+        assert_eq!(requirements(&forbidden).swap(&on).verdict, Verdict::Missing);
+    }
+
+    #[test]
+    fn a_wrong_type_stops_the_kubelet_but_an_unknown_field_does_not() {
+        let own = json!({"maxPods": "200", "maxpods": 200});
+        let mut blocking = requirements(&own).host();
+        blocking.retain(|finding| finding.what == SETTINGS);
+        let wrong_type = "kubelet.yaml: maxPods must be a whole number up to 2147483647, without quotes";
+        assert_eq!(blocking, [lacks(SETTINGS, wrong_type.to_string())]);
+
+        let unknown = "kubelet.yaml: unknown field maxpods: did you mean maxPods?";
         assert_eq!(
-            disabled_cri("#disabled_plugins = [\"cri\"]\ndisabled_plugins = []\n"),
-            None
+            requirements(&own).unknown_fields(),
+            [lacks(SETTINGS, unknown.to_string())]
         );
     }
 

@@ -52,6 +52,8 @@ impl Settings {
             "containerRuntimeEndpoint": format!("unix://{}", self.runtime.display()),
             // Since 1.35, kubelets reject hosts with cgroup v1 by default.
             "failCgroupV1": false,
+            // By default, pods still use no swap (`memorySwap`).
+            "failSwapOn": false,
             "resolvConf": self.resolv_conf,
         });
         json_patch::merge(&mut configuration, own);
@@ -149,6 +151,7 @@ mod tests {
             "/var/lib/svcnet/kubelet/ca.crt"
         );
         assert_eq!(configuration["cgroupDriver"], "systemd");
+        assert_eq!(configuration["failSwapOn"], false);
         let flags = settings.flags(&files).join(" ");
         assert_eq!(
             flags,

@@ -1,0 +1,106 @@
+//! Detects the properties of the host that containerd's configuration depends on.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::Context as _;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+
+use super::config::Snapshotter;
+use crate::container_runtime::CgroupDriver;
+use crate::host_programs;
+
+/// The bit of CAP_SYS_RESOURCE (capabilities(7)).
+const CAP_SYS_RESOURCE: u64 = 1 << 24;
+
+/// systemd must be the only writer of the cgroup tree where it is the init system (sd_booted(3)).
+pub(super) fn cgroup_driver() -> CgroupDriver {
+    if Path::new("/run/systemd/system").is_dir() {
+        CgroupDriver::Systemd
+    } else {
+        CgroupDriver::Cgroupfs
+    }
+}
+
+/// Whether runc may give sandboxes a negative OOM score. If it tries without the right, no pod starts.
+pub(super) fn may_lower_oom_score() -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    has_capability(&status, CAP_SYS_RESOURCE) && !is_in_user_namespace()
+}
+
+/// Debian's kernel enables AppArmor even on hosts that lack its tools.
+pub(super) fn can_load_apparmor_profiles() -> bool {
+    host_programs::of_host("apparmor_parser").is_some() && !is_in_user_namespace()
+}
+
+fn has_capability(status: &str, capability: u64) -> bool {
+    let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
+    let bits = effective.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok());
+    bits.is_some_and(|bits| bits & capability != 0)
+}
+
+/// The initial namespace maps all IDs to themselves (user_namespaces(7)).
+fn is_in_user_namespace() -> bool {
+    let map = fs::read_to_string("/proc/self/uid_map");
+    map.is_ok_and(|map| !map.split_whitespace().eq(["0", "0", "4294967295"]))
+}
+
+/// Selects overlayfs, unless the file system of `root` cannot be its upper layer, as with NFS, another
+/// overlayfs, or ZFS before 2.2.
+pub(super) fn snapshotter(root: &Path) -> anyhow::Result<Snapshotter> {
+    // Existing snapshots prove that it works, even if the disk is too full for a test.
+    let snapshots = fs::read_dir(root.join("io.containerd.snapshotter.v1.overlayfs/snapshots"));
+    if snapshots.is_ok_and(|mut snapshots| snapshots.next().is_some()) {
+        return Ok(Snapshotter::Overlay);
+    }
+
+    let probe = root.join("overlay-probe");
+    let is_supported = supports_overlay(&probe);
+    _ = fs::remove_dir_all(&probe);
+    if is_supported.with_context(|| format!("test overlayfs in {}", probe.display()))? {
+        Ok(Snapshotter::Overlay)
+    } else {
+        Ok(Snapshotter::Native)
+    }
+}
+
+fn supports_overlay(probe: &Path) -> anyhow::Result<bool> {
+    let merged = probe.join("merged");
+    // An interrupted test leaves its mount behind.
+    _ = umount2(&merged, MntFlags::MNT_DETACH);
+    for name in ["lower", "upper", "work", "merged"] {
+        fs::create_dir_all(probe.join(name))?;
+    }
+
+    // containerd does not escape the separators in mount options either, so such a path must fail here.
+    let options = format!(
+        "lowerdir={0}/lower,upperdir={0}/upper,workdir={0}/work",
+        probe.display()
+    );
+    if mount(
+        Some("overlay"),
+        &merged,
+        Some("overlay"),
+        MsFlags::empty(),
+        Some(options.as_str()),
+    )
+    .is_err()
+    {
+        return Ok(false);
+    }
+    umount2(&merged, MntFlags::MNT_DETACH)?;
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_effective_capabilities_decide() {
+        let full = "CapPrm:\t0000000000000000\nCapEff:\t000001ffffffffff\n";
+        assert!(has_capability(full, CAP_SYS_RESOURCE));
+        let reduced = "CapPrm:\t000001ffffffffff\nCapEff:\t000001fffeffffff\n";
+        assert!(!has_capability(reduced, CAP_SYS_RESOURCE));
+    }
+}

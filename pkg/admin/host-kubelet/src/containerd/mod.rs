@@ -1,0 +1,290 @@
+//! svcnet's own containerd, which shares no file or socket with another containerd on the host.
+//!
+//! | path | content |
+//! |---|---|
+//! | `DATA-DIR/containerd/config.toml` | the generated configuration, with the registries' credentials |
+//! | `DATA-DIR/containerd/registries.yaml` | a copy of the last valid registries file |
+//! | `DATA-DIR/containerd/root` | images and containers |
+//! | [`STATE_DIR`] | sockets, mounts, and a hosts.toml for each registry |
+
+mod config;
+pub(crate) mod foreign;
+mod host;
+pub(crate) mod version;
+
+use std::fs;
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use svcnet_check::{Finding, Verdict};
+use svcnet_files::PRIVATE;
+
+use self::config::{Config, Snapshotter};
+use self::version::Version;
+use crate::images::ImageName;
+use crate::registries::{self, Registries};
+use crate::requirements::{KubeletInstallation, finding, fine, lacks};
+use crate::{host_programs, sandbox_image, subprocess};
+
+/// The state of svcnet's containerd that does not survive a reboot.
+pub const STATE_DIR: &str = "/run/svcnet-containerd";
+/// The socket of svcnet's containerd.
+pub const SOCKET: &str = "/run/svcnet-containerd/containerd.sock";
+const HOSTS_DIR: &str = "/run/svcnet-containerd/certs.d";
+const HELP_TIMEOUT: Duration = Duration::from_secs(30);
+const RESTART: &str = "systemctl restart svcnet-containerd";
+
+/// The user's settings for svcnet's containerd.
+#[derive(Debug, Clone)]
+pub struct Containerd {
+    dir: PathBuf,
+    registries_file: PathBuf,
+    pause_image: Option<ImageName>,
+}
+
+/// A configured containerd.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Prepared {
+    pub command: Command,
+    /// The problems that do not prevent the start.
+    pub warnings: Vec<String>,
+}
+
+impl Containerd {
+    pub fn new(data_dir: &Path, registries_file: &Path, pause_image: Option<ImageName>) -> Self {
+        Self {
+            dir: data_dir.join("containerd"),
+            registries_file: registries_file.to_path_buf(),
+            pause_image,
+        }
+    }
+
+    /// Writes the configuration, and returns the command that starts containerd.
+    pub async fn prepare(&self, cni_conf_dir: &Path, cni_bin_dir: &Path) -> anyhow::Result<Prepared> {
+        let program = host_programs::managed("containerd").context(
+            "svcnet's containerd is not installed; remedy: svcnet install server --with-kubelet (or agent)",
+        )?;
+        let version = Version::of(&program).await?;
+        ensure!(
+            UnixStream::connect(SOCKET).is_err(),
+            "svcnet's containerd is already running ({SOCKET}); to apply new settings: {RESTART}"
+        );
+
+        let dir = std::path::absolute(&self.dir)?;
+        svcnet_files::private_directory(&dir).with_context(|| format!("create {}", dir.display()))?;
+        let root = dir.join("root");
+        let mut warnings = Vec::new();
+        let snapshotter = host::snapshotter(&root)?;
+        if snapshotter == Snapshotter::Native {
+            warnings.push(format!(
+                "overlayfs does not work in {}, so each container gets a full copy of its image",
+                root.display()
+            ));
+        }
+
+        let registries = self.registries(&mut warnings);
+        write_hosts(&registries).with_context(|| format!("write {HOSTS_DIR}"))?;
+        let config = Config {
+            version,
+            root: &text_of(&root)?,
+            cni_conf_dir: &text_of(cni_conf_dir)?,
+            cni_bin_dir: &text_of(cni_bin_dir)?,
+            sandbox_image: self
+                .pause_image
+                .as_ref()
+                .map_or(sandbox_image::NAME, ImageName::as_str),
+            registries: &registries,
+            snapshotter,
+            cgroup_driver: host::cgroup_driver(),
+            may_lower_oom_score: host::may_lower_oom_score(),
+            can_load_apparmor_profiles: host::can_load_apparmor_profiles(),
+        };
+        let file = dir.join("config.toml");
+        write_if_changed(&file, &config.render()).with_context(|| format!("write {}", file.display()))?;
+
+        // containerd finds its shim on the PATH, and the shim finds runc. Both outlive an upgrade, so the PATH
+        // has the link to the current set of programs instead of its target.
+        let own = program.parent().map(Path::to_path_buf);
+        let path = std::env::join_paths(own.into_iter().chain(host_programs::search_path()))?;
+        let mut command = Command::new(program);
+        command.arg("--config").arg(file).env("PATH", path);
+        Ok(Prepared { command, warnings })
+    }
+
+    /// Whether the registries file is valid, and differs from the one that containerd last started with.
+    pub fn has_new_registries(&self) -> bool {
+        let applied = fs::read_to_string(self.last_valid_file()).unwrap_or_default();
+        registries::read(&self.registries_file).is_ok_and(|file| file.text != applied)
+    }
+
+    fn last_valid_file(&self) -> PathBuf {
+        self.dir.join("registries.yaml")
+    }
+
+    fn last_valid(&self) -> Option<Registries> {
+        Registries::parse(&fs::read_to_string(self.last_valid_file()).ok()?).ok()
+    }
+
+    /// Reads the registries file, or the last valid one: pods must start in spite of a typing error.
+    fn registries(&self, warnings: &mut Vec<String>) -> Registries {
+        let shown = self.registries_file.display();
+        match registries::read(&self.registries_file) {
+            Ok(file) => {
+                warnings.extend(file.warnings.iter().map(|warning| format!("{shown}: {warning}")));
+                let copy = self.last_valid_file();
+                if let Err(error) = write_if_changed(&copy, &file.text) {
+                    warnings.push(format!("write {}: {error}", copy.display()));
+                }
+                file.registries
+            }
+            Err(problems) => {
+                warnings.extend(problems.iter().map(|problem| format!("{shown}: {problem}")));
+                warnings.push(format!(
+                    "{shown} is ignored; the last valid registry settings stay in effect"
+                ));
+                self.last_valid().unwrap_or_default()
+            }
+        }
+    }
+
+    /// Checks the settings. `socket` is that of the runtime that the kubelet uses.
+    pub fn check(&self, socket: Option<&Path>) -> Vec<Finding> {
+        const WHAT: &str = "registries";
+        let shown = self.registries_file.display();
+        let mut findings = Vec::new();
+        if let Some(socket) = socket
+            && socket != Path::new(SOCKET)
+        {
+            let why = format!(
+                "has no effect, because svcnet does not configure the runtime at {}; remedy: use that runtime's own settings",
+                socket.display()
+            );
+            if self.registries_file.exists() {
+                findings.push(finding(WHAT, Verdict::Optional, format!("{shown} {why}")));
+            }
+            if self.pause_image.is_some() {
+                findings.push(finding(
+                    "sandbox image",
+                    Verdict::Optional,
+                    format!("--pause-image {why}"),
+                ));
+            }
+            return findings;
+        }
+
+        let file = match registries::read(&self.registries_file) {
+            Ok(file) => file,
+            Err(problems) => {
+                findings.extend(
+                    problems
+                        .iter()
+                        .map(|problem| lacks(WHAT, format!("{shown}: {problem}"))),
+                );
+                return findings;
+            }
+        };
+        for warning in &file.warnings {
+            findings.push(finding(WHAT, Verdict::Optional, format!("{shown}: {warning}")));
+        }
+        if self
+            .last_valid()
+            .is_some_and(|in_effect| in_effect != file.registries)
+        {
+            let detail = format!(
+                "{shown} has changed since containerd started; remedy: {RESTART} (pods keep running)"
+            );
+            findings.push(finding(WHAT, Verdict::Optional, detail));
+        } else if !file.text.is_empty() {
+            findings.push(fine(WHAT, shown));
+        }
+        findings
+    }
+}
+
+/// The flag that directs a kubelet's cAdvisor to svcnet's containerd. Without it, the metrics of containers
+/// have no names. It is deprecated, so it is passed only to a kubelet that lists it.
+pub async fn cadvisor_flag(kubelet: &KubeletInstallation) -> Option<String> {
+    if kubelet.runtime != Path::new(SOCKET) {
+        return None;
+    }
+
+    let mut command = tokio::process::Command::new(&kubelet.program);
+    let help = subprocess::output(command.arg("--help"), HELP_TIMEOUT)
+        .await
+        .ok()?;
+    help.contains("--containerd ")
+        .then(|| format!("--containerd={SOCKET}"))
+}
+
+/// The absolute path as text: TOML is always UTF-8.
+fn text_of(path: &Path) -> anyhow::Result<String> {
+    let absolute = std::path::absolute(path).with_context(|| format!("resolve the path {path:?}"))?;
+    let text = absolute
+        .to_str()
+        .with_context(|| format!("the path {path:?} is not UTF-8"))?;
+    Ok(text.to_string())
+}
+
+/// Skips an unchanged file, so that containerd also starts on a full disk, where the kubelet needs it to
+/// remove images.
+fn write_if_changed(path: &Path, text: &str) -> io::Result<()> {
+    if fs::read(path).is_ok_and(|old| old == text.as_bytes()) {
+        return Ok(());
+    }
+    svcnet_files::replace(path, text.as_bytes(), PRIVATE)
+}
+
+fn write_hosts(registries: &Registries) -> io::Result<()> {
+    let dir = Path::new(HOSTS_DIR);
+    if dir.exists() {
+        fs::remove_dir_all(dir)?;
+    }
+
+    svcnet_files::private_directory(dir)?;
+    for (name, text) in registries.hosts_files() {
+        svcnet_files::replace(&dir.join(name).join("hosts.toml"), text.as_bytes(), PRIVATE)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn details(findings: &[Finding], verdict: Verdict) -> String {
+        let matching = findings.iter().filter(|finding| finding.verdict == verdict);
+        matching.map(|finding| finding.detail.as_str()).collect()
+    }
+
+    #[test]
+    fn a_malformed_file_is_reported_and_the_last_valid_one_stays_in_effect() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("registries.yaml");
+        let containerd = Containerd::new(dir.path(), &file, None);
+        let mut warnings = Vec::new();
+        assert_eq!(containerd.registries(&mut warnings), Registries::default());
+        assert_eq!(containerd.check(None), []);
+
+        fs::write(&file, "mirrors: {docker.io: {endpoint: [m.example]}}").unwrap();
+        assert!(details(&containerd.check(None), Verdict::Optional).contains(RESTART));
+        let valid = containerd.registries(&mut warnings);
+        assert!(valid != Registries::default() && warnings.is_empty());
+        assert_eq!(details(&containerd.check(None), Verdict::Optional), "");
+
+        fs::write(&file, "mirrors: {docker.io: {endpoints: [m.example]}}").unwrap();
+        assert!(details(&containerd.check(None), Verdict::Missing).contains("did you mean endpoint?"));
+        assert_eq!(containerd.registries(&mut warnings), valid);
+        assert_eq!(warnings.len(), 2);
+
+        let foreign = containerd.check(Some(Path::new("/run/crio/crio.sock")));
+        assert!(details(&foreign, Verdict::Optional).contains("has no effect"));
+
+        fs::remove_file(&file).unwrap();
+        assert_eq!(containerd.registries(&mut warnings), Registries::default());
+    }
+}

@@ -1,0 +1,44 @@
+//! The version of containerd's programs, which determines their flags and configuration keys.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use tokio::process::Command;
+
+use crate::subprocess;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The major and minor version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Version(pub(crate) u32, pub(crate) u32);
+
+impl Version {
+    /// Runs `containerd` or `ctr` with `--version`.
+    pub(crate) async fn of(program: &Path) -> anyhow::Result<Self> {
+        let output = subprocess::output(Command::new(program).arg("--version"), TIMEOUT).await?;
+        Self::parse(&output).with_context(|| format!("{} reports no version: {output:?}", program.display()))
+    }
+
+    /// Parses `NAME PACKAGE VERSION [REVISION]`.
+    fn parse(output: &str) -> Option<Self> {
+        let version = output.split_whitespace().nth(2)?.trim_start_matches('v');
+        let mut numbers = version.split(|character: char| !character.is_ascii_digit());
+        Some(Self(numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_of_upstream_and_of_distributions_are_parsed() {
+        let debian = "containerd github.com/containerd/containerd 1.6.20~ds1 1.6.20~ds1-1+deb12u3\n";
+        assert_eq!(Version::parse(debian), Some(Version(1, 6)));
+        let upstream = "ctr github.com/containerd/containerd/v2 v2.3.4\n";
+        assert_eq!(Version::parse(upstream), Some(Version(2, 3)));
+        assert_eq!(Version::parse("containerd"), None);
+    }
+}

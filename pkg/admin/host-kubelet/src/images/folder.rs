@@ -1,0 +1,51 @@
+//! Lists the archives in the images folder.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
+
+use super::plan::{Folder, Stamp};
+
+/// The endings of unfinished downloads and of files that accompany an archive.
+const IGNORED_ENDINGS: [&str; 8] = [".tmp", ".part", ".partial", "~", ".sha256", ".sig", ".asc", ".md"];
+/// A file that was written to more recently is probably still being copied.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+
+/// A folder that does not exist is empty. Subfolders and hidden files are skipped.
+pub(super) fn scan(dir: &Path) -> io::Result<Folder> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Folder::new()),
+        entries => entries?,
+    };
+
+    let mut folder = Folder::new();
+    for entry in entries {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if name.starts_with('.') || IGNORED_ENDINGS.iter().any(|ending| name.ends_with(ending)) {
+            continue;
+        }
+
+        // A dangling link is listed, so that it is reported and its images stay pinned.
+        let Ok(file) = fs::metadata(entry.path()).or_else(|_| entry.metadata()) else {
+            continue;
+        };
+        if file.is_file() || file.is_symlink() {
+            let changed = (file.ctime(), file.ctime_nsec());
+            folder.insert(
+                name,
+                Stamp {
+                    size: file.len(),
+                    changed,
+                },
+            );
+        }
+    }
+    Ok(folder)
+}
+
+pub(super) fn is_being_written(path: &Path) -> bool {
+    let modified = fs::metadata(path).and_then(|file| file.modified());
+    modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age < SETTLE_TIME))
+}

@@ -1,0 +1,274 @@
+//! Keeps the sandbox image and the archives of `DATA-DIR/images` in the node's containerd.
+//!
+//! The agent runs this, because `svcnet kubelet` and `svcnet containerd` replace themselves with their
+//! programs. On a host with neither archives nor a kubelet, it only looks for both. Images are pinned against
+//! the kubelet's garbage collection, and imported again if they disappear nevertheless.
+
+mod folder;
+mod name;
+mod plan;
+mod sandbox;
+mod store;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use svcnet_cni::cri::Error;
+use svcnet_runtime::feature::{Feature, Problem, ProblemId};
+use svcnet_runtime::{Context, Health, ticks};
+
+pub use self::name::ImageName;
+use self::plan::{Folder, Imported, Operation, Record, Stamp};
+pub use self::sandbox::provide_sandbox_image;
+use self::store::{Listing, Protection, Store};
+use crate::{Files, host_programs};
+
+const PERIOD: Duration = Duration::from_secs(5);
+/// The delay before an unchanged archive is imported again, which doubles with each attempt. It limits the
+/// work for a corrupt archive, and for images that an old containerd keeps losing on a full disk.
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(1800);
+
+/// The agent's task that imports images.
+#[derive(Debug)]
+pub struct Importer {
+    node: String,
+    dir: PathBuf,
+    files: Files,
+    cri_socket: Option<PathBuf>,
+    record: Record,
+    attempts: BTreeMap<String, Attempt>,
+    /// The names of the sandbox image; `None` until they are read from the running containerd.
+    sandbox_names: Option<Vec<ImageName>>,
+    reported: Feature,
+}
+
+/// The last import of an archive by this process.
+#[derive(Debug)]
+struct Attempt {
+    stamp: Stamp,
+    finished: Instant,
+    delay: Duration,
+    error: Option<String>,
+}
+
+impl Importer {
+    /// `cri_socket` is the value of `--cri-socket`.
+    pub fn new(node: &str, data_dir: &Path, cri_socket: Option<PathBuf>) -> Self {
+        let files = Files::below(data_dir);
+        // Without a usable record, all archives are imported again.
+        let record = fs::read(files.image_record()).unwrap_or_default();
+        Self {
+            node: node.to_string(),
+            dir: data_dir.join("images"),
+            record: serde_json::from_slice(&record).unwrap_or_default(),
+            files,
+            cri_socket,
+            attempts: BTreeMap::new(),
+            sandbox_names: None,
+            reported: Feature::default(),
+        }
+    }
+
+    pub fn run(mut self, ctx: &Context) -> impl Future<Output = Result<(), Infallible>> + use<> {
+        let health = ctx.health.clone();
+        let shutdown = ctx.shutdown.clone();
+        async move {
+            let mut ticks = ticks::every(PERIOD);
+            let work = async {
+                loop {
+                    ticks.tick().await;
+                    let feature = self.reconcile().await;
+                    self.report(feature, &health);
+                }
+            };
+            shutdown.run_until_cancelled(work).await;
+            Ok(())
+        }
+    }
+
+    async fn reconcile(&mut self) -> Feature {
+        let mut feature = Feature::default();
+        let kubelet_socket = self.files.runtime_socket();
+        if let Some(socket) = &kubelet_socket
+            && let Err(error) = self.keep_sandbox_image(socket).await
+        {
+            let cause = format!("{} cannot import the sandbox image: {error:#}", self.node);
+            feature
+                .problems
+                .push(self.problem(cause, "run `svcnet check --with-kubelet` on the node"));
+        }
+
+        if let Err(error) = self.keep_archives(kubelet_socket, &mut feature).await {
+            let cause = format!("{} cannot import {}: {error:#}", self.node, self.dir.display());
+            feature
+                .problems
+                .push(self.problem(cause, "run `svcnet check --with-kubelet` on the node"));
+        }
+        feature
+    }
+
+    async fn keep_sandbox_image(&mut self, socket: &Path) -> anyhow::Result<()> {
+        let listing = match store::list(socket).await {
+            Ok(listing) => listing,
+            // The kubelet reports a runtime that is down. It may come back with another configuration.
+            Err(Error::Connect { .. }) => {
+                self.sandbox_names = None;
+                return Ok(());
+            }
+            Err(error) => return Err(error.into()),
+        };
+
+        if self.sandbox_names.is_none() {
+            self.sandbox_names = Some(sandbox::names(socket).await?);
+        }
+        sandbox::restore(
+            socket,
+            self.sandbox_names.as_deref().unwrap_or_default(),
+            &listing,
+        )
+        .await
+    }
+
+    async fn keep_archives(&mut self, socket: Option<PathBuf>, feature: &mut Feature) -> anyhow::Result<()> {
+        let folder = folder::scan(&self.dir)?;
+        self.attempts
+            .retain(|file, attempt| folder.get(file) == Some(&attempt.stamp));
+        if folder.is_empty() && self.record == Record::default() {
+            return Ok(());
+        }
+
+        let socket = socket.or_else(|| host_programs::cri_socket(self.cri_socket.as_deref()));
+        let socket = socket.context("this host has no container runtime")?;
+        let mut listing = store::list(&socket).await?;
+        let mut operations = plan::plan(&folder, &self.record, &listing);
+        operations.retain(|operation| self.is_due(operation));
+        if !operations.is_empty() {
+            let store = Store::open(&socket).await?;
+            for operation in operations {
+                self.apply(operation, &store, &listing).await?;
+            }
+            listing = store::list(&socket).await?;
+        }
+
+        self.describe(&folder, &listing, feature);
+        Ok(())
+    }
+
+    fn is_due(&self, operation: &Operation) -> bool {
+        let Operation::Import(file, _) = operation else {
+            return true;
+        };
+        let is_waiting = self
+            .attempts
+            .get(file)
+            .is_some_and(|last| last.finished.elapsed() < last.delay);
+        !is_waiting && !folder::is_being_written(&self.dir.join(file))
+    }
+
+    async fn apply(&mut self, operation: Operation, store: &Store, listing: &Listing) -> anyhow::Result<()> {
+        match operation {
+            Operation::Forget(file) => _ = self.record.archives.remove(&file),
+            Operation::Unpin(image) => {
+                let is_sandbox = self.sandbox_names.iter().flatten().any(|name| *name == image);
+                if listing.contains_key(&image) && !is_sandbox {
+                    let unpinned = store.protect(&image, Protection::Collectable).await;
+                    unpinned.with_context(|| format!("unpin {image}"))?;
+                    tracing::info!(%image, "unpinned an image whose archive is gone");
+                }
+                self.record.pinned.remove(&image);
+            }
+            Operation::Import(file, stamp) => {
+                let error = self.import(&file, stamp, store).await.err();
+                let recent = self
+                    .attempts
+                    .get(&file)
+                    .filter(|last| last.finished.elapsed() < 2 * RETRY_DELAY_MAX);
+                let attempt = Attempt {
+                    stamp,
+                    finished: Instant::now(),
+                    delay: recent.map_or(RETRY_DELAY_MIN, |last| RETRY_DELAY_MAX.min(2 * last.delay)),
+                    error: error.map(|error| format!("{error:#}")),
+                };
+                self.attempts.insert(file, attempt);
+            }
+        }
+
+        let path = self.files.image_record();
+        let written = svcnet_files::replace(&path, &serde_json::to_vec(&self.record)?, svcnet_files::PRIVATE);
+        written.with_context(|| format!("write {}", path.display()))
+    }
+
+    async fn import(&mut self, file: &str, stamp: Stamp, store: &Store) -> anyhow::Result<()> {
+        let images = store.import(&self.dir.join(file)).await?;
+        for image in &images {
+            self.record.pinned.insert(image.clone());
+            store
+                .protect(image, Protection::Pinned)
+                .await
+                .with_context(|| format!("pin {image}"))?;
+        }
+
+        tracing::info!(file, images = images.len(), "imported an image archive");
+        self.record
+            .archives
+            .insert(file.to_string(), Imported { stamp, images });
+        Ok(())
+    }
+
+    fn describe(&self, folder: &Folder, listing: &Listing, feature: &mut Feature) {
+        for file in folder.keys() {
+            if let Some(error) = self.attempts.get(file).and_then(|attempt| attempt.error.as_ref()) {
+                let cause = format!("{} cannot import {:?}: {error}", self.node, self.dir.join(file));
+                let remedy = "replace the file with an archive from `docker save` or `ctr images export`, or remove it";
+                feature.problems.push(self.problem(cause, remedy));
+            }
+        }
+
+        let present: Vec<Protection> = self
+            .record
+            .pinned
+            .iter()
+            .filter_map(|image| listing.get(image).copied())
+            .collect();
+        if present.is_empty() {
+            return;
+        }
+        let protection = if present.contains(&Protection::Collectable) {
+            "not pinned, which needs containerd 1.6.22 or 1.7.3, but imported again if they are removed"
+        } else {
+            "pinned"
+        };
+        let dir = self.dir.display();
+        feature.states.push(format!(
+            "{} has images from {dir} ({}): {protection}",
+            self.node,
+            present.len()
+        ));
+    }
+
+    fn problem(&self, cause: String, remedy: &str) -> Problem {
+        Problem::new(ProblemId::ImageImportFailed, ("Node", &self.node), cause, remedy)
+    }
+
+    fn report(&mut self, feature: Feature, health: &Health) {
+        if feature == self.reported {
+            return;
+        }
+
+        for problem in &feature.problems {
+            if !self.reported.problems.contains(problem) {
+                tracing::warn!(reason = problem.cause, "cannot import images");
+            }
+        }
+        if feature.problems.is_empty() && !self.reported.problems.is_empty() {
+            tracing::info!("no image import fails any more");
+        }
+        feature.report(health, "images");
+        self.reported = feature;
+    }
+}

@@ -1,0 +1,123 @@
+//! Decides which archives to import, and which images to unpin.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::ImageName;
+use super::store::Listing;
+
+/// Identifies the content of a file without reading it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Stamp {
+    pub(super) size: u64,
+    /// The inode's change time in seconds and nanoseconds, which `cp -p` and rsync cannot preserve.
+    pub(super) changed: (i64, i64),
+}
+
+/// The archives in the folder, by file name.
+pub(super) type Folder = BTreeMap<String, Stamp>;
+
+/// What has been imported. It is stored, so that a restart imports nothing, and unpins the images of files
+/// that were removed meanwhile.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Record {
+    pub(super) archives: BTreeMap<String, Imported>,
+    /// The images that were pinned for an archive. Those that others have pinned are never unpinned.
+    pub(super) pinned: BTreeSet<ImageName>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Imported {
+    pub(super) stamp: Stamp,
+    pub(super) images: BTreeSet<ImageName>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Operation {
+    /// Drops the record of a file that is gone.
+    Forget(String),
+    Unpin(ImageName),
+    Import(String, Stamp),
+}
+
+/// Plans the next step. An image that a changed archive no longer has is unpinned by the following plan.
+pub(super) fn plan(folder: &Folder, record: &Record, listing: &Listing) -> Vec<Operation> {
+    let mut operations = Vec::new();
+    let mut wanted = BTreeSet::new();
+    for (file, imported) in &record.archives {
+        if folder.contains_key(file) {
+            wanted.extend(&imported.images);
+        } else {
+            operations.push(Operation::Forget(file.clone()));
+        }
+    }
+
+    for (file, stamp) in folder {
+        let is_current = record.archives.get(file).is_some_and(|imported| {
+            imported.stamp == *stamp && imported.images.iter().all(|image| listing.contains_key(image))
+        });
+        if !is_current {
+            operations.push(Operation::Import(file.clone(), *stamp));
+        }
+    }
+
+    // Unpinning comes first, because a renamed archive pins the same images again.
+    let unwanted = record.pinned.iter().filter(|image| !wanted.contains(image));
+    unwanted
+        .cloned()
+        .map(Operation::Unpin)
+        .chain(operations)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::store::Protection;
+    use super::*;
+
+    #[test]
+    fn archives_are_imported_when_they_change_or_lose_an_image_and_unpinned_when_they_go() {
+        let stamp = Stamp {
+            size: 1,
+            changed: (2, 3),
+        };
+        let [shared, own] = ["shared", "own"].map(|name| name.parse::<ImageName>().unwrap());
+        let mut folder = Folder::from([("a.tar".to_string(), stamp), ("b.tar".to_string(), stamp)]);
+        let mut listing = Listing::from([
+            (shared.clone(), Protection::Pinned),
+            (own.clone(), Protection::Pinned),
+        ]);
+        let mut record = Record::default();
+        assert_eq!(plan(&folder, &record, &listing).len(), 2);
+
+        record.pinned = [shared.clone(), own.clone()].into();
+        for (file, images) in [
+            ("a.tar", [shared.clone()].into()),
+            ("b.tar", record.pinned.clone()),
+        ] {
+            record
+                .archives
+                .insert(file.to_string(), Imported { stamp, images });
+        }
+        assert_eq!(plan(&folder, &record, &listing), []);
+
+        listing.remove(&own);
+        assert_eq!(
+            plan(&folder, &record, &listing),
+            [Operation::Import("b.tar".to_string(), stamp)]
+        );
+
+        let changed = Stamp { size: 9, ..stamp };
+        folder = Folder::from([("a.tar".to_string(), changed)]);
+        let expected = [
+            Operation::Unpin(own),
+            Operation::Import("a.tar".to_string(), changed),
+        ];
+        let mut planned = plan(&folder, &record, &listing);
+        assert_eq!(planned.remove(1), Operation::Forget("b.tar".to_string()));
+        assert_eq!(planned, expected);
+    }
+}
