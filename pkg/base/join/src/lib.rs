@@ -4,6 +4,7 @@
 //! removes the token from the node's settings, because it may admit others. The protocol is in
 //! `svcnet_runtime::join`.
 
+pub mod install;
 mod join_token_removal;
 mod membership;
 mod refused_access;

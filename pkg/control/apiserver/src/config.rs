@@ -10,8 +10,9 @@ use axum::extract::Request;
 use axum::response::Response;
 use futures::future::BoxFuture;
 use ipnet::IpNet;
-use svcnet_api::Admission;
 use svcnet_api::types::ObjectKey;
+use svcnet_api::{Admission, ApiError};
+use svcnet_join::install;
 use svcnet_store::EtcdConfig;
 
 /// Renders the process's metrics in Prometheus' text format.
@@ -36,6 +37,26 @@ where
 impl fmt::Debug for dyn Page {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Page")
+    }
+}
+
+/// Serves svcnet's binary and runtime to hosts that join or upgrade.
+pub trait Installer: Send + Sync + 'static {
+    fn respond(&self, request: install::Request) -> BoxFuture<'static, Result<Response, ApiError>>;
+}
+
+impl<F> Installer for F
+where
+    F: Fn(install::Request) -> BoxFuture<'static, Result<Response, ApiError>> + Send + Sync + 'static,
+{
+    fn respond(&self, request: install::Request) -> BoxFuture<'static, Result<Response, ApiError>> {
+        self(request)
+    }
+}
+
+impl fmt::Debug for dyn Installer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Installer")
     }
 }
 

@@ -63,7 +63,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::auth::{SigningKey, TOKEN_COLLECTION, Tokens};
 pub use crate::config::{
-    AuditConfig, CERTIFICATES_LAST, Config, IngressSecrets, Limits, Page, RenderMetrics,
+    AuditConfig, CERTIFICATES_LAST, Config, IngressSecrets, Installer, Limits, Page, RenderMetrics,
 };
 pub use crate::data_dir::{
     check_store, replace_lost_ca, restore_datastore, restore_store, salvage_store, snapshot_store,
@@ -261,6 +261,13 @@ impl ApiServer {
         self
     }
 
+    /// Serves `installer` at `/svcnet/v1/install/` to join tokens, nodes and administrators.
+    #[must_use]
+    pub fn with_installer(self, installer: impl Installer) -> Self {
+        _ = self.server.installer.set(Box::new(installer));
+        self
+    }
+
     /// Adds the warning that `warning` returns for a kind to the responses to creates and updates of its
     /// objects.
     #[must_use]
@@ -276,6 +283,12 @@ impl ApiServer {
         let names = components.iter().map(ToString::to_string).collect();
         _ = self.server.registry.disabled.set(names);
         self
+    }
+
+    /// Returns a function that takes a snapshot of the store, as parts of a file. It blocks.
+    pub fn snapshots(&self) -> impl Fn() -> Result<Vec<bytes::Bytes>, String> + Send + Sync + use<> {
+        let server = self.server.clone();
+        move || server.registry.store.snapshot()
     }
 
     pub fn advertiser(&self) -> Advertiser {

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::aggregation::Aggregator;
 use crate::auth::{SigningKey, Tokens};
-use crate::config::{Config, Page};
+use crate::config::{Config, Installer, Page};
 use crate::http::{Audit, InFlight};
 use crate::pki::{Authority, Serving};
 use crate::registry::Registry;
@@ -30,6 +30,8 @@ pub(crate) struct Server {
     pub(crate) audit: Option<Audit>,
     /// Serves `/ui/`.
     pub(crate) page: OnceLock<Box<dyn Page>>,
+    /// Serves `/svcnet/v1/install/`.
+    pub(crate) installer: OnceLock<Box<dyn Installer>>,
     /// Returns a warning for writes of a kind that no controller of this process handles.
     pub(crate) kind_warning: OnceLock<fn(&Kind) -> Option<String>>,
     /// Cancelled when the server stops.
@@ -67,6 +69,7 @@ impl Server {
             tokens: Arc::new(tokens),
             signing_key,
             page: OnceLock::new(),
+            installer: OnceLock::new(),
             kind_warning: OnceLock::new(),
             shutdown: CancellationToken::new(),
             tasks: Mutex::default(),

@@ -2,15 +2,19 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use anyhow::{Context as _, anyhow};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose, SanType};
 use rustls::crypto::ring;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use sha2::{Digest as _, Sha256};
 use svcnet_runtime::clock::SERVER_NAME;
 use x509_parser::extensions::GeneralName;
 
@@ -131,6 +135,13 @@ impl Serving {
         self.reload(&names)
     }
 
+    /// The SHA-256 hash of the certificate's public key in base64, as curl's `--pinnedpubkey` takes it.
+    pub(crate) fn key_sha256(&self) -> anyhow::Result<String> {
+        let current = self.now.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let (_, certificate) = x509_parser::parse_x509_certificate(current.end_entity_cert()?)?;
+        Ok(STANDARD.encode(Sha256::digest(certificate.public_key().raw)))
+    }
+
     fn names(&self) -> MutexGuard<'_, Names> {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -165,7 +176,7 @@ fn load(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<Certif
             kept
         }
         _ => {
-            let (cert, key) = make(authority, sans, period)?;
+            let (cert, key) = make(authority, &kept_or_new_key(&key_path)?, sans, period)?;
             files::write_private(&key_path, &key)?;
             files::write_private(&cert_path, &cert)?;
             (cert, key)
@@ -180,8 +191,21 @@ fn load(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<Certif
     pair.map_err(|_| damaged(&key_path, "key that matches serving.crt"))
 }
 
-fn make(authority: &Authority, sans: &BTreeSet<String>, period: Period) -> anyhow::Result<(String, String)> {
-    let key = KeyPair::generate().context(CREATE_FAILED)?;
+/// A new certificate keeps the key, which the commands for joining hosts pin. Rotating it would protect
+/// nothing, because it is stored next to the CA's key.
+fn kept_or_new_key(path: &Path) -> anyhow::Result<KeyPair> {
+    match files::read(path)?.and_then(|pem| KeyPair::from_pem(&pem).ok()) {
+        Some(key) => Ok(key),
+        None => KeyPair::generate().context(CREATE_FAILED),
+    }
+}
+
+fn make(
+    authority: &Authority,
+    key: &KeyPair,
+    sans: &BTreeSet<String>,
+    period: Period,
+) -> anyhow::Result<(String, String)> {
     let mut params = CertificateParams::default();
     params
         .distinguished_name
@@ -200,7 +224,7 @@ fn make(authority: &Authority, sans: &BTreeSet<String>, period: Period) -> anyho
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     period.apply(&mut params);
-    let cert = authority.sign(&params, &key)?;
+    let cert = authority.sign(&params, key)?;
     Ok((cert, key.serialize_pem()))
 }
 

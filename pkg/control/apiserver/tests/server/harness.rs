@@ -70,7 +70,10 @@ impl Running {
     pub async fn start_as(dir: Arc<tempfile::TempDir>, differ: impl FnOnce(&mut Config)) -> Self {
         let mut config = config(dir.path());
         differ(&mut config);
-        let server = ApiServer::start(config).await.unwrap();
+        Self::run(dir, ApiServer::start(config).await.unwrap())
+    }
+
+    pub fn run(dir: Arc<tempfile::TempDir>, server: ApiServer) -> Self {
         let shutdown = CancellationToken::new();
         let mut running = Self {
             dir,

@@ -2,7 +2,9 @@
 //! maintenance.
 
 mod duplicate_node;
+mod install;
 mod join;
+pub(crate) mod test_pod;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,10 +33,12 @@ pub(super) const JOIN: &str = "/svcnet/v1/join";
 pub(super) fn routes(server: &Arc<Server>) -> Router<Arc<Server>> {
     Router::new()
         .route(JOIN, post(join::join))
+        .route(install::ROUTE, get(install::respond))
         .route("/svcnet/v1/renew", post(join::renew))
         .route("/svcnet/v1/heartbeat-key", get(heartbeat_keys))
         .route("/svcnet/v1/standby", get(agents::stand_by))
         .route("/svcnet/v1/standby/{node}", get(agents::hand_over))
+        .route(test_pod::PATH, post(test_pod::ensure).delete(test_pod::remove))
         .route("/svcnet/v1/tokens", get(list_tokens).post(create_token))
         .route("/svcnet/v1/tokens/{id}", delete(revoke_token))
         .route("/svcnet/v1/tokens/nodes/{name}", delete(revoke_node))

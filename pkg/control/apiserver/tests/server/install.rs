@@ -1,0 +1,92 @@
+//! Who may download svcnet from a server, and what the handler learns about the request.
+
+use std::sync::Arc;
+
+use axum::response::IntoResponse as _;
+use base64::Engine as _;
+use futures::FutureExt as _;
+use http::Method;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use svcnet_apiserver::{ApiServer, Config};
+use svcnet_join::install::Request;
+
+use crate::client::Client;
+use crate::harness::{Running, config};
+
+const PATH: &str = "/svcnet/v1/install/files/svcnet-amd64";
+
+/// A server whose handler describes each request.
+async fn start(dir: Arc<tempfile::TempDir>, config: Config) -> Running {
+    let server = ApiServer::start(config).await.unwrap();
+    let server = server.with_installer(|request: Request| {
+        let described = json!({
+            "path": request.path, "token": request.token, "key": request.key_sha256,
+            "address": request.address, "authority": request.authority,
+        });
+        std::future::ready(Ok(described.to_string().into_response())).boxed()
+    });
+    Running::run(dir, server)
+}
+
+async fn get(client: &Client, token: &str) -> (u16, Value) {
+    client.send(Method::GET, PATH, token, &Value::Null).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_join_tokens_nodes_and_administrators_may_download() {
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    let server = start(dir.clone(), config(dir.path())).await;
+    let admin = Client::of(&server, "etc/kubeconfig.yaml");
+    let client = Client::anonymous(&server);
+    let (id, join) = admin.token(json!({"role": "join", "node": "n2"})).await;
+    let (_, node) = admin.token(json!({"role": "node", "node": "n2"})).await;
+    let (_, viewer) = admin.token(json!({"role": "viewer"})).await;
+
+    // A download does not use up the token, whose hash of the CA is optional.
+    let address = server.url.trim_start_matches("https://");
+    for token in [&join, join.split_once("::").unwrap().1] {
+        let (code, request) = get(&client, token).await;
+        assert_eq!(code, 200, "{request}");
+        assert_eq!(request["path"], "files/svcnet-amd64");
+        assert_eq!(request["token"], join);
+        assert_eq!([&request["address"], &request["authority"]], [address; 2]);
+    }
+    for (client, token) in [(&client, node.as_str()), (&admin, "")] {
+        let (code, request) = get(client, token).await;
+        assert_eq!((code, &request["token"]), (200, &Value::Null), "{request}");
+    }
+
+    let controller = Client::of(&server, "data/controller/kubeconfig.yaml");
+    assert_eq!(get(&controller, "").await.0, 403);
+    assert_eq!(get(&client, &viewer).await.0, 403);
+    assert_eq!(get(&client, "").await.0, 401);
+    assert_eq!(client.send(Method::POST, PATH, &join, &Value::Null).await.0, 405);
+    admin.revoke(&id).await;
+    assert_eq!(get(&client, &join).await.0, 401);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_pinned_key_outlasts_a_restart_with_a_new_certificate() {
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    let mut seen = Vec::new();
+    for name in ["first.example", "second.example"] {
+        let mut config = config(dir.path());
+        config.tls_sans = vec![name.to_string()];
+        let server = start(dir.clone(), config).await;
+        let admin = Client::of(&server, "etc/kubeconfig.yaml");
+
+        let stream = admin.stream(name).await.unwrap();
+        let der = stream.get_ref().1.peer_certificates().unwrap()[0].clone();
+        drop(stream);
+        let (_, certificate) = x509_parser::parse_x509_certificate(&der).unwrap();
+        let hash = Sha256::digest(certificate.public_key().raw);
+        let presented = base64::engine::general_purpose::STANDARD.encode(hash);
+        assert_eq!(get(&admin, "").await.1["key"], presented);
+
+        seen.push(presented);
+        server.stop().await;
+    }
+    assert_eq!(seen[0], seen[1]);
+}
