@@ -143,6 +143,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
             default_certificate: args.default_ssl_certificate.clone(),
         };
         let (server, _) = start(process, options).await?;
+        let server = super::publisher::attach(server, &args.process.dirs.data_dir, None);
         let kubeconfig = server.admin_kubeconfig().display().to_string();
         serve(process, server, args.node.node_ip.is_none().then(Choice::default))?;
         let url = args.api.url(address);

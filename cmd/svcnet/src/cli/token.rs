@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use svcnet_api::names;
 use svcnet_api::wellknown::DEFAULT_KUBECONFIG;
 use svcnet_join::tokens::{PATH, Token, joined_with_server_token};
+use svcnet_programs::Server;
 use svcnet_runtime::{connect, kubeconfig};
 use svcnet_text::table;
 
@@ -64,8 +65,9 @@ enum ListOutput {
 
 /// Create and print a token; the server stores only a hash, so it cannot be shown again
 ///
-/// Join tokens are for `svcnet agent --token-file`. All others are bearer tokens for the API: use them with
-/// `kubectl --token` or in a kubeconfig (-o kubeconfig).
+/// Join tokens are for `svcnet agent --token-file`; standard error shows a command that installs an agent
+/// with the token on a new host. All others are bearer tokens for the API: use them with `kubectl --token` or
+/// in a kubeconfig (-o kubeconfig).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -166,7 +168,24 @@ async fn create(args: CreateArgs) -> anyhow::Result<()> {
         CreateOutput::Json => writeln!(out, "{made:#}")?,
         CreateOutput::Kubeconfig => write!(out, "{}", kubeconfig(&args.api.kubeconfig, token)?)?,
     }
+
+    if args.role == Role::Join {
+        // The token exists and has been printed, so the command must not fail any more.
+        match join_command(&args, token).await {
+            Ok(Some(command)) => {
+                eprintln!("\nTo join a host, run this on it as root. You can append flags:\n{command}")
+            }
+            Ok(None) => {}
+            Err(error) => eprintln!("svcnet: cannot show the command that joins a host: {error:#}"),
+        }
+    }
     Ok(())
+}
+
+async fn join_command(args: &CreateArgs, token: &str) -> anyhow::Result<Option<String>> {
+    let node = Some(args.node.as_str()).filter(|node| !node.is_empty());
+    let server = Server::with_kubeconfig(&args.api.kubeconfig).await?;
+    server.join_command(token, node).await
 }
 
 async fn list(args: ListArgs) -> anyhow::Result<()> {

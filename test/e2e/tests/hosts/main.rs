@@ -9,9 +9,11 @@
 )]
 
 mod access;
+mod backup;
 mod core_build;
 mod guest;
 mod host;
+mod join_command;
 mod ports;
 mod same_address;
 mod start;

@@ -7,10 +7,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use anyhow::Context as _;
 use hyper_rustls::{DefaultServerNameResolver, FixedServerNameResolver, ResolveServerName};
 use kube::client::{Body, ConfigExt};
 use kube::config::KubeConfigOptions;
 use rustls::client::Resumption;
+use rustls::crypto::ring;
 use rustls_pki_types::ServerName;
 use tower::ServiceBuilder;
 
@@ -103,7 +105,42 @@ fn from_config(
         Some(Ok(name)) => Arc::new(FixedServerNameResolver::new(name)),
         _ => Arc::new(DefaultServerNameResolver::default()),
     };
-    let transport = Arc::new(Transport::new(config.cluster_url.clone(), servers, tls, &name));
+    let transport = Transport::new(config.cluster_url.clone(), servers, tls, &name);
+    with_transport(config, transport, token)
+}
+
+/// Creates a client for a host that has not joined yet. It trusts the servers whose CA certificate has this
+/// hash, and presents a bearer token to them. It does not connect yet.
+pub fn pinned_client(
+    servers: &[http::Uri],
+    ca_sha256: [u8; 32],
+    token: &str,
+) -> anyhow::Result<kube::Client> {
+    let first = servers.first().context("there is no server URL")?;
+    kubeconfig::check_token("the token", token)?;
+    let mut config = kube::Config::new(first.clone());
+    config.auth_info.token = Some(token.to_string().into());
+
+    let tls = rustls::ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(ServerVerifier::Pinned(ca_sha256)))
+        .with_no_client_auth();
+    let list = ServerList {
+        configured: servers.to_vec(),
+        discovered: None,
+    };
+    let name: Arc<dyn ResolveServerName + Send + Sync> = Arc::new(DefaultServerNameResolver::default());
+    let transport = Transport::new(first.clone(), list, tls, &name);
+    Ok(with_transport(config, transport, None)?)
+}
+
+fn with_transport(
+    config: kube::Config,
+    transport: Transport,
+    token: Option<Arc<TokenFile>>,
+) -> Result<kube::Client, kube::Error> {
+    let transport = Arc::new(transport);
     let service = ServiceBuilder::new()
         .map_request(move |mut request: http::Request<Body>| {
             if let Some(token) = &token {

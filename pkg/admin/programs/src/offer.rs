@@ -1,0 +1,247 @@
+//! Puts chosen programs on the disk.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow, ensure};
+
+use crate::checksum::{Checksum, Fingerprint};
+use crate::component::{Architecture, Component};
+use crate::directory::{Directory, SetId};
+use crate::manifest::{self, Manifest, Release};
+use crate::server::Server;
+use crate::sink::{self, EXECUTABLE, Scratch, set_mode, write_failed};
+use crate::upstream::Upstream;
+use crate::{bundle, probe};
+
+/// A set of programs that can be staged.
+#[derive(Debug, Clone)]
+pub struct Offer {
+    id: SetId,
+    architecture: Architecture,
+    parts: BTreeMap<Component, Part>,
+}
+
+/// The source of one component.
+#[derive(Debug, Clone)]
+pub(crate) enum Part {
+    /// Programs whose checksums are known in advance.
+    Listed(Origin, Release),
+    /// A release file, with its published checksum.
+    Upstream(Upstream, Checksum),
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum Origin {
+    /// The directory of the current set.
+    Installed(PathBuf),
+    Bundle(PathBuf),
+    /// Single programs of a server, and the path at which a bundle would replace those of its distribution.
+    Server(Server, String),
+    ServerBundle(Server),
+}
+
+impl Offer {
+    pub(crate) fn new(architecture: Architecture, parts: BTreeMap<Component, Part>) -> Self {
+        let mut description = String::new();
+        for (component, part) in &parts {
+            let checksum = match part {
+                Part::Listed(_, release) => release.digest(),
+                Part::Upstream(_, checksum) => checksum.clone(),
+            };
+            description += &format!("{component} {} {checksum}\n", part.pinned(*component));
+        }
+        Self {
+            id: SetId::of(&description),
+            architecture,
+            parts,
+        }
+    }
+
+    pub fn id(&self) -> &SetId {
+        &self.id
+    }
+
+    /// Obtains and verifies all programs, checks that they run, and adds them to the directory as a set. The
+    /// current set stays in use. A failure leaves the directory as it was.
+    pub async fn stage(&self, directory: &Directory) -> anyhow::Result<SetId> {
+        if directory.set(&self.id).is_ok_and(|set| set.is_intact()) {
+            return Ok(self.id.clone());
+        }
+        let target = directory.set_path(&self.id);
+        let scratch = Scratch::beside(&target)?;
+        let staged = scratch.path();
+        let releases = self.obtain(staged).await?;
+
+        // Nothing is executable until everything is verified.
+        let mut manifest = Manifest::new(self.architecture);
+        for ((component, part), mut release) in self.parts.iter().zip(releases.into_values()) {
+            release.version = part.run(*component, staged).await?.or(release.version);
+            release.pinned = Some(part.pinned(*component).to_string());
+            manifest.insert(*component, release);
+        }
+
+        let path = staged.join(manifest::FILE_NAME);
+        fs::write(&path, serde_json::to_vec_pretty(&manifest)?)
+            .map_err(|error| write_failed(&path, &error))?;
+        set_mode(&path, svcnet_files::READABLE)?;
+        set_mode(staged, EXECUTABLE)?;
+        directory.remove_set(&self.id)?;
+        svcnet_files::rename(staged, &target).map_err(|error| write_failed(&target, &error))?;
+        Ok(self.id.clone())
+    }
+
+    /// Puts the verified programs into an empty directory.
+    pub(crate) async fn obtain(&self, directory: &Path) -> anyhow::Result<BTreeMap<Component, Release>> {
+        let mut releases = BTreeMap::new();
+        // An offer uses at most one bundle, which is read once.
+        let mut bundle = None;
+        let mut bundled = BTreeMap::new();
+
+        for (&component, part) in &self.parts {
+            let release = match part {
+                Part::Upstream(upstream, checksum) => {
+                    upstream.download(component, checksum, directory).await?
+                }
+                Part::Listed(origin @ (Origin::Bundle(_) | Origin::ServerBundle(_)), release) => {
+                    bundle = Some(origin);
+                    bundled.extend(release.programs.clone());
+                    release.clone()
+                }
+                Part::Listed(origin, release) => {
+                    origin
+                        .copy(self.architecture, &release.programs, directory)
+                        .await?;
+                    release.clone()
+                }
+            };
+            releases.insert(component, release);
+        }
+
+        if let Some(bundle) = bundle {
+            bundle.copy(self.architecture, &bundled, directory).await?;
+        }
+        Ok(releases)
+    }
+}
+
+impl fmt::Display for Offer {
+    /// Writes, for example, `kubelet 1.36.3, runc 1.4.3 from the server`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut by_origin: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for (component, part) in &self.parts {
+            let version = match part {
+                Part::Listed(_, release) => release.version.as_deref(),
+                Part::Upstream(..) => Some(component.pinned_version()),
+            };
+            let name = match version {
+                Some(version) => format!("{component} {}", version.escape_debug()),
+                None => component.to_string(),
+            };
+            by_origin.entry(part.origin()).or_default().push(name);
+        }
+
+        let groups = by_origin.iter();
+        let groups = groups.map(|(origin, names)| format!("{} from {origin}", names.join(", ")));
+        f.write_str(&groups.collect::<Vec<_>>().join("; "))
+    }
+}
+
+impl Part {
+    pub(crate) fn is_installed(&self) -> bool {
+        matches!(self, Self::Listed(Origin::Installed(_), _))
+    }
+
+    /// The pinned version to record. A component that is only carried over keeps its record.
+    fn pinned(&self, component: Component) -> &str {
+        match self {
+            Self::Listed(Origin::Installed(_), release) => release.pinned.as_deref().unwrap_or_default(),
+            _ => component.pinned_version(),
+        }
+    }
+
+    fn origin(&self) -> String {
+        match self {
+            Self::Listed(Origin::Installed(_), _) => "the current installation".to_string(),
+            Self::Listed(Origin::Bundle(path), _) => path.display().to_string(),
+            Self::Listed(Origin::Server(..) | Origin::ServerBundle(_), _) => "the server".to_string(),
+            Self::Upstream(upstream, _) => upstream.to_string(),
+        }
+    }
+
+    /// Makes the component's programs executable, runs each, and returns the version of the first.
+    async fn run(&self, component: Component, directory: &Path) -> anyhow::Result<Option<String>> {
+        let remedy = match self {
+            Self::Listed(Origin::Server(_, path), _) => format!("put a bundle on the server as {path}"),
+            _ => "use a --bundle for this host".to_string(),
+        };
+
+        let mut version = None;
+        for name in component.programs() {
+            set_mode(&directory.join(name), EXECUTABLE)?;
+            let reported = probe::version(directory, name).await.map_err(|error| {
+                anyhow!(
+                    "{name} from {} does not run on this host: {error:#}; install {component} from the \
+                     distribution, or {remedy}",
+                    self.origin()
+                )
+            })?;
+            version = version.or(reported);
+        }
+        Ok(version)
+    }
+}
+
+impl Origin {
+    /// Copies programs to a directory, and verifies them.
+    async fn copy(
+        &self,
+        architecture: Architecture,
+        programs: &BTreeMap<String, Fingerprint>,
+        directory: &Path,
+    ) -> anyhow::Result<()> {
+        match self {
+            Self::Installed(set) => {
+                for (name, expected) in programs {
+                    link(&set.join(name), expected, &directory.join(name))?;
+                }
+            }
+            Self::Bundle(path) => bundle::extract(path, programs, directory)
+                .with_context(|| format!("cannot use the bundle {}", path.display()))?,
+            Self::Server(server, _) => {
+                for (name, expected) in programs {
+                    let path = format!("runtime/{architecture}/programs/{name}");
+                    server
+                        .download(&path, name, Some(expected), &directory.join(name))
+                        .await?;
+                }
+            }
+            Self::ServerBundle(server) => {
+                let name = bundle::file_name(architecture);
+                let file = directory.join(&name);
+                server
+                    .download(&format!("runtime/{architecture}/bundle"), &name, None, &file)
+                    .await?;
+                bundle::extract(&file, programs, directory)
+                    .with_context(|| format!("cannot use the server's {name}"))?;
+                sink::remove(&file)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Shares a program between two sets. Overlay file systems and a few others may refuse a hard link.
+fn link(from: &Path, expected: &Fingerprint, to: &Path) -> anyhow::Result<()> {
+    if fs::hard_link(from, to).is_err() {
+        fs::copy(from, to).map_err(|error| write_failed(to, &error))?;
+    }
+    ensure!(
+        File::open(to).and_then(Fingerprint::read)? == *expected,
+        "{} does not match its checksum; delete it, and try again",
+        from.display()
+    );
+    Ok(())
+}

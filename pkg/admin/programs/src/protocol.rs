@@ -1,0 +1,68 @@
+//! What a server offers below `/svcnet/v1/install/`. All requests are GETs.
+//!
+//! | path | response |
+//! |---|---|
+//! | `join` | [`JoinOffer`] |
+//! | `script` | the shell script that installs an agent; only for join tokens |
+//! | `binaries/NAME` | [`BinaryOffer`] for `svcnet-ARCH` or `svcnet-core-ARCH` |
+//! | `binaries/NAME/content` | that binary |
+//! | `runtime/ARCH` | [`RuntimeOffer`] |
+//! | `runtime/ARCH/programs/NAME` | one of its programs |
+//! | `runtime/ARCH/bundle` | its bundle |
+
+use serde::{Deserialize, Serialize};
+
+use crate::checksum::Fingerprint;
+use crate::component::Architecture;
+use crate::manifest::Manifest;
+
+/// What a new host needs to know before it can trust the server.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct JoinOffer {
+    /// The URL of this very server: other servers, which share its virtual address, have other keys.
+    pub(crate) url: String,
+    pub(crate) key_sha256: String,
+    /// The flags of `svcnet install agent`.
+    pub(crate) flags: Vec<String>,
+}
+
+/// An svcnet binary that a server offers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BinaryOffer {
+    pub(crate) name: String,
+    pub(crate) version: String,
+    #[serde(flatten)]
+    pub(crate) file: Fingerprint,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct RuntimeOffer {
+    /// The components whose programs are served one by one.
+    pub(crate) programs: Manifest,
+    /// The components to take from the bundle.
+    pub(crate) bundled: Manifest,
+    /// The path on the server at which a bundle supplies further or better programs.
+    #[serde(rename = "bundlePath")]
+    pub(crate) bundle_path: String,
+}
+
+impl BinaryOffer {
+    pub fn version(&self) -> &str {
+        &self.version
+    }
+
+    /// The binary's SHA-256 hash in hexadecimal.
+    pub fn sha256(&self) -> &str {
+        self.file.sha256.as_str()
+    }
+}
+
+/// The name of a binary among the release files.
+pub(crate) fn binary_name(architecture: Architecture, is_core: bool) -> String {
+    if is_core {
+        format!("svcnet-core-{architecture}")
+    } else {
+        format!("svcnet-{architecture}")
+    }
+}

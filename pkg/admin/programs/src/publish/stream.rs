@@ -1,0 +1,121 @@
+//! Sends files, to a bounded number of clients at a time.
+
+use std::fs::File;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use http::header::CONTENT_LENGTH;
+use svcnet_api::{ApiError, Reason};
+use tokio::io::AsyncReadExt as _;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::response;
+
+const SLOTS_MAX: usize = 16;
+/// One token or node cannot take all slots.
+const SLOTS_PER_USER_MAX: usize = 4;
+const CHUNK_BYTES: usize = 128 << 10;
+/// A client that reads no chunk for this time loses its slot.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The users of the requests in progress.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Slots(Arc<Mutex<Vec<String>>>);
+
+/// One request in progress, until dropped.
+#[derive(Debug)]
+pub(super) struct Slot {
+    slots: Slots,
+    user: String,
+}
+
+impl Slots {
+    pub(super) fn acquire(&self, user: &str) -> Result<Slot, ApiError> {
+        let mut users = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let held = users.iter().filter(|holder| *holder == user).count();
+        if users.len() >= SLOTS_MAX || held >= SLOTS_PER_USER_MAX {
+            let why = "too many hosts are downloading from this server; try again later";
+            return Err(ApiError::new(Reason::TooManyRequests, why));
+        }
+
+        users.push(user.to_string());
+        Ok(Slot {
+            slots: self.clone(),
+            user: user.to_string(),
+        })
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let mut users = self.slots.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(index) = users.iter().position(|holder| *holder == self.user) {
+            users.swap_remove(index);
+        }
+    }
+}
+
+/// Streams a file. The client detects an aborted transfer by the announced length.
+pub(super) fn respond(file: File, slot: Slot) -> io::Result<Response> {
+    let size = file.metadata()?.len();
+    let (sender, mut receiver) = mpsc::channel(1);
+    // A separate task notices a stalled client, whose body is not polled at all.
+    svcnet_runtime::task::spawn(async move {
+        send(tokio::fs::File::from_std(file).take(size), sender).await;
+        drop(slot);
+    });
+
+    let body = Body::from_stream(futures::stream::poll_fn(move |context| {
+        receiver.poll_recv(context)
+    }));
+    let mut response = response("application/octet-stream", body);
+    response.headers_mut().insert(CONTENT_LENGTH, size.into());
+    Ok(response)
+}
+
+async fn send(mut file: tokio::io::Take<tokio::fs::File>, sender: mpsc::Sender<io::Result<Bytes>>) {
+    while let Ok(Ok(place)) = timeout(STALL_TIMEOUT, sender.reserve()).await {
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+        match file.read_buf(&mut chunk).await {
+            Ok(0) => return,
+            Ok(_) => place.send(Ok(chunk.into())),
+            Err(error) => return place.send(Err(error)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slots_are_limited_for_each_user_and_in_total() {
+        let slots = Slots::default();
+        let mut held: Vec<Slot> = (0..SLOTS_PER_USER_MAX)
+            .map(|_| slots.acquire("a").unwrap())
+            .collect();
+        assert_eq!(slots.acquire("a").unwrap_err().reason, Reason::TooManyRequests);
+
+        held.extend((held.len()..SLOTS_MAX).map(|user| slots.acquire(&user.to_string()).unwrap()));
+        assert_eq!(slots.acquire("b").unwrap_err().reason, Reason::TooManyRequests);
+        held.remove(0);
+        slots.acquire("a").unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_does_not_read_loses_its_slot() {
+        let slots = Slots::default();
+        let file = tempfile::tempfile().unwrap();
+        file.set_len(8 * CHUNK_BYTES as u64).unwrap();
+        let _unread = respond(file, slots.acquire("a").unwrap()).unwrap();
+        assert_eq!(slots.0.lock().unwrap().len(), 1);
+
+        tokio::time::sleep(STALL_TIMEOUT * 3).await;
+        assert!(slots.0.lock().unwrap().is_empty());
+    }
+}

@@ -1,0 +1,194 @@
+//! The client for the files that a cluster's server offers.
+
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use http::{Request, StatusCode, Uri};
+use http_body_util::BodyExt as _;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use svcnet_api::wellknown::API_PORT;
+use svcnet_join::install::PATH;
+use svcnet_runtime::join::JoinToken;
+use svcnet_runtime::{connect, servers};
+
+use crate::checksum::Fingerprint;
+use crate::component::Architecture;
+use crate::protocol::{BinaryOffer, JoinOffer, RuntimeOffer, binary_name};
+use crate::shell;
+use crate::sink::{EXECUTABLE, FILE_BYTES_MAX, Scratch, Sink, set_mode, write_failed};
+use crate::transfer::{self, Response, unless_stalled};
+
+/// A server that is busy with other hosts is polled for ten minutes.
+const BUSY_INTERVAL: Duration = Duration::from_secs(2);
+const BUSY_ATTEMPTS_MAX: u32 = 300;
+
+/// The servers of a cluster, which are verified by its CA. Creating the value does not connect.
+#[derive(Clone)]
+pub struct Server {
+    client: kube::Client,
+}
+
+/// The server has no such file.
+#[derive(Debug, thiserror::Error)]
+enum NotFound {
+    #[error("{0}")]
+    File(String),
+    #[error("the server's version of svcnet offers no downloads; upgrade the server first")]
+    Endpoint,
+}
+
+/// The body of a refusal.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Status {
+    message: String,
+    details: StatusDetails,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct StatusDetails {
+    /// The name of the missing file. Servers without these endpoints set none.
+    name: Option<String>,
+}
+
+impl Server {
+    /// `url` may list several servers, separated by commas.
+    pub async fn with_token(url: &str, token: &str) -> anyhow::Result<Self> {
+        let urls: Vec<Uri> = servers::split(url).map(server_url).collect::<Result<_, _>>()?;
+        let hash = token.parse::<JoinToken>()?.ca_hash();
+        let mut ca_sha256 = [0; 32];
+        for (index, byte) in ca_sha256.iter_mut().enumerate() {
+            *byte = u8::from_str_radix(&hash[2 * index..2 * index + 2], 16)?;
+        }
+
+        let client = connect::pinned_client(&urls, ca_sha256, token.trim())?;
+        Ok(Self { client })
+    }
+
+    pub async fn with_kubeconfig(path: &Path) -> anyhow::Result<Self> {
+        let client = connect::client(path).await?;
+        Ok(Self { client })
+    }
+
+    /// The binary of the server's version, for this host's architecture.
+    pub async fn binary(&self, is_core: bool) -> anyhow::Result<BinaryOffer> {
+        let name = binary_name(Architecture::host()?, is_core);
+        let offer = self.get_json(&format!("binaries/{name}")).await;
+        offer.with_context(|| format!("cannot get {name} from the server"))
+    }
+
+    /// Downloads and verifies a binary, and then puts it at `to` with mode 0755.
+    pub async fn download_binary(&self, offer: &BinaryOffer, to: &Path) -> anyhow::Result<()> {
+        let scratch = Scratch::beside(to)?;
+        let draft = scratch.path().join("svcnet");
+        let path = format!("binaries/{}/content", offer.name);
+        self.download(&path, &offer.name, Some(&offer.file), &draft)
+            .await?;
+
+        set_mode(&draft, EXECUTABLE)?;
+        svcnet_files::rename(&draft, to).map_err(|error| write_failed(to, &error))
+    }
+
+    /// The shell command that installs an agent on a new host, with a join token that may be restricted to a
+    /// node. `None` if the server is too old to offer one.
+    pub async fn join_command(&self, token: &str, node: Option<&str>) -> anyhow::Result<Option<String>> {
+        let offer: Option<JoinOffer> = unless_missing(self.get_json("join").await)?;
+        Ok(offer.map(|offer| shell::command(&offer, token, node)))
+    }
+
+    /// `None` if the server is too old to offer programs.
+    pub(crate) async fn runtime(&self, architecture: Architecture) -> anyhow::Result<Option<RuntimeOffer>> {
+        let offer = unless_missing(self.get_json(&format!("runtime/{architecture}")).await);
+        offer.context("cannot get the list of programs from the server")
+    }
+
+    /// Downloads a file, and verifies it if its fingerprint is known.
+    pub(crate) async fn download(
+        &self,
+        path: &str,
+        name: &str,
+        expected: Option<&Fingerprint>,
+        to: &Path,
+    ) -> anyhow::Result<()> {
+        let sink = Sink::create(to, expected.map_or(FILE_BYTES_MAX, |file| file.size))?;
+        let saved = async { transfer::save(self.get(path).await?, sink, name).await };
+        let file = saved
+            .await
+            .with_context(|| format!("cannot download {name} from the server"))?;
+
+        ensure!(
+            expected.is_none_or(|expected| *expected == file),
+            "{name} from the server does not match its checksum: the server was upgraded meanwhile, or its \
+             file is damaged; try again"
+        );
+        Ok(())
+    }
+
+    async fn get_json<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
+        let body = transfer::read_small(self.get(path).await?).await?;
+        serde_json::from_slice(&body).context("the response is not that of an svcnet server")
+    }
+
+    async fn get(&self, path: &str) -> anyhow::Result<Response> {
+        let mut response = self.send(path).await?;
+        for attempt in 0..BUSY_ATTEMPTS_MAX {
+            if response.status() != StatusCode::TOO_MANY_REQUESTS {
+                break;
+            }
+            if attempt == 0 {
+                eprintln!("waiting for the server, which is busy with other hosts");
+            }
+            tokio::time::sleep(BUSY_INTERVAL).await;
+            response = self.send(path).await?;
+        }
+
+        let code = response.status();
+        if code.is_success() {
+            return Ok(response);
+        }
+        let status: Status =
+            serde_json::from_slice(&transfer::read_small(response).await?).unwrap_or_default();
+        match code {
+            StatusCode::NOT_FOUND if status.details.name.is_some() => bail!(NotFound::File(status.message)),
+            StatusCode::NOT_FOUND => bail!(NotFound::Endpoint),
+            StatusCode::UNAUTHORIZED => bail!(
+                "the token or certificate is wrong, expired or revoked; on the server, `svcnet token create \
+                 --role join` creates a new token"
+            ),
+            _ => bail!("the server answered {code}: {}", status.message),
+        }
+    }
+
+    async fn send(&self, path: &str) -> anyhow::Result<Response> {
+        let request = Request::get(format!("{PATH}{path}")).body(kube::client::Body::empty())?;
+        let response = unless_stalled(self.client.send(request)).await?;
+        let response = response.map_err(|error| anyhow!(svcnet_runtime::reason(&error)))?;
+        Ok(response.map(|body| body.map_err(Into::into).boxed_unsync()))
+    }
+}
+
+impl fmt::Debug for Server {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Server")
+    }
+}
+
+fn unless_missing<T>(result: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
+    match result {
+        Err(error) if error.is::<NotFound>() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn server_url(text: &str) -> anyhow::Result<Uri> {
+    if let Ok(url) = text.parse::<Uri>()
+        && let (Some("https"), Some(host)) = (url.scheme_str(), url.host())
+    {
+        return Ok(format!("https://{host}:{}", url.port_u16().unwrap_or(API_PORT)).parse()?);
+    }
+    bail!("{text:?} is not a server URL like https://10.0.0.1:6443 (--server)")
+}

@@ -1,0 +1,168 @@
+//! Writes files that are not verified yet, and removes them after a failure.
+
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
+use std::io::{self, ErrorKind, Read, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow, ensure};
+use sha2::{Digest as _, Sha256};
+
+use crate::checksum::{Checksum, Fingerprint};
+
+/// The size limit of a program or an archive, several times that of the largest one.
+pub(crate) const FILE_BYTES_MAX: u64 = 1 << 30;
+/// The mode of programs and of their directories.
+pub(crate) const EXECUTABLE: u32 = 0o755;
+
+/// A private file without permission to execute. Its content is hashed while it is written.
+pub(crate) struct Sink {
+    file: File,
+    path: PathBuf,
+    hasher: Sha256,
+    size: u64,
+    size_max: u64,
+}
+
+/// A private directory that is removed when dropped, with the parent directories that were created for it.
+pub(crate) struct Scratch {
+    path: PathBuf,
+    /// The innermost directory comes first.
+    created_parents: Vec<PathBuf>,
+}
+
+impl Sink {
+    pub(crate) fn create(path: &Path, size_max: u64) -> anyhow::Result<Self> {
+        let mut options = OpenOptions::new();
+        options.write(true).create_new(true).mode(svcnet_files::PRIVATE);
+        let file = options.open(path).map_err(|error| write_failed(path, &error))?;
+        Ok(Self::new(file, path, size_max))
+    }
+
+    fn new(file: File, path: &Path, size_max: u64) -> Self {
+        Self {
+            file,
+            path: path.to_path_buf(),
+            hasher: Sha256::new(),
+            size: 0,
+            size_max: size_max.min(FILE_BYTES_MAX),
+        }
+    }
+
+    /// Fails if the file may not have this size.
+    pub(crate) fn admit(&self, size: u64) -> anyhow::Result<()> {
+        ensure!(
+            size <= self.size_max,
+            "the file is larger than {} bytes, so it is not the expected one",
+            self.size_max
+        );
+        Ok(())
+    }
+
+    pub(crate) fn write(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
+        self.size += bytes.len() as u64;
+        self.admit(self.size)?;
+
+        self.hasher.update(bytes);
+        let written = self.file.write_all(bytes);
+        written.map_err(|error| write_failed(&self.path, &error))
+    }
+
+    /// Writes all of `content`. `read_failure` is the context of an error in reading it.
+    pub(crate) fn copy(&mut self, content: &mut dyn Read, read_failure: &'static str) -> anyhow::Result<()> {
+        let mut buffer = vec![0; 64 << 10];
+        loop {
+            match content.read(&mut buffer).context(read_failure)? {
+                0 => return Ok(()),
+                count => self.write(&buffer[..count])?,
+            }
+        }
+    }
+
+    pub(crate) fn finish(self) -> anyhow::Result<Fingerprint> {
+        let synced = self.file.sync_all();
+        synced.map_err(|error| write_failed(&self.path, &error))?;
+        Ok(Fingerprint {
+            sha256: Checksum::finish(self.hasher),
+            size: self.size,
+        })
+    }
+}
+
+impl Scratch {
+    /// Creates a directory beside `target`, on the same file system. It replaces the one that an interrupted
+    /// process has left.
+    pub(crate) fn beside(target: &Path) -> anyhow::Result<Self> {
+        let path = svcnet_files::draft(&std::path::absolute(target)?);
+        let missing = path.ancestors().skip(1).take_while(|parent| !parent.exists());
+        let scratch = Self {
+            created_parents: missing.map(Path::to_path_buf).collect(),
+            path,
+        };
+
+        for parent in scratch.created_parents.iter().rev() {
+            fs::create_dir(parent).map_err(|error| write_failed(parent, &error))?;
+            set_mode(parent, EXECUTABLE)?;
+        }
+        remove(&scratch.path)?;
+        let created = DirBuilder::new().mode(0o700).create(&scratch.path);
+        created.map_err(|error| write_failed(&scratch.path, &error))?;
+        Ok(scratch)
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        _ = fs::remove_dir_all(&self.path);
+        for parent in &self.created_parents {
+            // This fails, as intended, once the directory contains the result.
+            _ = fs::remove_dir(parent);
+        }
+    }
+}
+
+/// Sets a mode durably, whatever the umask.
+pub(crate) fn set_mode(path: &Path, mode: u32) -> anyhow::Result<()> {
+    let changed = fs::set_permissions(path, Permissions::from_mode(mode));
+    let synced = changed.and_then(|()| File::open(path)?.sync_all());
+    synced.map_err(|error| write_failed(path, &error))
+}
+
+/// Removes a file, a symbolic link or a directory, if it exists.
+pub(crate) fn remove(path: &Path) -> anyhow::Result<()> {
+    let removed = match fs::symlink_metadata(path) {
+        Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
+        _ => svcnet_files::remove(path),
+    };
+    removed.with_context(|| format!("cannot remove {}", path.display()))
+}
+
+pub(crate) fn write_failed(path: &Path, error: &io::Error) -> anyhow::Error {
+    let remedy = match error.kind() {
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "; free space on that file system and try again",
+        ErrorKind::ReadOnlyFilesystem => "; make that file system writable and try again",
+        ErrorKind::PermissionDenied => "; run the command as root",
+        _ => "",
+    };
+    anyhow!("cannot write {}: {error}{remedy}", path.display())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_is_reported_with_the_remedy() {
+        let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
+        let mut sink = Sink::new(full, Path::new("/opt/kubelet"), 10);
+        assert_eq!(
+            sink.write(b"x").unwrap_err().to_string(),
+            "cannot write /opt/kubelet: No space left on device (os error 28); free space on that file \
+             system and try again"
+        );
+    }
+}

@@ -1,0 +1,246 @@
+//! Chooses where each component comes from: the bundle, else the server, else upstream.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow, ensure};
+
+use crate::bundle;
+use crate::component::{Architecture, Component};
+use crate::directory::Set;
+use crate::manifest::{Manifest, Release};
+use crate::offer::{Offer, Origin, Part};
+use crate::protocol::RuntimeOffer;
+use crate::server::Server;
+use crate::sink::{Scratch, write_failed};
+use crate::upstream::{Layout, Upstream};
+
+const OFFLINE_REMEDY: &str = "check the network and HTTPS_PROXY, or use --runtime-mirror or --bundle";
+
+#[derive(Debug, Clone, Default)]
+pub struct Sources {
+    bundle: Option<PathBuf>,
+    server: Option<Server>,
+    mirror: Option<String>,
+}
+
+#[derive(Debug)]
+pub enum Choice {
+    /// The current set stays. The warning says why a newer one is not available.
+    Keep {
+        warning: Option<String>,
+    },
+    Fetch(Offer),
+}
+
+/// The components for which a bundle or a server has programs.
+type Offered = BTreeMap<Component, (Origin, Release)>;
+
+impl Sources {
+    #[must_use]
+    pub fn with_bundle(mut self, path: PathBuf) -> Self {
+        self.bundle = Some(path);
+        self
+    }
+
+    #[must_use]
+    pub fn with_server(mut self, server: Server) -> Self {
+        self.server = Some(server);
+        self
+    }
+
+    /// Replaces upstream's servers. An empty URL means no mirror.
+    #[must_use]
+    pub fn with_mirror(mut self, url: String) -> Self {
+        self.mirror = Some(url).filter(|url| !url.trim().is_empty());
+        self
+    }
+
+    /// Decides whether the host needs a new set, without changing anything.
+    ///
+    /// An installed component stays, unless the bundle or the server offers other files. If neither offers
+    /// it, it stays unless this binary pins another version than the one that installed it. It also stays if
+    /// its source cannot be reached.
+    pub async fn choose(&self, wanted: &[Component], current: Option<&Set>) -> anyhow::Result<Choice> {
+        if wanted.is_empty() {
+            return Ok(Choice::Keep { warning: None });
+        }
+        let architecture = Architecture::host()?;
+        let layout = Layout::new(architecture, self.mirror.as_deref())?;
+
+        let mut offered = Offered::new();
+        let mut remedy = OFFLINE_REMEDY.to_string();
+        if let Some(path) = &self.bundle {
+            offered = offered_by_bundle(path, architecture, wanted)
+                .with_context(|| format!("cannot use the bundle {}", path.display()))?;
+        } else if let Some(server) = &self.server {
+            match server.runtime(architecture).await {
+                Ok(Some(offer)) => {
+                    remedy = format!("put a bundle on the server as {}, {remedy}", offer.bundle_path);
+                    offered = offered_by_server(server, &offer);
+                }
+                Ok(None) => remedy = format!("upgrade the server, {remedy}"),
+                Err(error) if installed(current, wanted).is_some() => return Ok(keep(&error)),
+                Err(error) => return Err(error),
+            }
+        }
+
+        let (mut parts, remaining) = assign(wanted, current, &offered);
+        let mut failure = None;
+        match published(layout, &remaining).await {
+            Ok(published) => parts.extend(published),
+            Err(error) => {
+                let names: Vec<&str> = remaining.iter().map(|component| component.name()).collect();
+                let error = anyhow!("cannot obtain {}: {error:#}; {remedy}", names.join(", "));
+                let Some(kept) = installed(current, &remaining) else {
+                    return Err(error);
+                };
+                parts.extend(kept);
+                failure = Some(error);
+            }
+        }
+
+        if parts.values().all(Part::is_installed) {
+            return Ok(failure.map_or(Choice::Keep { warning: None }, |error| keep(&error)));
+        }
+        if let Some(error) = failure {
+            eprintln!("warning: some installed programs stay: {error}");
+        }
+        Ok(Choice::Fetch(Offer::new(architecture, parts)))
+    }
+}
+
+/// The URLs of upstream's release files or of their copies on a mirror, each followed by its checksum file.
+pub fn release_urls(architecture: Architecture, mirror: Option<&str>) -> anyhow::Result<Vec<String>> {
+    let layout = Layout::new(architecture, mirror)?;
+    let locations = Component::ALL.map(|component| layout.locate(component));
+    Ok(locations
+        .into_iter()
+        .flat_map(|file| [file.url, file.checksum_url])
+        .collect())
+}
+
+/// Downloads and verifies all components, and writes them to a bundle. It runs none of them, so it works for
+/// any architecture. A failure leaves an existing file as it was.
+pub async fn write_bundle(
+    path: &Path,
+    architecture: Architecture,
+    mirror: Option<&str>,
+) -> anyhow::Result<()> {
+    let layout = Layout::new(architecture, mirror)?;
+    // The bundle is renamed into place, which would replace a device or a link such as /dev/stdout.
+    ensure!(
+        path.symlink_metadata()
+            .ok()
+            .is_none_or(|existing| existing.is_file()),
+        "{} is not a regular file; give the name of one",
+        path.display()
+    );
+    let scratch = Scratch::beside(path)?;
+    let parts = published(layout, &Component::ALL).await;
+    let parts =
+        parts.map_err(|error| anyhow!("{error:#}; check the network, HTTPS_PROXY and --runtime-mirror"))?;
+
+    let mut manifest = Manifest::new(architecture);
+    for (component, release) in Offer::new(architecture, parts).obtain(scratch.path()).await? {
+        manifest.insert(component, release);
+    }
+
+    let notice = format!(
+        "These programs are not part of svcnet. Kubernetes, containerd and runc are licensed under the Apache\n\
+         License 2.0. Their static binaries also contain libraries under other licences, such as libseccomp\n\
+         (LGPL-2.1) in runc. The projects publish the sources and licences with these releases:\n\n{}\n",
+        release_urls(architecture, None)?.join("\n")
+    );
+    let draft = scratch.path().join(bundle::file_name(architecture));
+    bundle::write(&draft, &manifest, &notice, scratch.path())
+        .and_then(|()| svcnet_files::rename(&draft, path))
+        .map_err(|error| write_failed(path, &error))
+}
+
+fn keep(error: &anyhow::Error) -> Choice {
+    let warning = Some(format!("the installed programs stay: {error:#}"));
+    Choice::Keep { warning }
+}
+
+fn offered_by_bundle(
+    path: &Path,
+    architecture: Architecture,
+    wanted: &[Component],
+) -> anyhow::Result<Offered> {
+    let manifest = bundle::read_manifest(path, architecture)?;
+    let mut offered = Offered::new();
+    for &component in wanted {
+        let release = manifest.get(component);
+        let release = release
+            .with_context(|| format!("it lacks {component}; `svcnet bundle` creates a complete one"))?;
+        offered.insert(component, (Origin::Bundle(path.to_path_buf()), release));
+    }
+    Ok(offered)
+}
+
+fn offered_by_server(server: &Server, offer: &RuntimeOffer) -> Offered {
+    let mut offered = Offered::new();
+    for component in Component::ALL {
+        if let Some(release) = offer.programs.get(component) {
+            let origin = Origin::Server(server.clone(), offer.bundle_path.clone());
+            offered.insert(component, (origin, release));
+        } else if let Some(release) = offer.bundled.get(component) {
+            offered.insert(component, (Origin::ServerBundle(server.clone()), release));
+        }
+    }
+    offered
+}
+
+/// Returns the parts that the current set, the bundle or the server provides, and the remaining components.
+fn assign(
+    wanted: &[Component],
+    current: Option<&Set>,
+    offered: &Offered,
+) -> (BTreeMap<Component, Part>, Vec<Component>) {
+    let mut parts = BTreeMap::new();
+    let mut remaining = Vec::new();
+    for &component in wanted {
+        let offer = offered.get(&component);
+        let is_up_to_date = match (current.and_then(|set| set.release(component)), offer) {
+            (Some(present), Some((_, release))) => present.programs == release.programs,
+            (Some(present), None) => present.pinned.as_deref() == Some(component.pinned_version()),
+            (None, _) => false,
+        };
+
+        if is_up_to_date && let Some(kept) = installed(current, &[component]) {
+            parts.extend(kept);
+        } else if let Some((origin, release)) = offer {
+            parts.insert(component, Part::Listed(origin.clone(), release.clone()));
+        } else {
+            remaining.push(component);
+        }
+    }
+    (parts, remaining)
+}
+
+/// The parts that carry these components over from the current set, if it has all of them.
+fn installed(current: Option<&Set>, components: &[Component]) -> Option<BTreeMap<Component, Part>> {
+    let set = current?;
+    let mut parts = BTreeMap::new();
+    for &component in components {
+        let origin = Origin::Installed(set.path().to_path_buf());
+        parts.insert(component, Part::Listed(origin, set.release(component)?.clone()));
+    }
+    Some(parts)
+}
+
+/// Downloads the checksums of these components' release files.
+async fn published(layout: Layout, components: &[Component]) -> anyhow::Result<BTreeMap<Component, Part>> {
+    let mut parts = BTreeMap::new();
+    if components.is_empty() {
+        return Ok(parts);
+    }
+
+    let upstream = Upstream::new(layout);
+    for &component in components {
+        let checksum = upstream.checksum(component).await?;
+        parts.insert(component, Part::Upstream(upstream.clone(), checksum));
+    }
+    Ok(parts)
+}

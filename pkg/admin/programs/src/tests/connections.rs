@@ -1,0 +1,180 @@
+//! TLS and proxies of the downloader, and the pinned CA of the client for servers.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+use rustls::{RootCertStore, ServerConfig};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
+
+use super::mock::{Mock, head, ok, read_head};
+use crate::Server;
+use crate::checksum::Checksum;
+use crate::download::{Downloader, Proxies};
+use crate::transfer::read_small;
+
+/// An HTTPS server for `dl.test` and 127.0.0.1, which always sends the same response.
+struct TlsServer {
+    address: SocketAddr,
+    certificate: CertificateDer<'static>,
+    requests: Arc<Mutex<Vec<String>>>,
+}
+
+impl TlsServer {
+    async fn start(response: Vec<u8>) -> Self {
+        let names = ["dl.test", "127.0.0.1"].map(str::to_string);
+        let identity = rcgen::generate_simple_self_signed(names).unwrap();
+        let certificate = identity.cert.der().clone();
+        let key = PrivateKeyDer::try_from(identity.signing_key.serialize_der()).unwrap();
+        let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            // As svcnet's servers do, it sends its CA too.
+            .with_single_cert(vec![certificate.clone(); 2], key)
+            .unwrap();
+        let acceptor = TlsAcceptor::from(Arc::new(config));
+
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let requests: Arc<Mutex<Vec<String>>> = Arc::default();
+        let received = requests.clone();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                if let Ok(mut stream) = acceptor.accept(stream).await {
+                    let request = read_head(&mut stream).await;
+                    received.lock().unwrap().push(request);
+                    _ = stream.write_all(&response).await;
+                    _ = stream.shutdown().await;
+                }
+            }
+        });
+        Self {
+            address,
+            certificate,
+            requests,
+        }
+    }
+
+    fn roots(&self) -> RootCertStore {
+        let mut roots = RootCertStore::empty();
+        roots.add(self.certificate.clone()).unwrap();
+        roots
+    }
+}
+
+fn proxies(name: &str, value: &str) -> Proxies {
+    Proxies::read(|variable| Some(value.to_string()).filter(|_| variable == name))
+}
+
+async fn get(roots: RootCertStore, proxies: Proxies, url: &str) -> String {
+    match Downloader::new(roots, proxies).get(url).await {
+        Ok(response) => String::from_utf8_lossy(&read_small(response).await.unwrap()).into_owned(),
+        Err(error) => format!("{error:#}"),
+    }
+}
+
+#[tokio::test]
+async fn https_needs_a_trusted_ca_and_is_never_left() {
+    let server = TlsServer::start([head(200, 2), b"ok".to_vec()].concat()).await;
+    let url = format!("https://{}/file", server.address);
+    assert_eq!(get(server.roots(), Proxies::default(), &url).await, "ok");
+
+    let error = get(RootCertStore::empty(), Proxies::default(), &url).await;
+    assert!(error.contains("install the package ca-certificates"), "{error}");
+
+    let downgrade = b"HTTP/1.1 302 Found\r\nlocation: http://127.0.0.1:9/\r\ncontent-length: 0\r\n\r\n";
+    let other = TlsServer::start(downgrade.to_vec()).await;
+    let error = get(other.roots(), Proxies::default(), &url).await;
+    assert!(error.contains("invalid peer certificate"), "{error}");
+    assert_eq!(server.requests.lock().unwrap().len(), 1);
+
+    let error = get(
+        other.roots(),
+        Proxies::default(),
+        &format!("https://{}/", other.address),
+    )
+    .await;
+    assert!(error.contains("from https to http"), "{error}");
+}
+
+#[tokio::test]
+async fn proxies_get_the_credentials_and_the_server_does_not() {
+    let server = TlsServer::start([head(200, 2), b"ok".to_vec()].concat()).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let proxy = format!("http://me:p%40ss@{}", listener.local_addr().unwrap());
+    let target = server.address;
+    let tunnel = tokio::spawn(async move {
+        let (mut client, _) = listener.accept().await.unwrap();
+        let request = read_head(&mut client).await;
+        client.write_all(b"HTTP/1.1 200 Connected\r\n\r\n").await.unwrap();
+        _ = tokio::io::copy_bidirectional(&mut client, &mut TcpStream::connect(target).await.unwrap()).await;
+        request
+    });
+
+    assert_eq!(
+        get(
+            server.roots(),
+            proxies("HTTPS_PROXY", &proxy),
+            "https://dl.test/file"
+        )
+        .await,
+        "ok"
+    );
+    let request = tunnel.await.unwrap();
+    assert!(
+        request.starts_with("CONNECT dl.test:443 ") && request.contains("Basic bWU6cEBzcw=="),
+        "{request}"
+    );
+    let inner = server.requests.lock().unwrap().concat();
+    assert!(
+        inner.starts_with("GET /file ") && !inner.contains("Basic"),
+        "{inner}"
+    );
+
+    let plain = Mock::start().await;
+    plain.set("http://dl.test/file", ok(b"plain"));
+    assert_eq!(
+        get(
+            server.roots(),
+            proxies("http_proxy", &plain.url),
+            "http://dl.test/file"
+        )
+        .await,
+        "plain"
+    );
+    let error = get(
+        server.roots(),
+        proxies("HTTPS_PROXY", &plain.url),
+        "https://dl.test/file",
+    )
+    .await;
+    assert!(error.contains("cannot use the proxy: it answered 404"), "{error}");
+}
+
+#[tokio::test]
+async fn a_token_is_sent_only_to_the_server_that_it_pins() {
+    let server = TlsServer::start(head(401, 0)).await;
+    let url = format!("https://{}", server.address);
+
+    let foreign = format!("K10{}::id.secret", Checksum::of("another CA"));
+    let client = Server::with_token(&url, &foreign).await.unwrap();
+    let error = format!("{:#}", client.binary(false).await.unwrap_err());
+    assert!(error.contains("the CA of another cluster"), "{error}");
+    assert!(server.requests.lock().unwrap().is_empty());
+
+    let pinning = format!("K10{}::id.secret", Checksum::of(&server.certificate));
+    let client = Server::with_token(&url, &pinning).await.unwrap();
+    let error = format!("{:#}", client.binary(false).await.unwrap_err());
+    assert!(
+        error.contains("wrong, expired or revoked") && error.contains("token create"),
+        "{error}"
+    );
+    assert!(server.requests.lock().unwrap().concat().contains(&pinning));
+
+    assert!(Server::with_token(&url, "secret").await.is_err());
+    assert!(Server::with_token(&url, &format!("{pinning}\nx")).await.is_err());
+    assert!(Server::with_token("http://127.0.0.1:9", &pinning).await.is_err());
+}

@@ -1,0 +1,266 @@
+//! The client against the publisher.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::sync::Arc;
+
+use axum::response::Response;
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
+use svcnet_join::install::{PATH, Request};
+use tokio::net::TcpListener;
+
+use super::bundles::bundle;
+use super::mock::Mock;
+use super::{Host, tree};
+use crate::Component::{Containerd, Kubectl, Kubelet, Runc};
+use crate::publish::Catalog;
+use crate::{Architecture, Component, Publisher, Server};
+
+/// The publisher of a host whose own programs are in `bin`.
+fn publisher(host: &Host, has_kubelet: bool) -> Arc<Publisher> {
+    let mut catalog = Catalog::of_host(host.path("releases"), false);
+    catalog.running_binary = host.path("svcnet");
+    catalog.installed = host.directory.clone();
+    catalog.search_path = vec![host.path("bin")];
+    for name in ["releases", "bin"] {
+        fs::create_dir_all(host.path(name)).unwrap();
+    }
+    let flags = ["--overlay", "wireguard"].map(str::to_string).into();
+    Arc::new(Publisher::with_catalog(
+        catalog,
+        flags,
+        Box::new(move || has_kubelet),
+    ))
+}
+
+fn request(path: &str) -> Request {
+    Request::new(
+        path,
+        "n2",
+        "[fd00::1]:6443".parse().unwrap(),
+        "a+b/c=".to_string(),
+    )
+}
+
+async fn respond(
+    publisher: Arc<Publisher>,
+    received: http::Request<Incoming>,
+) -> Result<Response, http::Error> {
+    let path = received.uri().path().trim_start_matches(PATH);
+    publisher.respond(request(path)).await.or_else(|error| {
+        http::Response::builder()
+            .status(error.reason.code())
+            .body(error.to_status().to_string().into())
+    })
+}
+
+async fn serve(host: &Host, has_kubelet: bool) -> Server {
+    let publisher = publisher(host, has_kubelet);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let publisher = publisher.clone();
+            let service = hyper::service::service_fn(move |received| respond(publisher.clone(), received));
+            let builder = hyper::server::conn::http1::Builder::new();
+            tokio::spawn(builder.serve_connection(TokioIo::new(stream), service));
+        }
+    });
+    client(&url).await
+}
+
+async fn client(url: &str) -> Server {
+    let kubeconfig = tempfile::NamedTempFile::new().unwrap();
+    let text = format!(
+        "{{current-context: c, clusters: [{{name: c, cluster: {{server: '{url}'}}}}], \
+         contexts: [{{name: c, context: {{cluster: c, user: u}}}}], users: [{{name: u, user: {{}}}}]}}"
+    );
+    fs::write(&kubeconfig, text).unwrap();
+    Server::with_kubeconfig(kubeconfig.path()).await.unwrap()
+}
+
+#[tokio::test]
+async fn an_agent_gets_the_servers_set_then_its_bundle() {
+    let first = Host::new();
+    first
+        .install(&Mock::mirror("1.0.0").await.sources(), &[Kubelet, Containerd])
+        .await
+        .unwrap();
+    let offline = Mock::start().await;
+    let sources = offline.sources().with_server(serve(&first, true).await);
+    let agent = Host::new();
+
+    let name = crate::bundle::file_name(Architecture::host().unwrap());
+    let path = first.path("releases").join(name);
+    agent
+        .refuses(
+            &sources,
+            &["cannot obtain runc, kubectl", &path.display().to_string()],
+        )
+        .await;
+    fs::write(&path, "half").unwrap();
+    agent
+        .refuses(&sources, &[&path.display().to_string(), "truncated"])
+        .await;
+
+    fs::write(&path, bundle("2.0.0").await).unwrap();
+    let set = agent.install(&sources, &Component::ALL).await.unwrap();
+    assert_eq!(
+        [Kubelet, Runc].map(|component| set.version(component)),
+        [Some("1.0.0"), Some("2.0.0")]
+    );
+    assert_eq!(tree(set.path()).len(), 7);
+    assert_eq!(agent.keeps(&sources, &Component::ALL).await, None);
+
+    // Without its server, only a complete set will do.
+    let unreachable = offline.sources().with_server(client("http://127.0.0.1:9").await);
+    assert!(
+        agent
+            .keeps(&unreachable, &Component::ALL)
+            .await
+            .unwrap()
+            .contains("cannot connect")
+    );
+    Host::new().refuses(&unreachable, &["cannot connect"]).await;
+
+    fs::write(
+        first.directory.program("kubelet").unwrap(),
+        super::program("kubelet", "6.6.6"),
+    )
+    .unwrap();
+    Host::new()
+        .refuses(&sources, &["kubelet from the server does not match its checksum"])
+        .await;
+}
+
+#[tokio::test]
+async fn a_server_with_a_kubelet_offers_the_hosts_real_programs() {
+    let first = Host::new();
+    let with_kubelet = serve(&first, true).await;
+    fs::copy("/bin/true", first.path("bin/runc")).unwrap();
+    fs::write(first.path("bin/kubelet"), super::program("wrapper", "1.0.0")).unwrap();
+    symlink(first.path("bin/runc"), first.path("bin/kubectl")).unwrap();
+
+    let mirror = Mock::mirror("3.0.0").await;
+    let sources = mirror.sources().with_server(with_kubelet);
+    let set = Host::new().install(&sources, &Component::ALL).await.unwrap();
+    assert_ne!(set.version(Runc), Some("3.0.0"));
+    assert_eq!(
+        [Kubelet, Kubectl].map(|component| set.version(component)),
+        [Some("3.0.0"); 2]
+    );
+
+    // Servers without a kubelet, and those of earlier versions, leave everything to upstream.
+    for server in [serve(&first, false).await, client(&mirror.url).await] {
+        let set = Host::new()
+            .install(&mirror.sources().with_server(server), &[Runc])
+            .await
+            .unwrap();
+        assert_eq!(set.version(Runc), Some("3.0.0"));
+    }
+}
+
+#[tokio::test]
+async fn binaries_are_verified_and_other_builds_come_from_the_folder() {
+    let first = Host::new();
+    let server = serve(&first, false).await;
+    let agent = Host::new();
+    let target = agent.path("svcnet");
+    let content = vec![7; 1 << 20];
+    fs::write(first.path("svcnet"), &content).unwrap();
+
+    let offer = server.binary(false).await.unwrap();
+    assert_eq!(offer.version(), env!("CARGO_PKG_VERSION"));
+    server.download_binary(&offer, &target).await.unwrap();
+    assert_eq!(fs::metadata(&target).unwrap().mode() & 0o777, 0o755);
+
+    let folder = first.path("releases");
+    let error = format!("{:#}", server.binary(true).await.unwrap_err());
+    assert!(
+        error.contains(&format!("to {}/ on the server", folder.display())),
+        "{error}"
+    );
+
+    let name = format!("svcnet-core-{}", Architecture::host().unwrap());
+    fs::write(folder.join(&name), "core").unwrap();
+    let offer = server.binary(true).await.unwrap();
+    fs::write(folder.join("SHA256SUMS"), format!("{}  {name}\n", offer.sha256())).unwrap();
+    fs::write(folder.join(&name), "cor").unwrap();
+    let error = format!("{:#}", server.download_binary(&offer, &target).await.unwrap_err());
+    assert!(error.contains("does not match its checksum"), "{error}");
+    let error = format!("{:#}", server.binary(true).await.unwrap_err());
+    assert!(error.contains("does not match SHA256SUMS"), "{error}");
+
+    assert!(fs::read(&target).unwrap() == content);
+    assert_eq!(tree(agent.root.path()), [target].into());
+}
+
+#[tokio::test]
+async fn requests_cannot_name_other_files() {
+    let first = Host::new();
+    let publisher = publisher(&first, true);
+    fs::write(first.path("releases/other"), "other").unwrap();
+    fs::copy("/bin/true", first.path("bin/true")).unwrap();
+    let own = Architecture::host().unwrap();
+
+    for path in [
+        "binaries/other/content",
+        "binaries/../releases/other/content",
+        &format!("runtime/{own}/programs/true"),
+        &format!("runtime/{own}/programs/../releases/other"),
+        "runtime/../bundle",
+    ] {
+        let error = publisher.clone().respond(request(path)).await.unwrap_err();
+        assert_eq!(error.reason.code(), 404, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn the_command_and_the_script_name_the_right_servers() {
+    let first = Host::new();
+    let command = serve(&first, true)
+        .await
+        .join_command("K10ab::c.d", Some("n2"))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(
+        command,
+        "(echo oauth2-bearer=K10ab::c.d | curl -fsSk -K- -m60 --noproxy '*' --pinnedpubkey sha256//a+b/c= \
+         'https://[fd00::1]:6443/svcnet/v1/install/script' || echo 'echo \"Not installed. After error 401 or \
+         90, create a new token.\" >&2; exit 1') | sh -s -- --with-kubelet --overlay wireguard --node-name n2"
+    );
+    let old = client(&Mock::start().await.url).await;
+    assert_eq!(old.join_command("K10ab::c.d", None).await.unwrap(), None);
+
+    let publisher = publisher(&first, true);
+    assert_eq!(
+        publisher
+            .clone()
+            .respond(request("script"))
+            .await
+            .unwrap_err()
+            .reason
+            .code(),
+        403
+    );
+    for (authority, servers) in [
+        (
+            "[fd00::1]:6443",
+            "'https://[fd00::1]:6443,https://[fd00::2]:6443'",
+        ),
+        ("nat.test:16443", "https://nat.test:16443"),
+    ] {
+        let mut request = request("script");
+        request.token = Some("K10ab::c.d".to_string());
+        request.authority = Some(authority.to_string());
+        request.servers.push("[fd00::2]:6443".parse().unwrap());
+
+        let body = publisher.clone().respond(request).await.unwrap().into_body();
+        let script = String::from_utf8(body.collect().await.unwrap().to_bytes().into()).unwrap();
+        assert!(script.contains(&format!("JOIN_SERVERS={servers}\n")), "{script}");
+        assert!(script.contains(&format!("https://{authority}{PATH}")), "{script}");
+    }
+}
