@@ -64,9 +64,14 @@ def created() -> int:
 
 
 def find(architecture: Architecture, is_core: bool = False) -> bytes:
-    """The program: the file that SVCNET_BIN or SVCNET_CORE_BIN names, else a release build."""
+    """The content of the program."""
+    return check(locate(architecture, is_core), architecture)
+
+
+def locate(architecture: Architecture, is_core: bool = False) -> Path:
+    """The file that SVCNET_BIN or SVCNET_CORE_BIN names, else a release build."""
     given = os.environ.get("SVCNET_CORE_BIN" if is_core else "SVCNET_BIN")
-    return check(Path(given) if given else build(architecture, is_core), architecture)
+    return Path(given) if given else build(architecture, is_core)
 
 
 def build(architecture: Architecture, is_core: bool = False) -> Path:

@@ -4,6 +4,7 @@ name: CI
 on:
   push:
     branches: [main]
+    tags: ["v*"]
   pull_request:
   schedule:
     # New advisories appear without a commit.
@@ -89,3 +90,60 @@ jobs:
         with:
           tool: cargo-deny
       - run: cargo deny --locked check
+
+  release-files:
+    if: github.ref_type == 'tag'
+    needs: [test, msrv, semver, deny]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 120
+    strategy:
+      matrix:
+        include:
+          - { arch: amd64, runner: ubuntu-24.04 }
+          - { arch: arm64, runner: ubuntu-24.04-arm }
+    # The static binary contains the C library of this image, which is the one that the tests use.
+    container:
+      image: rust:1.95.0-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - name: Check that the tag is the version
+        run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - name: Install tools
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          apt-get update
+          apt-get install -y --no-install-recommends python3 rpm
+      - run: release/build all --arch ${{ matrix.arch }}
+      - name: Give each architecture its own file names
+        working-directory: target/release-files
+        run: |
+          rm SHA256SUMS
+          mv THIRD-PARTY-NOTICES THIRD-PARTY-NOTICES-${{ matrix.arch }}
+      - uses: actions/upload-artifact@v4
+        with:
+          name: release-files-${{ matrix.arch }}
+          path: target/release-files
+          if-no-files-found: error
+
+  publish:
+    needs: release-files
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: release-files-*
+          merge-multiple: true
+          path: target/release-files
+      - name: Publish the release
+        working-directory: target/release-files
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          cp "$GITHUB_WORKSPACE/install.sh" .
+          sha256sum -- install.sh svcnet* >SHA256SUMS
+          gh release create "$GITHUB_REF_NAME" --verify-tag --title "svcnet ${GITHUB_REF_NAME#v}" \
+            --notes "See CHANGELOG.md for the changes and the steps to upgrade." ./*
