@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use svcnet_api::wellknown::{VXLAN_PORT, VXLAN_VNI};
 use svcnet_netlink::link::{Port, VethEnd, Vxlan};
-use svcnet_netlink::netns::OwnedNetNs;
+use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::nft::{Batch, Chain, ChainKind, Family, Hook, PRIORITY_DSTNAT, Socket, Table};
 use svcnet_netlink::{Rtnl, conntrack, sysctl, tun};
 use svcnet_overlay::Mode;
@@ -36,7 +36,8 @@ pub(crate) fn require_for(mode: Mode, findings: &mut [Finding]) {
 pub(crate) fn kernel_features() -> Vec<Finding> {
     let what = "network namespaces";
     let remedy = "the kernel needs CONFIG_NET_NS, and svcnet CAP_SYS_ADMIN";
-    let netns = match OwnedNetNs::unique("svcnet-check") {
+    // A named namespace would leave /run/netns mounted.
+    let netns = match NetNs::unnamed() {
         Ok(netns) => netns,
         Err(error) => return vec![Finding::missing(what, error, remedy)],
     };
