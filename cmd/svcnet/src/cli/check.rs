@@ -20,7 +20,7 @@ use svcnet_runtime::{Status, ops, reported};
 use svcnet_why::gather::{LocalNode, block_on};
 
 use super::agent::OPS_PORT;
-use super::kubelet::HostFlags;
+use super::kubelet::{self, HostFlags};
 use super::local_agent::Output;
 use super::{build, exit_code};
 use crate::flags::{List, list};
@@ -48,6 +48,9 @@ pub(crate) struct Args {
     /// Also check whether this host can run containers with a kubelet
     #[arg(long, conflicts_with = "lab")]
     with_kubelet: bool,
+    /// With --with-kubelet, skip the programs and sockets that `svcnet install` provides
+    #[arg(long, requires = "with_kubelet")]
+    before_install: bool,
     /// Pod address range; a cluster member defaults to that of its cluster
     #[arg(long, value_name = "CIDRS", default_value = DEFAULT_CLUSTER_CIDR)]
     cluster_cidr: CidrList,
@@ -104,7 +107,10 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
         findings.extend(svcnet_check::features(&status));
     }
     if args.with_kubelet {
-        findings.extend(block_on(args.kubelet.check())?.1);
+        findings.extend(kubelet_findings(args)?);
+    }
+    if args.before_install {
+        findings.retain(|finding| finding.what != "kubectl");
     }
     if args.quiet {
         findings.retain(|finding| finding.verdict != Verdict::Fine);
@@ -128,6 +134,25 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
         _ => writeln!(out, "svcnet cannot run here; problems marked MISSING: {problems}"),
     };
     Ok(exit_code(problems == 0))
+}
+
+/// Checks the host for a kubelet, with the settings of the configuration file that no flag overrides.
+fn kubelet_findings(args: &Args) -> anyhow::Result<Vec<Finding>> {
+    let configured = kubelet::configured();
+    let (flags, data_dir) = match &configured {
+        Ok((flags, data_dir)) => (flags, data_dir.as_path()),
+        Err(_) => (&args.kubelet, Path::new(DEFAULT_DATA_DIR)),
+    };
+    let mut findings = block_on(async { Ok(flags.findings(data_dir, args.before_install).await) })?;
+
+    if let Err(error) = &configured {
+        findings.push(Finding {
+            what: "settings".to_string(),
+            verdict: Verdict::Optional,
+            detail: format!("checked with the defaults instead: {error:#}"),
+        });
+    }
+    Ok(findings)
 }
 
 /// Returns the mode and WireGuard port from the flags, falling back to those of the local agent.

@@ -7,9 +7,9 @@ use anyhow::{Context as _, bail};
 use clap::FromArgMatches as _;
 use svcnet_text::config_file;
 
-use super::{Cli, build, tls_san};
-use crate::flags::List;
-use crate::settings::{FileRequirement, GivenSettings, Problems};
+use super::{Cli, build, start_check, tls_san};
+use crate::flags::{List, NodeName};
+use crate::settings::{ConfigError, FileRequirement, GivenSettings, Problems};
 
 const ROLES: [&str; 9] = [
     "server",
@@ -34,6 +34,8 @@ Example:
   svcnet config set server --service-node-port-range 30000-40000 --disable dns")]
     Set(Args),
     /// Validate the settings of a role without starting it
+    ///
+    /// Fails if the role would not start with them. `svcnet check` finds conflicts with this host's network.
     Check(Args),
 }
 
@@ -50,16 +52,21 @@ pub(crate) fn run(command: &Command) -> anyhow::Result<()> {
     match command {
         Command::Set(args) => set(args),
         Command::Check(args) => {
-            if let Some(warning) = parse(args, FileRequirement::MustExist)?.warning {
+            let settings = parse(args, FileRequirement::MustExist)?;
+            if let Some(warning) = settings.warning {
                 eprintln!("svcnet: warning: {warning}");
             }
-            Ok(())
+            Ok(settings.start?)
         }
     }
 }
 
 fn set(args: &Args) -> anyhow::Result<()> {
     let settings = parse(args, FileRequirement::MayBeMissing)?;
+    // Settings that belong together may be written one at a time, and before the files that they name.
+    for problem in settings.start.err().iter().flat_map(|problems| &problems.0) {
+        eprintln!("svcnet: warning: the {} does not start yet: {problem}", args.role);
+    }
     config_file::set(&settings.file, &settings.overrides)
         .with_context(|| format!("write {}", settings.file.display()))
 }
@@ -70,6 +77,8 @@ struct Settings {
     overrides: Vec<(String, String)>,
     /// Lists the settings that this build ignores.
     warning: Option<String>,
+    /// Whether the role would start with all settings together.
+    start: Result<(), ConfigError>,
 }
 
 fn parse(args: &Args, named: FileRequirement) -> anyhow::Result<Settings> {
@@ -93,6 +102,9 @@ fn parse(args: &Args, named: FileRequirement) -> anyhow::Result<Settings> {
     if let Ok(Some(names)) = matches.try_get_one::<List<String>>("tls_san") {
         tls_san::check(names, &mut problems);
     }
+    if given.has("node-name") {
+        NodeName::from_arg_matches(matches)?.name(&mut problems);
+    }
     let warning = match &parsed.command {
         super::Command::Server(args) => args.agent.check_build(true, &mut problems),
         super::Command::Agent(args) => args.agent.check_build(false, &mut problems),
@@ -100,9 +112,12 @@ fn parse(args: &Args, named: FileRequirement) -> anyhow::Result<Settings> {
     };
     problems.check()?;
 
+    let mut at_start = Problems::new(&given);
+    start_check::check(&parsed.command, matches, &mut at_start)?;
     Ok(Settings {
         file: given.path().to_path_buf(),
         overrides: given.overrides(role, matches),
         warning,
+        start: at_start.check(),
     })
 }

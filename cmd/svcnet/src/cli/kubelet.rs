@@ -1,5 +1,6 @@
 //! `svcnet kubelet`: Kubernetes' own kubelet, configured for this host's agent.
 
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -7,17 +8,21 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
+use clap::FromArgMatches as _;
 use svcnet_api::types::nth_host;
 use svcnet_check::{Finding, Verdict};
 use svcnet_cni::conflist::PLUGIN;
 use svcnet_host_kubelet::requirements::{KubeletInstallation, Requirements};
-use svcnet_host_kubelet::{Files, Settings, credentials, files, settings};
+use svcnet_host_kubelet::{
+    Files, Settings, cni_cache, containerd, credentials, files, host_programs, images, settings,
+};
 use svcnet_runtime::resolv_conf::ResolvConf;
 use svcnet_runtime::{kubeconfig, node_of, ops, reported};
 use svcnet_why::gather::block_on;
 
+use super::containerd::ImageFlags;
 use crate::flags::{Cluster, Directories, KubeconfigFlags, address_and_port};
-use crate::settings::GivenSettings;
+use crate::settings::{FileRequirement, GivenSettings};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -54,25 +59,90 @@ pub(super) struct HostFlags {
     /// File with KubeletConfiguration fields that override svcnet's, such as `maxPods: 200`
     #[arg(long, value_name = "FILE", default_value = "/etc/svcnet/kubelet.yaml")]
     kubelet_config: PathBuf,
-    /// Path of the kubelet binary [default: found on the PATH]
+    /// Path of the kubelet binary [default: svcnet's if it is installed, else found on the PATH]
     #[arg(long, value_name = "FILE")]
     kubelet_path: Option<PathBuf>,
-    /// Socket of the container runtime [default: the standard socket of containerd or CRI-O]
+    /// Socket of the container runtime [default: that of svcnet's containerd if it is installed, else the
+    /// standard socket of containerd or CRI-O]
     #[arg(long, value_name = "PATH")]
     cri_socket: Option<PathBuf>,
+    #[command(flatten)]
+    images: ImageFlags,
 }
 
+/// The flags of [`HostFlags`].
+const HOST_FLAGS: [&str; 5] = [
+    "kubelet-config",
+    "kubelet-path",
+    "cri-socket",
+    "private-registry",
+    "pause-image",
+];
+
 impl HostFlags {
-    /// Checks the prerequisites. Returns the installation, unless something is missing, and the findings.
-    pub(super) async fn check(&self) -> anyhow::Result<(Option<KubeletInstallation>, Vec<Finding>)> {
-        let own = files::own_settings(&self.kubelet_config)?;
-        let requirements = Requirements {
+    fn requirements<'a>(&'a self, own: &'a serde_json::Value) -> Requirements<'a> {
+        Requirements {
             program: self.kubelet_path.as_deref(),
             runtime: self.cri_socket.as_deref(),
-            own: (&self.kubelet_config, &own),
-        };
-        Ok(requirements.check().await)
+            own: (&self.kubelet_config, own),
+        }
     }
+
+    /// Checks the prerequisites. Returns the installation, unless something is missing, and the findings.
+    async fn check(&self) -> anyhow::Result<(Option<KubeletInstallation>, Vec<Finding>)> {
+        let own = files::own_settings(&self.kubelet_config)?;
+        Ok(self.requirements(&own).check().await)
+    }
+
+    /// Returns all findings for `svcnet check`, including those that do not stop the kubelet.
+    pub(super) async fn findings(&self, data_dir: &Path, is_before_install: bool) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        let own = files::own_settings(&self.kubelet_config).unwrap_or_else(|error| {
+            findings.push(Finding {
+                what: "kubelet settings".to_string(),
+                verdict: Verdict::Missing,
+                detail: format!("{error:#}"),
+            });
+            serde_json::Value::Null
+        });
+
+        let requirements = self.requirements(&own);
+        let (socket, required) = if is_before_install {
+            requirements.check_before_install().await
+        } else {
+            (
+                host_programs::cri_socket(requirements.runtime),
+                requirements.check().await.1,
+            )
+        };
+        findings.extend(required);
+        findings.extend(requirements.unknown_fields());
+        findings.extend(self.images.containerd(data_dir).check(socket.as_deref()));
+        findings
+    }
+}
+
+/// Returns the settings and the data directory that `svcnet kubelet` would have with the flags of this process.
+/// It is for `svcnet check`, which does not read the environment or the configuration file itself.
+pub(super) fn configured() -> anyhow::Result<(HostFlags, PathBuf)> {
+    let command = super::command();
+    let own = command.clone().try_get_matches()?;
+    let (_, own) = own.subcommand().context("the command is missing")?;
+
+    let mut line: Vec<OsString> = vec!["svcnet".into(), "kubelet".into()];
+    for flag in HOST_FLAGS {
+        let id = flag.replace('-', "_");
+        if own.value_source(&id) == Some(clap::parser::ValueSource::CommandLine) {
+            line.push(format!("--{flag}").into());
+            line.extend(own.get_raw(&id).into_iter().flatten().map(OsString::from));
+        }
+    }
+
+    let given = GivenSettings::read(&line, &command, FileRequirement::MustExist)?;
+    let matches = given.parse(command, &line)?;
+    let (_, matches) = matches.subcommand().context("the command is missing")?;
+    let args = Args::from_arg_matches(matches)?;
+    Ok((args.host, args.dirs.data_dir))
 }
 
 pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
@@ -128,7 +198,7 @@ async fn prepare(args: &Args, given: &GivenSettings) -> anyhow::Result<Command> 
         addresses,
         cluster_dns: cluster.dns(),
         cluster_domain: cluster.cluster_domain.clone(),
-        runtime: found.runtime,
+        runtime: found.runtime.clone(),
         cgroup_driver: found.about.cgroup_driver,
         resolv_conf: settings::resolv_conf(&servers).to_path_buf(),
     };
@@ -149,9 +219,34 @@ async fn prepare(args: &Args, given: &GivenSettings) -> anyhow::Result<Command> 
         .context("the agent's kubeconfig contains no server")?;
     let authority = settings::authority(&agent).context("the agent's kubeconfig contains no CA")?;
     files.write(&settings.configuration(&files, &own), &kubeconfig, &authority)?;
-    let mut kubelet = Command::new(found.program);
+    svcnet_cleanup::record_kubelet(data_dir, &args.dirs.run_dir);
+    prepare_runtime(args, &found, &own).await;
+    let mut kubelet = Command::new(&found.program);
+    kubelet.args(containerd::cadvisor_flag(&found).await);
     kubelet.args(settings.flags(&files));
     Ok(kubelet)
+}
+
+/// Reports settings without effect, repairs the CNI cache and imports the sandbox image. No failure stops the
+/// kubelet: only it can free a full disk, and the agent repeats the import.
+async fn prepare_runtime(args: &Args, found: &KubeletInstallation, own: &serde_json::Value) {
+    let mut findings = args.host.requirements(own).unknown_fields();
+    findings.extend(
+        args.host
+            .images
+            .containerd(&args.dirs.data_dir)
+            .check(Some(&found.runtime)),
+    );
+    for finding in findings.iter().filter(|finding| finding.verdict != Verdict::Fine) {
+        eprintln!("svcnet: warning: {}", finding.detail);
+    }
+
+    if let Err(error) = cni_cache::remove_damaged(Path::new(cni_cache::DIRECTORY)) {
+        eprintln!("svcnet: warning: cannot check {}: {error}", cni_cache::DIRECTORY);
+    }
+    if let Err(error) = images::provide_sandbox_image(&found.runtime).await {
+        eprintln!("svcnet: warning: cannot provide the sandbox image: {error:#}");
+    }
 }
 
 /// Returns the node's addresses once the agent is ready for pods.

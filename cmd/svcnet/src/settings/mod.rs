@@ -102,6 +102,23 @@ impl File {
     }
 }
 
+/// Reads a configuration file into the texts that its flags would accept. A missing file is empty.
+pub(crate) fn read_values(path: &Path) -> anyhow::Result<BTreeMap<String, String>> {
+    let args = ["--config".into(), path.into()];
+    let file = File::read(&args, &crate::cli::command(), FileRequirement::MayBeMissing)?;
+    Ok(file.values)
+}
+
+/// The settings for which a command has a flag.
+pub(crate) fn settings_of(name: &str) -> Vec<String> {
+    let command = crate::cli::command();
+    let flags = command
+        .find_subcommand(name)
+        .into_iter()
+        .flat_map(Command::get_arguments);
+    flags.filter_map(setting).collect()
+}
+
 /// Formats a YAML error for users; the library's default messages are meant for programmers.
 fn yaml_error(error: &serde_saphyr::Error) -> String {
     match error.without_snippet() {
@@ -426,7 +443,10 @@ impl<'a> Problems<'a> {
     }
 
     pub(crate) fn add(&mut self, flag: &str, why: impl fmt::Display) {
-        self.list.push(format!("{}: {why}", self.given.name(flag)));
+        let line = format!("{}: {why}", self.given.name(flag));
+        if !self.list.contains(&line) {
+            self.list.push(line);
+        }
     }
 
     /// Fails if any problem was added.

@@ -10,9 +10,11 @@
 //! | [`requirements`] | what a host lacks for a kubelet |
 //! | [`host_programs`] | finds the programs and the runtime's socket |
 //! | [`containerd`] | configures svcnet's own containerd, and reads the settings of another one |
+//! | [`cni_cache`] | repairs the runtime's CNI results after a power failure |
 //! | `registries` | registries.yaml |
 //! | [`images`] | imports the [`sandbox_image`] and the images folder |
 
+pub mod cni_cache;
 pub mod container_runtime;
 pub mod containerd;
 pub mod credentials;

@@ -15,5 +15,6 @@ mod lab;
 mod look;
 mod pod_run;
 mod refusals;
+mod settings;
 mod tour;
 mod why;

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use crate::cli::announcer::AnnouncerFlags;
 use crate::cli::build::{self, LabName};
+use crate::cli::containerd::ImageFlags;
 use crate::cli::dns::DnsFlags;
 use crate::cli::fast_path::FastPathFlags;
 use crate::cli::ingress_flags::IngressFlags;
@@ -51,6 +52,9 @@ pub(crate) struct AgentFlags {
     pub(super) names: NameFlags,
     #[command(flatten)]
     pub(super) runtimes: RuntimeFlags,
+    // Only `svcnet containerd` uses these. They are here so that `svcnet config set` stores them.
+    #[command(flatten)]
+    images: ImageFlags,
     /// Run this node's pods as sandboxed processes of this lab; set by `svcnet lab up`, and empty if a
     /// kubelet runs them
     #[arg(long, value_name = "LAB", default_value = "", hide = true, value_parser = list::<LabName>)]
@@ -66,8 +70,8 @@ pub(super) struct RuntimeFlags {
     /// Install the CNI plugin in this directory (usually /opt/cni/bin)
     #[arg(long, value_name = "DIR")]
     pub(super) cni_bin_dir: Option<PathBuf>,
-    /// Socket of the container runtime, for the labels of pods that are not in the API [default: the standard
-    /// socket of containerd or CRI-O]
+    /// Socket of the container runtime, for the labels of pods that are not in the API [default: that of
+    /// svcnet's containerd if it is installed, else the standard socket of containerd or CRI-O]
     #[arg(long, value_name = "PATH")]
     pub(super) cri_socket: Option<PathBuf>,
 }

@@ -13,7 +13,7 @@ use svcnet_join::{LeftoverToken, Member, Membership, TokenSettings, remove_token
 use svcnet_netlink::underlay::Choice;
 use svcnet_node::host_address;
 use svcnet_runtime::join::{JoinToken, TokenReach};
-use svcnet_runtime::{Context, renew};
+use svcnet_runtime::{Context, renew, servers};
 
 pub(super) use self::flags::AgentFlags;
 pub(super) use self::roles::Agent;
@@ -185,6 +185,33 @@ fn hint_for_k3s() -> &'static str {
 }
 
 impl Args {
+    /// Checks the settings for `svcnet config check`. The server and the token may be absent, because they
+    /// often come from the environment of the first start.
+    pub(super) fn check_settings(&self, problems: &mut Problems<'_>) {
+        let has_joined = self.api.path(&self.process.dirs).exists();
+        self.node.name.name(problems);
+        self.cluster.check(problems);
+        if self.token.is_some() || self.token_file.is_some() {
+            self.token(has_joined, problems);
+        }
+
+        if let Some(path) = &self.api.kubeconfig {
+            super::start_check::kubeconfig_file(path, problems);
+            return;
+        }
+        for server in self.server.iter().flat_map(|urls| servers::split(urls)) {
+            if !server
+                .parse()
+                .is_ok_and(|url: http::Uri| url.scheme_str() == Some("https"))
+            {
+                problems.add(
+                    "server",
+                    format_args!("{server:?} is not a URL like https://10.0.0.1:6443"),
+                );
+            }
+        }
+    }
+
     fn require_server(&self, kubeconfig: &Path, problems: &mut Problems<'_>) {
         if self.server.is_none() && !kubeconfig.exists() {
             problems.add(

@@ -56,6 +56,10 @@ impl Config<'_> {
         self.avoid_shared_paths(&mut file);
 
         if is_split {
+            // Otherwise a power failure soon after a pull leaves an image with empty files, which is never repaired.
+            file.table(&["plugins", "io.containerd.service.v1.diff-service"]);
+            file.literal("sync_fs", true);
+
             file.table(&["plugins", CRI_IMAGES]);
             file.text("snapshotter", self.snapshotter.name());
             if self.version >= Version(2, 1) {
@@ -122,7 +126,8 @@ impl Config<'_> {
         file.table(&["plugins", plugin, "registry"]);
         file.text("config_path", HOSTS_DIR);
 
-        // hosts.toml has no keys for credentials.
+        // hosts.toml has no keys for credentials. This table is deprecated: check that a new version of
+        // containerd still reads it (`test/hosts/run runtime`).
         for (host, auth) in self.registries.credentials() {
             file.table(&["plugins", plugin, "registry", "configs", host, "auth"]);
             let fields = [

@@ -102,6 +102,8 @@ pub(super) struct Store {
     version: Version,
     /// The snapshotter that CRI uses. `ctr` defaults to overlayfs, which may not work.
     snapshotter: Option<String>,
+    /// The directory into which images are unpacked.
+    directory: PathBuf,
 }
 
 impl Store {
@@ -132,6 +134,7 @@ impl Store {
             version: Version::of(&ctr).await?,
             ctr,
             snapshotter: snapshotter.map(|(_, name)| name.to_string()),
+            directory: PathBuf::from(&directory.mountpoint),
         })
     }
 
@@ -215,12 +218,23 @@ impl Store {
             import.args(["--snapshotter", snapshotter]);
         }
         let output = subprocess::output(import.arg("-").stdin(tar), timeout).await?;
+        self.sync().await?;
 
         // ctr 1.6 cannot label what it imports. Its only report is `unpacking NAME (DIGEST)...done`.
         let names = output
             .lines()
             .filter_map(|line| line.strip_prefix("unpacking ")?.split(' ').next());
         Ok(names.map(str::to_string).collect())
+    }
+
+    /// containerd does not sync what it unpacks by default. After a power failure, the files would stay empty.
+    async fn sync(&self) -> anyhow::Result<()> {
+        // The directory is not visible if containerd runs in another mount namespace.
+        let Ok(directory) = File::open(&self.directory) else {
+            return Ok(());
+        };
+        let synced = tokio::task::spawn_blocking(move || nix::unistd::syncfs(directory)).await?;
+        synced.with_context(|| format!("sync {}", self.directory.display()))
     }
 
     /// Has containerd's transfer service decompress the file. Layers are unpacked for the first container.
