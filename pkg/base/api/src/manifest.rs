@@ -132,7 +132,9 @@ fn yaml_documents(text: &str) -> Result<Vec<Document>, ManifestError> {
 fn yaml(first_line: usize, document: &str) -> Result<Option<Document>, ManifestError> {
     // Pad the document, so that errors report line numbers in the file.
     let text = "\n".repeat(first_line - 1) + document;
-    match serde_saphyr::from_str::<Value>(&text) {
+    // kubectl reads YAML 1.1, in which `defaultMode: 0644` is octal.
+    let options = serde_saphyr::options! { legacy_octal_numbers: true };
+    match serde_saphyr::from_str_with_options::<Value>(&text, options) {
         Ok(Value::Null) => Ok(None),
         Ok(value) => Ok(Some((first_line, value, Vec::new()))),
         Err(error) => Err(ManifestError::Yaml(match error.without_snippet() {
@@ -157,7 +159,10 @@ fn flatten(line: usize, mut object: Object, into: &mut Vec<Object>) -> Result<()
     if object.api_version().is_empty() {
         return Err(missing("apiVersion"));
     }
-    let Some(item_kind) = object.kind().strip_suffix("List").map(str::to_string) else {
+    // The name of a custom kind may end in `List` too.
+    let is_list = object.value.get("items").is_some() || object.value["metadata"]["name"].is_null();
+    let item_kind = object.kind().strip_suffix("List").map(str::to_string);
+    let (true, Some(item_kind)) = (is_list, item_kind) else {
         into.push(object);
         return Ok(());
     };
@@ -213,6 +218,10 @@ mod tests {
         let typed = "apiVersion: v1\nkind: ServiceList\nitems:\n- metadata: {name: a}\n";
         assert_eq!(kinds(typed), ["Service \"a\""]);
         assert_eq!(kinds("\n# nothing\n"), [""; 0]);
+        let custom = "apiVersion: example.com/v1\nkind: AllowList\nmetadata: {name: a}\n";
+        assert_eq!(kinds(custom), ["AllowList \"a\""]);
+        let modes = objects(&format!("{one}modes: [0644, 0, 10]")).unwrap();
+        assert_eq!(modes[0].value["modes"], serde_json::json!([420, 0, 10]));
     }
 
     #[test]
