@@ -1,1 +1,147 @@
-//! Applies the files of a server's manifests folder.
+//! Applies the files of a server's manifests folder, `DATA-DIR/manifests`, as k3s does.
+//!
+//! | module | job |
+//! |---|---|
+//! | `watcher`, `folder` | wait for changes, and read the files |
+//! | `manifest` | parses a file |
+//! | `record` | decides which server's version of a file applies, and which objects were removed from it |
+//! | `files`, `cluster` | apply and delete objects |
+//! | `problem` | the findings |
+//!
+//! Objects are not watched: a file is applied at start and when it changes. With an empty folder, the role
+//! has no timer and no connection.
+
+mod cluster;
+mod files;
+mod folder;
+mod manifest;
+mod problem;
+mod record;
+mod watcher;
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::feature::{self, Feature};
+use svcnet_runtime::{Context, connect, if_any, reason, task};
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::{Cluster, Error};
+use crate::files::Files;
+use crate::watcher::Watcher;
+
+const FOLDER: &str = "manifests";
+const RETRY_FIRST: Duration = Duration::from_millis(500);
+/// The interval of k3s, for retries and for changes that inotify cannot report.
+const INTERVAL: Duration = Duration::from_secs(15);
+/// The number of problems that are reported for one file.
+const PROBLEMS_MAX: usize = 5;
+
+pub struct AutoDeploy {
+    context: Context,
+    kubeconfig: PathBuf,
+    folder: PathBuf,
+    files: Files,
+    /// The problems that have been logged.
+    logged: Vec<feature::Problem>,
+}
+
+impl AutoDeploy {
+    /// `kubeconfig` is that of an administrator.
+    pub fn new(kubeconfig: PathBuf, context: &Context) -> Self {
+        Self {
+            context: context.clone(),
+            kubeconfig,
+            folder: context.data_dir.join(FOLDER),
+            files: Files::default(),
+            logged: Vec::new(),
+        }
+    }
+
+    pub async fn run(mut self) -> anyhow::Result<()> {
+        let shutdown = self.context.shutdown.clone();
+        shutdown
+            .run_until_cancelled(self.follow())
+            .await
+            .unwrap_or(Ok(()))
+    }
+
+    async fn follow(&mut self) -> anyhow::Result<()> {
+        // A user who can write here controls the cluster. A missing folder counts as empty.
+        _ = DirBuilder::new().mode(0o700).create(&self.folder);
+        let watcher = Arc::new(Watcher::new());
+        let mut backoff = Backoff::new(RETRY_FIRST, INTERVAL);
+
+        loop {
+            let root = self.folder.clone();
+            let known = self.files.checksums();
+            let watches = watcher.clone();
+            let scan = task::spawn_blocking(move || folder::scan(&root, &known, &watches)).await?;
+            if self.files.update(scan.files, Instant::now()) {
+                backoff.reset();
+            }
+
+            if self.files.has_work() {
+                self.sync().await;
+            }
+            self.report();
+
+            let delay = if self.files.needs_retry() {
+                Some(backoff.next_delay())
+            } else if scan.needs_polling {
+                Some(INTERVAL)
+            } else {
+                None
+            };
+            tokio::select! {
+                () = watcher.changed() => {}
+                () = if_any(delay.map(sleep)) => {}
+            }
+        }
+    }
+
+    async fn sync(&mut self) {
+        // The server rewrites the kubeconfig when its address changes.
+        match connect::client(&self.kubeconfig).await {
+            Ok(client) => {
+                let server = &self.context.node_name;
+                self.files.sync(&mut Cluster::new(client), server).await;
+            }
+            Err(error) => self.files.fail(&Error::Transport(reason(&error))),
+        }
+    }
+
+    fn report(&mut self) {
+        let node = &self.context.node_name;
+        let mut problems = Vec::new();
+        for (file, of_file) in self.files.problems() {
+            let shown = of_file.iter().take(PROBLEMS_MAX);
+            problems.extend(shown.map(|problem| problem.report(node, &self.folder, file)));
+        }
+        for problem in &problems {
+            if !self.logged.iter().any(|logged| is_repetition(logged, problem)) {
+                tracing::warn!("{}; {}", problem.cause, problem.remedy);
+            }
+        }
+        self.logged.clone_from(&problems);
+
+        let mut states = Vec::new();
+        let (all, applied) = self.files.counts();
+        if all > 0 {
+            let folder = self.folder.display();
+            states.push(format!(
+                "Manifests on {node}: {applied} of {all} files in {folder} are applied"
+            ));
+        }
+        Feature::new(states, problems).report(&self.context.health, FOLDER);
+    }
+}
+
+/// The causes of a repeated failure may differ in numbers, such as ports and times.
+fn is_repetition(a: &feature::Problem, b: &feature::Problem) -> bool {
+    a.name == b.name && a.cause.replace(char::is_numeric, "") == b.cause.replace(char::is_numeric, "")
+}

@@ -48,6 +48,10 @@ pub enum ProblemId {
     FastPathUnavailable,
     // `Unknown` must be the last variant, and keeps its released discriminant.
     NodeUpdateDenied = 11,
+    ImageImportFailed = 12,
+    ManifestFailed = 20,
+    ManifestWarning = 21,
+    SnapshotFailed = 22,
     /// A problem that a later release reports.
     #[serde(other)]
     Unknown = 10,

@@ -1,0 +1,265 @@
+//! The requests to the API server, for objects of any kind.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use http::{Method, Request, StatusCode, header};
+use kube::client::Body;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use svcnet_runtime::reason;
+
+use crate::manifest::{ANNOTATION_FILE, Checksum, Document, ObjectRef};
+use crate::record::Record;
+
+const FIELD_MANAGER: &str = "svcnet-manifests";
+/// The records are ConfigMaps in this collection.
+const RECORDS: &str = "/api/v1/namespaces/kube-system/configmaps";
+const RECORD_KEY: &str = "record.json";
+const JSON: &str = "application/json";
+/// Longer than the maximum timeout of a webhook, whose error is more useful.
+const TIMEOUT: Duration = Duration::from_secs(35);
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("the cluster has no such kind in {0}")]
+    NoSuchKind(String),
+    #[error("{message}")]
+    Status { code: StatusCode, message: String },
+    #[error("the request to the API server failed: {0}")]
+    Transport(String),
+    #[error("the ConfigMap kube-system/{0} is not a valid record")]
+    InvalidRecord(String),
+}
+
+pub(crate) struct Applied {
+    pub(crate) uid: String,
+    /// The server's warnings, such as those about unknown fields.
+    pub(crate) warnings: Vec<String>,
+}
+
+pub(crate) struct StoredRecord {
+    pub(crate) record: Record,
+    /// `None` if the file has no record yet.
+    resource_version: Option<String>,
+}
+
+/// A client for one pass over the folder. Kinds may change between passes.
+pub(crate) struct Cluster {
+    client: kube::Client,
+    /// By `apiVersion`.
+    discovered: BTreeMap<String, Result<Vec<Resource>, Error>>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Resource {
+    name: String,
+    kind: String,
+    namespaced: bool,
+}
+
+struct Response {
+    body: Value,
+    warnings: Vec<String>,
+}
+
+impl Cluster {
+    pub(crate) fn new(client: kube::Client) -> Self {
+        Self {
+            client,
+            discovered: BTreeMap::new(),
+        }
+    }
+
+    /// Creates or updates an object by server-side apply. The file wins conflicts with other managers.
+    pub(crate) async fn apply(&mut self, document: &Document) -> Result<Applied, Error> {
+        let path = self.path(&document.object).await?;
+        let path = format!("{path}?fieldManager={FIELD_MANAGER}&force=true");
+        let body = ("application/apply-patch+yaml", &document.value);
+        let response = self.send(Method::PATCH, &path, Some(body)).await?;
+        Ok(Applied {
+            uid: text(&response.body["metadata"]["uid"]),
+            warnings: response.warnings,
+        })
+    }
+
+    /// The UID of an object, if it exists and was last applied from `file`.
+    pub(crate) async fn uid_if_from(
+        &mut self,
+        object: &ObjectRef,
+        file: &str,
+    ) -> Result<Option<String>, Error> {
+        let path = match self.path(object).await {
+            Err(Error::NoSuchKind(_)) => return Ok(None),
+            path => path?,
+        };
+        let found = self.get(&path).await?.unwrap_or_default();
+        if found["metadata"]["annotations"][ANNOTATION_FILE] != file {
+            return Ok(None);
+        }
+        Ok(Some(text(&found["metadata"]["uid"])))
+    }
+
+    pub(crate) async fn delete(&mut self, object: &ObjectRef, uid: &str) -> Result<(), Error> {
+        let path = self.path(object).await?;
+        let options = json!({
+            "apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Background",
+            "preconditions": {"uid": uid},
+        });
+        if_found(self.send(Method::DELETE, &path, Some((JSON, &options))).await).map(drop)
+    }
+
+    pub(crate) async fn record(&self, file: &str) -> Result<StoredRecord, Error> {
+        let name = record_name(file);
+        let Some(found) = self.get(&format!("{RECORDS}/{name}")).await? else {
+            return Ok(StoredRecord {
+                record: Record::default(),
+                resource_version: None,
+            });
+        };
+        let record = serde_json::from_str(&text(&found["data"][RECORD_KEY]));
+        Ok(StoredRecord {
+            record: record.map_err(|_| Error::InvalidRecord(name))?,
+            resource_version: Some(text(&found["metadata"]["resourceVersion"])),
+        })
+    }
+
+    /// Fails if another server has changed the record since it was read.
+    pub(crate) async fn save(
+        &self,
+        file: &str,
+        stored: &mut StoredRecord,
+        record: Record,
+    ) -> Result<(), Error> {
+        if stored.record == record {
+            return Ok(());
+        }
+
+        let name = record_name(file);
+        let mut object = json!({
+            "apiVersion": "v1", "kind": "ConfigMap",
+            "metadata": {"name": name, "labels": {"app.kubernetes.io/managed-by": FIELD_MANAGER}},
+            "data": {"file": file, RECORD_KEY: json!(record).to_string()},
+        });
+        let response = if let Some(version) = &stored.resource_version {
+            object["metadata"]["resourceVersion"] = version.as_str().into();
+            let path = format!("{RECORDS}/{name}");
+            self.send(Method::PUT, &path, Some((JSON, &object))).await?
+        } else {
+            self.send(Method::POST, RECORDS, Some((JSON, &object))).await?
+        };
+
+        stored.record = record;
+        stored.resource_version = Some(text(&response.body["metadata"]["resourceVersion"]));
+        Ok(())
+    }
+
+    async fn path(&mut self, object: &ObjectRef) -> Result<String, Error> {
+        let base = match object.api_version.split_once('/') {
+            Some((group, version)) => format!("/apis/{}/{}", escape(group), escape(version)),
+            None => format!("/api/{}", escape(&object.api_version)),
+        };
+        if !self.discovered.contains_key(&object.api_version) {
+            let resources = self.discover(&base).await;
+            self.discovered.insert(object.api_version.clone(), resources);
+        }
+
+        let resources = self.discovered[&object.api_version]
+            .as_ref()
+            .map_err(Error::clone)?;
+        let resource = resources
+            .iter()
+            .find(|resource| resource.kind == object.kind && !resource.name.contains('/'))
+            .ok_or_else(|| Error::NoSuchKind(object.api_version.clone()))?;
+
+        let tail = format!("{}/{}", escape(&resource.name), escape(&object.name));
+        if resource.namespaced {
+            let namespace = escape(object.namespace_or_default());
+            return Ok(format!("{base}/namespaces/{namespace}/{tail}"));
+        }
+        Ok(format!("{base}/{tail}"))
+    }
+
+    async fn discover(&self, base: &str) -> Result<Vec<Resource>, Error> {
+        let Some(list) = self.get(base).await? else {
+            return Ok(Vec::new());
+        };
+        let resources = Vec::deserialize(&list["resources"]);
+        resources.map_err(|error| Error::Transport(format!("{base} is not a list of resources: {error}")))
+    }
+
+    async fn get(&self, path: &str) -> Result<Option<Value>, Error> {
+        if_found(self.send(Method::GET, path, None).await)
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<(&str, &Value)>,
+    ) -> Result<Response, Error> {
+        let request = Request::builder().method(method).uri(path);
+        let request = match body {
+            Some((media_type, value)) => request
+                .header(header::CONTENT_TYPE, media_type)
+                .body(Body::from(value.to_string().into_bytes())),
+            None => request.body(Body::empty()),
+        };
+        let request = request.map_err(|error| Error::Transport(error.to_string()))?;
+
+        let exchange = async {
+            let (head, body) = self.client.send(request).await?.into_parts();
+            Ok::<_, kube::Error>((head, body.collect_bytes().await?))
+        };
+        let exchanged = tokio::time::timeout(TIMEOUT, exchange).await;
+        let exchanged = exchanged.map_err(|_| Error::Transport(format!("no response within {TIMEOUT:?}")))?;
+        let (head, bytes) = exchanged.map_err(|error| Error::Transport(reason(&error)))?;
+
+        let body: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        if !head.status.is_success() {
+            let message = body["message"].as_str().unwrap_or(head.status.as_str());
+            return Err(Error::Status {
+                code: head.status,
+                message: message.to_string(),
+            });
+        }
+        let warnings = head.headers.get_all(header::WARNING).iter();
+        let warnings = warnings.map(|value| warning_text(&String::from_utf8_lossy(value.as_bytes())));
+        Ok(Response {
+            body,
+            warnings: warnings.collect(),
+        })
+    }
+}
+
+fn if_found(response: Result<Response, Error>) -> Result<Option<Value>, Error> {
+    match response {
+        Ok(response) => Ok(Some(response.body)),
+        Err(Error::Status {
+            code: StatusCode::NOT_FOUND,
+            ..
+        }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Paths are not valid names of objects.
+fn record_name(file: &str) -> String {
+    format!("svcnet-manifest-{:.20}", Checksum::of(file.as_bytes()).as_str())
+}
+
+/// The text of a header such as `299 - "unknown field \"a\""`.
+fn warning_text(header: &str) -> String {
+    let quoted = header.strip_prefix("299 - ").unwrap_or(header);
+    serde_json::from_str(quoted).unwrap_or_else(|_| quoted.to_string())
+}
+
+fn escape(segment: &str) -> String {
+    utf8_percent_encode(segment, ESCAPED).to_string()
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_default().to_string()
+}

@@ -1,0 +1,314 @@
+//! The progress of each file, and the pass that applies and deletes objects.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use svcnet_sort::CompactSort as _;
+use tokio::time::Instant;
+
+use crate::cluster::{Cluster, Error, StoredRecord};
+use crate::folder::Content;
+use crate::manifest::{Checksum, Document, Doubt, Identity, Manifest, ObjectRef, Stage};
+use crate::problem::Problem;
+use crate::record::SupersededBy;
+
+/// How long a file must stay unchanged before objects are deleted. A script may write it in several steps, or
+/// move an object to another file.
+const DELETION_DELAY: Duration = Duration::from_secs(10);
+/// A request that fails this slowly probably waited for a webhook. The remaining objects of its kind would
+/// too, and delay all other files.
+const SLOW_FAILURE: Duration = Duration::from_secs(5);
+
+/// The files of the folder, by relative path.
+#[derive(Debug, Default)]
+pub(crate) struct Files(BTreeMap<String, File>);
+
+#[derive(Debug, Default)]
+struct File {
+    /// `None` while the content is unknown.
+    checksum: Option<Checksum>,
+    /// The content, if it cannot be parsed.
+    invalid_text: Option<String>,
+    /// The objects of the last version that could be parsed.
+    objects: Vec<ObjectRef>,
+    /// `None` if nothing remains to be done.
+    work: Option<Work>,
+    problems: Vec<Problem>,
+}
+
+#[derive(Debug)]
+struct Work {
+    checksum: Checksum,
+    /// The documents that are not applied yet.
+    pending: Vec<Document>,
+    /// The UIDs of those that are.
+    applied: BTreeSet<String>,
+    doubt: Option<Doubt>,
+    deletions_after: Instant,
+}
+
+impl Files {
+    pub(crate) fn checksums(&self) -> BTreeMap<String, Checksum> {
+        let files = self.0.iter();
+        let known = files.filter_map(|(name, file)| Some((name.clone(), file.checksum.clone()?)));
+        known.collect()
+    }
+
+    /// Takes in a scan of the folder. Returns whether any file has new objects to apply.
+    pub(crate) fn update(&mut self, scanned: BTreeMap<String, Content>, now: Instant) -> bool {
+        self.0.retain(|name, _| scanned.contains_key(name));
+
+        let mut has_changed = false;
+        for (name, content) in scanned {
+            if matches!(content, Content::Unchanged) {
+                continue;
+            }
+            // The work on the previous version stops, even if the new one is unusable.
+            let file = self.0.entry(name).or_default();
+            *file = File {
+                objects: std::mem::take(&mut file.objects),
+                ..File::default()
+            };
+            match content {
+                Content::Unchanged | Content::BeingWritten => {}
+                Content::Unreadable(error) => file.problems.push(Problem::Unreadable(error.to_string())),
+                Content::Invalid { checksum, text, why } => {
+                    file.invalid_text = Some(text);
+                    file.checksum = Some(checksum);
+                    file.problems.push(Problem::Invalid(why));
+                }
+                Content::Changed(checksum, manifest) => {
+                    file.start(checksum, manifest, now);
+                    has_changed = true;
+                }
+            }
+        }
+        has_changed
+    }
+
+    pub(crate) fn has_work(&self) -> bool {
+        self.0.values().any(|file| file.work.is_some())
+    }
+
+    /// Whether another pass may make progress without a change in the folder.
+    pub(crate) fn needs_retry(&self) -> bool {
+        self.0
+            .values()
+            .any(|file| file.work.is_some() || file.checksum.is_none())
+    }
+
+    /// The number of files, and of those that are applied completely.
+    pub(crate) fn counts(&self) -> (usize, usize) {
+        (
+            self.0.len(),
+            self.0.values().filter(|file| file.is_applied()).count(),
+        )
+    }
+
+    pub(crate) fn problems(&self) -> BTreeMap<&str, Vec<Problem>> {
+        let mut all = BTreeMap::new();
+        let mut first_files: BTreeMap<Identity<'_>, &str> = BTreeMap::new();
+        for (name, file) in &self.0 {
+            let mut problems = file.problems.clone();
+            problems.compact_sort_by_key(|problem| !problem.is_retried());
+            for object in &file.objects {
+                let first = *first_files.entry(object.identity()).or_insert(name);
+                // Bundles often repeat their Namespace.
+                if first != name.as_str() && object.stage() != Stage::Prerequisite {
+                    problems.push(Problem::AlsoIn(object.clone(), first.to_string()));
+                }
+            }
+            all.insert(name.as_str(), problems);
+        }
+        all
+    }
+
+    /// Records that no request can be sent.
+    pub(crate) fn fail(&mut self, error: &Error) {
+        for file in self.0.values_mut().filter(|file| file.work.is_some()) {
+            file.problems.retain(|problem| !problem.is_retried());
+            file.problems.push(Problem::NoRecord(error.clone()));
+        }
+    }
+
+    /// Applies the pending objects of all files, and then deletes the objects that were removed from them.
+    pub(crate) async fn sync(&mut self, cluster: &mut Cluster, server: &str) {
+        let started = Instant::now();
+        let mut claimed = BTreeMap::new();
+        for (name, file) in &mut self.0 {
+            if let Some(record) = file.claim(cluster, name, server).await {
+                claimed.insert(name.clone(), record);
+            }
+        }
+
+        let mut slow_kinds = BTreeMap::new();
+        for stage in [Stage::Prerequisite, Stage::Ordinary, Stage::Webhook] {
+            for (name, file) in &mut self.0 {
+                if claimed.contains_key(name) {
+                    file.apply(cluster, stage, &mut slow_kinds).await;
+                }
+            }
+        }
+
+        for (name, record) in claimed {
+            if let Some(mut file) = self.0.remove(&name) {
+                file.finish(cluster, &name, record, self, started).await;
+                self.0.insert(name, file);
+            }
+        }
+    }
+
+    fn contains(&self, object: &ObjectRef) -> bool {
+        let mut objects = self.0.values().flat_map(|file| &file.objects);
+        objects.any(|other| other.identity() == object.identity())
+    }
+}
+
+impl File {
+    fn start(&mut self, checksum: Checksum, manifest: Manifest, now: Instant) {
+        let documents = manifest.documents.iter();
+        self.objects = documents.map(|document| document.object.clone()).collect();
+        self.checksum = Some(checksum.clone());
+        self.work = Some(Work {
+            checksum,
+            pending: manifest.documents,
+            applied: BTreeSet::new(),
+            doubt: manifest.doubt,
+            deletions_after: now + DELETION_DELAY,
+        });
+    }
+
+    fn is_applied(&self) -> bool {
+        self.checksum.is_some() && self.work.is_none() && self.invalid_text.is_none()
+    }
+
+    /// Whether an object may have been moved to this file, although that cannot be parsed.
+    fn may_hide(&self, object: &ObjectRef) -> bool {
+        match &self.invalid_text {
+            Some(text) => text.contains(&object.name),
+            None => self.checksum.is_none(),
+        }
+    }
+
+    /// Makes this version the current one. `None` if there is nothing to apply, or if it must not be applied.
+    async fn claim(&mut self, cluster: &Cluster, name: &str, server: &str) -> Option<StoredRecord> {
+        let work = self.work.as_ref()?;
+        self.problems.retain(|problem| !problem.is_retried());
+
+        let claim = async {
+            let mut stored = cluster.record(name).await.map_err(Problem::NoRecord)?;
+            let record = stored.record.claimed(server, &work.checksum, &self.objects);
+            let record = record.map_err(|SupersededBy(other)| Problem::SupersededBy(other))?;
+            cluster
+                .save(name, &mut stored, record)
+                .await
+                .map_err(Problem::NoRecord)?;
+            Ok::<_, Problem>(stored)
+        };
+        let claimed = claim.await;
+        claimed.map_err(|problem| self.problems.push(problem)).ok()
+    }
+
+    async fn apply(&mut self, cluster: &mut Cluster, stage: Stage, slow_kinds: &mut BTreeMap<String, Error>) {
+        let Some(work) = &mut self.work else { return };
+        let documents = work
+            .pending
+            .extract_if(.., |document| document.object.stage() == stage);
+        let documents: Vec<Document> = documents.collect();
+
+        for document in documents {
+            let object = &document.object;
+            // Webhooks usually select namespaces.
+            let scope = format!("{}/{}", object.kind, object.namespace_or_default());
+            let started = Instant::now();
+            let result = match slow_kinds.get(&scope) {
+                Some(error) => Err(error.clone()),
+                None => cluster.apply(&document).await,
+            };
+
+            match result {
+                Ok(applied) => {
+                    work.applied.insert(applied.uid);
+                    let warnings = applied.warnings.iter();
+                    let warnings = warnings.map(|text| Problem::Warning(format!("{document}: {text}")));
+                    self.problems.extend(warnings);
+                }
+                Err(error) => {
+                    if started.elapsed() > SLOW_FAILURE {
+                        slow_kinds.insert(scope, error.clone());
+                    }
+                    self.problems.push(Problem::NotApplied {
+                        document: document.to_string(),
+                        object: object.clone(),
+                        error,
+                    });
+                    work.pending.push(document);
+                }
+            }
+        }
+    }
+
+    /// Deletes the removed objects once all others are applied. `scanned` is when the file was last seen
+    /// unchanged.
+    async fn finish(
+        &mut self,
+        cluster: &mut Cluster,
+        name: &str,
+        mut stored: StoredRecord,
+        others: &Files,
+        scanned: Instant,
+    ) {
+        let Some(work) = self.work.as_ref().filter(|work| work.pending.is_empty()) else {
+            return;
+        };
+        let removed: Vec<ObjectRef> = stored.record.removed(&self.objects).cloned().collect();
+        if !removed.is_empty() {
+            if scanned < work.deletions_after {
+                return;
+            }
+            if let Some(doubt) = work.doubt {
+                self.problems.push(Problem::DeletionsHeld(doubt, removed.len()));
+                self.work = None;
+                return;
+            }
+        }
+
+        let mut record = stored.record.clone();
+        for object in removed {
+            if others.contains(&object) {
+                record.forget(&object);
+            } else if let Some((other, _)) = others.0.iter().find(|(_, file)| file.may_hide(&object)) {
+                self.problems.push(Problem::MayHaveMoved(object, other.clone()));
+            } else if let Err(error) = delete(cluster, &object, name, &work.applied).await {
+                self.problems.push(Problem::NotDeleted(object, error));
+            } else {
+                record.forget(&object);
+            }
+        }
+        if let Err(error) = cluster.save(name, &mut stored, record).await {
+            self.problems.push(Problem::NoRecord(error));
+        }
+
+        if !self.problems.iter().any(Problem::is_retried) {
+            tracing::info!(file = name, objects = self.objects.len(), "applied a manifest");
+            self.work = None;
+        }
+    }
+}
+
+/// Deletes an object unless the file still has it under another spelling, such as a cluster-scoped object
+/// with and without a namespace.
+async fn delete(
+    cluster: &mut Cluster,
+    object: &ObjectRef,
+    file: &str,
+    applied: &BTreeSet<String>,
+) -> Result<(), Error> {
+    if let Some(uid) = cluster.uid_if_from(object, file).await?
+        && !applied.contains(&uid)
+    {
+        cluster.delete(object, &uid).await?;
+        tracing::info!(file, %object, "deleted an object that was removed from its manifest");
+    }
+    Ok(())
+}

@@ -1,0 +1,116 @@
+//! What can be wrong with a file, and how `svcnet status` reports it.
+
+use std::path::Path;
+
+use svcnet_runtime::feature::{self, ProblemId};
+
+use crate::cluster::Error;
+use crate::manifest::{Doubt, ObjectRef};
+
+/// Limits the size of the node's report: a rejected object can have hundreds of errors.
+const CAUSE_CHARS_MAX: usize = 600;
+const RETRIED: &str = "svcnet keeps retrying";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Problem {
+    Unreadable(String),
+    Invalid(String),
+    /// The file's record cannot be read or written.
+    NoRecord(Error),
+    NotApplied {
+        document: String,
+        object: ObjectRef,
+        error: Error,
+    },
+    NotDeleted(ObjectRef, Error),
+    DeletionsHeld(Doubt, usize),
+    /// A removed object may now be in this other file, which is unusable.
+    MayHaveMoved(ObjectRef, String),
+    SupersededBy(String),
+    /// A warning of the API server about a document.
+    Warning(String),
+    AlsoIn(ObjectRef, String),
+}
+
+impl Problem {
+    /// Whether the problem can go away without a change of the file.
+    pub(crate) fn is_retried(&self) -> bool {
+        !matches!(
+            self,
+            Self::Invalid(_) | Self::DeletionsHeld(..) | Self::Warning(_) | Self::AlsoIn(..)
+        )
+    }
+
+    pub(crate) fn report(&self, node: &str, folder: &Path, file: &str) -> feature::Problem {
+        let id = match self {
+            Self::DeletionsHeld(..)
+            | Self::MayHaveMoved(..)
+            | Self::SupersededBy(_)
+            | Self::Warning(_)
+            | Self::AlsoIn(..) => ProblemId::ManifestWarning,
+            _ => ProblemId::ManifestFailed,
+        };
+        let cause = self.cause();
+        let cause = format!(
+            "{node}: {}: {cause:.CAUSE_CHARS_MAX$}",
+            folder.join(file).display()
+        );
+        feature::Problem::new(id, ("Manifest", file), cause, self.remedy())
+    }
+
+    fn cause(&self) -> String {
+        match self {
+            Self::Unreadable(why) => format!("cannot be read: {why}"),
+            Self::Invalid(why) | Self::Warning(why) => why.clone(),
+            Self::NoRecord(error) => format!("cannot record its objects: {error}"),
+            Self::NotApplied { document, error, .. } => format!("{document}: {error}"),
+            Self::NotDeleted(object, error) => format!("cannot delete {object}: {error}"),
+            Self::DeletionsHeld(doubt, count) => {
+                let sign = match doubt {
+                    Doubt::NoObjects => "has no objects",
+                    Doubt::NoFinalNewline => "does not end with a newline",
+                };
+                format!("the file {sign} and may be incomplete, so its former objects ({count}) are kept")
+            }
+            Self::MayHaveMoved(object, other) => {
+                format!("{object} is kept, because it may have moved to {other}, which is unusable")
+            }
+            Self::SupersededBy(server) => {
+                format!("not applied, because the server {server} has applied a later version")
+            }
+            Self::AlsoIn(object, other) => format!("{object} is also in {other}"),
+        }
+    }
+
+    fn remedy(&self) -> &'static str {
+        match self {
+            Self::NoRecord(Error::InvalidRecord(_)) => "delete that ConfigMap",
+            Self::NoRecord(_) | Self::NotDeleted(..) => RETRIED,
+            Self::NotApplied { object, error, .. } => remedy_for(object, error),
+            Self::Unreadable(_) | Self::Invalid(_) => {
+                "correct or remove the file; its objects stay as they are"
+            }
+            Self::Warning(_) => "correct the file",
+            Self::DeletionsHeld(Doubt::NoFinalNewline, _) => "if it is complete, add the newline",
+            Self::DeletionsHeld(Doubt::NoObjects, _) => {
+                "restore its content, or remove the file and delete the objects with kubectl"
+            }
+            Self::MayHaveMoved(..) => "correct or remove that file",
+            Self::SupersededBy(_) => "give all servers the same file, or keep it on one",
+            Self::AlsoIn(..) => "remove it from one of the files",
+        }
+    }
+}
+
+fn remedy_for(object: &ObjectRef, error: &Error) -> &'static str {
+    match error {
+        Error::NoSuchKind(_) if object.group() == "helm.cattle.io" => {
+            "svcnet has no Helm controller: use `helm install`, or save the output of `helm template` here"
+        }
+        Error::NoSuchKind(_) => "install its CustomResourceDefinition, or correct apiVersion and kind",
+        // The status code does not show whose fault it is: an unknown field and a failed webhook both give
+        // 500.
+        Error::Status { .. } => "correct the file or the cause; svcnet keeps retrying",
+        _ => RETRIED,
+    }
+}

@@ -1,0 +1,104 @@
+//! What the cluster remembers about a file: its objects, and the versions that the servers have seen. No I/O.
+//!
+//! Each server has a folder of its own. A server makes its version of a file the current one only when that
+//! file has changed on its own disk, so the latest edit wins, and restarts do not alternate between versions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::manifest::{Checksum, Identity, ObjectRef};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Record {
+    /// The version that is applied.
+    current: Checksum,
+    /// The last version on each server.
+    servers: BTreeMap<String, Checksum>,
+    /// The objects of the current version, and those of earlier ones that are not deleted yet.
+    objects: BTreeSet<ObjectRef>,
+}
+
+/// This server has applied its version before, and this other server has applied a different one since.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct SupersededBy(pub(crate) String);
+
+impl Record {
+    /// The record to store before `server` applies its version of the file. It lists the objects before they
+    /// exist, so that a crash does not lose track of any.
+    pub(crate) fn claimed(
+        &self,
+        server: &str,
+        version: &Checksum,
+        objects: &[ObjectRef],
+    ) -> Result<Self, SupersededBy> {
+        if self.current != *version && self.servers.get(server) == Some(version) {
+            let other = self.servers.iter().find(|(_, seen)| **seen == self.current);
+            return Err(SupersededBy(
+                other.map(|(name, _)| name.clone()).unwrap_or_default(),
+            ));
+        }
+
+        let mut claimed = self.clone();
+        claimed.current = version.clone();
+        claimed.servers.insert(server.to_string(), version.clone());
+        claimed.objects = self.removed(objects).chain(objects).cloned().collect();
+        Ok(claimed)
+    }
+
+    /// The objects of earlier versions that are not among `objects`.
+    pub(crate) fn removed<'a>(&'a self, objects: &'a [ObjectRef]) -> impl Iterator<Item = &'a ObjectRef> {
+        let kept: BTreeSet<Identity<'_>> = objects.iter().map(ObjectRef::identity).collect();
+        let all = self.objects.iter();
+        all.filter(move |object| !kept.contains(&object.identity()))
+    }
+
+    pub(crate) fn forget(&mut self, object: &ObjectRef) {
+        self.objects.remove(object);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn object(api_version: &str, name: &str) -> ObjectRef {
+        ObjectRef {
+            api_version: api_version.to_string(),
+            kind: "Widget".to_string(),
+            namespace: None,
+            name: name.to_string(),
+        }
+    }
+
+    #[test]
+    fn the_latest_edit_wins_among_servers() {
+        let [old, new, newest] = [b"1", b"2", b"3"].map(|content| Checksum::of(content));
+        let record = Record::default().claimed("s1", &old, &[]).unwrap();
+        let record = record.claimed("s2", &old, &[]).unwrap();
+        let record = record.claimed("s2", &new, &[]).unwrap();
+
+        // Restarts change nothing.
+        assert_eq!(record.claimed("s1", &old, &[]), Err(SupersededBy("s2".into())));
+        assert_eq!(record.claimed("s2", &new, &[]).as_ref(), Ok(&record));
+
+        assert_eq!(record.claimed("s2", &old, &[]).unwrap().current, old);
+        assert_eq!(record.claimed("s1", &newest, &[]).unwrap().current, newest);
+    }
+
+    #[test]
+    fn an_object_in_another_version_is_not_removed() {
+        let before = [object("a.io/v1beta1", "kept"), object("a.io/v1beta1", "removed")];
+        let after = [ObjectRef {
+            namespace: Some("default".to_string()),
+            ..object("a.io/v1", "kept")
+        }];
+        let record = Record::default()
+            .claimed("s1", &Checksum::of(b"1"), &before)
+            .unwrap();
+        let record = record.claimed("s1", &Checksum::of(b"2"), &after).unwrap();
+        assert_eq!(Vec::from_iter(record.removed(&after)), [&before[1]]);
+        assert_eq!(record.objects.len(), 2);
+    }
+}
