@@ -1,4 +1,4 @@
-//! `svcnet store`: back up, restore, check and salvage a server's data.
+//! `svcnet store`: snapshot, restore, check and salvage a server's store.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -35,8 +35,8 @@ pub(crate) enum Command {
 
 /// Write a consistent snapshot of a server's objects to a file
 ///
-/// Secrets remain encrypted, so also back up DATA-DIR/encryption.key and DATA-DIR/pki. Leases that the server
-/// keeps only in memory are not included.
+/// A snapshot has neither the keys (DATA-DIR/encryption.key, DATA-DIR/pki), nor /etc/svcnet, nor the volumes:
+/// `svcnet backup` saves all of them. Leases that the server keeps only in memory are not included.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SnapshotArgs {
     /// Snapshot file to create; must not exist

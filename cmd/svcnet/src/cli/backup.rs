@@ -1,0 +1,112 @@
+//! `svcnet backup` and `svcnet restore`: a host's cluster in one file.
+
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::bail;
+use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG, DEFAULT_RUN_DIR};
+use svcnet_backup::{Host, Plan, RestoreOptions, Role};
+use svcnet_cleanup::running_processes::running_processes;
+
+use super::block_on;
+use crate::flags::host_name;
+use crate::settings::GivenSettings;
+
+/// Save this host's cluster to one file: objects, keys, settings and optionally volumes
+///
+/// On a server, running or stopped, saves the objects, the CA, the keys and tokens, /etc/svcnet, the files
+/// that the settings name, and the manifests folder. On an agent, saves its credentials and settings. The
+/// file is not encrypted: a user who can read it controls the cluster.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  svcnet backup /mnt/usb/cluster-$(date +%F).backup --volumes")]
+pub(crate) struct BackupArgs {
+    /// File to create; must not exist
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Also save the local-path volumes of this host; stop databases first
+    #[arg(long)]
+    volumes: bool,
+    /// Configuration file; must exist only if given explicitly
+    #[arg(long, value_name = "FILE", default_value = crate::settings::DEFAULT_FILE)]
+    config: PathBuf,
+    /// Directory for persistent state
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_DATA_DIR)]
+    data_dir: PathBuf,
+    /// The administrator's kubeconfig, which the server wrote
+    #[arg(long, value_name = "FILE", default_value = DEFAULT_KUBECONFIG)]
+    kubeconfig_out: PathBuf,
+    /// Only whether it is set matters: the objects then come from the running server
+    #[arg(long, value_name = "URLS", hide = true)]
+    datastore_endpoint: Option<String>,
+}
+
+/// Restore the file of `svcnet backup` to a host without a cluster
+///
+/// Verifies the whole file, and then puts the settings, keys, objects and volumes where they were. The host
+/// may have another name or address. After an error it is unchanged; after an interruption, repeat the
+/// command.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+To install svcnet and restore a backup in one step:
+  ./install.sh server --with-kubelet --restore FILE")]
+pub(crate) struct RestoreArgs {
+    /// The backup
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Only verify the file, and print what would be restored
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not restore the volumes, for example because this host still has them
+    #[arg(long)]
+    skip_volumes: bool,
+    /// Restore below this directory instead of /, to get at single files
+    #[arg(long, value_name = "DIR", default_value = "/", hide_default_value = true)]
+    root: PathBuf,
+    /// Refuse a backup of the other role: server or agent
+    #[arg(long, value_name = "ROLE")]
+    role: Option<Role>,
+}
+
+pub(super) fn backup(args: &BackupArgs, given: &GivenSettings) -> anyhow::Result<()> {
+    let uses_etcd = args.datastore_endpoint.is_some();
+    let host = Host::new(&args.data_dir, given.path(), &args.kubeconfig_out, uses_etcd)?;
+    let created = block_on(svcnet_backup::create(&args.file, &host, args.volumes))?;
+
+    for warning in created.warnings() {
+        writeln!(io::stderr(), "svcnet: warning: {warning}")?;
+    }
+    write!(io::stdout(), "{created}")?;
+    Ok(())
+}
+
+pub(super) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
+    let is_this_host = args.root == Path::new("/");
+    if is_this_host && let Some(process) = running_processes(&[DEFAULT_RUN_DIR.into()]).first() {
+        bail!(
+            "nothing was restored, because {process} is running; stop it first ({})",
+            process.remedy()
+        );
+    }
+
+    let mut options = RestoreOptions::default();
+    options.root.clone_from(&args.root);
+    options.role = args.role;
+    options.skips_volumes = args.skip_volumes;
+    let plan = Plan::new(&args.file, &options)?;
+
+    let mut out = io::stdout();
+    write!(out, "{plan}")?;
+    let mut notes = plan.notes();
+    if !args.dry_run {
+        notes.extend(plan.apply(&host_name())?);
+    }
+    for note in notes {
+        writeln!(out, "note: {note}")?;
+    }
+    if !args.dry_run {
+        writeln!(out, "restored {}", args.file.display())?;
+    }
+    Ok(())
+}

@@ -1,0 +1,39 @@
+//! The flags of a server's scheduled snapshots.
+
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+
+use svcnet_backup::{Schedule, ScheduledSnapshots};
+use svcnet_runtime::Context;
+
+use crate::process::Process;
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Snapshots")]
+pub(super) struct SnapshotFlags {
+    /// When to save a snapshot of the objects: a cron schedule in local time, such as "0 */12 * * *", or off
+    #[arg(long, value_name = "CRON", default_value = "off", value_parser = str::parse::<Schedule>)]
+    snapshot_schedule: Schedule,
+    /// Number of scheduled snapshots to keep
+    #[arg(long, value_name = "COUNT", default_value = "5", value_parser = retention)]
+    snapshot_retention: NonZeroUsize,
+    /// Directory for scheduled snapshots [default: DATA-DIR/snapshots]
+    #[arg(long, value_name = "DIR")]
+    snapshot_dir: Option<PathBuf>,
+}
+
+fn retention(text: &str) -> Result<NonZeroUsize, &'static str> {
+    text.parse().map_err(|_| "must be a whole number above 0")
+}
+
+impl SnapshotFlags {
+    pub(super) fn start(&self, process: &mut Process, ctx: &Context, source: svcnet_backup::Source) {
+        let default = || ctx.data_dir.join("snapshots");
+        let directory = self.snapshot_dir.clone().unwrap_or_else(default);
+        let schedule = &self.snapshot_schedule;
+        if let Some(role) = ScheduledSnapshots::new(schedule, directory, self.snapshot_retention, source, ctx)
+        {
+            process.spawn("snapshots", role.run());
+        }
+    }
+}

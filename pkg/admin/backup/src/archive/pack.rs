@@ -1,0 +1,327 @@
+//! Writes trees of files to a backup.
+//!
+//! Pods may change a volume meanwhile, and may replace any entry with a link to a file of the host. So each
+//! entry is opened relative to its directory, without following links, and is then used only by its
+//! descriptor.
+
+use std::collections::{BTreeSet, HashMap};
+use std::ffi::OsStr;
+use std::fs::{File, Metadata};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _};
+use std::path::Path;
+
+use anyhow::Context as _;
+use rustix::fs::{self as at, CWD, Dir, Mode, OFlags, SeekFrom};
+use rustix::io::Errno;
+
+use super::{DEPTH_MAX, Entry, Kind, Tag, Writer};
+
+const CHUNK_BYTES: usize = 256 << 10;
+/// `XATTR_SIZE_MAX` and `XATTR_LIST_MAX` of Linux.
+const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
+/// The policy of the target host assigns it.
+const SELINUX_LABEL: &[u8] = b"security.selinux";
+/// A hard link is created from a path, which must be shorter than `PATH_MAX`.
+const LINKED_PATH_BYTES_MAX: usize = 4000;
+/// The number of files that are named for each kind of warning.
+const NAMED_MAX: usize = 5;
+
+/// How symbolic links in a tree are saved.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Links {
+    /// As the files that they point to, which another host lacks. Only for trees that root controls.
+    Follow,
+    Keep,
+}
+
+/// The device and inode.
+type FileId = (u64, u64);
+
+pub(crate) struct Packer {
+    writer: Writer,
+    /// The backup itself, which may be in one of the trees.
+    own: FileId,
+    links: Links,
+    ancestors: Vec<FileId>,
+    /// The number of each file of this tree that has several names.
+    linked: HashMap<FileId, usize>,
+    buffer: Vec<u8>,
+    omitted: Examples,
+    changed: Examples,
+}
+
+/// Counts files, and keeps the first few.
+#[derive(Default)]
+struct Examples {
+    count: usize,
+    first: Vec<String>,
+}
+
+impl Examples {
+    fn add(&mut self, path: &Path, why: &str) {
+        self.count += 1;
+        if self.first.len() < NAMED_MAX {
+            // Tenants choose the names, which must not control the terminal.
+            self.first.push(format!("{path:?}{why}"));
+        }
+    }
+
+    fn describe(&self, what: &str) -> Option<String> {
+        if self.count == 0 {
+            return None;
+        }
+        Some(format!("{what} ({}): {}", self.count, self.first.join(", ")))
+    }
+}
+
+impl Packer {
+    pub(crate) fn new(writer: Writer, own: &Metadata) -> Self {
+        Self {
+            writer,
+            own: id(own),
+            links: Links::Keep,
+            ancestors: Vec::new(),
+            linked: HashMap::new(),
+            buffer: vec![0; CHUNK_BYTES],
+            omitted: Examples::default(),
+            changed: Examples::default(),
+        }
+    }
+
+    /// Writes a file or directory as one tree.
+    pub(crate) fn tree(&mut self, path: &Path, links: Links) -> anyhow::Result<()> {
+        self.links = links;
+        self.linked.clear();
+        let opened = at::openat(CWD, path, self.flags(), Mode::empty());
+        let handle = File::from(opened.with_context(|| format!("open {path:?}"))?);
+        let metadata = handle.metadata()?;
+        if metadata.is_dir() {
+            self.directory(&handle, &metadata, path)
+        } else {
+            anyhow::ensure!(metadata.is_file(), "{path:?} is not a file or directory");
+            self.file(&handle, &metadata, path)
+        }
+    }
+
+    /// Writes a tree that consists of one private file.
+    pub(crate) fn bytes(&mut self, name: &str, content: &[u8]) -> anyhow::Result<()> {
+        let entry = Entry {
+            name: name.into(),
+            kind: Kind::File {
+                size: content.len() as u64,
+                is_linked: false,
+            },
+            mode: svcnet_files::PRIVATE,
+            uid: 0,
+            gid: 0,
+            modified: (jiff::Timestamp::now().as_second(), 0),
+        };
+        self.writer.frame(Tag::Open, &[&serde_json::to_vec(&entry)?])?;
+        for (index, chunk) in content.chunks(CHUNK_BYTES).enumerate() {
+            let offset = (index * CHUNK_BYTES) as u64;
+            self.writer.frame(Tag::Data, &[&offset.to_be_bytes(), chunk])?;
+        }
+        self.writer.frame(Tag::Close, &[])
+    }
+
+    /// Completes the file. Returns its size, and warnings.
+    pub(crate) fn finish(self) -> anyhow::Result<(u64, Vec<String>)> {
+        let warnings = [
+            self.omitted.describe("files that are not in the backup"),
+            self.changed
+                .describe("files that changed while they were read, and may be inconsistent"),
+        ];
+        Ok((self.writer.finish()?, warnings.into_iter().flatten().collect()))
+    }
+
+    /// `O_PATH` has no effect on devices and FIFOs, and does not block.
+    fn flags(&self) -> OFlags {
+        match self.links {
+            Links::Follow => OFlags::PATH | OFlags::CLOEXEC,
+            Links::Keep => OFlags::PATH | OFlags::CLOEXEC | OFlags::NOFOLLOW,
+        }
+    }
+
+    fn child(&mut self, parent: &File, name: &OsStr, path: &Path) -> anyhow::Result<()> {
+        let handle = match at::openat(parent, name, self.flags(), Mode::empty()) {
+            // It has been deleted since the directory was listed.
+            Err(Errno::NOENT) if self.links == Links::Keep => return Ok(()),
+            Err(Errno::NOENT | Errno::LOOP) => {
+                self.omitted.add(path, " (broken link)");
+                return Ok(());
+            }
+            opened => File::from(opened.with_context(|| format!("open {path:?}"))?),
+        };
+        let metadata = handle.metadata()?;
+        let file_type = metadata.file_type();
+
+        // A socket is useless without its process.
+        if file_type.is_socket() || id(&metadata) == self.own || self.ancestors.contains(&id(&metadata)) {
+            Ok(())
+        } else if file_type.is_dir() && self.ancestors.len() >= DEPTH_MAX {
+            self.omitted.add(path, " (nested too deeply)");
+            Ok(())
+        } else if file_type.is_dir() {
+            self.directory(&handle, &metadata, path)
+        } else if file_type.is_file() {
+            self.file(&handle, &metadata, path)
+        } else if file_type.is_symlink() {
+            let target = at::readlinkat(&handle, "", Vec::new()).with_context(|| format!("read {path:?}"))?;
+            self.leaf(Kind::Symlink(target.into_bytes()), &metadata, path)
+        } else if file_type.is_fifo() {
+            self.leaf(Kind::Fifo, &metadata, path)
+        } else {
+            // Its number may mean another device on another host.
+            self.omitted.add(path, " (device)");
+            Ok(())
+        }
+    }
+
+    fn directory(&mut self, handle: &File, metadata: &Metadata, path: &Path) -> anyhow::Result<()> {
+        let directory = reopen(handle).with_context(|| format!("open {path:?}"))?;
+        let names = names(&directory).with_context(|| format!("list {path:?}"))?;
+        self.open(Kind::Directory, metadata, path)?;
+
+        self.ancestors.push(id(metadata));
+        for name in &names {
+            let name = OsStr::from_bytes(name);
+            self.child(handle, name, &path.join(name))?;
+        }
+        self.ancestors.pop();
+
+        self.attributes(&directory, path)?;
+        self.writer.frame(Tag::Close, &[])
+    }
+
+    fn file(&mut self, handle: &File, metadata: &Metadata, path: &Path) -> anyhow::Result<()> {
+        // The inode of a deleted file may have been reused.
+        let has_other_names = metadata.nlink() > 1;
+        if has_other_names && let Some(number) = self.linked.get(&id(metadata)) {
+            return self.leaf(Kind::HardLink(*number), metadata, path);
+        }
+        let is_linked = has_other_names && path.as_os_str().len() < LINKED_PATH_BYTES_MAX;
+        if is_linked {
+            self.linked.insert(id(metadata), self.linked.len());
+        }
+
+        let file = reopen(handle).with_context(|| format!("open {path:?}"))?;
+        let size = metadata.len();
+        self.open(Kind::File { size, is_linked }, metadata, path)?;
+        let mut offset = 0;
+        while let Some((start, end)) = next_data(&file, offset, size) {
+            offset = self.range(&file, start, end, path)?;
+            // The file has shrunk.
+            if offset < end {
+                break;
+            }
+        }
+
+        let after = file.metadata()?;
+        if after.len() != size || after.modified()? != metadata.modified()? {
+            self.changed.add(path, "");
+        }
+        self.attributes(&file, path)?;
+        self.writer.frame(Tag::Close, &[])
+    }
+
+    /// Returns the offset after the last byte that could be read.
+    fn range(&mut self, file: &File, start: u64, end: u64, path: &Path) -> anyhow::Result<u64> {
+        let mut offset = start;
+        while offset < end {
+            let wanted = usize::try_from((end - offset).min(CHUNK_BYTES as u64))?;
+            let length = file.read_at(&mut self.buffer[..wanted], offset);
+            let length = length.with_context(|| format!("read {path:?}"))?;
+            if length == 0 {
+                break;
+            }
+            self.writer
+                .frame(Tag::Data, &[&offset.to_be_bytes(), &self.buffer[..length]])?;
+            offset += length as u64;
+        }
+        Ok(offset)
+    }
+
+    /// Writes the extended attributes, which include ACLs and file capabilities.
+    fn attributes(&mut self, file: &File, path: &Path) -> anyhow::Result<()> {
+        let (names, value) = self.buffer.split_at_mut(ATTRIBUTE_BYTES_MAX);
+        let length = match at::flistxattr(file, &mut *names) {
+            Err(Errno::NOTSUP) => 0,
+            Err(Errno::TOOBIG) => {
+                self.omitted.add(path, " (only its extended attributes)");
+                0
+            }
+            listed => listed.with_context(|| format!("list the attributes of {path:?}"))?,
+        };
+
+        for name in names[..length].split(|byte| *byte == 0) {
+            if name.is_empty() || name == SELINUX_LABEL {
+                continue;
+            }
+            let length = match at::fgetxattr(file, OsStr::from_bytes(name), &mut *value) {
+                Err(Errno::NODATA) => continue,
+                read => read.with_context(|| format!("read the attributes of {path:?}"))?,
+            };
+            self.writer
+                .frame(Tag::Attribute, &[name, &[0], &value[..length]])?;
+        }
+        Ok(())
+    }
+
+    fn leaf(&mut self, kind: Kind, metadata: &Metadata, path: &Path) -> anyhow::Result<()> {
+        self.open(kind, metadata, path)?;
+        self.writer.frame(Tag::Close, &[])
+    }
+
+    fn open(&mut self, kind: Kind, metadata: &Metadata, path: &Path) -> anyhow::Result<()> {
+        let entry = Entry {
+            name: path.file_name().unwrap_or_default().as_bytes().to_vec(),
+            kind,
+            mode: metadata.mode() & 0o7777,
+            uid: metadata.uid(),
+            gid: metadata.gid(),
+            modified: (metadata.mtime(), u32::try_from(metadata.mtime_nsec())?),
+        };
+        self.writer.frame(Tag::Open, &[&serde_json::to_vec(&entry)?])
+    }
+}
+
+fn id(metadata: &Metadata) -> FileId {
+    (metadata.dev(), metadata.ino())
+}
+
+/// Opens the file behind an `O_PATH` descriptor for reading.
+fn reopen(handle: &File) -> std::io::Result<File> {
+    File::open(format!("/proc/self/fd/{}", handle.as_raw_fd()))
+}
+
+fn names(directory: &File) -> Result<BTreeSet<Vec<u8>>, Errno> {
+    let mut names = BTreeSet::new();
+    let entries = match Dir::read_from(directory) {
+        // It has been deleted.
+        Err(Errno::NOENT) => return Ok(names),
+        entries => entries?,
+    };
+    for entry in entries {
+        let name = entry?.file_name().to_bytes().to_vec();
+        if name != b"." && name != b".." {
+            names.insert(name);
+        }
+    }
+    Ok(names)
+}
+
+/// The next range with data, between `offset` and `size`.
+fn next_data(file: &File, offset: u64, size: u64) -> Option<(u64, u64)> {
+    let start = match at::seek(file, SeekFrom::Data(offset)) {
+        Err(Errno::NXIO) => return None,
+        // Not all file systems report holes.
+        found => found.unwrap_or(offset),
+    };
+    if start >= size {
+        return None;
+    }
+    let end = at::seek(file, SeekFrom::Hole(start)).unwrap_or(size);
+    Some((start, end.clamp(start + 1, size)))
+}

@@ -1,0 +1,238 @@
+//! Finds the files of a host that a backup contains.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Component, Path, PathBuf};
+use std::{fs, io};
+
+use anyhow::{Context as _, bail};
+use jiff::Timestamp;
+use serde_json::Value;
+use svcnet_node::volumes;
+use svcnet_runtime::node_of;
+
+use crate::contents::{
+    Class, Contents, IDENTITY, Item, MANIFESTS, PKI, Role, SETTINGS_DIR, SNAPSHOT_FOR_ETCD, STORE,
+};
+
+/// The settings whose value is a file that svcnet reads.
+const FILE_SETTINGS: [&str; 9] = [
+    "acme-ca-file",
+    "announcer-key-file",
+    "datastore-cafile",
+    "datastore-certfile",
+    "datastore-keyfile",
+    "kubeconfig",
+    "kubelet-config",
+    REGISTRIES_SETTING,
+    "token-file",
+];
+const REGISTRIES_SETTING: &str = "private-registry";
+const REGISTRIES_FILE: &str = "registries.yaml";
+
+/// The places of a host's svcnet.
+#[derive(Debug, Clone)]
+pub struct Host {
+    pub(crate) data_dir: PathBuf,
+    pub(crate) config_file: PathBuf,
+    /// The administrator's kubeconfig, with which a running server is queried.
+    pub(crate) kubeconfig: PathBuf,
+    pub(crate) uses_etcd: bool,
+}
+
+impl Host {
+    pub fn new(data_dir: &Path, config_file: &Path, kubeconfig: &Path, uses_etcd: bool) -> io::Result<Self> {
+        Ok(Self {
+            data_dir: absolute(data_dir)?,
+            config_file: absolute(config_file)?,
+            kubeconfig: kubeconfig.to_path_buf(),
+            uses_etcd,
+        })
+    }
+
+    /// Lists what a backup contains, and adds a warning for each thing that should exist but does not.
+    pub(crate) fn contents(
+        &self,
+        with_volumes: bool,
+        warnings: &mut Vec<String>,
+    ) -> anyhow::Result<Contents> {
+        let (role, node) = self.identity()?;
+        let mut items = Items::default();
+        for name in IDENTITY {
+            items.add(&self.data_dir.join(name), Class::Identity)?;
+        }
+
+        for path in self.settings_files()? {
+            items.add(&path, Class::Settings)?;
+        }
+        for path in self.named_files()? {
+            if path.is_file() {
+                items.add(&absolute(&path)?, Class::Named)?;
+            } else {
+                warnings.push(format!(
+                    "the settings name {}, which is not a file",
+                    path.display()
+                ));
+            }
+        }
+
+        let mut omitted_volumes = volumes::directories(&self.data_dir);
+        if with_volumes {
+            warnings.extend(self.missing_volumes(&omitted_volumes));
+            for path in omitted_volumes.drain(..) {
+                items.add(&path, Class::Volume)?;
+            }
+        }
+
+        // The store is put in place last: a server with keys but without a store refuses to start.
+        if role == Role::Server {
+            let (name, class) = if self.uses_etcd {
+                (SNAPSHOT_FOR_ETCD, Class::SnapshotForEtcd)
+            } else {
+                (STORE, Class::Store)
+            };
+            items.push(&self.data_dir.join(name), class)?;
+        }
+        Ok(Contents {
+            created: Timestamp::now(),
+            role,
+            node,
+            data_dir: self.data_dir.clone(),
+            config_file: self.config_file.clone(),
+            items: items.0,
+            omitted_volumes,
+        })
+    }
+
+    fn identity(&self) -> anyhow::Result<(Role, String)> {
+        let kubeconfig = self.data_dir.join("agent/kubeconfig.yaml");
+        match fs::File::open(&kubeconfig) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => bail!(
+                "no server or joined agent has run in {}: pass the data directory with --data-dir",
+                self.data_dir.display()
+            ),
+            opened => _ = opened.with_context(|| format!("read {}", kubeconfig.display()))?,
+        }
+
+        let node = node_of(&kubeconfig);
+        let node = node.with_context(|| format!("{} has no certificate of a node", kubeconfig.display()))?;
+        if self.data_dir.join(PKI).exists() {
+            return Ok((Role::Server, node));
+        }
+        Ok((Role::Agent, node))
+    }
+
+    fn settings_files(&self) -> anyhow::Result<BTreeSet<PathBuf>> {
+        let mut paths = BTreeSet::from([self.config_file.clone(), self.data_dir.join(MANIFESTS)]);
+        if Path::new(SETTINGS_DIR).exists() {
+            for entry in fs::read_dir(SETTINGS_DIR).with_context(|| format!("list {SETTINGS_DIR}"))? {
+                let entry = entry?;
+                // Drafts and the leftovers of an interrupted restore are hidden.
+                if !entry.file_name().as_encoded_bytes().starts_with(b".") {
+                    paths.insert(entry.path());
+                }
+            }
+        }
+        Ok(paths)
+    }
+
+    /// The files that the configuration file and the registries file refer to.
+    fn named_files(&self) -> anyhow::Result<Vec<PathBuf>> {
+        let settings = read_yaml(&self.config_file)?;
+        let mut paths: Vec<PathBuf> = FILE_SETTINGS
+            .iter()
+            .filter_map(|key| path_in(&settings[key]))
+            .collect();
+
+        let default = Path::new(SETTINGS_DIR).join(REGISTRIES_FILE);
+        let registries = read_yaml(&path_in(&settings[REGISTRIES_SETTING]).unwrap_or(default))?;
+        for registry in registries["configs"]
+            .as_object()
+            .into_iter()
+            .flat_map(|all| all.values())
+        {
+            let keys = ["ca_file", "cert_file", "key_file"].iter();
+            paths.extend(keys.filter_map(|key| path_in(&registry["tls"][key])));
+        }
+        Ok(paths)
+    }
+
+    /// Describes the volumes that the node has used, but that are not among `found`.
+    fn missing_volumes(&self, found: &[PathBuf]) -> Vec<String> {
+        let recorded = volumes::Record::read(&self.data_dir).volumes;
+        let recorded = recorded
+            .iter()
+            .map(|path| volumes::location(&self.data_dir, path));
+        let missing = recorded.filter(|path| !found.contains(path));
+        missing
+            .map(|path| {
+                format!(
+                    "the volume {} is missing or unreadable; is its disk mounted?",
+                    path.display()
+                )
+            })
+            .collect()
+    }
+}
+
+#[derive(Default)]
+struct Items(Vec<Item>);
+
+impl Items {
+    /// Adds a file or directory, unless it does not exist or is part of an earlier item.
+    fn add(&mut self, path: &Path, class: Class) -> anyhow::Result<()> {
+        let exists = path
+            .try_exists()
+            .with_context(|| format!("inspect {}", path.display()))?;
+        if !exists || self.0.iter().any(|item| path.starts_with(&item.path)) {
+            return Ok(());
+        }
+        self.push(path, class)
+    }
+
+    fn push(&mut self, path: &Path, class: Class) -> anyhow::Result<()> {
+        let parent = path.parent().unwrap_or(path);
+        let metadata = parent
+            .metadata()
+            .with_context(|| format!("inspect {}", parent.display()))?;
+        self.0.push(Item {
+            path: path.to_path_buf(),
+            class,
+            parent_mode: metadata.mode() & 0o755,
+        });
+        Ok(())
+    }
+}
+
+/// Keeps symbolic links where it can, because the settings refer to the path as it is written.
+fn absolute(path: &Path) -> io::Result<PathBuf> {
+    if path
+        .components()
+        .any(|component| component == Component::ParentDir)
+    {
+        return path.canonicalize();
+    }
+    Ok(std::path::absolute(path)?.components().collect())
+}
+
+fn path_in(value: &Value) -> Option<PathBuf> {
+    value.as_str().filter(|text| !text.is_empty()).map(PathBuf::from)
+}
+
+/// A missing file is empty.
+pub(crate) fn read_yaml(path: &Path) -> anyhow::Result<Value> {
+    let text = match svcnet_text::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Value::Null),
+        text => text.with_context(|| format!("read {}", path.display()))?,
+    };
+    // The parser's excerpt could show a password.
+    let parsed: Result<Option<Value>, _> = serde_saphyr::from_str(&text);
+    match parsed {
+        Ok(value) => Ok(value.unwrap_or_default()),
+        Err(error) => bail!(
+            "{}: {}; correct the file",
+            path.display(),
+            error.without_snippet()
+        ),
+    }
+}

@@ -1,0 +1,157 @@
+//! The table of contents of a backup.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::{Component, Path, PathBuf};
+use std::str::FromStr;
+
+use anyhow::{bail, ensure};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use svcnet_node::volumes::{RECORD_FILE, StoragePath};
+
+pub(crate) const SETTINGS_DIR: &str = "/etc/svcnet";
+/// The entries of the data directory that identify the cluster and the node. All others are caches, belong to
+/// running pods, or are generated at each start.
+pub(crate) const IDENTITY: [&str; 7] = [
+    PKI,
+    "encryption.key",
+    "token",
+    "token.next",
+    "agent",
+    "wireguard",
+    RECORD_FILE,
+];
+pub(crate) const PKI: &str = "pki";
+pub(crate) const STORE: &str = "store";
+pub(crate) const MANIFESTS: &str = "manifests";
+/// The name of the snapshot in the data directory, if the cluster uses etcd.
+pub(crate) const SNAPSHOT_FOR_ETCD: &str = "restored.snapshot";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum Role {
+    Server,
+    Agent,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Contents {
+    pub(crate) created: Timestamp,
+    pub(crate) role: Role,
+    pub(crate) node: String,
+    pub(crate) data_dir: PathBuf,
+    pub(crate) config_file: PathBuf,
+    /// In the order in which they are put in place.
+    pub(crate) items: Vec<Item>,
+    /// The volumes that the host had, but the backup lacks.
+    pub(crate) omitted_volumes: Vec<PathBuf>,
+}
+
+/// A file or directory that is restored as a whole.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Item {
+    pub(crate) path: PathBuf,
+    pub(crate) class: Class,
+    /// The mode for its parent directory, if that must be created.
+    pub(crate) parent_mode: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Class {
+    /// One of [`IDENTITY`].
+    Identity,
+    /// The configuration file, an entry of [`SETTINGS_DIR`], or the manifests folder.
+    Settings,
+    /// A file elsewhere that the settings name, such as a CA certificate. It may belong to other programs
+    /// too.
+    Named,
+    Volume,
+    /// A snapshot, from which the embedded store is created.
+    Store,
+    /// A snapshot that is restored as a file.
+    SnapshotForEtcd,
+}
+
+impl Contents {
+    /// Refuses paths at which `svcnet backup` does not find such an item.
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
+        for path in [&self.data_dir, &self.config_file] {
+            ensure!(is_normal(path), "it contains the unsafe path {path:?}");
+        }
+
+        let mut paths = BTreeSet::new();
+        for item in &self.items {
+            let is_safe =
+                is_normal(&item.path) && self.is_in_place(item) && paths.insert(item.path.as_path());
+            ensure!(is_safe, "it contains the unsafe path {:?}", item.path);
+        }
+        // An item could otherwise be written through a symbolic link in another one.
+        for path in &paths {
+            let is_nested = path.ancestors().skip(1).any(|parent| paths.contains(parent));
+            ensure!(
+                !is_nested && !self.data_dir.starts_with(path),
+                "it contains the unsafe path {path:?}"
+            );
+        }
+        Ok(())
+    }
+
+    fn is_in_place(&self, item: &Item) -> bool {
+        let path = &item.path;
+        let is_data = |name: &str| *path == self.data_dir.join(name);
+        match item.class {
+            Class::Identity => IDENTITY.into_iter().any(is_data),
+            Class::Settings => {
+                *path == self.config_file || item.parent() == Path::new(SETTINGS_DIR) || is_data(MANIFESTS)
+            }
+            Class::Named => true,
+            Class::Volume => {
+                let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+                name.starts_with(b"pvc-") && StoragePath::from_str(&item.parent().to_string_lossy()).is_ok()
+            }
+            Class::Store => is_data(STORE),
+            Class::SnapshotForEtcd => is_data(SNAPSHOT_FOR_ETCD),
+        }
+    }
+}
+
+impl Item {
+    pub(crate) fn parent(&self) -> &Path {
+        self.path.parent().unwrap_or(&self.path)
+    }
+}
+
+/// Whether a path is absolute, is not the root, and has neither `..` nor control characters.
+fn is_normal(path: &Path) -> bool {
+    let mut components = path.components();
+    components.next() == Some(Component::RootDir)
+        && path.file_name().is_some()
+        && components.all(|component| matches!(component, Component::Normal(_)))
+        && !path.to_string_lossy().contains(char::is_control)
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Server => "server",
+            Self::Agent => "agent",
+        })
+    }
+}
+
+impl FromStr for Role {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        match text {
+            "server" => Ok(Self::Server),
+            "agent" => Ok(Self::Agent),
+            _ => bail!("must be server or agent"),
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Writes a backup.
+
+use std::fmt;
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+
+use crate::archive::{Links, Packer, Tag, Writer};
+use crate::collect::Host;
+use crate::contents::{Class, Contents, Role};
+use crate::snapshot;
+
+/// A backup that has been written. It displays as a summary.
+#[derive(Debug)]
+pub struct Created {
+    file: PathBuf,
+    bytes: u64,
+    contents: Contents,
+    warnings: Vec<String>,
+}
+
+/// Writes the backup of a host to a new file. After a failure, the file does not exist.
+pub async fn create(file: &Path, host: &Host, with_volumes: bool) -> anyhow::Result<Created> {
+    ensure!(
+        file.symlink_metadata().is_err(),
+        "{} already exists: choose another name, or remove it",
+        file.display()
+    );
+
+    let mut warnings = Vec::new();
+    let contents = host.contents(with_volumes, &mut warnings)?;
+    let snapshot = match contents.role {
+        Role::Server => snapshot::take(host).await?,
+        Role::Agent => Vec::new(),
+    };
+    let (bytes, of_files) = write(file, &contents, &snapshot)?;
+    warnings.extend(of_files);
+
+    Ok(Created {
+        file: file.to_path_buf(),
+        bytes,
+        contents,
+        warnings,
+    })
+}
+
+/// Returns the size of the file, and warnings.
+pub(crate) fn write(file: &Path, contents: &Contents, snapshot: &[u8]) -> anyhow::Result<(u64, Vec<String>)> {
+    contents.check().context("this backup could not be restored")?;
+    let file = std::path::absolute(file)?;
+    let draft = svcnet_files::draft(&file);
+    let output = create_draft(&draft).with_context(|| format!("create {}", file.display()))?;
+
+    let written = pack(&output, &draft, contents, snapshot).and_then(|packed| {
+        svcnet_files::rename(&draft, &file)?;
+        Ok(packed)
+    });
+    if written.is_err() {
+        _ = fs::remove_file(&draft);
+    }
+    written.with_context(|| {
+        format!(
+            "{} was not written; correct the cause, or choose another disk",
+            file.display()
+        )
+    })
+}
+
+/// Replaces the draft of a killed process, but not that of a running one.
+fn create_draft(draft: &Path) -> anyhow::Result<File> {
+    if draft.symlink_metadata().is_ok_and(|found| found.is_file())
+        && let Err(TryLockError::WouldBlock) = File::open(draft)?.try_lock()
+    {
+        bail!("another `svcnet backup` is writing it");
+    }
+    svcnet_files::remove(draft)?;
+
+    let mut options = OpenOptions::new();
+    let file = options
+        .write(true)
+        .create_new(true)
+        .mode(svcnet_files::PRIVATE)
+        .open(draft)?;
+    // Not all file systems have locks.
+    _ = file.try_lock();
+    Ok(file)
+}
+
+fn pack(
+    output: &File,
+    path: &Path,
+    contents: &Contents,
+    snapshot: &[u8],
+) -> anyhow::Result<(u64, Vec<String>)> {
+    let mut writer = Writer::new(output.try_clone()?, path.parent().unwrap_or(path))?;
+    writer.frame(Tag::Contents, &[&serde_json::to_vec(contents)?])?;
+
+    let mut packer = Packer::new(writer, &output.metadata()?);
+    for item in &contents.items {
+        match item.class {
+            Class::Identity | Class::Settings | Class::Named => packer.tree(&item.path, Links::Follow)?,
+            Class::Volume => packer.tree(&item.path, Links::Keep)?,
+            Class::Store | Class::SnapshotForEtcd => packer.bytes("snapshot", snapshot)?,
+        }
+    }
+    packer.finish()
+}
+
+impl Created {
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+}
+
+impl fmt::Display for Created {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Contents {
+            role, node, items, ..
+        } = &self.contents;
+        let parts = match role {
+            Role::Server => "objects, keys and settings",
+            Role::Agent => "credentials and settings",
+        };
+        writeln!(
+            f,
+            "saved the {parts} of the {role} {node} to {} ({} bytes)",
+            self.file.display(),
+            self.bytes
+        )?;
+
+        match self.contents.omitted_volumes.len() {
+            0 => {
+                let volumes = items.iter().filter(|item| item.class == Class::Volume).count();
+                writeln!(
+                    f,
+                    "volumes included: {volumes}; those on other nodes need a backup there"
+                )?;
+            }
+            omitted => writeln!(f, "volumes NOT included: {omitted}; --volumes adds them")?,
+        }
+        writeln!(
+            f,
+            "the file is not encrypted: keep it private, and on another machine"
+        )
+    }
+}

@@ -1,0 +1,282 @@
+//! Carries out a plan, and undoes it after an error.
+
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+use svcnet_files::PRIVATE;
+
+use super::{Action, MARKER, Plan, Step, settings};
+use crate::archive::{Archive, Unpacker};
+use crate::contents::Class;
+
+const ASIDE_SUFFIX: &str = ".before-restore";
+const PRIVATE_DIRECTORY: u32 = 0o700;
+const PUBLIC_DIRECTORY: u32 = 0o755;
+
+/// A change to the host.
+enum Change {
+    Directory(PathBuf),
+    Staging(PathBuf),
+    Marker(PathBuf),
+    RemovedEmptyDirectory(PathBuf, fs::Permissions),
+    Renamed { from: PathBuf, to: PathBuf },
+}
+
+struct Restore<'a> {
+    plan: &'a Plan,
+    changes: Vec<Change>,
+    notes: Vec<String>,
+}
+
+impl Plan {
+    /// Restores the backup, and returns notes for the user. `host_name` is this host's default node name.
+    pub fn apply(&self, host_name: &str) -> anyhow::Result<Vec<String>> {
+        let lock = File::open(&self.file)?;
+        if let Err(TryLockError::WouldBlock) = lock.try_lock() {
+            bail!("another process is restoring {}", self.file.display());
+        }
+
+        let mut restore = Restore {
+            plan: self,
+            changes: Vec::new(),
+            notes: Vec::new(),
+        };
+        match restore.run(host_name) {
+            Ok(()) => Ok(restore.notes),
+            Err(error) => Err(match restore.undo() {
+                Ok(()) => error.context("nothing was restored; correct the cause, and repeat the command"),
+                Err(left) => error.context(format!(
+                    "the restore is incomplete ({left:#}); repeat the command"
+                )),
+            }),
+        }
+    }
+}
+
+impl Restore<'_> {
+    fn run(&mut self, host_name: &str) -> anyhow::Result<()> {
+        let plan = self.plan;
+        let written: Vec<&Step> = plan.steps.iter().filter(|step| step.is_written()).collect();
+        let stagings: BTreeSet<PathBuf> = plan.steps.iter().map(Step::staging).collect();
+        stagings.iter().try_for_each(|staging| remove_tree(staging))?;
+        plan.require_space()?;
+
+        for step in &written {
+            self.create_staging(step)?;
+        }
+        self.unpack()?;
+        for step in &written {
+            if step.item.class == Class::Store {
+                create_store(step)?;
+            } else if step.item.path == plan.contents.config_file {
+                let changes = settings::adapt(&step.staged(), &plan.contents, host_name)?;
+                self.notes.extend(changes);
+            }
+        }
+        for staging in stagings.iter().filter(|staging| staging.exists()) {
+            let synced = File::open(staging).and_then(|directory| Ok(rustix::fs::syncfs(directory)?));
+            synced.with_context(|| format!("sync {}", staging.display()))?;
+        }
+
+        self.write_marker()?;
+        for step in &written {
+            self.put_in_place(step)?;
+        }
+        if !written
+            .iter()
+            .any(|step| step.item.path == plan.contents.config_file)
+        {
+            self.notes
+                .extend(settings::without_file(&plan.contents, host_name));
+        }
+        stagings.iter().try_for_each(|staging| remove_tree(staging))
+    }
+
+    fn create_staging(&mut self, step: &Step) -> anyhow::Result<()> {
+        // Volumes are world-writable, so only their parent keeps out the host's users.
+        let parent_mode = match step.item.class {
+            Class::Volume => PRIVATE_DIRECTORY,
+            _ => step.item.parent_mode & PUBLIC_DIRECTORY | PRIVATE_DIRECTORY,
+        };
+        self.create_directories(step.target.parent().unwrap_or(&step.target), parent_mode)?;
+
+        // Another user may have created it, if the parent is shared.
+        let staging = step.staging();
+        let is_own = |change: &Change| matches!(change, Change::Staging(path) if *path == staging);
+        if !self.changes.iter().any(is_own) {
+            create_directory(&staging, PRIVATE_DIRECTORY)?;
+            self.changes.push(Change::Staging(staging));
+        }
+        Ok(())
+    }
+
+    fn create_directories(&mut self, path: &Path, mode: u32) -> anyhow::Result<()> {
+        if path.exists() {
+            return Ok(());
+        }
+        if let Some(parent) = path.parent() {
+            self.create_directories(parent, PUBLIC_DIRECTORY)?;
+        }
+        create_directory(path, mode)?;
+        self.changes.push(Change::Directory(path.to_path_buf()));
+        Ok(())
+    }
+
+    fn unpack(&mut self) -> anyhow::Result<()> {
+        let plan = self.plan;
+        let (mut archive, _) = Archive::open(&plan.file)?;
+        for step in &plan.steps {
+            if !step.is_written() {
+                while archive.next()?.is_some() {}
+                continue;
+            }
+
+            let target = step.target.display();
+            let mut unpacker = Unpacker::new(&step.staged())?;
+            while let Some(event) = archive.next()? {
+                unpacker
+                    .handle(&event)
+                    .with_context(|| format!("unpack {target}"))?;
+            }
+            if let lost @ 1.. = unpacker.lost_attributes {
+                let note =
+                    format!("the file system of {target} refused extended attributes or ACLs ({lost})");
+                self.notes.push(note);
+            }
+        }
+        ensure!(
+            archive.finish()? == plan.checksum,
+            "{} has changed since it was verified",
+            plan.file.display()
+        );
+        Ok(())
+    }
+
+    fn write_marker(&mut self) -> anyhow::Result<()> {
+        if self.plan.has_marker() {
+            return Ok(());
+        }
+        let marker = self.plan.data_dir().join(MARKER);
+        self.changes.push(Change::Marker(marker.clone()));
+        let written = svcnet_files::replace(&marker, self.plan.checksum.as_bytes(), PRIVATE);
+        written.with_context(|| format!("write {}", marker.display()))
+    }
+
+    fn put_in_place(&mut self, step: &Step) -> anyhow::Result<()> {
+        let target = &step.target;
+        if step.action == Action::Replace {
+            if has_same_content(&step.staged(), target) {
+                return Ok(());
+            }
+            let aside = unused_name(target);
+            self.rename(target, &aside)?;
+            self.notes.push(format!(
+                "the previous {} is now {}",
+                target.display(),
+                aside.display()
+            ));
+        } else if let Ok(metadata) = target.symlink_metadata() {
+            fs::remove_dir(target).with_context(|| format!("replace the empty {}", target.display()))?;
+            let change = Change::RemovedEmptyDirectory(target.clone(), metadata.permissions());
+            self.changes.push(change);
+        }
+        self.rename(&step.staged(), target)
+    }
+
+    fn rename(&mut self, from: &Path, to: &Path) -> anyhow::Result<()> {
+        let what = || format!("rename {} to {}", from.display(), to.display());
+        fs::rename(from, to).with_context(what)?;
+        self.changes.push(Change::Renamed {
+            from: from.to_path_buf(),
+            to: to.to_path_buf(),
+        });
+        let synced = File::open(to.parent().unwrap_or(to)).and_then(|directory| directory.sync_all());
+        synced.with_context(what)
+    }
+
+    /// Stops at the first error, so that the marker outlasts the items that are in place.
+    fn undo(&mut self) -> anyhow::Result<()> {
+        while let Some(change) = self.changes.pop() {
+            let (path, result) = match &change {
+                Change::Directory(path) => (path, fs::remove_dir(path)),
+                Change::Staging(path) => (path, fs::remove_dir_all(path)),
+                Change::Marker(path) => {
+                    _ = fs::remove_file(svcnet_files::draft(path));
+                    (path, svcnet_files::remove(path))
+                }
+                Change::RemovedEmptyDirectory(path, permissions) => {
+                    let created = fs::create_dir(path);
+                    (
+                        path,
+                        created.and_then(|()| fs::set_permissions(path, permissions.clone())),
+                    )
+                }
+                Change::Renamed { from, to } => (to, fs::rename(to, from)),
+            };
+            result.with_context(|| format!("cannot undo the change of {}", path.display()))?;
+        }
+        Ok(())
+    }
+}
+
+/// Replaces the unpacked snapshot with a store, and checks that the unpacked key decrypts it.
+fn create_store(step: &Step) -> anyhow::Result<()> {
+    let staging = step.staging();
+    let snapshot = staging.join("snapshot");
+    fs::rename(step.staged(), &snapshot)?;
+
+    // An interrupted run may have put the keys in place already.
+    for name in ["pki", "encryption.key"] {
+        let placed = step.target.with_file_name(name);
+        if !staging.join(name).exists() && placed.exists() {
+            std::os::unix::fs::symlink(placed, staging.join(name))?;
+        }
+    }
+    svcnet_apiserver::restore_store(&snapshot, &staging, false)?;
+    svcnet_apiserver::check_store(&staging).context("check the objects of the backup")?;
+    Ok(())
+}
+
+fn create_directory(path: &Path, mode: u32) -> anyhow::Result<()> {
+    let created = DirBuilder::new().mode(mode).create(path);
+    created.with_context(|| format!("create {}", path.display()))
+}
+
+fn remove_tree(path: &Path) -> anyhow::Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.with_context(|| format!("remove {}", path.display())),
+    }
+}
+
+/// Compares two files or directories.
+fn has_same_content(a: &Path, b: &Path) -> bool {
+    if a.is_file() && b.is_file() {
+        return matches!((fs::read(a), fs::read(b)), (Ok(a), Ok(b)) if a == b);
+    }
+    if a.is_symlink() {
+        return false;
+    }
+    let (Ok(ours), Ok(theirs)) = (fs::read_dir(a), fs::read_dir(b)) else {
+        return false;
+    };
+    let ours: Vec<_> = ours.flatten().collect();
+    ours.len() == theirs.count()
+        && ours
+            .iter()
+            .all(|entry| has_same_content(&entry.path(), &b.join(entry.file_name())))
+}
+
+fn unused_name(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_os_string();
+    loop {
+        name.push(ASIDE_SUFFIX);
+        if Path::new(&name).symlink_metadata().is_err() {
+            return name.into();
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Gets a snapshot of a server's objects, whether the server is running or not.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kube::client::Body;
+use svcnet_apiserver::{OpenError, is_snapshot, snapshot_store};
+use svcnet_runtime::{connect, kubeconfig};
+
+use crate::collect::Host;
+
+const PATH: &str = "/svcnet/v1/store/snapshot";
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(crate) async fn take(host: &Host) -> anyhow::Result<Vec<u8>> {
+    if host.uses_etcd {
+        let queried = query(host).await;
+        return queried.context("get the objects from the server, which must be running if it uses etcd");
+    }
+    match snapshot_store(&host.data_dir) {
+        Err(OpenError::Locked { .. }) => query(host)
+            .await
+            .context("get the objects from the running server"),
+        pieces => Ok(pieces?.concat()),
+    }
+}
+
+async fn query(host: &Host) -> anyhow::Result<Vec<u8>> {
+    require_same_cluster(host)?;
+    let client = connect::client(&host.kubeconfig).await?;
+    let request = http::Request::get(PATH).body(Body::empty())?;
+    let exchange = async {
+        let (head, body) = client.send(request).await?.into_parts();
+        anyhow::Ok((head.status, body.collect_bytes().await?))
+    };
+    let exchanged = tokio::time::timeout(TIMEOUT, exchange).await;
+    let (status, bytes) = exchanged.with_context(|| format!("no response within {TIMEOUT:?}"))??;
+
+    ensure!(
+        status.is_success(),
+        "it refused: {}",
+        String::from_utf8_lossy(&bytes).trim()
+    );
+    ensure!(is_snapshot(&bytes), "the connection was interrupted; try again");
+    Ok(bytes.into())
+}
+
+/// The objects of one cluster with the keys of another could not be restored.
+fn require_same_cluster(host: &Host) -> anyhow::Result<()> {
+    let path = host.data_dir.join("pki/ca.crt");
+    let authority = fs::read(&path).with_context(|| format!("read {}", path.display()))?;
+    let clusters = kubeconfig::read(&host.kubeconfig)?.clusters;
+    let mut trusted = clusters.into_iter().filter_map(|named| {
+        let data = named.cluster?.certificate_authority_data?;
+        STANDARD.decode(data).ok()
+    });
+    ensure!(
+        trusted.any(|pem| pem.trim_ascii() == authority.trim_ascii()),
+        "{} is not the kubeconfig of the server in {}: pass that with --kubeconfig-out",
+        host.kubeconfig.display(),
+        host.data_dir.display()
+    );
+    Ok(())
+}

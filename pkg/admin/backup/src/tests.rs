@@ -1,0 +1,341 @@
+//! Backs up the files of an agent in one directory, and restores them below another.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::{self, File, Permissions};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink};
+use std::os::unix::net::UnixListener;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{CWD, FileType, Mode, XattrFlags};
+
+use crate::archive::{Entry, Kind, Tag, Writer};
+use crate::contents::{Class, Contents, Item};
+use crate::{Plan, RestoreOptions, Role, create};
+
+const CONFIG: &str = "node-ip: 192.0.2.99\n";
+
+struct Fixture {
+    dir: tempfile::TempDir,
+    contents: Contents,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let old = dir.path().join("old");
+        let mut items = Vec::new();
+        for (path, file, class) in [
+            ("data/agent", "data/agent/kubeconfig.yaml", Class::Identity),
+            ("config.yaml", "config.yaml", Class::Settings),
+            ("ssl/ca.crt", "ssl/ca.crt", Class::Named),
+            ("volumes/pvc-1_a_b", "volumes/pvc-1_a_b/db", Class::Volume),
+        ] {
+            fs::create_dir_all(old.join(file).parent().unwrap()).unwrap();
+            fs::write(old.join(file), CONFIG).unwrap();
+            items.push(Item {
+                path: old.join(path),
+                class,
+                parent_mode: 0o755,
+            });
+        }
+        fs::create_dir(dir.path().join("new")).unwrap();
+
+        let contents = Contents {
+            created: jiff::Timestamp::UNIX_EPOCH,
+            role: Role::Agent,
+            node: "n2".to_string(),
+            data_dir: old.join("data"),
+            config_file: old.join("config.yaml"),
+            items,
+            omitted_volumes: Vec::new(),
+        };
+        Self { dir, contents }
+    }
+
+    fn at(&self, path: &str) -> PathBuf {
+        self.dir.path().join(path)
+    }
+
+    /// Where a file of the old host is restored.
+    fn restored(&self, path: &str) -> PathBuf {
+        self.at("new")
+            .join(self.at("old").join(path).strip_prefix("/").unwrap())
+    }
+
+    fn put(&self, path: &str, content: &str) {
+        fs::create_dir_all(self.restored(path).parent().unwrap()).unwrap();
+        fs::write(self.restored(path), content).unwrap();
+    }
+
+    fn back_up(&self) -> Vec<String> {
+        create::write(&self.at("backup"), &self.contents, b"not a snapshot")
+            .unwrap()
+            .1
+    }
+
+    fn plan(&self) -> anyhow::Result<Plan> {
+        let options = RestoreOptions {
+            root: self.at("new"),
+            ..RestoreOptions::default()
+        };
+        Plan::new(&self.at("backup"), &options)
+    }
+
+    fn restore(&self) -> Vec<String> {
+        self.plan().unwrap().apply("other").unwrap()
+    }
+
+    /// The error of a restore, which must leave the host as it was.
+    #[track_caller]
+    fn refusal(&self) -> String {
+        let before = Vec::from_iter(describe(&self.at("new")).into_keys());
+        let error = self.plan().and_then(|plan| plan.apply("other")).unwrap_err();
+        assert_eq!(
+            Vec::from_iter(describe(&self.at("new")).into_keys()),
+            before,
+            "{error:#}"
+        );
+        format!("{error:#}")
+    }
+
+    /// Writes a backup of one volume from single entries. `None` closes an entry.
+    fn forge(&self, path: PathBuf, entries: &[Option<(&str, Kind)>]) {
+        let mut contents = self.contents.clone();
+        contents.items.drain(..3);
+        contents.items[0].path = path;
+
+        let mut writer = Writer::new(File::create(self.at("backup")).unwrap(), self.dir.path()).unwrap();
+        writer
+            .frame(Tag::Contents, &[&serde_json::to_vec(&contents).unwrap()])
+            .unwrap();
+        for entry in entries {
+            let Some((name, kind)) = entry.clone() else {
+                writer.frame(Tag::Close, &[]).unwrap();
+                continue;
+            };
+            let entry = Entry {
+                name: name.into(),
+                kind,
+                mode: 0o755,
+                uid: 0,
+                gid: 0,
+                modified: (0, 0),
+            };
+            writer
+                .frame(Tag::Open, &[&serde_json::to_vec(&entry).unwrap()])
+                .unwrap();
+        }
+        writer.finish().unwrap();
+    }
+}
+
+/// The metadata and the content of all entries below a directory.
+fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
+    let mut all = BTreeMap::new();
+    let mut pending = vec![root.to_path_buf()];
+    while let Some(path) = pending.pop() {
+        let meta = path.symlink_metadata().unwrap();
+        let content = if meta.is_dir() {
+            pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+            String::new()
+        } else if meta.is_file() && meta.len() < 1 << 20 {
+            format!(
+                "{} {:?}",
+                meta.nlink(),
+                ring::digest::digest(&ring::digest::SHA256, &fs::read(&path).unwrap())
+            )
+        } else {
+            format!("{} {:?}", meta.len(), fs::read_link(&path).ok())
+        };
+        let text = format!(
+            "{:o} {}:{} {:?} {content}",
+            meta.mode(),
+            meta.uid(),
+            meta.gid(),
+            meta.modified().unwrap()
+        );
+        all.insert(path.strip_prefix(root).unwrap().to_path_buf(), text);
+    }
+    all
+}
+
+#[test]
+fn a_volume_is_restored_with_its_metadata() {
+    let fixture = Fixture::new();
+    let volume = fixture.at("old/volumes/pvc-1_a_b");
+    let at = |name: &str| volume.join(name);
+    fs::create_dir_all(at("private/empty")).unwrap();
+    fs::write(
+        at("private/large"),
+        Vec::from_iter((0..600_000_u32).map(|n| (n % 251) as u8)),
+    )
+    .unwrap();
+    fs::hard_link(at("private/large"), at("second name")).unwrap();
+    fs::write(volume.join(OsStr::from_bytes(b"latin-\xe9\n")), "").unwrap();
+    symlink("/etc/passwd", at("link")).unwrap();
+    rustix::fs::mknodat(CWD, at("fifo"), FileType::Fifo, Mode::RWXU, 0).unwrap();
+    rustix::fs::setxattr(at("db"), "user.note", b"a\0b", XattrFlags::empty()).unwrap();
+    let sparse = File::create(at("sparse")).unwrap();
+    sparse.write_all_at(b"middle", 1 << 32).unwrap();
+    sparse.set_len(1 << 33).unwrap();
+    for name in ["private", "db", "link", "fifo"] {
+        lchown(at(name), Some(999), Some(998)).unwrap();
+    }
+    for (name, mode) in [("", 0o777), ("private", 0o2500), ("db", 0o4750)] {
+        fs::set_permissions(at(name), Permissions::from_mode(mode)).unwrap();
+    }
+    UnixListener::bind(at("socket")).unwrap();
+    let mut expected = describe(&volume);
+    expected.remove(Path::new("socket"));
+
+    assert_eq!(fixture.back_up(), [""; 0]);
+    let backup = fixture.at("backup").metadata().unwrap();
+    assert!(
+        backup.len() < 1 << 20 && backup.mode() & 0o777 == 0o600,
+        "{backup:?}"
+    );
+    fixture.restore();
+
+    let restored = fixture.restored("volumes/pvc-1_a_b");
+    assert_eq!(describe(&restored), expected);
+    assert_eq!(
+        fixture.restored("volumes").metadata().unwrap().mode() & 0o777,
+        0o700
+    );
+    let sparse = File::open(restored.join("sparse")).unwrap();
+    let mut bytes = [0_u8; 6];
+    sparse.read_exact_at(&mut bytes, 1 << 32).unwrap();
+    assert!(&bytes == b"middle" && sparse.metadata().unwrap().blocks() < 1000);
+    let length = rustix::fs::getxattr(restored.join("db"), "user.note", &mut bytes[..]).unwrap();
+    assert_eq!(&bytes[..length], b"a\0b");
+}
+
+#[test]
+fn a_tenant_cannot_fail_the_backup_with_deep_directories() {
+    let fixture = Fixture::new();
+    fs::create_dir_all(fixture.at("old/volumes/pvc-1_a_b").join("d/".repeat(300))).unwrap();
+    assert!(fixture.back_up()[0].ends_with("(nested too deeply)"));
+    fixture.restore();
+}
+
+#[test]
+fn settings_are_adapted_and_no_file_of_the_host_is_lost() {
+    let fixture = Fixture::new();
+    fixture.back_up();
+    fixture.put("config.yaml", "from a package");
+    fixture.put("ssl/ca.crt", "the host's own");
+    fixture.restore();
+
+    let read = |path| fs::read_to_string(fixture.restored(path)).unwrap();
+    assert_eq!(read("config.yaml"), "node-name: \"n2\"\n");
+    assert_eq!(read("config.yaml.before-restore"), "from a package");
+    assert_eq!(read("ssl/ca.crt"), "the host's own");
+}
+
+#[test]
+fn existing_data_is_refused() {
+    let fixture = Fixture::new();
+    fixture.back_up();
+    fixture.put("volumes/pvc-1_a_b/newer", "");
+    assert!(fixture.refusal().contains("pvc-1_a_b already has data"));
+    fixture.put("data/store/db", "");
+    assert!(fixture.refusal().contains("has the data of a cluster (store)"));
+}
+
+#[test]
+fn a_restore_can_be_repeated_until_svcnet_has_started() {
+    let fixture = Fixture::new();
+    fixture.back_up();
+    fixture.restore();
+    let complete = Vec::from_iter(describe(&fixture.at("new")).into_keys());
+
+    // The state after a crash before the last rename.
+    fs::remove_dir_all(fixture.restored("volumes/pvc-1_a_b")).unwrap();
+    fixture.put("volumes/.svcnet-restore/pvc-1_a_b/db", "half");
+    fixture.restore();
+    assert_eq!(Vec::from_iter(describe(&fixture.at("new")).into_keys()), complete);
+    assert_eq!(
+        fs::read_to_string(fixture.restored("volumes/pvc-1_a_b/db")).unwrap(),
+        CONFIG
+    );
+
+    fixture.put("data/cache/pods", "");
+    assert!(fixture.refusal().contains("svcnet has run since"));
+}
+
+#[test]
+fn a_late_failure_is_undone() {
+    let mut fixture = Fixture::new();
+    fixture.back_up();
+    fixture.put("config.yaml", "from a package");
+    let plan = fixture.plan().unwrap();
+    fixture.put("volumes/pvc-1_a_b/appeared", "");
+    let before = Vec::from_iter(describe(&fixture.at("new")).into_keys());
+    assert!(format!("{:#}", plan.apply("other").unwrap_err()).contains("Directory not empty"));
+    assert_eq!(Vec::from_iter(describe(&fixture.at("new")).into_keys()), before);
+    assert_eq!(
+        fs::read_to_string(fixture.restored("config.yaml")).unwrap(),
+        "from a package"
+    );
+
+    fixture.contents.items[3].path = fixture.at("old/data/store");
+    fixture.contents.items[3].class = Class::Store;
+    fixture.back_up();
+    assert!(fixture.refusal().contains("is not a store snapshot"));
+}
+
+#[test]
+fn every_truncation_and_every_changed_byte_is_detected() {
+    let fixture = Fixture::new();
+    fixture.back_up();
+    let intact = fs::read(fixture.at("backup")).unwrap();
+    let file = File::options().write(true).open(fixture.at("backup")).unwrap();
+
+    for (offset, byte) in (0..).zip(&intact) {
+        file.write_all_at(&[byte ^ 1], offset).unwrap();
+        assert!(fixture.plan().is_err(), "byte {offset}");
+        file.write_all_at(&[*byte], offset).unwrap();
+    }
+    assert!(fixture.plan().is_ok());
+    for length in (16..intact.len() as u64).rev() {
+        file.set_len(length).unwrap();
+        assert!(fixture.refusal().ends_with("it is truncated"), "length {length}");
+    }
+}
+
+#[test]
+fn paths_that_leave_their_place_are_refused() {
+    let fixture = Fixture::new();
+    let volume = fixture.contents.items[3].path.clone();
+    let root = Some(("pvc-1_a_b", Kind::Directory));
+    let link = Some(("a", Kind::Symlink(b"..".to_vec())));
+    let directory = |name| Some((name, Kind::Directory));
+
+    for path in [
+        "/etc/pvc-1_a_b",
+        "/srv/a/../pvc-1_a_b",
+        "pvc-1_a_b",
+        "/srv/volumes/other",
+    ] {
+        fixture.forge(path.into(), &[root.clone(), None]);
+        assert!(fixture.refusal().contains("unsafe path"), "{path}");
+    }
+    for (entries, error) in [
+        (vec![directory(".."), None], "unsafe file name"),
+        (vec![directory("../a"), None], "unsafe file name"),
+        (vec![link.clone(), directory("b"), None, None], "misplaced entry"),
+        (vec![link.clone(), None, directory("a"), None], "misplaced entry"),
+        (vec![Some(("a", Kind::HardLink(0))), None], "misplaced record"),
+    ] {
+        fixture.forge(
+            volume.clone(),
+            &[vec![root.clone()], entries, vec![None]].concat(),
+        );
+        assert!(fixture.refusal().contains(error), "{error}");
+    }
+
+    fixture.forge(volume, &[root, link, None, None]);
+    fixture.restore();
+}

@@ -1,0 +1,259 @@
+//! A server with a manifests folder and scheduled snapshots is backed up, lost, and restored on a bare host.
+
+use std::path::Path;
+
+use svcnet_e2e::{Machine, binary};
+
+use crate::host::Host;
+use crate::{AGENT, SERVER, connect};
+
+const MANIFESTS: &str = "/var/lib/svcnet/manifests";
+
+/// The file sorts before that of its Namespace and its definition.
+const APPLICATION: &str = r#"
+{apiVersion: example.com/v1, kind: Widget, metadata: {name: first, namespace: shop}}
+---
+apiVersion: v1
+kind: List
+items:
+- {apiVersion: v1, kind: ServiceAccount, metadata: {name: robot, namespace: shop}}
+- {apiVersion: v1, kind: Secret, metadata: {name: password, namespace: shop}, stringData: {word: sesame}}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data, namespace: shop, annotations: {volume.kubernetes.io/selected-node: old}}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+"#;
+
+const PREREQUISITES: &str = r#"
+{apiVersion: v1, kind: Namespace, metadata: {name: shop}}
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: widgets.example.com}
+spec:
+  group: example.com
+  scope: Namespaced
+  names: {kind: Widget, plural: widgets}
+  versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]
+"#;
+
+/// A host without any file of svcnet. `$OUTSIDE` outlasts it.
+fn bare(host: &Host, name: &str, outside: &Path) -> Machine {
+    let mut machine = Machine::in_namespace(&host.ns);
+    machine.run(&format!(
+        "mount -t tmpfs tmpfs /var/lib && rm -rf /etc/svcnet && hostname {name} &&
+        mkdir /run/bin && ln -s {} /run/bin/svcnet &&
+        export PATH=/run/bin:$PATH HOME=/run KUBECONFIG=/etc/svcnet/kubeconfig.yaml OUTSIDE={}",
+        binary().display(),
+        outside.display()
+    ));
+    machine
+}
+
+fn start(machine: &mut Machine) {
+    machine.run("svcnet server >>$OUTSIDE/server.log 2>&1 &");
+    machine.until("kubectl get namespace default", "Active");
+}
+
+fn write(machine: &mut Machine, file: &str, text: &str) {
+    machine.run(&format!("cat >{MANIFESTS}/{file} <<'END'\n{}\nEND", text.trim()));
+}
+
+fn config_maps(names: &[&str]) -> String {
+    let documents = names
+        .iter()
+        .map(|name| format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}}}\n"));
+    Vec::from_iter(documents).join("---\n")
+}
+
+fn reports(machine: &mut Machine, words: &str) -> String {
+    machine.until("svcnet status || true", words)
+}
+
+#[track_caller]
+fn refuses(machine: &mut Machine, script: &str, words: &str) {
+    let (ok, text) = machine.try_run(script);
+    assert!(!ok && text.contains(words), "{script}\n{text}");
+}
+
+#[test]
+fn a_lost_server_is_restored_from_one_file() {
+    let root = tempfile::tempdir().unwrap();
+    let first = Host::new("b1", root.path());
+    let mut second = Host::new("b2", root.path());
+    connect(&first, &second);
+
+    let mut old = bare(&first, "old", root.path());
+    old.run(&format!(
+        "mkdir -p {MANIFESTS}/sub /run/snapshots /var/lib/keys && mount -t tmpfs tmpfs /run/snapshots &&
+        echo our-own-secret >/var/lib/keys/token &&
+        svcnet config set server --node-ip {} --token-file /var/lib/keys/token --disable ingress \
+          --snapshot-schedule '@every 1s' --snapshot-retention 2 --snapshot-dir /run/snapshots",
+        SERVER[0]
+    ));
+    write(&mut old, "app.yaml", APPLICATION);
+    write(&mut old, "sub/base.yml", PREREQUISITES);
+    start(&mut old);
+
+    old.run("svcnet token create --role join --node b2 2>/dev/null >$OUTSIDE/join");
+    let server = format!("https://{}:6443", SERVER[0]);
+    let token = root.path().join("join");
+    let flags = [
+        "--server",
+        &server,
+        "--token-file",
+        token.to_str().unwrap(),
+        "--disable",
+        "ingress",
+    ];
+    second.start_node("agent", &AGENT[..1], &flags);
+
+    manifests_are_applied(&mut old);
+    snapshots_are_rotated(&mut old);
+    objects_are_deleted_only_when_that_is_safe(&mut old);
+    let volume = back_up(&mut old);
+    drop(old);
+
+    let mut new = bare(&first, "new", root.path());
+    bad_restores_change_nothing(&mut new);
+    new.run("svcnet restore $OUTSIDE/backup && svcnet restore $OUTSIDE/backup");
+    start(&mut new);
+    the_cluster_is_the_same(&mut new, &volume);
+}
+
+fn manifests_are_applied(machine: &mut Machine) {
+    machine.until("kubectl -n shop get widget first -o name", "first");
+    write(
+        machine,
+        "pruned.yaml",
+        &config_maps(&["kept", "removed", "moved"]),
+    );
+    write(machine, "emptied.yaml", &config_maps(&["of-emptied"]));
+    write(machine, "deleted.yaml", &config_maps(&["of-deleted"]));
+    write(machine, "bad.yaml", &config_maps(&["valid", "Not_Valid"]));
+    write(
+        machine,
+        "chart.yaml",
+        "{apiVersion: helm.cattle.io/v1, kind: HelmChart, metadata: {name: a}}",
+    );
+    machine.until(
+        "kubectl get configmap kept removed moved of-emptied of-deleted valid",
+        "valid",
+    );
+    reports(machine, "bad.yaml: document 2 (ConfigMap Not_Valid): ");
+    reports(machine, "svcnet has no Helm controller");
+    machine.until("svcnet wait && echo ready", "ready");
+
+    write(machine, "pruned.yaml", &config_maps(&["kept"]));
+    write(
+        machine,
+        "bad.yaml",
+        &format!("{}data: [", config_maps(&["moved"])),
+    );
+    machine.run(&format!(
+        "cd {MANIFESTS} && : >emptied.yaml && rm deleted.yaml chart.yaml && cd /"
+    ));
+}
+
+fn objects_are_deleted_only_when_that_is_safe(machine: &mut Machine) {
+    machine.until("kubectl get configmap removed || true", "NotFound");
+    reports(machine, "emptied.yaml: the file has no objects");
+    reports(machine, "ConfigMap moved is kept");
+    write(machine, "bad.yaml", &config_maps(&["valid", "moved"]));
+    machine.run(&format!("rm {MANIFESTS}/emptied.yaml"));
+    reports(machine, "Manifests on old: 4 of 4");
+    machine.run("kubectl get configmap kept moved of-emptied of-deleted valid");
+}
+
+fn snapshots_are_rotated(machine: &mut Machine) {
+    let first = machine.until("ls /run/snapshots | head -n 1", "scheduled-old-");
+    machine.until(
+        &format!("test ! -e /run/snapshots/{first} && echo $(ls /run/snapshots | wc -l) files"),
+        "2 files",
+    );
+    let metrics = "curl -s --noproxy '*' 127.0.0.1:10249/metrics";
+    machine.run(&format!(
+        "{metrics} | grep '^svcnet_snapshot_last_success_timestamp_seconds [1-9]'"
+    ));
+
+    machine.run("mount -o remount,size=16m /run/snapshots");
+    reports(
+        machine,
+        "[SnapshotFailed] old: the scheduled snapshot failed: the disk of /run/snapshots is full",
+    );
+    refuses(machine, "svcnet backup /run/snapshots/backup", "is full");
+    assert_eq!(machine.run("ls -A /run/snapshots | wc -l"), "2");
+    machine.run("mount -o remount,size=1g /run/snapshots");
+}
+
+/// Returns the directory of the volume.
+fn back_up(machine: &mut Machine) -> String {
+    let volume = machine.until(
+        "kubectl get pv -o jsonpath='{.items[0].spec.hostPath.path}'",
+        "pvc-",
+    );
+    reports(machine, "[ClaimDirectoryMissing]");
+    machine.run(&format!(
+        "mkdir -p {volume} && echo order >{volume}/orders && chown 999:998 {volume}/orders &&
+        kubectl -n shop create token robot >$OUTSIDE/robot && cp $KUBECONFIG $OUTSIDE/kubeconfig"
+    ));
+    machine.until("kubectl get node b2", " Ready");
+
+    machine.run("svcnet backup $OUTSIDE/backup --volumes");
+    refuses(machine, "svcnet backup $OUTSIDE/backup", "already exists");
+    refuses(machine, "svcnet restore $OUTSIDE/backup", "is running");
+    let of_agent = machine.run("svcnet backup $OUTSIDE/of-agent --data-dir $OUTSIDE/b2/data");
+    assert!(of_agent.contains("of the agent b2"), "{of_agent}");
+    volume
+}
+
+fn bad_restores_change_nothing(machine: &mut Machine) {
+    refuses(
+        machine,
+        "head -c -1 $OUTSIDE/backup >/run/cut && svcnet restore /run/cut",
+        "it is truncated",
+    );
+    refuses(
+        machine,
+        "svcnet restore $OUTSIDE/of-agent --role server",
+        "of the role agent",
+    );
+    machine.run("mount -o remount,size=16m /var/lib");
+    refuses(machine, "svcnet restore $OUTSIDE/backup", "is full");
+    machine.run("mount -o remount,size=1g /var/lib && svcnet restore $OUTSIDE/backup --dry-run");
+    assert_eq!(machine.run("test ! -e /etc/svcnet && ls -A /var/lib"), "");
+}
+
+fn the_cluster_is_the_same(machine: &mut Machine, volume: &str) {
+    let kubectl = "kubectl --kubeconfig $OUTSIDE/kubeconfig -n shop";
+    let password = machine.run(&format!(
+        "{kubectl} get secret password -o jsonpath='{{.data.word}}' | base64 -d"
+    ));
+    assert_eq!(password, "sesame");
+    machine.until(&format!("{kubectl} get pvc data"), "Bound");
+    assert_eq!(
+        machine.run(&format!("cat {volume}/orders && stat -c %u:%g {volume}/orders")),
+        "order\n999:998"
+    );
+    machine.until(
+        &format!(
+            "kubectl --kubeconfig /dev/null --server https://{}:6443 --token $(cat $OUTSIDE/robot) \
+              --certificate-authority /var/lib/svcnet/pki/ca.crt auth whoami",
+            SERVER[0]
+        ),
+        "system:serviceaccount:shop:robot",
+    );
+
+    // Leases are not in the snapshot, so the agent has created this one with its old certificate.
+    machine.until("kubectl -n kube-node-lease get lease b2 -o name", "b2");
+    assert_eq!(machine.run("kubectl get nodes -o name"), "node/b2\nnode/old");
+
+    machine.run("mkdir /var/lib/svcnet-volumes/pvc-1_shop_newer");
+    reports(machine, "Manifests on old: 4 of 4");
+    let status = reports(machine, "pvc-1_shop_newer has the data of the claim shop/newer");
+    assert!(
+        !status.contains("ClaimDirectoryMissing") && !status.contains("VersionSkew"),
+        "{status}"
+    );
+}
