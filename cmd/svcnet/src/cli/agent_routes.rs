@@ -44,7 +44,9 @@ pub(super) fn serve(
     };
     let (this, metrics) = (node.clone(), process.render_metrics());
     routes.add(REPORT, move |question| {
-        let (roles, proxy) = (this.ctx.health.components(), this.proxy.as_ref());
+        let mut roles = this.ctx.health.components();
+        super::version::build().add_to(&mut roles);
+        let proxy = this.proxy.as_ref();
         Ok(NodeReport::read(
             &question,
             roles,

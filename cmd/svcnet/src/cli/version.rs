@@ -49,6 +49,10 @@ const VERSION: Version = Version {
     build: super::build::NAME,
 };
 
+pub(super) fn build() -> svcnet_status::Build {
+    svcnet_status::Build::new(VERSION.version, VERSION.commit, VERSION.commit_date)
+}
+
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
     if args.short {

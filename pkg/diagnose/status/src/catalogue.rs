@@ -40,6 +40,7 @@ pub(crate) enum Section {
     LoadBalancer,
     NotAnnounced,
     Claim,
+    Volume,
     Certificate,
     UndeclaredPort,
     WithoutEffect,
@@ -188,6 +189,18 @@ catalogue! {
 
     PolicyDeniesWrites: Warning, Extension, "Admission policy denies svcnet's writes", "correct the policy, or delete its binding";
     NodeUpdateDenied: Warning, Extension, "Agent may not update its Node", "correct the policy, or delete its binding";
+
+    ImageImportFailed: Warning, Feature, "Node cannot import an image", "replace or remove the archive";
+
+    ManifestFailed: Error, Feature, "Manifest is not applied", "correct the file";
+    ManifestWarning: Warning, Feature, "Manifest is not applied as written", "correct the file";
+
+    SnapshotFailed: Error, Feature, "Scheduled snapshot failed", "free space, or correct --snapshot-dir";
+    ClaimDirectoryOrphaned: Warning, Volume, "Directory belongs to no volume", "copy its files to a new claim, or remove it";
+    ClaimDirectoryMissing: Warning, Volume, "Volume has no directory", "mount its disk, or restore the directory";
+
+    VersionSkew: Warning, Node, "Node runs another svcnet than the server", "run `svcnet upgrade` on the node";
+    KubeletVersionUnsupported: Warning, Node, "Kubelet version is not supported", "install a supported kubelet";
 }
 
 impl FindingId {

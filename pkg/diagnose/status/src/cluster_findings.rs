@@ -205,6 +205,7 @@ impl fmt::Display for ClusterFindings {
             (Section::LoadBalancer, "LoadBalancer addresses:"),
             (Section::NotAnnounced, "Not announced, as configured:"),
             (Section::Claim, "Volume claims with data on several nodes:"),
+            (Section::Volume, "Volumes that do not match their directories:"),
             (Section::Certificate, "Certificates that are missing or invalid:"),
             (Section::UndeclaredPort, "Ports that no container declares:"),
             (Section::WithoutEffect, "Settings with no effect:"),

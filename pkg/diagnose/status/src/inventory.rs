@@ -24,6 +24,8 @@ pub struct Inventory {
     /// Nodes that joined with the server's own token; only administrators can list them.
     pub(crate) with_server_token: Vec<String>,
     pub(crate) volumes: Vec<Volume>,
+    /// Whether the PersistentVolumes could be listed.
+    pub(crate) has_volumes: bool,
     pub(crate) extensions: Extensions,
 }
 
@@ -62,12 +64,14 @@ impl InventoryReader {
         );
 
         let tokens = tokens.into_iter().flatten();
+        let has_volumes = volumes.is_some();
         let volumes = volumes.into_iter().flatten();
         Inventory {
             with_server_token: tokens.flat_map(|token| token.nodes).collect(),
             volumes: volumes
                 .map(|volume| Volume::of(&volume.metadata, &volume.fields))
                 .collect(),
+            has_volumes,
             extensions,
         }
     }

@@ -7,7 +7,7 @@
 //! | `cluster_view`, `routing_objects` | the input of the checks: the objects of the API, and the responses of the agents |
 //! | `inventory`, `extensions` | the input that nothing watches: webhooks, definitions, APIServices, volumes and tokens |
 //! | `evidence` | queries the agents |
-//! | `node_report`, `host_inspection` | what an agent reads on request: the proxy's rules, the disk, routing, the sockets of pods |
+//! | `node_report`, `build`, `host_inspection` | what an agent reads on request: the proxy's rules, the disk, routing, the sockets of pods |
 //! | `checks` | derives the findings: pure |
 //! | `host` | what the svcnet process of one host reports about its roles |
 //! | `survey` | the findings of a cluster; `cluster_findings` prints them |
@@ -22,6 +22,7 @@
     allow(dead_code, reason = "some helpers are only needed to check routes")
 )]
 
+mod build;
 mod catalogue;
 mod checks;
 mod claim_directories;
@@ -48,6 +49,7 @@ mod routing_objects;
 mod split_claims;
 mod survey;
 
+pub use build::Build;
 pub use catalogue::{FindingId, Severity};
 pub use cluster::ClusterStatus;
 pub use evidence::{Evidence, Inquiry};

@@ -29,9 +29,12 @@ pub enum ProblemKind {
 impl Problem {
     pub fn of(finding: &Finding) -> Self {
         let (kind, object) = match finding.id.section() {
-            Section::Node | Section::Host | Section::FormerNode | Section::ServerToken | Section::Claim => {
-                (ProblemKind::Node, finding.node.clone())
-            }
+            Section::Node
+            | Section::Host
+            | Section::FormerNode
+            | Section::ServerToken
+            | Section::Claim
+            | Section::Volume => (ProblemKind::Node, finding.node.clone()),
             Section::Service => (ProblemKind::Service, finding.service.clone()),
             Section::LoadBalancer | Section::NotAnnounced => (ProblemKind::LoadBalancer, None),
             Section::Certificate => (ProblemKind::Certificate, None),

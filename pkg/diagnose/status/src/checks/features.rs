@@ -28,6 +28,10 @@ fn id(problem: ProblemId) -> Id {
         ProblemId::AcmeSkipped => Id::AcmeSkipped,
         ProblemId::FastPathUnavailable => Id::FastPathUnavailable,
         ProblemId::NodeUpdateDenied => Id::NodeUpdateDenied,
+        ProblemId::ImageImportFailed => Id::ImageImportFailed,
+        ProblemId::ManifestFailed => Id::ManifestFailed,
+        ProblemId::ManifestWarning => Id::ManifestWarning,
+        ProblemId::SnapshotFailed => Id::SnapshotFailed,
         _ => Id::SettingWithoutEffect,
     }
 }

@@ -18,6 +18,8 @@ mod services;
 #[cfg(test)]
 #[cfg(feature = "ingress")]
 mod tests;
+mod versions;
+mod volumes;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -46,6 +48,8 @@ pub(crate) fn all(view: &ClusterView, split_claims: &[SplitClaim]) -> Vec<Findin
     found.extend(ports::check(view));
     found.extend(routes::check(view, &index, &policies));
     found.extend(split_claims.iter().flat_map(SplitClaim::findings));
+    found.extend(volumes::check(view));
+    found.extend(versions::check(view));
     found.extend(extensions::check(&view.inventory.extensions, &index));
     found.extend(deletions::check(cluster, &view.inventory.extensions));
     found.extend(features::check(&view.features));

@@ -654,3 +654,79 @@ fn a_service_that_has_its_ports_is_not_advised_to_free_them() {
     assert!(remedy(json!(["80/TCP"])).starts_with("run a ready pod"));
     assert!(remedy(json!([])).starts_with("free the port"));
 }
+
+/// n1 is the server, and all nodes run the same build.
+fn with_builds() -> World {
+    let world = World::working().with(
+        "/nodes/0/metadata/annotations",
+        json!({"svcnet.io/roles": "server,announcer"}),
+    );
+    NODES.into_iter().fold(world, |world, node| {
+        world
+            .with(
+                &format!("/{node}/roles/build"),
+                build("bbbbbbbbbb", "2026-02-01T00:00:00Z"),
+            )
+            .with(&format!("/{node}/roles/cni"), json!({"ready": true}))
+    })
+}
+
+fn build(commit: &str, date: &str) -> Value {
+    json!({"ready": true, "facts": crate::Build::new("0.2.0", Some(commit), Some(date))})
+}
+
+#[test]
+fn version_skew_is_reported_with_the_host_to_upgrade() {
+    let with_agent = |build| with_builds().with("/n2/roles/build", build);
+    with_builds().has(&[], "");
+    with_agent(build("aaaaaaaaaa", "2026-01-01T00:00:00Z")).has(
+        &[VersionSkew],
+        "n2: runs svcnet 0.2.0 (commit aaaaaaaa), but the server n1 runs svcnet 0.2.0 (commit bbbbbbbb); run `svcnet upgrade` on n2",
+    );
+    with_agent(build("cccccccccc", "2026-03-01T00:00:00Z")).has(&[VersionSkew], "`install.sh server` on n1");
+
+    let mut released = with_builds();
+    released.0["n2"]["roles"].as_object_mut().unwrap().remove("build");
+    released.has(&[VersionSkew], "`install.sh agent` on n2");
+
+    let mut info = json!(k8s_openapi::api::core::v1::NodeSystemInfo::default());
+    info["kubeletVersion"] = json!("v1.28.2");
+    let old_kubelet = with_builds().with("/nodes/2/status/nodeInfo", info);
+    old_kubelet.has(&[KubeletVersionUnsupported], "n3: its kubelet is v1.28.2");
+}
+
+#[test]
+fn volumes_are_compared_with_their_directories() {
+    let volume: svcnet_runtime::WholeObject = parse(&json!({
+        "metadata": {"annotations": {
+            "pv.kubernetes.io/provisioned-by": "svcnet.io/local-path", "volume.kubernetes.io/selected-node": "n2",
+        }},
+        "spec": {"hostPath": {"path": "/v/pvc-1_shop_data"}, "claimRef": named("shop", "data")},
+        "status": {"phase": "Bound"},
+    }));
+    let found = |directories: Value, has_volumes| {
+        let facts = json!({"claimDirectories": directories});
+        let mut view = with_builds().with("/n2/roles/cni/facts", facts).view();
+        view.inventory.volumes = vec![svcnet_api::read::volume::Volume::of(
+            &volume.metadata,
+            &volume.fields,
+        )];
+        view.inventory.has_volumes = has_volumes;
+        let findings = ClusterFindings::of(&view).findings;
+        Vec::from_iter(
+            findings
+                .iter()
+                .map(|finding| format!("{} {}", finding.id, finding.object.name)),
+        )
+    };
+
+    assert_eq!(found(json!(["/v/pvc-1_shop_data"]), true), [""; 0]);
+    assert_eq!(found(json!(["/v/pvc-2_shop_new"]), false), [""; 0]);
+    assert_eq!(
+        found(json!(["/v/pvc-2_shop_new"]), true),
+        [
+            "ClaimDirectoryOrphaned shop/new",
+            "ClaimDirectoryMissing shop/data"
+        ]
+    );
+}

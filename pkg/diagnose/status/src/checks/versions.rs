@@ -1,0 +1,116 @@
+//! Version skew: nodes whose svcnet differs from the server's, and kubelets that the API does not support.
+
+use svcnet_api::read::node;
+use svcnet_api::wellknown::ROLE_SERVER;
+
+use super::nodes::has_role;
+use crate::build::Build;
+use crate::catalogue::FindingId as Id;
+use crate::cluster_view::ClusterView;
+use crate::finding::Finding;
+
+/// A kubelet may be this many minor versions older than the API server, and never newer (Kubernetes' version
+/// skew policy).
+const KUBELET_MINORS_OLDER_MAX: u32 = 3;
+
+/// A node whose agent has responded.
+struct Member<'a> {
+    name: &'a str,
+    is_server: bool,
+    build: Option<Build>,
+}
+
+pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
+    let cluster = &view.objects.cluster;
+    let members = view.answered().map(|(name, report)| Member {
+        name,
+        is_server: cluster.node(name).is_some_and(|node| has_role(node, ROLE_SERVER)),
+        build: Build::reported(&report.roles),
+    });
+    let members: Vec<Member<'_>> = members.collect();
+
+    // Under another Kubernetes, or if no server is a node, there is nothing to compare with.
+    let servers = members.iter().filter(|member| member.is_server);
+    let Some(server) = servers.max_by(|a, b| a.age_key().cmp(&b.age_key())) else {
+        return Vec::new();
+    };
+
+    let differing = members.iter().filter(|member| member.build != server.build);
+    let mut found: Vec<Finding> = differing.map(|member| of_member(member, server)).collect();
+    if let Some(build) = &server.build {
+        for kubelet in cluster.nodes.iter().filter(|found| node::has_kubelet(found)) {
+            let name = kubelet.metadata.name.as_deref().unwrap_or_default();
+            let info = node::system_info(kubelet);
+            found.extend(info.and_then(|info| of_kubelet(name, &info.kubelet_version, &build.kubernetes)));
+        }
+    }
+    found
+}
+
+impl Member<'_> {
+    fn age_key(&self) -> Option<(Vec<u64>, Option<&str>)> {
+        self.build.as_ref().map(Build::age_key)
+    }
+
+    fn version(&self) -> String {
+        let earlier = || "an earlier release of svcnet".to_string();
+        self.build.as_ref().map_or_else(earlier, Build::to_string)
+    }
+}
+
+fn of_member(member: &Member<'_>, server: &Member<'_>) -> Finding {
+    let name = member.name;
+    let cause = format!(
+        "runs {}, but the server {} runs {}",
+        member.version(),
+        server.name,
+        server.version()
+    );
+    let remedy = if member.age_key() > server.age_key() {
+        format!(
+            "servers are upgraded first: run the newer `install.sh server` on {}",
+            server.name
+        )
+    } else if member.is_server {
+        format!("run the newer `install.sh server` on {name}")
+    } else if member.build.is_none() {
+        format!("that release has no `svcnet upgrade`: run the newer `install.sh agent` on {name}")
+    } else {
+        format!("run `svcnet upgrade` on {name}")
+    };
+    Finding::of_node(Id::VersionSkew, name, cause).remedy(remedy)
+}
+
+fn of_kubelet(name: &str, version: &str, api: &str) -> Option<Finding> {
+    let newest = minor(api)?;
+    let oldest = newest.saturating_sub(KUBELET_MINORS_OLDER_MAX);
+    if (oldest..=newest).contains(&minor(version)?) {
+        return None;
+    }
+
+    let cause = format!(
+        "its kubelet is {version:.40}, but the API of Kubernetes {api} supports 1.{oldest} to 1.{newest}"
+    );
+    let remedy = format!(
+        "install a kubelet of 1.{newest} on {name}; `svcnet upgrade` does that if svcnet provides it"
+    );
+    Some(Finding::of_node(Id::KubeletVersionUnsupported, name, cause).remedy(remedy))
+}
+
+/// The minor version in `1.36` or `v1.36.2+k3s1`.
+fn minor(version: &str) -> Option<u32> {
+    let rest = version.trim_start_matches('v').strip_prefix("1.")?;
+    rest.split(['.', '-', '+']).next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kubelets_may_be_three_minor_versions_older() {
+        let is_reported = |version| of_kubelet("n1", version, "1.36").is_some();
+        let versions = ["v1.32.9", "v1.33.0", "v1.36.3+k3s1", "v1.37.0-rc.1", "unknown"];
+        assert_eq!(versions.map(is_reported), [true, false, false, true, false]);
+    }
+}
