@@ -19,6 +19,13 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("agent", "Join a cluster and run this node's network"),
         ("token", "Manage tokens for joining nodes and for API clients"),
     ]),
+    ("Install", &[
+        ("install", "Install svcnet as a service, or change its settings"),
+        ("upgrade", "Install the server's version, or another binary"),
+        ("stop", "Stop svcnet and its pods, and keep the data"),
+        ("uninstall", "Remove svcnet from this host"),
+        ("bundle", "Download the node runtime for hosts without internet"),
+    ]),
     ("Troubleshoot", &[
         ("status", "Show the health of this host and the cluster"),
         ("why", "Explain why a connection works or fails"),
@@ -33,10 +40,13 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
     ("Administer", &[
         ("config", "Write or validate the configuration file"),
         ("ports", "List the ports of this node, or release a reserved one"),
-        ("store", "Back up, restore and check a server's data"),
+        ("backup", "Save this host's cluster to one file"),
+        ("restore", "Restore a backup to a host without a cluster"),
+        ("store", "Snapshot, restore and check a server's store"),
         ("vpn", "Connect laptops and phones to the cluster with WireGuard"),
         ("manifest", "Print a manifest that installs svcnet in another Kubernetes"),
         ("kubelet", "Run Kubernetes' kubelet on this host"),
+        ("containerd", "Run the containerd that svcnet has installed"),
         ("pod", "Run a process as a pod"),
         ("wait", "Wait until svcnet on this host is ready"),
         ("stop-keeper", "Stop the background process that serves during restarts"),

@@ -4,13 +4,16 @@ mod agent;
 mod agent_routes;
 mod announcer;
 mod apiserver;
+mod backup;
 pub(crate) mod build;
+mod bundle;
 mod check;
 mod cleanup;
 pub(crate) mod cli_aliases;
 pub(crate) mod cni;
 pub(crate) mod completion;
 mod config;
+mod containerd;
 mod controller;
 mod datastore;
 mod dns;
@@ -18,6 +21,7 @@ mod fast_path;
 mod help;
 mod ingress_flags;
 mod input;
+mod install;
 mod isolation;
 mod kubelet;
 mod lan;
@@ -27,8 +31,11 @@ mod policy;
 mod ports;
 mod proxy;
 mod proxy_inspect;
+mod publisher;
 mod server;
 mod single_role;
+mod snapshots;
+mod start_check;
 mod status;
 mod stop_keeper;
 mod store;
@@ -92,6 +99,7 @@ pub(crate) enum Command {
     Announcer(Box<announcer::AnnouncerArgs>),
     Cni(cni::Args),
     Kubelet(Box<kubelet::Args>),
+    Containerd(Box<containerd::Args>),
     #[command(alias = "check-config")]
     Check(Box<check::Args>),
     Status(status::Args),
@@ -102,7 +110,9 @@ pub(crate) enum Command {
     /// Connect laptops and phones to the cluster's Services with WireGuard
     #[command(subcommand)]
     Vpn(vpn::Command),
-    /// Back up, restore and check a server's data
+    Backup(backup::BackupArgs),
+    Restore(backup::RestoreArgs),
+    /// Snapshot, restore and check a server's store
     #[command(subcommand)]
     Store(store::Command),
     Policy(policy::Args),
@@ -111,6 +121,11 @@ pub(crate) enum Command {
     /// Write or validate the configuration file
     #[command(subcommand)]
     Config(config::Command),
+    Install(Box<install::InstallArgs>),
+    Upgrade(install::UpgradeArgs),
+    Stop(install::StopArgs),
+    Uninstall(install::UninstallArgs),
+    Bundle(bundle::Args),
     Wait(wait::Args),
     StopKeeper(stop_keeper::Args),
     /// Hold DNS sockets from standard input for the next process
@@ -144,16 +159,24 @@ impl Command {
             Self::Announcer(args) => announcer::run(&args, given),
             Self::Cni(args) => return cni::run(args),
             Self::Kubelet(args) => kubelet::run(&args, given),
+            Self::Containerd(args) => containerd::run(&args),
             Self::Check(args) => return check::run(&args, given),
             Self::Status(args) => return status::run(&args),
             Self::Why(args) => return why::run(&args, given),
             Self::Token(command) => token::run(command),
             Self::Vpn(command) => vpn::run(command),
+            Self::Backup(args) => backup::backup(&args, given),
+            Self::Restore(args) => backup::restore(&args),
             Self::Store(command) => store::run(command),
             Self::Policy(args) => return policy::run(&args),
             Self::Ports(args) => ports::run(&args, given),
-            Self::Cleanup(args) => cleanup::run(&args, given),
+            Self::Cleanup(args) => return cleanup::run(&args, given),
+            Self::Bundle(args) => bundle::run(&args),
             Self::Config(command) => config::run(&command),
+            Self::Install(_) => install::install(),
+            Self::Upgrade(args) => return install::upgrade(&args),
+            Self::Stop(args) => install::stop(&args),
+            Self::Uninstall(args) => install::uninstall(&args),
             Self::Wait(args) => return Ok(wait::run(&args)),
             Self::StopKeeper(args) => return Ok(stop_keeper::run(&args)),
             Self::DnsKeeper => svcnet_dns::keep().context("take over the DNS sockets"),

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use svcnet_agent_api::NoParameters;
 use svcnet_api_address::ApiAddress;
+use svcnet_auto_deploy::AutoDeploy;
 use svcnet_check::cluster_ranges::{NodeStart, RangesOf};
 use svcnet_controller::alloc::ServiceAllocator;
 use svcnet_controller::{NO_LOAD_BALANCER, Options, Selection};
@@ -18,6 +19,7 @@ use super::agent::{self, Agent, AgentFlags};
 use super::apiserver::{self, ApiFlags, ApiServerOptions};
 use super::datastore::Datastore;
 use super::lan::{self, ControllerFlags};
+use super::snapshots::SnapshotFlags;
 use super::{build, controller};
 use crate::flags::{Cluster, KubeconfigFlags, NodeFlags, OpsFlags, ProcessFlags, RestartFlags, host_name};
 use crate::process::{self, Process};
@@ -59,6 +61,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     features: ControllerFlags,
     #[command(flatten)]
+    snapshots: SnapshotFlags,
+    #[command(flatten)]
     restart: RestartFlags,
     #[command(flatten)]
     process: ProcessFlags,
@@ -67,6 +71,18 @@ pub(crate) struct Args {
 }
 
 impl Args {
+    /// Checks the settings, at the start and for `svcnet config check`.
+    pub(super) fn validate(&self, problems: &mut Problems<'_>) -> (NodeName, Datastore, Options) {
+        let name = self.node_name(problems.given, problems);
+        let datastore = self.api.check(self.process.dirs.has_run_server(), problems);
+        self.cluster.check(problems);
+        let options = self.features.options(problems);
+        if let Some(address) = self.api_address {
+            lan::check_api_address(address, &self.api.bind_address, &self.cluster, problems);
+        }
+        (name, datastore, options)
+    }
+
     /// Must be called before the server starts, which rewrites its agent's kubeconfig.
     fn node_name(&self, given: &GivenSettings, problems: &mut Problems<'_>) -> NodeName {
         let former = node_of(&KubeconfigFlags::own(&self.process.dirs));
@@ -87,14 +103,8 @@ fn has_pods() -> bool {
 
 pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let mut problems = Problems::new(given);
-    let name = args.node_name(given, &mut problems);
-    let datastore = args.api.check(args.process.dirs.has_run_server(), &mut problems);
+    let (name, datastore, options) = args.validate(&mut problems);
     let ignored = args.agent.check_build(true, &mut problems);
-    args.cluster.check(&mut problems);
-    let options = args.features.options(&mut problems);
-    if let Some(address) = args.api_address {
-        lan::check_api_address(address, &args.api.bind_address, &args.cluster, &mut problems);
-    }
     problems.check()?;
     let restart = args.restart.config(&args.process.dirs);
     process::run(&args.process.logging, restart, async |process| {
@@ -135,15 +145,19 @@ async fn start(
     };
     let (server, allocator) = apiserver::start(process, options).await?;
     let server = server.with_disabled(args.agent.disabled());
+    let server = super::publisher::attach(server, &dirs.data_dir, Some(&args.agent));
     let controller_config = server.controller_kubeconfig().to_path_buf();
     let agent_config = server.agent_kubeconfig().to_path_buf();
     let admin_config = server.admin_kubeconfig().to_path_buf();
+    let snapshots = Box::new(server.snapshots());
     let detected = args.node.node_ip.is_none().then(|| underlay.clone());
     apiserver::serve(process, server, detected)?;
     // Controllers and agent have credentials of their own. The controllers need no journal: the server is in
     // this process.
     let ctx = process.context(&controller_config, &name, dirs, None).await?;
     start_controllers(process, args, &ctx, allocator, features)?;
+    args.snapshots.start(process, &ctx, snapshots);
+    process.spawn("manifests", AutoDeploy::new(admin_config.clone(), &ctx).run());
     if let Some(address) = args.api_address {
         // A separate connection, on which no watch can delay its health checks.
         let ctx = process.context(&controller_config, &name, dirs, None).await?;
@@ -171,10 +185,8 @@ async fn start(
         agent.wait_for_other_host(process, &ctx).await;
         agent.start(process, &ctx)?;
     }
-    let (health, url) = (
-        process.health.clone(),
-        args.api.url(args.api_address.unwrap_or(address)),
-    );
+    let health = process.health.clone();
+    let url = args.api.url(args.api_address.unwrap_or(address));
     let overlay = args.agent.network.overlay;
     svcnet_runtime::task::spawn(async move {
         until_ready(&health).await;
@@ -203,7 +215,7 @@ fn start_controllers(
         selection: Selection::All,
         load_balancer_class: (!args.agent.runs("loadbalancer")).then(|| NO_LOAD_BALANCER.to_string()),
     };
-    controller::start(process, ctx, config, features)?;
+    controller::start(process, ctx, config, features, &args.features)?;
     if args.agent.runs("ingress") {
         build::publish_ingress_status(process, ctx, &args.agent.serving);
     }
