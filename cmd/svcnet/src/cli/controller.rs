@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use svcnet_api::wellknown::DEFAULT_KUBECONFIG;
-use svcnet_controller::{Companion, Config, Controllers, Options, Selection, Timing};
+use svcnet_controller::{Config, Controllers, Options, Selection, Timing};
 use svcnet_runtime::{Context, foreign};
 
 use super::lan::ControllerFlags;
@@ -53,7 +53,10 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let name = args.node.name.name(&mut problems);
     args.cluster.check(&mut problems);
     let options = args.features.options(&mut problems);
-    let ignored = super::build::check_settings(|setting| setting.starts_with("acme-"), &mut problems);
+    let ignored = super::build::check_settings(
+        |setting| setting.starts_with("acme-") || setting == "default-local-storage-path",
+        &mut problems,
+    );
     problems.check()?;
     let dirs = &args.process.dirs;
     process::run(&args.process.logging, RestartConfig::none(), async |process| {
@@ -77,7 +80,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
             selection,
             load_balancer_class: args.load_balancer_class.clone(),
         };
-        start(process, &ctx, config, options)?;
+        start(process, &ctx, config, options, &args.features)?;
         ctx.informers.start();
         Ok(())
     })
@@ -87,14 +90,18 @@ pub(super) fn start(
     process: &mut Process,
     ctx: &Context,
     config: Config,
-    options: Options,
+    mut options: Options,
+    flags: &ControllerFlags,
 ) -> anyhow::Result<()> {
     Controllers::check(&config)?;
     let ctx = ctx.clone();
     // Another Kubernetes has its own workload controllers.
-    let workloads: Option<Companion> = super::build::WORKLOADS.filter(|_| config.selection == Selection::All);
+    if config.selection == Selection::All {
+        let storage_path = flags.default_local_storage_path.as_ref();
+        super::build::add_workloads(&mut options, storage_path.map(ToString::to_string));
+    }
     process.spawn("controller", async move {
-        svcnet_controller::lead_with((config, options), workloads, &ctx, Timing::default()).await
+        svcnet_controller::lead_with((config, options), None, &ctx, Timing::default()).await
     });
     Ok(())
 }

@@ -42,6 +42,10 @@ pub(crate) struct ControllerFlags {
           default_missing_value = "true", hide_default_value = true, value_parser = str::parse::<bool>,
           action = clap::ArgAction::Set)]
     node_load_balancer: bool,
+    /// Directory of new local-path volumes, on every node; existing volumes stay where they are [default:
+    /// /var/lib/svcnet-volumes]
+    #[arg(long, value_name = "DIR")]
+    pub(super) default_local_storage_path: Option<svcnet_node::volumes::StoragePath>,
     /// Get certificates for Ingresses and Gateways annotated kubernetes.io/tls-acme, with this contact address;
     /// this accepts the CA's terms of service
     #[arg(long, value_name = "ADDRESS", help_heading = "Certificates", value_parser = email)]

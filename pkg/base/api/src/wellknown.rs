@@ -50,6 +50,8 @@ pub const ROLE_SERVER: &str = "server";
 pub const ROLE_LAN_ZONE: &str = "lan-zone";
 /// The port on the nodes' addresses at which they serve that zone.
 pub const LAN_ZONE_PORT: u16 = 10053;
+/// An entry of [`ANNOTATION_ROLES`]: the agent creates the directories of `local-path` volumes.
+pub const ROLE_VOLUMES: &str = "volumes";
 /// An entry of [`ANNOTATION_ROLES`]: the node answers mDNS queries.
 pub const ROLE_MDNS: &str = "mdns";
 /// The ConfigMap in `kube-system` that records who holds each host name.
@@ -112,7 +114,7 @@ pub fn is_kubelet(version: &str) -> bool {
 
 /// Annotation of a PersistentVolumeClaim: the node that holds its data.
 pub const ANNOTATION_SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// The directories of PersistentVolumeClaims on each node, named `VOLUME_NAMESPACE_CLAIM`.
+/// `--default-local-storage-path`. The directories in it are named `VOLUME_NAMESPACE_CLAIM`.
 pub const CLAIMS_DIR: &str = "/var/lib/svcnet-volumes";
 
 /// `--service-cluster-ip-range`.

@@ -47,6 +47,11 @@ const COMPONENT: &str = "svcnet-workloads";
 /// Subscribes to the controllers' watches, and returns a future that runs them until shutdown. While the
 /// server is down, they wait for it.
 pub fn start(context: &Context) -> BoxFuture<'static, ()> {
+    start_with(context, None)
+}
+
+/// Like [`start`]. `storage_path` replaces the default directory of new `local-path` volumes.
+pub fn start_with(context: &Context, storage_path: Option<String>) -> BoxFuture<'static, ()> {
     let mut events = WorkloadController::watch(&context.informers);
     let (scale_reads, targets) = futures::channel::mpsc::unbounded();
     let readings = scale::readings(context.client.clone(), targets);
@@ -68,13 +73,9 @@ pub fn start(context: &Context) -> BoxFuture<'static, ()> {
             .clone()
             .run_until_cancelled_owned(notices.write(client.clone(), None));
         let (synced, mut is_synced) = mpsc::channel(1);
-        let work = run(
-            WorkloadController::new(scale_reads),
-            events,
-            (client.clone(), recorder),
-            synced,
-            shutdown,
-        );
+        let mut controller = WorkloadController::new(scale_reads);
+        controller.view.storage_path = storage_path;
+        let work = run(controller, events, (client.clone(), recorder), synced, shutdown);
         let ready = async {
             if is_synced.recv().await.is_some() {
                 health.ready();

@@ -26,7 +26,7 @@ const STEPS_MAX: usize = 2_000;
 const ROUNDS_MAX: usize = 200;
 
 pub(crate) struct Simulation {
-    controller: WorkloadController,
+    pub(crate) controller: WorkloadController,
     objects: BTreeMap<(&'static str, ObjectKey), Value>,
     marked: BTreeSet<Key>,
     watch: VecDeque<Event>,

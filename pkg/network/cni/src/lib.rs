@@ -15,7 +15,6 @@
 
 pub mod bandwidth;
 pub mod bridge;
-mod claims;
 pub mod client;
 mod compat;
 pub mod conflist;

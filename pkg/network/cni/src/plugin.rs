@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_RUN_DIR};
 use svcnet_netlink::Rtnl;
+use svcnet_runtime::backoff::Backoff;
 
 use crate::client::{Client, Error};
-use crate::daemon::detach_without_daemon;
-use crate::ipam::Ipam;
+use crate::daemon::{delete_links, detach_without_daemon};
+use crate::ipam::{self, Ipam};
 use crate::protocol::{Attachment, CniError, Command, Context, Invocation, Version, code};
 use crate::{leases_dir, loopback, socket_path};
 
@@ -21,6 +22,10 @@ use crate::{leases_dir, loopback, socket_path};
 /// ready.
 const RESTART_MAX: Duration = Duration::from_secs(5);
 const RESTART_POLL: Duration = Duration::from_millis(50);
+/// How long DEL waits for the leases. A kubelet gives the runtime two minutes, and `svcnet cleanup` one.
+const LEASES_TIMEOUT: Duration = Duration::from_secs(45);
+const LEASES_POLL_FIRST: Duration = Duration::from_millis(5);
+const LEASES_POLL_MAX: Duration = Duration::from_millis(100);
 
 /// Reads the request from the environment and standard input, and prints the result.
 pub fn main() -> ExitCode {
@@ -64,20 +69,16 @@ pub fn run(env: impl Fn(&str) -> Option<String>, stdin: &[u8]) -> Result<Value, 
         return loopback::serve(&request);
     }
     let paths = Paths::of(&invocation.config, &env);
-    match (
-        call(&Client::new(&paths.socket), &invocation),
-        request.command,
-        &request.attachment,
-    ) {
-        (Ok(value), ..) => Ok(value),
-        (Err(Error::Refused(error)), ..) => Err(error),
-        (Err(away), Command::Del, Some(attachment)) => {
-            delete_without_daemon(attachment, &paths, away).map(|()| Value::Null)
-        }
-        (Err(away), Command::Status, _) => {
+    if let (Command::Del, Some(attachment)) = (request.command, &request.attachment) {
+        return delete(&invocation, attachment, &paths);
+    }
+    match call(&Client::new(&paths.socket), &invocation) {
+        Ok(value) => Ok(value),
+        Err(Error::Refused(error)) => Err(error),
+        Err(away) if request.command == Command::Status => {
             Err(CniError::new(code::UNAVAILABLE, "the svcnet agent is not available").because(away))
         }
-        (Err(away), ..) => Err(away.into_cni()),
+        Err(away) => Err(away.into_cni()),
     }
 }
 
@@ -116,18 +117,38 @@ impl Paths {
     }
 }
 
-/// Handles DEL while the agent is down, because runtimes never repeat the request. The lock on the leases
-/// shows whether another process uses them, in which case the daemon is about to start. At startup, the
-/// daemon frees unreachable leases, because their link and namespace no longer exist.
-fn delete_without_daemon(attachment: &Attachment, paths: &Paths, away: Error) -> Result<(), CniError> {
-    let dir = paths
-        .data_dir
-        .as_deref()
-        .map(leases_dir)
-        .filter(|dir| dir.exists());
-    let Ok(mut leases) = dir.map(Ipam::open).transpose() else {
-        return Err(away.into_cni());
-    };
-    let mut rt = Rtnl::open().context(code::KERNEL, "failed to delete the link")?;
-    detach_without_daemon(&mut rt, leases.as_mut(), attachment)
+/// Handles DEL, even while the agent is down, because some runtimes never repeat the request.
+///
+/// Locked leases are used by another DEL, or by a daemon that is starting or stopping. So each attempt tries
+/// the daemon first, and then the lock. At startup, the daemon frees leases that the plugin could not find,
+/// because their link and namespace no longer exist.
+fn delete(invocation: &Invocation, attachment: &Attachment, paths: &Paths) -> Result<Value, CniError> {
+    let client = Client::new(&paths.socket);
+    let dir = paths.data_dir.as_deref().map(leases_dir);
+    let dir = dir.filter(|dir| dir.exists());
+    let deadline = Instant::now() + LEASES_TIMEOUT;
+    let mut backoff = Backoff::new(LEASES_POLL_FIRST, LEASES_POLL_MAX);
+    loop {
+        let away = match client.call(invocation) {
+            Ok(value) => return Ok(value),
+            Err(Error::Refused(error)) => return Err(error),
+            Err(away) => away,
+        };
+
+        // Deleting a link takes tens of milliseconds, which concurrent calls must not spend in turn.
+        let mut rt = Rtnl::open().context(code::KERNEL, "failed to delete the link")?;
+        delete_links(&mut rt, attachment)?;
+
+        match dir.as_deref().map(Ipam::open).transpose() {
+            Ok(mut leases) => {
+                detach_without_daemon(&mut rt, leases.as_mut(), attachment)?;
+                return Ok(Value::Null);
+            }
+            Err(ipam::Error::Locked(_)) if Instant::now() < deadline => {
+                thread::sleep(backoff.next_jittered_delay());
+            }
+            Err(ipam::Error::Locked(_)) => return Err(away.into_cni()),
+            Err(error) => return Err(CniError::new(code::IO, "failed to release the address").because(error)),
+        }
+    }
 }

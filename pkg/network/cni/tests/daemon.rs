@@ -456,6 +456,45 @@ fn without_the_daemon_add_waits_and_del_still_works() {
 }
 
 #[test]
+fn concurrent_dels_succeed_without_the_daemon() {
+    let mut node = Node::start(Api::default());
+    let containers: Vec<Container> = (0..30).map(|n| Container::new(&format!("many{n}"))).collect();
+    for (index, container) in containers.iter().enumerate() {
+        let mut config = node.config("1.0.0");
+        let mapping = json!({ "hostPort": 30_000 + index, "containerPort": 80, "protocol": "tcp" });
+        config["runtimeConfig"] = json!({ "portMappings": [mapping] });
+        node.plugin("ADD", container, &config).unwrap();
+    }
+    node.stop();
+
+    thread::scope(|scope| {
+        for container in &containers {
+            let node = &node;
+            scope.spawn(move || node.plugin("DEL", container, &node.config("1.0.0")).unwrap());
+        }
+    });
+
+    assert_eq!(node.leases(), 0);
+    assert!(!node.run("nft list tables").1.contains("svcnet-hostport"));
+}
+
+#[test]
+fn the_pod_of_a_container_that_a_power_cut_terminated_is_deleted() {
+    let api = Api::default();
+    let mut node = Node::start(api.clone());
+    let container = Container::new("lost");
+    add(&node, &container);
+    eventually("the Pod exists", || api.pod("shop", "lost").is_some());
+
+    node.stop();
+    assert!(container.run("ip link delete eth0").0);
+    drop(container);
+    node.restart();
+
+    eventually("the Pod is deleted", || api.pod("shop", "lost").is_none());
+}
+
+#[test]
 fn the_bridge_is_repaired_with_its_ports() {
     let node = Node::start(Api::default());
     let container = Container::new("bridged");

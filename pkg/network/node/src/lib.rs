@@ -5,6 +5,7 @@
 //! use the same name, one of them waits ([`node_ownership`], [`clone_guard`]). The role does not run where
 //! another program registers the node, such as the kubelet of an existing cluster. There, [`RolesNote`]
 //! annotates the roles that svcnet provides. [`HostAddresses`] reports the host's other addresses in both cases.
+//! [`volumes`] maintains the directories of `local-path` volumes.
 //!
 //! Before a node starts, it needs a name ([`NodeName`]) and an address ([`host_address`]).
 
@@ -27,6 +28,7 @@ mod restart;
 mod role;
 mod roles;
 mod server_label;
+pub mod volumes;
 
 pub use clone_guard::wait_for_other_host;
 pub use compat::*;

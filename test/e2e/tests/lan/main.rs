@@ -21,6 +21,7 @@ mod network;
 mod node_addresses;
 mod ports;
 mod reboot;
+mod volumes;
 
 use svcnet_e2e::{Lab, Ran, binary, until};
 

@@ -7,16 +7,19 @@ use std::sync::Arc;
 
 use svcnet_agent_api::NoParameters;
 use svcnet_api::types::NodeIps;
-use svcnet_api::wellknown::{OWN_LINKS, ROLE_LAN_ZONE, ROLE_MDNS, ROLE_SERVER};
+use svcnet_api::wellknown::{OWN_LINKS, ROLE_LAN_ZONE, ROLE_MDNS, ROLE_SERVER, ROLE_VOLUMES};
 use svcnet_check::cluster_ranges::{RangesOf, gateways_stay_reachable};
 use svcnet_cleanup::HostRecord;
 use svcnet_cni::CniDaemon;
 use svcnet_cni::isolation::Isolation;
 use svcnet_handover::Part;
+use svcnet_host_kubelet::host_programs;
+use svcnet_host_kubelet::images::Importer;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::nft::Family;
 use svcnet_netlink::probe_source::ProbeSource;
 use svcnet_netlink::underlay::Choice;
+use svcnet_node::volumes::VolumeDirectories;
 use svcnet_node::{HostAddresses, LoadBalancerPorts, Machine, NodeRole, RolesNote};
 use svcnet_overlay::Mode;
 use svcnet_policy::PolicyRole;
@@ -26,7 +29,7 @@ use svcnet_policy::userspace::Evaluator;
 use svcnet_ports::Arbiter;
 use svcnet_proxy::inspect::Inspector;
 use svcnet_readiness::Prober;
-use svcnet_runtime::{Context, HostId, discover_servers, follow_servers};
+use svcnet_runtime::{Context, HostId, Scope, discover_servers, follow_servers};
 use tokio::sync::watch;
 
 use super::flags::{AgentFlags, ROLES};
@@ -68,6 +71,20 @@ impl Agent<'_> {
         self.flags.runs("dns") || self.flags.runs("policy")
     }
 
+    /// The cheapest watch that includes this node's Pods; `None` if the agent may lack the permission.
+    pub(crate) fn own_pods(&self, ctx: &Context) -> Option<Scope> {
+        if self.watches_pods() {
+            Some(Scope::default())
+        } else if self.registers_node || self.follows.is_some() {
+            Some(Scope {
+                fields: Some(format!("spec.nodeName={}", ctx.node_name)),
+                ..Scope::default()
+            })
+        } else {
+            None
+        }
+    }
+
     /// Starts the node's roles and the watches that they share.
     pub(crate) fn start(&self, process: &mut Process, ctx: &Context) -> anyhow::Result<()> {
         let Self { flags, cluster, .. } = *self;
@@ -76,17 +93,8 @@ impl Agent<'_> {
             self.start_node(process, ctx, &arbiter)?;
         }
 
-        let serves_ingress = self.serves_ingress();
-        let mut roles: Vec<&str> = ROLES.into_iter().filter(|role| flags.runs(role)).collect();
-        roles.retain(|role| *role != "ingress" || serves_ingress);
-        if self.ranges_of == RangesOf::ThisServer {
-            roles.push(ROLE_SERVER);
-        }
-        roles.extend(flags.names.lan_zone.as_ref().map(|_| ROLE_LAN_ZONE));
-        if flags.names.mdns {
-            roles.push(ROLE_MDNS);
-        }
-        process.spawn("roles", RolesNote::new(ctx, &roles).run());
+        process.spawn("roles", RolesNote::new(ctx, &self.roles()).run());
+        self.start_volumes(process, ctx);
         process.spawn("host-addresses", HostAddresses::new(ctx, cluster.dns()).run());
         if self.follows.is_some() || self.ranges_of == RangesOf::ThisServer {
             process.spawn("servers", discover_servers(ctx, self.kubeconfig));
@@ -123,7 +131,7 @@ impl Agent<'_> {
             .then(|| self.start_announcer(process, ctx));
         flags.names.start(process, ctx, announced.transpose()?);
 
-        if serves_ingress {
+        if self.serves_ingress() {
             build::start_ingress(self, process, ctx, evaluator, arbiter)?;
         }
         self.start_probe(process, ctx, probe_source);
@@ -132,6 +140,35 @@ impl Agent<'_> {
         ctx.informers.start();
         process.release_unused_parts();
         Ok(())
+    }
+
+    /// The entries of the Node's annotation `svcnet.io/roles`.
+    fn roles(&self) -> Vec<&'static str> {
+        let flags = self.flags;
+        let mut roles: Vec<&str> = ROLES.into_iter().filter(|role| flags.runs(role)).collect();
+        roles.retain(|role| *role != "ingress" || self.serves_ingress());
+        if self.ranges_of == RangesOf::ThisServer {
+            roles.push(ROLE_SERVER);
+        }
+        roles.extend(flags.names.lan_zone.as_ref().map(|_| ROLE_LAN_ZONE));
+        if flags.names.mdns {
+            roles.push(ROLE_MDNS);
+        }
+        if self.registers_node && flags.lab().is_none() {
+            roles.push(ROLE_VOLUMES);
+        }
+        roles
+    }
+
+    fn start_volumes(&self, process: &mut Process, ctx: &Context) {
+        let mut volumes = VolumeDirectories::new(ctx);
+        if let Some(scope) = self.own_pods(ctx) {
+            volumes = volumes.watching(scope);
+        }
+        if self.flags.lab().is_some() {
+            volumes = volumes.in_lab();
+        }
+        process.spawn("volumes", volumes.run());
     }
 
     /// Returns the addresses that it announces.
@@ -214,6 +251,14 @@ impl Agent<'_> {
         let handover = process.handover(Part::Lease);
         let role = NodeRole::new(config, ctx)?.with_handover(handover, self.kubeconfig.into());
         process.spawn("node", role.with_arbiter(arbiter.clone()).run());
+
+        if self.flags.lab().is_none() {
+            let socket = self.flags.runtimes.cri_socket.clone();
+            process.spawn(
+                "images",
+                Importer::new(&ctx.node_name, &ctx.data_dir, socket).run(ctx),
+            );
+        }
         Ok(())
     }
 
@@ -259,7 +304,7 @@ impl Agent<'_> {
             cluster_domain: self.cluster.cluster_domain.clone(),
             cni_conf_dir: runtimes.cni_conf_dir.clone(),
             cni_bin_dir: runtimes.cni_bin_dir.clone(),
-            cri_socket: runtimes.cri_socket.clone(),
+            cri_socket: host_programs::cri_socket(runtimes.cri_socket.as_deref()),
             has_kubelet: !self.registers_node,
             resolv_conf: None,
             isolation: attacher.map(|attacher| -> Arc<dyn Isolation> { Arc::new(PolicyIsolation(attacher)) }),

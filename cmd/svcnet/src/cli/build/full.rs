@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use svcnet_agent_api::NoParameters;
 use svcnet_apiserver::ApiServer;
-use svcnet_controller::{Companion, Options};
+use svcnet_controller::Options;
 use svcnet_ingress::Publisher;
 pub(crate) use svcnet_lab::names::LabName;
 use svcnet_lab::names::Member;
@@ -28,7 +28,10 @@ use crate::cli::{connectivity, container, ingress, lab, manifest, pod, pod_logs,
 use crate::process::Process;
 use crate::settings::GivenSettings;
 
-pub(in crate::cli) const WORKLOADS: Option<Companion> = Some(svcnet_workloads::start);
+pub(in crate::cli) fn add_workloads(options: &mut Options, storage_path: Option<String>) {
+    let task = move |ctx: &Context| svcnet_workloads::start_with(ctx, storage_path.clone());
+    options.tasks.push(Arc::new(task));
+}
 
 /// The commands that only the full build has.
 #[derive(Debug, clap::Subcommand)]
@@ -165,8 +168,14 @@ pub(in crate::cli) fn start_lab_pods(agent: &Agent<'_>, process: &mut Process, c
     process.spawn("pods", Kubelet::new(config, ctx).run());
 }
 
-/// Adds the agent's handlers for the logs of `svcnet pod run` and for `svcnet test`.
-pub(in crate::cli) fn serve_process_pods(agent: &Agent<'_>, process: &Process, ctx: &Context) {
+/// Looks after the Pods of `svcnet pod run`, and adds the handlers for their logs and for `svcnet test`.
+pub(in crate::cli) fn serve_process_pods(agent: &Agent<'_>, process: &mut Process, ctx: &Context) {
+    if let Some(scope) = agent.own_pods(ctx) {
+        process.spawn(
+            "process-pods",
+            svcnet_lab::pod::AbandonedPods::new(ctx, scope).run(),
+        );
+    }
     pod_logs::serve_processes(process, ctx);
     let pod_run_flags = agent.flags.lab().is_none().then(|| {
         let addresses: Vec<String> = agent.ips.iter().map(|ip| ip.to_string()).collect();

@@ -32,6 +32,7 @@ pub(super) const MISSING_SETTINGS: &[&str] = if IS_FULL {
         "default-backend-service",
         "publish-service",
         "lab-pods",
+        "default-local-storage-path",
         "acme-email",
         "acme-server",
         "acme-ca-file",

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use http::StatusCode;
 use svcnet_api::{Kind, gateway};
 use svcnet_apiserver::ApiServer;
-use svcnet_controller::{Companion, Options};
+use svcnet_controller::Options;
 use svcnet_policy::userspace::Evaluator;
 use svcnet_runtime::Context;
 use svcnet_why::gather::ClientHost;
@@ -24,7 +24,7 @@ use crate::settings::{ConfigError, GivenSettings};
 
 pub(crate) type LabName = String;
 
-pub(in crate::cli) const WORKLOADS: Option<Companion> = None;
+pub(in crate::cli) fn add_workloads(_: &mut Options, _: Option<String>) {}
 
 /// The commands that only the full build has.
 #[derive(Debug, clap::Subcommand)]
@@ -114,7 +114,7 @@ pub(in crate::cli) fn start_ingress(
 
 pub(in crate::cli) fn start_lab_pods(_: &Agent<'_>, _: &mut Process, _: &Context) {}
 
-pub(in crate::cli) fn serve_process_pods(_: &Agent<'_>, _: &Process, _: &Context) {}
+pub(in crate::cli) fn serve_process_pods(_: &Agent<'_>, _: &mut Process, _: &Context) {}
 
 pub(in crate::cli) fn serve_dashboard_data(_: &Process) {}
 

@@ -478,7 +478,7 @@ async fn a_node_deletes_only_the_released_volumes_of_its_directories() {
         let annotations = json!({"pv.kubernetes.io/provisioned-by": provisioner, "volume.kubernetes.io/selected-node": node});
         let spec = json!({
             "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "persistentVolumeReclaimPolicy": policy,
-            "hostPath": {"path": format!("/var/lib/svcnet-volumes/{name}")},
+            "hostPath": {"path": format!("/mnt/volumes/{name}")},
         });
         let volume = json!({"metadata": {"name": name, "annotations": annotations}, "spec": spec});
         let mut volume = create(&server, "/api/v1/persistentvolumes", volume).await;
@@ -486,6 +486,8 @@ async fn a_node_deletes_only_the_released_volumes_of_its_directories() {
         volume["status"] = json!({"phase": phase});
         assert_eq!(server.put(&format!("{path}/status"), &volume).await.0, 200);
 
+        let is_readable = Actor::node(&server, "n1").get(&path).await == 200;
+        assert_eq!(is_readable, provisioner == BUILT_IN && node == "n1", "{name}");
         assert_eq!(Actor::node(&server, "n1").delete(&path).await, expected, "{name}");
     }
     server.stop().await;

@@ -1,7 +1,9 @@
 //! The fields of Nodes that the controllers read.
 
 use k8s_openapi::api::core::v1::{Node, Taint};
+use kube::ResourceExt as _;
 use svcnet_api::read;
+use svcnet_api::wellknown::{ANNOTATION_ROLES, ROLE_VOLUMES};
 
 use super::meta::Labels;
 
@@ -10,13 +12,17 @@ use super::meta::Labels;
 pub(crate) struct NodeView {
     pub(crate) labels: Labels,
     pub(crate) taints: Vec<Taint>,
+    /// Whether its agent creates the directories of volumes. Older ones leave that to the kubelet.
+    pub(crate) creates_volumes: bool,
 }
 
 impl NodeView {
     pub(crate) fn of(node: &Node) -> Option<Self> {
+        let roles = node.annotations().get(ANNOTATION_ROLES);
         read::node::has_kubelet(node).then(|| Self {
             labels: node.metadata.labels.clone().unwrap_or_default(),
             taints: read::node::taints(node).to_vec(),
+            creates_volumes: roles.is_some_and(|roles| roles.split(',').any(|role| role == ROLE_VOLUMES)),
         })
     }
 }

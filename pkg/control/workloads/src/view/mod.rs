@@ -95,6 +95,8 @@ pub(crate) struct View {
     pub(crate) pod_failures: PodFailures,
     /// Why pods of these objects could not be created.
     pub(crate) refusals: HashMap<Key, String>,
+    /// `--default-local-storage-path`, if it is set.
+    pub(crate) storage_path: Option<String>,
 }
 
 /// Borrows the objects of a kind, as in `with_objects!([&mut] view, kind, |objects| …)`.

@@ -184,4 +184,43 @@ mod tests {
         cluster.run();
         assert_eq!(phase(&cluster), "Released");
     }
+
+    #[test]
+    fn a_new_volume_follows_the_storage_path_and_waits_for_an_agent_that_creates_it() {
+        let mut cluster = Simulation::new();
+        cluster.node("n1", json!({}));
+        let provision = |cluster: &mut Simulation, name: &str| {
+            let metadata = json!({"name": name, "annotations": {"volume.kubernetes.io/selected-node": "n1"}});
+            let spec =
+                json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+            cluster.create(
+                Kind::PersistentVolumeClaim,
+                json!({"metadata": metadata, "spec": spec}),
+            );
+            cluster.run();
+        };
+        let host_path = |cluster: &Simulation, claim: &str| {
+            let mut volumes = cluster.all(Kind::PersistentVolume.resource()).into_iter();
+            let volume = volumes.find(|volume| volume["spec"]["claimRef"]["name"] == claim);
+            let found = &volume.unwrap()["spec"]["hostPath"];
+            (found["path"].as_str().unwrap().to_string(), found["type"].clone())
+        };
+        provision(&mut cluster, "old");
+
+        let view = &mut cluster.controller.view;
+        let key = ObjectKey::new("", "n1");
+        let mut node = view.nodes.get(&key).unwrap().clone();
+        node.creates_volumes = true;
+        view.nodes.set(key, Some(node));
+        view.storage_path = Some("/mnt/disk".to_string());
+        let long = "n".repeat(253);
+        provision(&mut cluster, &long);
+
+        let (path, path_type) = host_path(&cluster, "old");
+        assert!(path.starts_with("/var/lib/svcnet-volumes/pvc-"), "{path}");
+        assert_eq!(path_type, "DirectoryOrCreate");
+        let (path, path_type) = host_path(&cluster, &long);
+        assert_eq!(path.strip_prefix("/mnt/disk/").map(str::len), Some(255), "{path}");
+        assert_eq!(path_type, "Directory");
+    }
 }

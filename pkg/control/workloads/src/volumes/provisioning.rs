@@ -20,6 +20,8 @@ pub(super) const WAITING: &str = "waiting for first consumer to be created befor
 /// External provisioners act on claims that have their name in one of these.
 const ANNOTATION_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 const ANNOTATION_PROVISIONER_BETA: &str = "volume.beta.kubernetes.io/storage-provisioner";
+/// `NAME_MAX` of Linux. The name of a claim alone may have 253 bytes.
+const FILE_NAME_BYTES_MAX: usize = 255;
 
 /// Creates the default StorageClass, unless it exists.
 pub(crate) async fn create_class(client: &kube::Client) {
@@ -123,8 +125,21 @@ fn new_volume(view: &View, claim: &Claim, class: &Class, node: &str) -> Operatio
         return Operation::warning("ProvisioningFailed", message);
     }
 
-    let path = format!("{CLAIMS_DIR}/{name}_{}_{}", meta.namespace, meta.name);
+    let directory = format!("{name}_{}_{}", meta.namespace, meta.name);
+    let directory = directory.get(..FILE_NAME_BYTES_MAX).unwrap_or(&directory);
+    let path = format!(
+        "{}/{directory}",
+        view.storage_path.as_deref().unwrap_or(CLAIMS_DIR)
+    );
+
+    // A kubelet would create the directory writable only by root, so it must wait for the agent.
     let known = view.nodes.get(&ObjectKey::new("", node));
+    let path_type = if known.is_some_and(|known| known.creates_volumes) {
+        "Directory"
+    } else {
+        "DirectoryOrCreate"
+    };
+
     let hostname = known.and_then(|known| known.labels.get(LABEL_HOSTNAME));
     let affinity =
         json!({"key": LABEL_HOSTNAME, "operator": "In", "values": [hostname.map_or(node, String::as_str)]});
@@ -138,7 +153,7 @@ fn new_volume(view: &View, claim: &Claim, class: &Class, node: &str) -> Operatio
             "capacity": {"storage": storage.size}, "accessModes": storage.access_modes, "volumeMode": "Filesystem",
             "persistentVolumeReclaimPolicy": class.reclaim_policy, "storageClassName": class.name,
             "claimRef": claim.spec.reference(),
-            "hostPath": {"path": path, "type": "DirectoryOrCreate"},
+            "hostPath": {"path": path, "type": path_type},
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [affinity]}]}},
         },
     });

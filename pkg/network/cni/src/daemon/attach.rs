@@ -8,7 +8,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use serde_json::Value;
 use svcnet_api::types::MacAddr;
-use svcnet_api::wellknown::{BRIDGE_NAME, CLAIMS_DIR};
+use svcnet_api::wellknown::BRIDGE_NAME;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::netns::NetNs;
 use svcnet_runtime::resolv_conf::ResolvConf;
@@ -23,7 +23,7 @@ use crate::link::{self, CreatedLink, PodLink, default_route};
 use crate::protocol::{
     AddResult, Attachment, CniError, Context, Dns, Interface, IpConfig, PodRef, Request, Route, code,
 };
-use crate::{bandwidth, claims, hostport, registrar};
+use crate::{bandwidth, hostport, registrar};
 
 /// How long to wait for the API server when looking up a pod.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -62,7 +62,6 @@ impl Server {
             }
         };
         self.registrar.register(&lease, network.host);
-        claims::open_new(Path::new(CLAIMS_DIR));
         tracing::info!(%attachment, address = ?lease.addresses, "container attached");
         let result = self.result(&lease, &pod_link, &made, path);
         Ok(result.render(request.config.version, request.config.prev_result.as_ref()))

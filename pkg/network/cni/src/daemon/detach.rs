@@ -1,7 +1,9 @@
 //! DEL and GC, and cleanup after containers that exited without DEL.
 
 use std::collections::HashSet;
+use std::fs;
 use std::path::Path;
+use std::time::SystemTime;
 
 use svcnet_api::wellknown::BRIDGE_NAME;
 use svcnet_netlink::Rtnl;
@@ -66,7 +68,11 @@ impl Server {
         let mut count = 0;
         for lease in leases {
             let attachment = &lease.attachment;
-            if links.contains(&link::host_name(attachment)) || !is_gone(&lease) {
+            if links.contains(&link::host_name(attachment)) {
+                continue;
+            }
+            let written = self.ipam().written_at(attachment);
+            if !is_gone(&lease) && !written.is_some_and(|written| is_of_earlier_boot(&lease, written)) {
                 continue;
             }
             // A request in progress handles the container itself.
@@ -151,14 +157,30 @@ fn is_gone(lease: &Lease) -> bool {
     }
 }
 
+/// Whether the lease is older than this boot, and a new namespace has the name of its own. Both are checked,
+/// because the clock of a host without a battery jumps after the boot.
+fn is_of_earlier_boot(lease: &Lease, written: SystemTime) -> bool {
+    let uptime = fs::read_to_string("/proc/uptime").unwrap_or_default();
+    let uptime_s: Option<f64> = uptime.split(' ').next().and_then(|seconds| seconds.parse().ok());
+    let age = written.elapsed().unwrap_or_default();
+    let created = fs::metadata(&lease.netns).and_then(|file| file.modified());
+
+    uptime_s.is_some_and(|uptime_s| age.as_secs_f64() > uptime_s)
+        && created.is_ok_and(|created| created > written)
+}
+
+pub(crate) fn delete_links(rt: &mut Rtnl, attachment: &Attachment) -> Result<(), CniError> {
+    link::delete(rt, attachment).context(code::KERNEL, "failed to delete the link")?;
+    bandwidth::delete(rt, attachment).context(code::KERNEL, "failed to delete the link")
+}
+
 /// [`Server::detach`] for a plugin without the daemon: it skips the state that only the agent has.
 pub(crate) fn detach_without_daemon(
     rt: &mut Rtnl,
     leases: Option<&mut ipam::Ipam>,
     attachment: &Attachment,
 ) -> Result<(), CniError> {
-    link::delete(rt, attachment).context(code::KERNEL, "failed to delete the link")?;
-    bandwidth::delete(rt, attachment).context(code::KERNEL, "failed to delete the link")?;
+    delete_links(rt, attachment)?;
     let Some(leases) = leases else { return Ok(()) };
     let lease = leases
         .release(&leases.resolve(attachment))

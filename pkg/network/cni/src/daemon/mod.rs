@@ -10,7 +10,7 @@ mod recover;
 mod repair;
 mod serve;
 
-pub(crate) use detach::detach_without_daemon;
+pub(crate) use detach::{delete_links, detach_without_daemon};
 
 use std::fs;
 use std::net::IpAddr;
@@ -45,9 +45,7 @@ use tokio_util::sync::CancellationToken;
 use crate::hostport::{EmptyTables, LOOPBACK_SOURCE};
 use crate::ipam::{self, Ipam};
 use crate::registrar::Reporter;
-use crate::{
-    Config, bridge, claims, conflist, cri, leases_dir, link, link_repair, other_bridges, socket_path,
-};
+use crate::{Config, bridge, conflist, cri, leases_dir, link, link_repair, other_bridges, socket_path};
 use repair::Repairs;
 use serve::{Network, Server};
 
@@ -62,8 +60,8 @@ const EMPTY_TABLE_DELAY: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_secs(1);
 /// Maximum interval between reconciliations.
 const RESYNC: Duration = Duration::from_secs(60);
-/// How long to wait for a plugin that uses the leases without the daemon.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait for plugins that use the leases without the daemon. There may be one for each pod.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The CNI daemon of a node.
 pub struct CniDaemon {
@@ -206,10 +204,6 @@ impl CniDaemon {
         if !repairs.has_notifications() {
             repairs.check_all();
         }
-        let node = self.maintainer.node_name.clone();
-        let client = self.server.client.clone();
-        let data_dir = self.maintainer.data_dir.clone();
-        svcnet_runtime::task::spawn(claims::delete_released(client, node, data_dir));
     }
 
     /// Reports the attached containers to the policy role and to the API.

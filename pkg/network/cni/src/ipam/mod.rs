@@ -75,6 +75,15 @@ pub struct Lease {
     pub unpinned: bool,
 }
 
+impl Lease {
+    /// Whether this is the lease of a container. A lease that was rebuilt from the kernel has only a hash of
+    /// the container's ID.
+    pub fn belongs_to(&self, container: &str) -> bool {
+        let attachment = Attachment::new(container, self.attachment.ifname());
+        attachment.is_ok_and(|attachment| link::hash_of(&attachment) == link::hash_of(&self.attachment))
+    }
+}
+
 fn default_network() -> String {
     "svcnet".to_string()
 }

@@ -85,11 +85,13 @@ fn a_container_that_manages_its_network_is_left_alone() {
 
 #[test]
 fn a_new_namespace_with_the_name_of_an_old_one_gets_no_link() {
-    let mut node = Node::start(Api::default());
+    let api = Api::default();
+    let mut node = Node::start(api.clone());
     let [old, witness] = ["old", "witness"].map(Container::new);
     for container in [&old, &witness] {
         node.plugin("ADD", container, &node.config("1.0.0")).unwrap();
     }
+    eventually("the Pod exists", || api.pod("shop", "old").is_some());
     node.stop();
     assert!(old.run("ip link delete eth0").0);
     // As if the lease were from before a reboot.
@@ -104,6 +106,7 @@ fn a_new_namespace_with_the_name_of_an_old_one_gets_no_link() {
         });
     }
     assert!(!old.run("ip link show eth0").0);
+    eventually("its Pod is deleted", || api.pod("shop", "old").is_none());
 }
 
 #[test]
@@ -144,6 +147,14 @@ fn lost_leases_are_rebuilt_from_the_kernel() {
     eventually("the leases are back", || {
         essentials(&leases(&node)) == essentials(&before)
     });
+
+    for (name, _) in damages {
+        let owned = leases(&node)
+            .iter()
+            .filter(|lease| lease.belongs_to(name))
+            .count();
+        assert_eq!(owned, 1, "{name}");
+    }
 
     let newcomer = Container::new("newcomer");
     let added = node.plugin("ADD", &newcomer, &node.config("1.0.0")).unwrap();

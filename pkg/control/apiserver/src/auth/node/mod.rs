@@ -236,6 +236,7 @@ impl NodeAuthorizer {
         };
         let (spec, claim) = (&volume["spec"], &volume["spec"]["claimRef"]);
         std::path::Path::new(spec["hostPath"].text("path")).starts_with(CLAIMS_DIR)
+            || restriction::is_provisioned_on(&volume, node)
             || self.is_used(
                 node,
                 "persistentvolumeclaims",

@@ -62,11 +62,16 @@ pub(in crate::auth) fn restrict(
     Err(why)
 }
 
-/// Whether a volume of the built-in provisioner only waits for a node to delete its directory.
-pub(super) fn is_released_on(volume: &Value, node: &str) -> bool {
+/// Whether the built-in provisioner has placed a volume on the node.
+pub(super) fn is_provisioned_on(volume: &Value, node: &str) -> bool {
     let annotations = &volume["metadata"]["annotations"];
     annotations[ANNOTATION_PROVISIONED_BY] == BUILT_IN_PROVISIONER
         && annotations[ANNOTATION_SELECTED_NODE] == node
+}
+
+/// Whether a volume of the built-in provisioner only waits for a node to delete its directory.
+pub(super) fn is_released_on(volume: &Value, node: &str) -> bool {
+    is_provisioned_on(volume, node)
         && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
         && volume["status"]["phase"] == "Released"
 }

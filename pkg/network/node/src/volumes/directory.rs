@@ -1,0 +1,255 @@
+//! Creates the directory of a volume, and sets its mode and that of its parent.
+//!
+//! Containers may run as any user, so a volume is world-writable, and only its private parent keeps out the
+//! users of the host. Tenants control the contents of a volume: everything below the parent is opened without
+//! following symbolic links, and changed through its file descriptor.
+
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail};
+use nix::fcntl::OFlag;
+use nix::unistd::geteuid;
+use svcnet_api::wellknown::CLAIMS_DIR;
+
+use super::record::{Origin, Record};
+use super::storage_path::{StoragePath, volume_name};
+
+const MODE_PARENT: u32 = 0o700;
+const MODE_VOLUME: u32 = 0o777;
+/// The mode of a directory that a kubelet creates (`hostPath` with `DirectoryOrCreate`). The directories of
+/// `subPath` inherit it.
+const MODE_OF_KUBELET: u32 = 0o755;
+/// A volume with more directories than this has been written to.
+const UNUSED_DIRECTORIES_MAX: usize = 64;
+
+/// Who can reach a volume on the host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Access {
+    OnlyRoot,
+    /// The parent directory has other uses, so svcnet leaves its mode unchanged.
+    OtherUsers,
+}
+
+/// Creates and records the directory of a volume and its parent, or corrects their modes.
+pub fn prepare(data_dir: &Path, path: &Path) -> anyhow::Result<Access> {
+    let parent = parent_of(path)?;
+    record(data_dir, path)?;
+
+    let access = prepare_parent(data_dir, parent.path()).with_context(|| format!("prepare {parent}"))?;
+    prepare_volume(path).with_context(|| format!("prepare {}", path.display()))?;
+    Ok(access)
+}
+
+pub(super) fn record(data_dir: &Path, path: &Path) -> anyhow::Result<()> {
+    Record::update(data_dir, |record| _ = record.volumes.insert(path.into()))
+        .with_context(|| format!("record the directory in {}", data_dir.display()))
+}
+
+/// Corrects the directories that earlier releases left to the kubelet. They are all in the default location.
+pub(super) fn correct_existing(data_dir: &Path) -> anyhow::Result<()> {
+    let parent = Path::new(CLAIMS_DIR);
+    if !parent.exists() {
+        return Ok(());
+    }
+
+    prepare_parent(data_dir, parent).with_context(|| format!("prepare {CLAIMS_DIR}"))?;
+    for entry in fs::read_dir(parent)? {
+        let entry = entry?;
+        let path = entry.path();
+        if volume_name(&path).is_some() && entry.file_type()?.is_dir() {
+            open_if_unused(&path).with_context(|| format!("prepare {}", path.display()))?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn parent_of(path: &Path) -> anyhow::Result<StoragePath> {
+    match (path.parent(), volume_name(path)) {
+        (Some(parent), Some(_)) => Ok(StoragePath::new(parent)?),
+        _ => bail!("{} is not named like the directory of a volume", path.display()),
+    }
+}
+
+fn prepare_parent(data_dir: &Path, parent: &Path) -> anyhow::Result<Access> {
+    let note = |origin| {
+        Record::update(data_dir, |record| {
+            record.parents.entry(parent.into()).or_insert(origin);
+        })
+    };
+    if !parent.try_exists()? {
+        note(Origin::Created)?;
+        fs::create_dir_all(parent.parent().unwrap_or(parent))?;
+        create(parent, MODE_PARENT)?;
+    }
+
+    let mode = fs::metadata(parent)?.mode() & 0o7777;
+    if mode & 0o077 == 0 {
+        return Ok(Access::OnlyRoot);
+    }
+    if !is_dedicated(parent)? {
+        return Ok(Access::OtherUsers);
+    }
+    note(Origin::Existed { mode })?;
+    fs::set_permissions(parent, Permissions::from_mode(MODE_PARENT))?;
+    Ok(Access::OnlyRoot)
+}
+
+/// Whether a directory serves only volumes. It may be a symbolic link, or the root of a file system.
+fn is_dedicated(parent: &Path) -> io::Result<bool> {
+    let resolved = parent.canonicalize()?;
+    if resolved == Path::new(CLAIMS_DIR) {
+        return Ok(true);
+    }
+
+    let metadata = fs::metadata(&resolved)?;
+    let has_other_writers = metadata.uid() != geteuid().as_raw() || metadata.mode() & 0o022 != 0;
+    if has_other_writers || StoragePath::new(&resolved).is_err() {
+        return Ok(false);
+    }
+    for entry in fs::read_dir(&resolved)? {
+        let path = entry?.path();
+        if volume_name(&path).is_none() && !path.ends_with("lost+found") {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn prepare_volume(path: &Path) -> io::Result<()> {
+    // If this process is killed after the first step, the next one finds an unused directory.
+    if create(path, MODE_OF_KUBELET)? {
+        open(path)?.set_permissions(Permissions::from_mode(MODE_VOLUME))
+    } else {
+        open_if_unused(path)
+    }
+}
+
+/// Returns whether the directory is new.
+fn create(path: &Path, mode: u32) -> io::Result<bool> {
+    match DirBuilder::new().mode(mode).create(path) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+fn open(directory: &Path) -> io::Result<File> {
+    let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
+    OpenOptions::new()
+        .read(true)
+        .custom_flags(flags.bits())
+        .open(directory)
+}
+
+/// Makes a volume writable if it has only the empty directories that a kubelet creates. The modes of a volume
+/// with data are the application's choice.
+fn open_if_unused(path: &Path) -> io::Result<()> {
+    let mut pending = vec![open(path)?];
+    let mut unused = Vec::new();
+    while let Some(directory) = pending.pop() {
+        let metadata = directory.metadata()?;
+        if metadata.mode() & 0o7777 != MODE_OF_KUBELET || metadata.uid() != geteuid().as_raw() {
+            return Ok(());
+        }
+
+        let by_descriptor = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
+        for entry in fs::read_dir(by_descriptor)? {
+            let entry = entry?;
+            if !entry.file_type()?.is_dir() || unused.len() + pending.len() >= UNUSED_DIRECTORIES_MAX {
+                return Ok(());
+            }
+            pending.push(open(&entry.path())?);
+        }
+        unused.push(directory);
+    }
+
+    for directory in unused {
+        directory.set_permissions(Permissions::from_mode(MODE_VOLUME))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+    use crate::volumes::directories;
+
+    fn mode(path: &Path) -> u32 {
+        fs::metadata(path).unwrap().mode() & 0o7777
+    }
+
+    fn make(path: &Path, mode: u32) {
+        fs::create_dir(path).unwrap();
+        fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+    }
+
+    #[test]
+    fn a_new_volume_is_writable_and_its_parent_private() {
+        let dir = tempfile::tempdir().unwrap();
+        let parent = dir.path().join("disk/volumes");
+        let volume = parent.join("pvc-1_a_b");
+
+        assert_eq!(prepare(dir.path(), &volume).unwrap(), Access::OnlyRoot);
+
+        assert_eq!((mode(&parent), mode(&volume)), (0o700, 0o777));
+        assert_eq!(Record::read(dir.path()).parents[&parent], Origin::Created);
+        assert!(directories(dir.path()).contains(&volume));
+    }
+
+    #[test]
+    fn directories_of_a_kubelet_are_corrected_unless_they_have_data() {
+        let dir = tempfile::tempdir().unwrap();
+        let parent = dir.path().join("volumes");
+        let at = |name: &str| parent.join(name);
+        let victim = dir.path().join("victim");
+        make(&parent, 0o755);
+        make(&victim, 0o755);
+        for name in ["pvc-1_new", "pvc-1_new/config", "pvc-2_used", "pvc-3_link"] {
+            make(&at(name), 0o755);
+        }
+        make(&at("pvc-4_private"), 0o700);
+        fs::write(at("pvc-2_used/file"), "").unwrap();
+        symlink(&victim, at("pvc-3_link/config")).unwrap();
+        symlink(&victim, at("pvc-5_replaced")).unwrap();
+
+        for name in ["pvc-1_new", "pvc-2_used", "pvc-3_link", "pvc-4_private"] {
+            prepare(dir.path(), &at(name)).unwrap();
+        }
+        assert!(prepare(dir.path(), &at("pvc-5_replaced")).is_err());
+
+        let modes =
+            ["pvc-1_new", "pvc-1_new/config", "pvc-2_used", "pvc-4_private"].map(|name| mode(&at(name)));
+        assert_eq!(modes, [0o777, 0o777, 0o755, 0o700]);
+        assert_eq!((mode(&parent), mode(&victim)), (0o700, 0o755));
+        let origin = Record::read(dir.path()).parents[&parent];
+        assert_eq!(origin, Origin::Existed { mode: 0o755 });
+    }
+
+    #[test]
+    fn a_directory_with_other_uses_keeps_its_mode() {
+        let dir = tempfile::tempdir().unwrap();
+        let media = dir.path().join("media");
+        let public = dir.path().join("public");
+        let link = dir.path().join("link");
+        make(&media, 0o755);
+        make(&media.join("photos"), 0o755);
+        make(&public, 0o1777);
+        symlink(&media, &link).unwrap();
+
+        for parent in [&media, &public, &link] {
+            let access = prepare(dir.path(), &parent.join("pvc-1_a_b"));
+            assert_eq!(access.unwrap(), Access::OtherUsers);
+        }
+        assert_eq!((mode(&media), mode(&public)), (0o755, 0o1777));
+
+        assert!(prepare(dir.path(), &media.join("photos")).is_err());
+        assert!(parent_of(Path::new("/etc/pvc-1_a_b")).is_err());
+    }
+}

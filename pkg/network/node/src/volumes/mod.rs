@@ -1,0 +1,233 @@
+//! The directories of `local-path` volumes on this node.
+//!
+//! A directory is created when a pod of this node refers to its claim. The node announces this with
+//! [`ROLE_VOLUMES`](svcnet_api::wellknown::ROLE_VOLUMES), so that the provisioner makes the kubelet wait for
+//! the directory instead of creating it with the wrong mode.
+
+mod api;
+mod directory;
+mod record;
+mod release;
+mod storage_path;
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use svcnet_api::read::pod;
+use svcnet_api::types::{ObjectKey, Pod};
+use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::events::{Recorder, reference};
+use svcnet_runtime::task::spawn_blocking;
+use svcnet_runtime::{Change, Context, Index, Scope, foreign, reason, ticks};
+use tokio::sync::{mpsc, watch};
+
+use self::api::Backing;
+pub use self::directory::{Access, prepare};
+pub use self::record::{Origin, RECORD_FILE, Record, directories, location};
+pub use self::storage_path::{InvalidStoragePath, StoragePath};
+
+const RELEASE_INTERVAL: Duration = Duration::from_secs(60);
+/// A volume usually exists within milliseconds of its pod's binding.
+const RETRY_FIRST: Duration = Duration::from_millis(20);
+const RETRY_MAX: Duration = Duration::from_secs(5);
+
+/// A claim of a pod on this node.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Use {
+    pod: ObjectKey,
+    pod_uid: String,
+    claim: String,
+}
+
+/// Creates and deletes the directories of this node's volumes.
+pub struct VolumeDirectories {
+    context: Context,
+    pods: Option<mpsc::Receiver<Change<Pod>>>,
+    is_in_lab: bool,
+}
+
+impl VolumeDirectories {
+    /// Without [`Self::watching`], it only corrects and deletes existing directories.
+    pub fn new(context: &Context) -> Self {
+        Self {
+            context: context.clone(),
+            pods: None,
+            is_in_lab: false,
+        }
+    }
+
+    /// Subscribes to Pods. The scope must include those of this node.
+    #[must_use]
+    pub fn watching(mut self, pods: Scope) -> Self {
+        self.pods = Some(self.context.informers.subscribe(pods));
+        self
+    }
+
+    /// Only records new directories. A lab's kubelet creates them, confined to the node's own root.
+    #[must_use]
+    pub fn in_lab(mut self) -> Self {
+        self.is_in_lab = true;
+        self
+    }
+
+    /// Runs until shutdown.
+    pub async fn run(mut self) -> Result<(), Infallible> {
+        let pods = self.pods.take();
+        let (sender, uses) = watch::channel(BTreeSet::new());
+        let (events, notices) = Recorder::new("svcnet-volumes");
+        let context = &self.context;
+
+        let work = async {
+            tokio::join!(
+                follow_pods(pods, &context.node_name, &sender),
+                self.keep_prepared(uses, &events),
+                self.keep_deleting(),
+                notices.write(context.client.clone(), Some(context.node_name.clone())),
+            )
+        };
+        context.shutdown.run_until_cancelled(work).await;
+        Ok(())
+    }
+
+    async fn keep_prepared(&self, mut uses: watch::Receiver<BTreeSet<Use>>, events: &Recorder) {
+        if !self.is_in_lab {
+            let data_dir = self.context.data_dir.clone();
+            if let Ok(Err(error)) = spawn_blocking(move || directory::correct_existing(&data_dir)).await {
+                tracing::warn!(
+                    reason = reason(&*error),
+                    "cannot correct the modes of volume directories"
+                );
+            }
+        }
+
+        // Another Kubernetes has no built-in provisioner, and does not let the agent read claims.
+        _ = uses.wait_for(|uses| !uses.is_empty()).await;
+        let mut backoff = Backoff::default();
+        loop {
+            match foreign::is_foreign(&self.context.client).await {
+                Ok(true) => return,
+                Ok(false) => break,
+                Err(_) => tokio::time::sleep(backoff.next_jittered_delay()).await,
+            }
+        }
+
+        self.prepare_all(uses, events).await;
+    }
+
+    async fn prepare_all(&self, mut uses: watch::Receiver<BTreeSet<Use>>, events: &Recorder) {
+        let mut prepared = BTreeSet::new();
+        let mut failures = Backoff::default();
+        let mut retry = Backoff::new(RETRY_FIRST, RETRY_MAX);
+        loop {
+            let desired = uses.borrow_and_update().clone();
+            prepared.retain(|used| desired.contains(used));
+            for used in &desired {
+                if prepared.contains(used) {
+                    continue;
+                }
+                match self.prepare_claim(used, events).await {
+                    Ok(true) => _ = prepared.insert(used.clone()),
+                    Ok(false) => {}
+                    Err(error) => {
+                        let reason = reason(&*error);
+                        if failures.should_log(&reason) {
+                            tracing::warn!(object.ns = %used.pod.namespace, object.name = %used.claim, reason,
+                                "cannot prepare the directory of a claim, retrying");
+                        }
+                    }
+                }
+            }
+
+            let is_complete = prepared.len() == desired.len();
+            if is_complete && failures.reset() {
+                tracing::info!("the directories of all claims are prepared");
+            }
+            tokio::select! {
+                Ok(()) = uses.changed() => {
+                    retry.reset();
+                }
+                () = tokio::time::sleep(retry.next_delay()), if !is_complete => {}
+                else => return,
+            }
+        }
+    }
+
+    /// Returns false while the claim has no volume.
+    async fn prepare_claim(&self, used: &Use, events: &Recorder) -> anyhow::Result<bool> {
+        let claim = ObjectKey::new(used.pod.namespace.as_str(), used.claim.as_str());
+        let path = match api::backing(&self.context.client, &self.context.node_name, &claim).await? {
+            Backing::Pending => return Ok(false),
+            Backing::Other => return Ok(true),
+            Backing::Directory(path) => path,
+        };
+
+        let data_dir = self.context.data_dir.clone();
+        let parent = path.parent().unwrap_or(&path).display().to_string();
+        if self.is_in_lab {
+            directory::parent_of(&path)?;
+            spawn_blocking(move || directory::record(&data_dir, &path)).await??;
+            return Ok(true);
+        }
+
+        let pod = reference::<Pod>(&used.pod, used.pod_uid.as_str());
+        match spawn_blocking(move || prepare(&data_dir, &path)).await? {
+            Ok(Access::OnlyRoot) => {}
+            Ok(Access::OtherUsers) => {
+                let message = format!(
+                    "other users of the node can access the volume of claim {claim}: svcnet does not change the \
+                     mode of {parent}, which has other uses. Run `chmod 700` on it, or set \
+                     --default-local-storage-path to a directory only for volumes"
+                );
+                tracing::warn!("{message}");
+                events.warning(pod, "VolumeNotPrivate", message);
+            }
+            Err(error) => {
+                events.warning(pod, "FailedMount", format!("claim {claim}: {error:#}"));
+                return Err(error);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn keep_deleting(&self) {
+        let context = &self.context;
+        let mut interval = ticks::every(RELEASE_INTERVAL);
+        loop {
+            interval.tick().await;
+            release::delete_released(&context.client, &context.node_name, &context.data_dir).await;
+        }
+    }
+}
+
+async fn follow_pods(
+    pods: Option<mpsc::Receiver<Change<Pod>>>,
+    node: &str,
+    uses: &watch::Sender<BTreeSet<Use>>,
+) {
+    let Some(mut pods) = pods else { return };
+    let mut index = Index::default();
+    while let Some(change) = pods.recv().await {
+        if !index.take(change, |pod| uses_of(pod, node)).is_empty() {
+            let all = index.iter().flat_map(|(_, uses)| uses.iter().cloned());
+            uses.send_replace(all.collect());
+        }
+    }
+}
+
+/// The claims of an unfinished pod on this node; `None` if there are none.
+fn uses_of(pod: &Pod, node: &str) -> Option<Vec<Use>> {
+    if pod::node_name(pod) != Some(node) || pod::has_finished(pod) {
+        return None;
+    }
+
+    let mut uses = Vec::new();
+    for claim in pod::claims(pod) {
+        uses.push(Use {
+            pod: ObjectKey::of(&pod.metadata),
+            pod_uid: pod.metadata.uid.clone().unwrap_or_default(),
+            claim: claim.to_string(),
+        });
+    }
+    (!uses.is_empty()).then_some(uses)
+}

@@ -1,0 +1,154 @@
+//! Deletes the directories of released volumes, which a kubelet never does.
+
+use std::path::Path;
+use std::{fs, io};
+
+use kube::api::{DeleteParams, Preconditions};
+use kube::core::Request;
+use svcnet_api::read::volume::{Phase, Volume};
+use svcnet_runtime::WholeObject;
+use svcnet_runtime::task::spawn_blocking;
+
+use super::api::{VOLUMES, get};
+use super::record::{self, Record};
+use super::storage_path::volume_name;
+
+/// Deletes the directories whose claims were deleted, and then their volumes.
+pub(super) async fn delete_released(client: &kube::Client, node: &str, data_dir: &Path) {
+    let dir = data_dir.to_path_buf();
+    for path in spawn_blocking(move || record::list(&dir))
+        .await
+        .unwrap_or_default()
+    {
+        let name = volume_name(&path).unwrap_or_default();
+        let Ok(volume) = get(client, VOLUMES, name).await else {
+            continue;
+        };
+        if !can_delete(&volume, node, &path) {
+            continue;
+        }
+
+        let shown = path.display().to_string();
+        let dir = data_dir.to_path_buf();
+        match spawn_blocking(move || delete_directory(&dir, &path)).await {
+            Ok(Ok(())) => {
+                tracing::info!(path = shown, "deleted the directory of a deleted claim");
+                // An older server refuses this, and deletes the volume itself after a delay.
+                if let Err(error) = delete_volume(client, volume).await {
+                    tracing::debug!(path = shown, %error, "cannot delete the volume of a deleted directory");
+                }
+            }
+            Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {}
+            Ok(Err(error)) => {
+                tracing::warn!(path = shown, %error, "cannot delete the directory of a deleted claim")
+            }
+            Err(_) => return,
+        }
+    }
+}
+
+/// Whether a volume marks its directory on this node as no longer needed.
+///
+/// The volume must state this explicitly, so that a server that lost it, or was restored from an older
+/// backup, deletes nothing. A directory of that name on any other node contains different data, and is kept.
+fn can_delete(volume: &WholeObject, node: &str, path: &Path) -> bool {
+    let volume = Volume::of(&volume.metadata, &volume.fields);
+    volume.phase == Phase::Released
+        && volume.is_deleted_on_release
+        && volume.provisioned_on.as_deref() == Some(node)
+        && volume.path.is_some_and(|own| Path::new(&own) == path)
+}
+
+fn delete_directory(data_dir: &Path, path: &Path) -> io::Result<()> {
+    fs::remove_dir_all(record::location(data_dir, path))?;
+    Record::update(data_dir, |record| _ = record.volumes.remove(path))
+}
+
+async fn delete_volume(client: &kube::Client, volume: WholeObject) -> Result<(), kube::Error> {
+    let params = DeleteParams::default().preconditions(Preconditions {
+        uid: volume.metadata.uid,
+        resource_version: None,
+    });
+    let request = Request::new(VOLUMES).delete(&volume.metadata.name.unwrap_or_default(), &params);
+    client
+        .request_text(request.map_err(kube::Error::BuildRequest)?)
+        .await
+        .map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::sync::{Arc, Mutex};
+
+    use kube::client::Body;
+    use serde_json::{Value, json};
+    use svcnet_api::wellknown::CLAIMS_DIR;
+
+    use super::*;
+    use crate::volumes::directory;
+
+    fn volume(name: &str, phase: &str, policy: &str, path: &str) -> Value {
+        let annotations = json!({
+            "pv.kubernetes.io/provisioned-by": "svcnet.io/local-path", "volume.kubernetes.io/selected-node": "n1",
+        });
+        json!({
+            "metadata": {"name": name, "annotations": annotations}, "status": {"phase": phase},
+            "spec": {"persistentVolumeReclaimPolicy": policy, "hostPath": {"path": path}},
+        })
+    }
+
+    /// An API whose volumes are named after their phases, and the paths that were deleted.
+    fn api(parent: &'static str) -> (kube::Client, Arc<Mutex<Vec<String>>>) {
+        let deleted = Arc::new(Mutex::new(Vec::new()));
+        let seen = Arc::clone(&deleted);
+        let service = tower::service_fn(move |request: http::Request<Body>| {
+            let path = request.uri().path();
+            if request.method() == http::Method::DELETE {
+                seen.lock().unwrap().push(path.to_string());
+            }
+
+            let name = path.rsplit('/').next().unwrap();
+            let volume = volume(name, &name[4..], "Delete", &format!("{parent}/{name}_a_b"));
+            let response = http::Response::new(Body::from(volume.to_string().into_bytes()));
+            std::future::ready(Ok::<_, Infallible>(response))
+        });
+        (kube::Client::new(service, "default"), deleted)
+    }
+
+    #[tokio::test]
+    async fn a_released_volume_is_deleted_with_its_directory() {
+        for parent in [CLAIMS_DIR, "/mnt/disk"] {
+            let data = tempfile::tempdir().unwrap();
+            let root = data.path().join(format!("node-files{parent}"));
+            for name in ["pvc-Bound_a_b", "pvc-Released_a_b"] {
+                fs::create_dir_all(root.join(name)).unwrap();
+                if parent != CLAIMS_DIR {
+                    directory::record(data.path(), &Path::new(parent).join(name)).unwrap();
+                }
+            }
+
+            let (client, deleted) = api(parent);
+            delete_released(&client, "n1", data.path()).await;
+
+            assert_eq!(record::directories(data.path()), [root.join("pvc-Bound_a_b")]);
+            assert_eq!(*deleted.lock().unwrap(), [format!("{VOLUMES}/pvc-Released")]);
+        }
+    }
+
+    #[test]
+    fn a_directory_goes_with_its_released_volume_alone() {
+        let path = Path::new("/d/pvc-1_a_b");
+        let object = |phase: &str, policy: &str| -> WholeObject {
+            serde_json::from_value(volume("pvc-1", phase, policy, "/d/pvc-1_a_b")).unwrap()
+        };
+        let released = object("Released", "Delete");
+
+        assert!(can_delete(&released, "n1", path));
+        assert!(!can_delete(&released, "n2", path), "a copy of a split claim");
+        assert!(!can_delete(&released, "n1", Path::new("/d/pvc-1_a_c")));
+        assert!(!can_delete(&object("Released", "Retain"), "n1", path));
+        assert!(!can_delete(&object("Bound", "Delete"), "n1", path));
+        assert!(!can_delete(&WholeObject::default(), "n1", path));
+    }
+}
