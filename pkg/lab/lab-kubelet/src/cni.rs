@@ -13,11 +13,13 @@ use serde_json::{Value, json};
 use svcnet_netlink::link::Change;
 use svcnet_netlink::netns::{self, NetNs};
 use svcnet_netlink::{Rtnl, rt, sysctl};
+use svcnet_runtime::backoff::Backoff;
 
 /// The first port that any user may listen on. Container runtimes set it to 0 in the namespaces of pods.
 const UNPRIVILEGED_PORTS: &str = "net/ipv4/ip_unprivileged_port_start";
-/// Delay between calls of ADD while the agent is starting.
-const AGENT_RETRY: Duration = Duration::from_millis(20);
+/// The delays between calls of ADD while the agent is starting or down. Each call starts a process.
+const AGENT_RETRY_FIRST: Duration = Duration::from_millis(20);
+const AGENT_RETRY_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 pub enum CniError {
@@ -134,12 +136,12 @@ pub fn connect(
     prepare(netns).with_context(|| format!("prepare {}", attachment.netns))?;
 
     let mut is_first = true;
+    let mut backoff = Backoff::new(AGENT_RETRY_FIRST, AGENT_RETRY_MAX);
     loop {
         match add(attachment, run_dir) {
             Ok(added) => return Ok(added),
             Err(error) if error.is_transient() && keep_waiting() => {
-                tracing::debug!(%error, "waiting for the agent");
-                std::thread::sleep(AGENT_RETRY);
+                std::thread::sleep(backoff.failed_quietly("waiting for the agent", &error.to_string()));
             }
             // The pod may still hold a lease for a namespace that is gone, as after a reboot.
             Err(CniError::Refused { .. }) if is_first => del(attachment, run_dir)?,

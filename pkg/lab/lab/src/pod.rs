@@ -6,8 +6,9 @@
 //! lab have no such kubelet, and the process needs the caller's files, environment and terminal.
 //!
 //! Everything that was created is recorded in the run directory, so that the next command can clean up if
-//! this one is killed.
+//! this one is killed. The agent removes the Pod object then ([`AbandonedPods`]).
 
+mod abandoned;
 pub mod cleanup_record;
 mod host;
 mod legacy_status;
@@ -21,6 +22,7 @@ pub mod supervisor;
 mod teardown;
 
 pub use crate::compat::pod::*;
+pub use abandoned::AbandonedPods;
 pub use output::PodLogs;
 pub use responder::Responder;
 pub use spec::{ContainerPort, PodSpec};

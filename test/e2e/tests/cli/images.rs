@@ -57,6 +57,7 @@ fn a_deployment_runs_a_stand_in_then_an_own_program_and_leaves_nothing() {
         assert!(lab.kubectl(&["exec", pod, "--", "sh", "-c", write]).ok);
     }
     answers(&lab, "web", "written");
+    tasks_with_unknown_images_complete_with_a_warning(&lab);
 
     // An unknown image, until the lab gets a program for it.
     kubectl("create deployment api --image=shop/api:1.2 --port=8080");
@@ -110,4 +111,47 @@ fn a_deployment_runs_a_stand_in_then_an_own_program_and_leaves_nothing() {
     assert!(down.ok, "{down:?}");
     let left: Vec<_> = groups.iter().chain(&names).filter(|path| path.exists()).collect();
     assert!(left.is_empty(), "{left:?}");
+}
+
+const TASKS: &str = "
+apiVersion: batch/v1
+kind: Job
+metadata: {name: migrate}
+spec:
+  template:
+    spec:
+      restartPolicy: Never
+      initContainers:
+      - {name: sidecar, image: shop/proxy, restartPolicy: Always}
+      - {name: init, image: shop/wait}
+      containers: [{name: main, image: shop/migrate, args: [--all]}]
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: hook, annotations: {helm.sh/hook: test}}
+spec: {restartPolicy: Never, containers: [{name: main, image: shop/test}]}
+";
+
+fn tasks_with_unknown_images_complete_with_a_warning(lab: &Lab) {
+    lab.apply(TASKS);
+
+    until("the Job and the hook are complete", || {
+        let succeeded = lab.value("job/migrate", "{.status.succeeded}")?;
+        let phase = lab.value("pod/hook", "{.status.phase}")?;
+        (succeeded == "1" && phase == "Succeeded").then_some(())
+    });
+    let log = lab.kubectl(&["logs", "job/migrate", "-c", "main"]);
+    assert!(log.text().contains("does none of the image's work"), "{log:?}");
+    until("each skipped container has a warning", || {
+        let events = lab.kubectl(&[
+            "get",
+            "events",
+            "--field-selector=type=Warning,reason=StandInSkipped",
+        ]);
+        let is_skipped =
+            ["wait", "migrate", "test", "proxy"].map(|name| events.out.contains(&format!("shop/{name}")));
+        (is_skipped == [true, true, true, false]).then_some(())
+    });
+    lab.kubectl(&["delete", "job/migrate", "pod/hook", "--cascade=foreground"])
+        .text();
 }

@@ -1,7 +1,10 @@
 //! `svcnet pod run`, whose pods are run by the same worker as those of a lab's kubelet.
 
 use std::path::Path;
+use std::process::Command;
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use svcnet_e2e::{Lab, Ran, until};
 
 const READY: &str = "{.status.conditions[?(@.type=='Ready')].status}";
@@ -32,10 +35,61 @@ fn wait_until_removed(lab: &Lab, pod: &str) {
 fn process_pods_start_restart_and_terminate() {
     // The agent runs no kubelet, as on a host outside a lab.
     let lab = Lab::up(&["--nodes", "1", "--agent-arg=--lab-pods="]);
+    a_pod_without_processes_is_not_ready(&lab);
     a_missing_program_fails_the_command(&lab);
     a_crashing_program_backs_off(&lab);
     readiness_follows_the_ports(&lab);
     children_get_one_sigterm_and_time_to_exit(&lab);
+
+    for pod in ["killed", "rebooted"] {
+        until(&format!("{pod} is deleted"), || {
+            lab.is_gone(&format!("pod/{pod}")).then_some(())
+        });
+    }
+    wait_for(&lab, "orphan", READY, "True");
+    lab.lab(&["pod", "rm"], &["killed"]).text();
+    wait_until_removed(&lab, "killed");
+}
+
+/// Kills the supervisor of a pod, and returns the pid of its program.
+fn kill_supervisor(lab: &Lab, pod: &str) -> Pid {
+    run(lab, pod, &["--", "sleep", "600"]).text();
+    let listed = Command::new("ip")
+        .args(["netns", "pids", &lab.namespace(pod)])
+        .output()
+        .unwrap();
+    let program: i32 = String::from_utf8_lossy(&listed.stdout).trim().parse().unwrap();
+    let status = std::fs::read_to_string(format!("/proc/{program}/status")).unwrap();
+    let parent = status
+        .lines()
+        .find_map(|line| line.strip_prefix("PPid:"))
+        .unwrap();
+
+    kill(Pid::from_raw(parent.trim().parse().unwrap()), Signal::SIGKILL).unwrap();
+    Pid::from_raw(program)
+}
+
+fn a_pod_without_processes_is_not_ready(lab: &Lab) {
+    kill_supervisor(lab, "orphan");
+    kill(kill_supervisor(lab, "killed"), Signal::SIGKILL).unwrap();
+    // After a reboot, only the Pod object is left.
+    lab.apply(
+        "
+apiVersion: v1
+kind: Pod
+metadata: {name: rebooted, annotations: {svcnet.io/not-for-kubelets: 'true'}}
+spec: {nodeName: n1, containers: [{name: main, image: (process sleep)}]}
+",
+    );
+
+    for pod in ["killed", "rebooted"] {
+        wait_for(
+            lab,
+            pod,
+            "{.status.conditions[?(@.type=='Ready')].reason}",
+            "ProcessLost",
+        );
+    }
 }
 
 fn a_missing_program_fails_the_command(lab: &Lab) {

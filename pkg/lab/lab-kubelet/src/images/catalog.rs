@@ -6,7 +6,7 @@ use svcnet_sort::CompactSort as _;
 
 use super::reference::Reference;
 use super::stand_in::Flags;
-use super::{ImageRequest, OtherPorts, PATH, SVCNET};
+use super::{ContainerContext, ImageRequest, PATH, SKIP, SVCNET};
 use crate::container::{ImageFile, User};
 
 /// Ports of an unknown image that declares none: most web servers use one of them.
@@ -100,7 +100,7 @@ const ECHOED: &str = "\n\nHostname: {host}\n\nRequest Information:\n\tclient_add
 
 /// Returns the stand-in for an image.
 pub fn image(reference: &Reference, request: &ImageRequest, add_command: &str) -> Image {
-    image_with_ports(reference, request, &OtherPorts::default(), add_command)
+    image_in(reference, request, &ContainerContext::default(), add_command)
 }
 
 /// Whether a container's command is the server of a known image, such as `./podinfo`. This machine lacks that
@@ -111,10 +111,10 @@ pub(super) fn is_own_program(reference: &Reference, program: &str) -> bool {
     is_known && program.rsplit('/').next() == Some(name)
 }
 
-pub(super) fn image_with_ports(
+pub(super) fn image_in(
     reference: &Reference,
     request: &ImageRequest,
-    other: &OtherPorts,
+    context: &ContainerContext,
     add_command: &str,
 ) -> Image {
     let name = reference.name();
@@ -135,7 +135,7 @@ pub(super) fn image_with_ports(
         let text = text
             .replace("{host}", &request.hostname)
             .replace("{tag}", tag.trim_start_matches('v'));
-        let more = more_ports(&[*port], request, &[], &other.of_neighbours);
+        let more = more_ports(&[*port], request, &[], &context.of_neighbours);
         let does = format!(
             "svcnet responds on port {}",
             numbers(&[&[*port], &more[..]].concat())
@@ -174,7 +174,7 @@ pub(super) fn image_with_ports(
             does: PROGRAMS.to_string(),
             ..Image::empty()
         },
-        _ => unknown(reference, request, other, add_command),
+        _ => unknown(reference, request, context, add_command),
     }
 }
 
@@ -350,17 +350,34 @@ fn more_ports(known: &[u16], request: &ImageRequest, probed: &[u16], of_neighbou
     ports
 }
 
-fn unknown(reference: &Reference, request: &ImageRequest, other: &OtherPorts, add_command: &str) -> Image {
+fn unknown(
+    reference: &Reference,
+    request: &ImageRequest,
+    context: &ContainerContext,
+    add_command: &str,
+) -> Image {
+    let remedy = format!("To run your own program: {add_command} {reference} -- PROGRAM [ARGUMENT]...");
+    if context.is_task {
+        // A server would never exit, and block whatever waits for the task.
+        let does = format!("it does none of the image's work, and exits with status 0. {remedy}");
+        let mut entrypoint = words(&SKIP);
+        entrypoint.push(format!("{reference} is a stand-in: {does}"));
+        return Image {
+            entrypoint,
+            does,
+            ..Image::empty()
+        };
+    }
+
     let ports = match (request.ports.as_slice(), request.has_neighbours) {
         ([], false) => &USUAL_PORTS[..],
         (declared, _) => declared,
     };
-    let remedy = format!("To run your own program: {add_command} {reference} -- PROGRAM [ARGUMENT]...");
     let text = format!(
         "{reference} in pod {}: {{method}} {{uri}}\nThis is a stand-in. {remedy}\n",
         request.hostname
     );
-    let more = more_ports(ports, request, &other.probed, &other.of_neighbours);
+    let more = more_ports(ports, request, &context.probed, &context.of_neighbours);
     let does = match [ports, &more].concat().as_slice() {
         [] => format!("it declares no port, so svcnet only sleeps. {remedy}"),
         ports => format!(

@@ -31,6 +31,8 @@ use crate::container::{ImageFile, Mount, User};
 
 /// Where containers find the svcnet binary, which contains the servers that stand in.
 pub const SVCNET: &str = "/svcnet";
+/// The stand-in for a task with an unknown image.
+const SKIP: [&str; 3] = [SVCNET, "stand-in", "skip"];
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// A container's requirements for its image.
@@ -48,13 +50,15 @@ pub struct ImageRequest {
     pub has_neighbours: bool,
 }
 
-/// Ports that a container does not declare.
+/// The properties of a container that depend on its pod.
 #[derive(Debug, Default)]
-pub(crate) struct OtherPorts {
+pub(crate) struct ContainerContext {
     /// The ports that the container's probes and hooks connect to.
     pub(crate) probed: Vec<u16>,
     /// The ports on which the pod's other containers listen.
     pub(crate) of_neighbours: Vec<u16>,
+    /// Whether something waits for the container to exit.
+    pub(crate) is_task: bool,
 }
 
 impl ImageRequest {
@@ -104,6 +108,13 @@ pub struct ImageProgram {
     pub note: String,
 }
 
+impl ImageProgram {
+    /// Whether it exits successfully without doing the work of the image.
+    pub(crate) fn is_skipped(&self) -> bool {
+        self.command.iter().take(SKIP.len()).eq(SKIP)
+    }
+}
+
 /// The images of a lab. Users may add some at any time: read them for each start of a container.
 #[derive(Debug, Clone)]
 pub struct Images {
@@ -130,20 +141,20 @@ impl Images {
 
     /// Resolves the program of a container. Performs no I/O.
     pub fn program(&self, request: &ImageRequest) -> Result<ImageProgram, InvalidReference> {
-        self.program_with_ports(request, &OtherPorts::default())
+        self.program_in(request, &ContainerContext::default())
     }
 
-    pub(crate) fn program_with_ports(
+    pub(crate) fn program_in(
         &self,
         request: &ImageRequest,
-        other: &OtherPorts,
+        context: &ContainerContext,
     ) -> Result<ImageProgram, InvalidReference> {
         let reference: Reference = request.image.parse()?;
         if let Some(own) = self.own.find(&reference) {
             return Ok(own.program(request, self.tools.clone()));
         }
         let request = &request.normalized(&reference);
-        let image = catalog::image_with_ports(&reference, request, other, &self.add_command);
+        let image = catalog::image_in(&reference, request, context, &self.add_command);
         let is_replaced = !request.command.is_empty();
         let command = request.command_line(image.entrypoint, image.arguments);
         let name = &request.image;
@@ -327,9 +338,10 @@ mod tests {
     #[test]
     fn stand_ins_listen_on_the_ports_of_flags_and_probes() {
         let images = Images::read(Path::new("/nonexistent"), "").unwrap();
-        let other = OtherPorts {
+        let context = ContainerContext {
             probed: vec![7000, 7001, 80],
             of_neighbours: vec![80],
+            is_task: false,
         };
         for (image, command, args, ports) in [
             ("shop/till", "", "--port=7000 --text=x", vec![7000, 7001]),
@@ -355,12 +367,36 @@ mod tests {
                 ports: vec![7000],
                 ..ImageRequest::default()
             };
-            let program = images.program_with_ports(&request, &other).unwrap();
+            let program = images.program_in(&request, &context).unwrap();
             assert_eq!(
                 (program.command[0].as_str(), program.ports),
                 (SVCNET, ports),
                 "{image} {args}"
             );
+        }
+    }
+
+    #[test]
+    fn only_tasks_with_an_unknown_program_are_skipped() {
+        let images = Images::read(Path::new("/nonexistent"), "").unwrap();
+        for (image, command, is_task, is_skipped) in [
+            ("shop/migrate", "", true, true),
+            ("shop/migrate", "", false, false),
+            ("shop/migrate", "sh -c false", true, false),
+            ("busybox", "", true, false),
+            ("nginx", "", true, false),
+        ] {
+            let request = ImageRequest {
+                image: image.to_string(),
+                command: words(command),
+                ..ImageRequest::default()
+            };
+            let context = ContainerContext {
+                is_task,
+                ..ContainerContext::default()
+            };
+            let program = images.program_in(&request, &context).unwrap();
+            assert_eq!(program.is_skipped(), is_skipped, "{image} {command}");
         }
     }
 }

@@ -118,6 +118,11 @@ impl Driver for NodeDriver {
 
     async fn start(&self, pod: Snapshot, name: &str, attempt: u32) -> Result<Launched, StartError> {
         let program = self.executor(pod).start(name.to_string(), attempt).await?;
+        let image = if program.is_skipped {
+            Notice::warning(name, "StandInSkipped", program.note)
+        } else {
+            Notice::normal(name, "Pulled", program.note)
+        };
         Ok(Launched {
             started: StartedContainer {
                 id: program.container.id(),
@@ -125,7 +130,7 @@ impl Driver for NodeDriver {
             },
             container: program.container,
             notices: vec![
-                Notice::normal(name, "Pulled", program.note),
+                image,
                 Notice::normal(name, "Created", format!("Created container: {name}")),
             ],
         })

@@ -20,7 +20,7 @@ use crate::confined_path::ConfinedPath;
 use crate::container::{Container, ContainerSpec, Limits, Mount, User};
 use crate::images::engine::{Engine, PullError, RealImage};
 use crate::images::reference::Reference;
-use crate::images::{ImageProgram, ImageRequest, Images, OtherPorts};
+use crate::images::{ContainerContext, ImageProgram, ImageRequest, Images};
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const HOSTS: &str = "/etc/hosts";
@@ -35,6 +35,8 @@ pub(crate) struct StartedProgram {
     pub(crate) image_id: String,
     /// Describes what runs in place of the image.
     pub(crate) note: String,
+    /// Whether it only pretends to do the work of the image.
+    pub(crate) is_skipped: bool,
 }
 
 fn refused(message: impl Into<String>) -> StartError {
@@ -61,6 +63,7 @@ impl Executor {
             None => self.stand_in(container, &own)?,
         };
         let (image_id, mut note) = (program.image_id.clone(), program.note.clone());
+        let is_skipped = program.is_skipped();
         if self.view.spec.share_process_namespace || self.view.spec.host_pid {
             note += ". A lab ignores shareProcessNamespace and hostPID: the container sees only its own processes";
         }
@@ -83,6 +86,7 @@ impl Executor {
                 container,
                 image_id,
                 note,
+                is_skipped,
             }),
             Err(error) => {
                 let missing = self.missing_program(container);
@@ -193,12 +197,13 @@ impl Executor {
         own: &[(String, String)],
     ) -> Result<ImageProgram, StartError> {
         let images = self.images().map_err(|error| refused(format!("{error:#}")))?;
-        let other = OtherPorts {
+        let context = ContainerContext {
             probed: probed_ports(container),
             of_neighbours: self.ports_of_neighbours(container, &images),
+            is_task: self.view.is_task(&container.name),
         };
         images
-            .program_with_ports(&self.request(container, own), &other)
+            .program_in(&self.request(container, own), &context)
             .map_err(|error| {
                 StartError::Refused(StartRejection {
                     reason: "InvalidImageName".to_string(),

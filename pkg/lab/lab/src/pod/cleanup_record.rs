@@ -51,6 +51,17 @@ impl CleanupRecord {
         state::read(&Self::path(run_dir, netns))
     }
 
+    /// The readable records of all pods.
+    pub(super) fn all(run_dir: &Path) -> Vec<Self> {
+        let entries = std::fs::read_dir(run_dir.join("pods"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let paths = entries.map(|entry| entry.path());
+        let records = paths.filter(|path| path.extension().is_some_and(|extension| extension == "json"));
+        records.filter_map(|path| state::read(&path).ok()?).collect()
+    }
+
     pub fn write(&self, run_dir: &Path) -> Result<(), StateError> {
         let path = Self::path(run_dir, &self.netns);
         let dir = run_dir.join("pods");

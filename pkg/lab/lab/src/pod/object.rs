@@ -8,6 +8,8 @@ use super::spec::PodSpec;
 #[expect(deprecated, reason = "keeps the old paths")]
 pub use super::legacy_status::{ProcessState, Readiness, Status, status_patch};
 
+pub(super) const IMAGE_PREFIX: &str = "(process ";
+
 pub fn pod(spec: &PodSpec) -> Value {
     let ports: Vec<Value> = spec
         .ports
@@ -47,7 +49,7 @@ pub(super) fn image(spec: &PodSpec) -> String {
         .command
         .first()
         .map(|program| program.rsplit('/').next().unwrap_or(program));
-    format!("(process {})", program.unwrap_or("svcnet-responder"))
+    format!("{IMAGE_PREFIX}{})", program.unwrap_or("svcnet-responder"))
 }
 
 #[cfg(test)]

@@ -83,6 +83,12 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
         }
         "agnhost" => agnhost(&flags),
         "pause" => wait(),
+        // The container's arguments follow the message. They are meant for another program.
+        "skip" => Ok(writeln!(
+            io::stdout(),
+            "{}",
+            arguments.first().map_or("", String::as_str)
+        )?),
         "redis-server" => {
             let sockets = Sockets::listen(&flags.ports("port", &[6379])?, &[])?;
             Ok(event_loop::run(sockets, &mut Redis::default())?)

@@ -15,6 +15,8 @@ pub(crate) use self::volume::*;
 
 /// The default termination grace period of Kubernetes, in seconds.
 const GRACE_DEFAULT: u64 = 30;
+const LABELS_JOB: [&str; 2] = ["batch.kubernetes.io/job-name", "job-name"];
+const ANNOTATION_HELM_HOOK: &str = "helm.sh/hook";
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct PodView {
@@ -137,6 +139,18 @@ impl PodView {
     /// Whether the API has the final status of the pod.
     pub(crate) fn has_finished(&self) -> bool {
         ["Succeeded", "Failed"].contains(&self.observed.phase.as_str())
+    }
+
+    /// Whether something waits for a container to exit: it is an init container, or belongs to a Job or a
+    /// Helm hook. Other pods that are never restarted are often servers, as with `kubectl run`.
+    pub(crate) fn is_task(&self, container: &str) -> bool {
+        let is_awaited = LABELS_JOB.iter().any(|label| self.labels.contains_key(*label))
+            || self.annotations.contains_key(ANNOTATION_HELM_HOOK);
+        match self.spec.container(container) {
+            Some((ContainerKind::Init, _)) => true,
+            Some((ContainerKind::Main, _)) => is_awaited && self.spec.restart_policy != RestartPolicy::Always,
+            _ => false,
+        }
     }
 
     pub(crate) fn hostname(&self) -> &str {
