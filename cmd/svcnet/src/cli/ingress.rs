@@ -178,17 +178,21 @@ fn run_report(args: &ReportArgs) -> anyhow::Result<ExitCode> {
         }))?;
     }
     for path in &args.filename {
-        read_files(path, &mut objects)?;
+        if path == Path::new(input::STDIN) || !path.is_dir() {
+            let text = input::read_manifest(path)?;
+            objects.add_manifest(&text).with_context(|| input::name(path))?;
+        } else {
+            read_files(path, &mut objects)?;
+        }
     }
     let report = objects.report();
     print!("{report}");
     Ok(exit_code(report.is_complete()))
 }
 
-/// Reads a file, standard input, or all YAML and JSON files below a directory. A bad file in a directory does
-/// not hide the others.
+/// Reads all YAML and JSON files at or below a path. A bad file does not hide the others.
 fn read_files(path: &Path, objects: &mut Objects) -> anyhow::Result<()> {
-    if path == Path::new(input::STDIN) || !path.is_dir() {
+    if !path.is_dir() {
         let text = input::read(path)?;
         return objects.add_manifest(&text).with_context(|| input::name(path));
     }

@@ -3,7 +3,7 @@
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 
 pub(super) const STDIN: &str = "-";
 
@@ -17,6 +17,18 @@ pub(super) fn name(path: &Path) -> String {
 
 pub(super) fn read(path: &Path) -> anyhow::Result<String> {
     text(path).with_context(|| format!("read {}", name(path)))
+}
+
+/// Reads a manifest. An empty one usually means that the program that should have written it has failed.
+pub(super) fn read_manifest(path: &Path) -> anyhow::Result<String> {
+    let text = read(path)?;
+    let mut lines = text.lines().map(|line| line.trim_start_matches("---").trim());
+    ensure!(
+        lines.any(|line| !line.is_empty() && !line.starts_with('#')),
+        "{} contains no objects: check the file, or the command that wrote it",
+        name(path)
+    );
+    Ok(text)
 }
 
 fn text(path: &Path) -> io::Result<String> {

@@ -57,6 +57,7 @@ struct Audit {
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let Command::Audit(audit) = &args.command;
+    let text = audit.filename.as_deref().map(input::read_manifest).transpose()?;
     audit.from.require_cluster()?;
     let kubeconfig = audit.from.kubeconfig(Path::new(DEFAULT_DATA_DIR));
     let (mut objects, routes) = block_on(async {
@@ -68,9 +69,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         eprintln!("svcnet: ignoring the invalid NetworkPolicy {policy}");
     }
 
-    let (before, after) = match &audit.filename {
-        Some(path) => {
-            let (shown, text) = (input::name(path), input::read(path)?);
+    let (before, after) = match audit.filename.as_deref().zip(text) {
+        Some((path, text)) => {
+            let shown = input::name(path);
             let manifests = read(&shown, &text, &audit.namespace)?;
             let nodes = routes.iter().flat_map(|routes| &routes.cluster().nodes);
             let networks: Vec<_> = nodes.flat_map(node::pod_cidrs).collect();

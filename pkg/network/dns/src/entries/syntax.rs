@@ -58,6 +58,8 @@ impl Directive {
 
 pub(super) fn parse(text: &str) -> Result<Vec<Directive>, Remark> {
     let mut tokens = Vec::new();
+    // A lone CR would count as a space, and let a comment swallow the rest of the file.
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
     for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
         tokenize(line, index + 1, &mut tokens)?;
     }

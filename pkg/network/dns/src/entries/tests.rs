@@ -312,3 +312,14 @@ fn files_from_windows_editors_are_read() {
     );
     assert_eq!(a(&entries, "a.test"), "NOERROR; @ 3600 A 10.0.0.1");
 }
+
+#[test]
+fn all_line_ends_give_the_same_entries() {
+    let text =
+        "# hosts of the LAN\nhosts {\n192.0.2.1 nas.home.test\n192.0.2.2 tv.home.test\nfallthrough\n}\n";
+    for end in ["\n", "\r\n", "\r"] {
+        let entries = valid("lan.override", &text.replace('\n', end));
+        let answer = ask(&entries, "tv.home.test", RecordType::A);
+        assert!(answer.contains("192.0.2.2"), "{end:?}: {answer}");
+    }
+}

@@ -39,7 +39,9 @@ impl Secret {
         let text = |value: &[u8]| String::from_utf8_lossy(value).trim().to_string();
         let users = data.iter().map(|(user, hash)| (user.clone(), text(&hash.0)));
         let lines = |file: &[u8]| {
-            let file = String::from_utf8_lossy(file);
+            // A comment may be in any code page.
+            let file =
+                svcnet_text::decode(file).unwrap_or_else(|_| String::from_utf8_lossy(file).into_owned());
             let users = file.lines().filter_map(|line| line.trim().split_once(':'));
             // After the hash, a line may contain a comment.
             let users = users.map(|(user, hash)| {
@@ -63,6 +65,29 @@ impl Secret {
             } else {
                 users.collect()
             }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::ByteString;
+
+    use super::*;
+
+    #[test]
+    fn a_password_file_may_have_a_byte_order_mark_and_any_line_ends() {
+        let expected = Users::from([("ann".into(), "x".into()), ("bob".into(), "y".into())]);
+        for text in ["ann:x\nbob:y\n", "\u{feff}ann:x\r\nbob:y\r\n", "ann:x\rbob:y\r"] {
+            let object = core::Secret {
+                data: Some([("auth".to_string(), ByteString(text.into()))].into()),
+                ..core::Secret::default()
+            };
+            assert_eq!(
+                Secret::of(&object).htpasswd.as_deref(),
+                Some(&expected),
+                "{text:?}"
+            );
         }
     }
 }
