@@ -4,13 +4,14 @@ use std::fmt::Display;
 use std::io::{self, Write as _};
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::process::ExitCode;
 
 use anyhow::bail;
 use svcnet_api::types::CidrList;
 use svcnet_api::wellknown::{DEFAULT_CLUSTER_DNS, DEFAULT_KUBECONFIG, DEFAULT_SERVICE_CIDR};
 use svcnet_cleanup::replaced_programs::{self, Program};
 use svcnet_cleanup::running_processes::running_processes;
-use svcnet_cleanup::{CleanupScope, HostRecord};
+use svcnet_cleanup::{CleanupScope, HostRecord, STATUS_REFUSED};
 
 use crate::flags::{Directories, List, default_dns, list};
 use crate::settings::GivenSettings;
@@ -22,8 +23,9 @@ use crate::settings::GivenSettings;
 /// is kept unless --data is given.
 ///
 /// Covers both the current settings and those of earlier runs. Stop svcnet and drain the node first: while
-/// svcnet or a pod is running, nothing is removed without --force. Lists anything that remains, and then
-/// exits with status 1.
+/// svcnet or a pod is running, nothing is removed without --force, and the exit status is 3. The pods of
+/// svcnet's kubelet are stopped first. After a failure, it lists what remains and exits with status 1; it can
+/// then be repeated.
 ///
 /// With --foreign, removes the leftovers of kube-proxy or flannel instead; svcnet may keep running.
 #[derive(Debug, clap::Args)]
@@ -48,8 +50,8 @@ pub(crate) struct Args {
     /// The administrator's kubeconfig, which the server wrote
     #[arg(long, value_name = "FILE", default_value = DEFAULT_KUBECONFIG)]
     kubeconfig_out: PathBuf,
-    /// Also remove persistent state: the store, certificates, address leases and the administrator's
-    /// kubeconfig
+    /// Also remove persistent state: the store, certificates, volumes, snapshots, address leases and the
+    /// administrator's kubeconfig
     #[arg(long)]
     data: bool,
     /// Remove the rules and interfaces of these programs instead, comma-separated: kube-proxy, flannel
@@ -73,7 +75,7 @@ fn stop_keepers(run_dirs: &[PathBuf]) {
     }
 }
 
-pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
+pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode> {
     if !args.foreign.is_empty() {
         return remove_foreign(&args.foreign, args);
     }
@@ -88,23 +90,26 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
             stop_keepers(&run_dirs);
         }
         say("no traces of svcnet remain in this host's network");
-        return Ok(());
+        return Ok(ExitCode::SUCCESS);
     }
     if args.dry_run {
         say(plan.to_string().trim_end());
-        return Ok(());
+        return Ok(ExitCode::SUCCESS);
     }
     if !args.force
         && let Some(why) = svcnet_cleanup::in_use(&scope)
     {
-        bail!("{why}, or use --force");
+        return Ok(refuse(&why));
     }
+
+    svcnet_cleanup::apply(&plan.pods(), &mut report)?;
     stop_keepers(&run_dirs);
+    let plan = svcnet_cleanup::plan(&scope)?;
     plan.filter_removal().iter().for_each(say);
     svcnet_cleanup::apply(&plan, &mut report)?;
     let left = svcnet_cleanup::plan(&scope)?;
     if left.is_empty() {
-        return Ok(());
+        return Ok(ExitCode::SUCCESS);
     }
     let why = running_processes(&run_dirs)
         .first()
@@ -113,6 +118,11 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
         "not everything could be removed{}. Still to do:\n{left}",
         why.unwrap_or_default()
     )
+}
+
+fn refuse(why: &str) -> ExitCode {
+    _ = writeln!(io::stderr(), "svcnet: {why}, or use --force");
+    ExitCode::from(STATUS_REFUSED)
 }
 
 /// Prints a line and ignores errors: the cleanup must finish even if the reader closes the pipe, as `head`
@@ -128,27 +138,27 @@ fn report<O: Display>(operation: &O, done: anyhow::Result<()>) {
     }
 }
 
-fn remove_foreign(programs: &[Program], args: &Args) -> anyhow::Result<()> {
+fn remove_foreign(programs: &[Program], args: &Args) -> anyhow::Result<ExitCode> {
     let plan = replaced_programs::plan(programs)?;
     let names: Vec<String> = programs.iter().map(ToString::to_string).collect();
     let names = names.join(" and ");
     if plan.is_empty() {
         say(format!("no traces of {names} remain in this host's network"));
-        return Ok(());
+        return Ok(ExitCode::SUCCESS);
     }
     if args.dry_run {
         plan.iter().for_each(say);
-        return Ok(());
+        return Ok(ExitCode::SUCCESS);
     }
     if let Some(why) = replaced_programs::in_use(programs)?.filter(|_| !args.force) {
-        bail!("{why}, or use --force");
+        return Ok(refuse(&why));
     }
     for operation in &plan {
         report(operation, replaced_programs::execute(operation));
     }
     let left = replaced_programs::plan(programs)?;
     if left.is_empty() {
-        return Ok(());
+        return Ok(ExitCode::SUCCESS);
     }
     let left: Vec<String> = left.iter().map(ToString::to_string).collect();
     bail!(

@@ -1,26 +1,51 @@
 //! Applies a cleanup plan.
 
 use std::io;
-use std::path::Path;
 
-use anyhow::Context as _;
+use anyhow::ensure;
 use svcnet_netlink::nft::{Batch, Socket};
 use svcnet_netlink::{Rtnl, bridge_filter};
 use svcnet_proxy::{ipvs, uplinks};
 
 use crate::plan::{Operation, Plan};
-use crate::{host_record, kubelet};
+use crate::{data_directory, kubelet};
 
-/// Executes the plan, continues after failures, and reports the result of each operation.
+/// Executes the plan, and reports the result of each operation.
+///
+/// It continues after most failures, but never removes what a repetition needs: if pods remain, it fails
+/// before it touches their network, and after any other failure it keeps the persistent state.
 pub fn apply(plan: &Plan, report: &mut dyn FnMut(&Operation, anyhow::Result<()>)) -> anyhow::Result<()> {
     let mut rtnl = Rtnl::open()?;
     if !plan.1.is_empty() {
         svcnet_fast_path::remove_filters(&mut rtnl)?;
     }
+
+    let mut has_failed = false;
     for operation in &plan.0 {
-        report(operation, execute(operation, &mut rtnl));
+        if has_failed && removes_state(operation) {
+            continue;
+        }
+        let result = execute(operation, &mut rtnl);
+        let is_ok = result.is_ok();
+        report(operation, result);
+        ensure!(
+            is_ok || !operation.stops_pods(),
+            "some pods could not be stopped, so their network and all data are kept. Restart the container \
+             runtime, and repeat this command"
+        );
+        // Other files in one data directory are no reason to keep the next one.
+        has_failed |= !is_ok && !matches!(operation, Operation::Directory(_));
     }
     Ok(())
+}
+
+/// Whether the operation deletes data that may still be in use, or the records of what there is to remove.
+fn removes_state(operation: &Operation) -> bool {
+    use kubelet::Operation::{Directory, Files, VolumeParent};
+    matches!(
+        operation,
+        Operation::Directory(_) | Operation::Kubelet(Directory(_) | Files(_) | VolumeParent(_))
+    )
 }
 
 pub(crate) fn execute(operation: &Operation, rtnl: &mut Rtnl) -> anyhow::Result<()> {
@@ -62,44 +87,9 @@ pub(crate) fn execute(operation: &Operation, rtnl: &mut Rtnl) -> anyhow::Result<
         Operation::Rename(path, original) if original.exists() => ignore_missing(std::fs::remove_file(path))?,
         Operation::Rename(path, original) => ignore_missing(std::fs::rename(path, original))?,
         Operation::EmptyDirectory(path) => ignore_missing(std::fs::remove_dir(path))?,
-        Operation::Directory(path) => remove_state(path)?,
+        Operation::Directory(path) => data_directory::remove(path)?,
     }
     Ok(())
-}
-
-/// Removes only names that svcnet uses: a mistyped `--data-dir /var/lib` must not destroy other data.
-pub(crate) fn remove_state(path: &Path) -> anyhow::Result<()> {
-    const OURS: [&str; 14] = [
-        host_record::FILE,
-        "store",
-        "store.restoring",
-        "founding",
-        "encryption.key",
-        "pki",
-        "token",
-        "token.next",
-        "agent",
-        "controller",
-        "cache",
-        "cni",
-        svcnet_ports::DIRECTORY,
-        "wireguard",
-    ];
-    // Include the backups that `svcnet store restore` and `new-ca` made.
-    let entries = std::fs::read_dir(path)?.filter_map(Result::ok);
-    let replaced = entries.map(|e| e.path()).filter(|part| {
-        let name = part.file_name().map(|n| n.to_string_lossy().into_owned());
-        name.is_some_and(|name| name.starts_with("store.before-") || name.starts_with("pki.before-"))
-    });
-    let ours = OURS.into_iter().map(|name| path.join(name));
-    for part in ours.chain(replaced.collect::<Vec<_>>()) {
-        if part.is_dir() {
-            ignore_missing(std::fs::remove_dir_all(part))?;
-        } else {
-            ignore_missing(std::fs::remove_file(part))?;
-        }
-    }
-    std::fs::remove_dir(path).context("the remaining files are not svcnet's")
 }
 
 fn ignore_missing(result: io::Result<()>) -> io::Result<()> {

@@ -42,7 +42,7 @@ fn running_pods(scope: &CleanupScope, kubelets: &[Kubelet]) -> usize {
     let sandboxes: BTreeSet<String> = of_kubelets.flat_map(|(_, pods)| pods).map(|pod| pod.id).collect();
     let data_dirs = scope.record.data_dirs.iter();
     let leases = data_dirs.flat_map(|dir| svcnet_cni::ipam::leases_of(dir));
-    let leases = leases.filter(|lease| !sandboxes.contains(lease.attachment.container()));
+    let leases = leases.filter(|lease| !sandboxes.iter().any(|id| lease.belongs_to(id)));
     let namespaces: BTreeSet<_> = leases.filter_map(|lease| file_id(&lease.netns)).collect();
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let inhabited: BTreeSet<_> = processes

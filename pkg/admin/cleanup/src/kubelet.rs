@@ -2,35 +2,56 @@
 //! rules and files. The kubelet itself leaves all of that when it stops, because its pods keep running.
 
 use std::collections::BTreeSet;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{fmt, fs, io};
+use std::time::{Duration, Instant};
+use std::{fmt, fs, io, thread};
 
 use anyhow::{Context as _, bail};
-use nix::mount::{MntFlags, umount2};
 use serde_json::Value;
 use svcnet_api::wellknown::CLAIMS_DIR;
 use svcnet_cni::cri::{Error, Runtime};
 use svcnet_host_kubelet::container_runtime::{self, Pod};
 use svcnet_host_kubelet::{Files, ROOT_DIR};
+use svcnet_netlink::nft::{Batch, Socket, Table};
 
+use crate::host_record::HostRecord;
+use crate::kubelet_record::KubeletRecord;
+use crate::mounts;
+use crate::pods::{self, Plugin};
 use crate::replaced_programs::{self, Program};
+use crate::volumes::{self, Parent};
 
 const GROUPS: &str = "/sys/fs/cgroup";
 /// The parent cgroup of all pods, with and without systemd.
 const PODS_GROUPS: [&str; 2] = ["kubepods.slice", "kubepods"];
 const LOGS: [&str; 2] = ["/var/log/pods", "/var/log/containers"];
+/// A kubelet with `shutdownGracePeriod` writes this file.
+const LOGIND_SETTINGS: &str = "/etc/systemd/logind.conf.d/99-kubelet.conf";
+/// containerd creates this directory for the network namespaces of pods.
+const NAMESPACES: &str = "/run/netns";
+/// How long a cgroup may stay busy after its processes were killed.
+const GROUP_TIMEOUT: Duration = Duration::from_secs(3);
+const GROUP_POLL: Duration = Duration::from_millis(50);
+/// How many pods an operation names.
+const PODS_SHOWN_MAX: usize = 10;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
     /// Pods, which are stopped concurrently.
-    Pods(Runtime, Vec<Pod>),
+    Pods(Runtime, Vec<Pod>, Plugin),
     /// A volume of a pod.
     Mount(PathBuf),
     ControlGroup(PathBuf),
     Chains(replaced_programs::Operation),
+    /// A table that iptables created for the kubelet. It stays if another program has rules in it.
+    UnusedTable(Table),
     /// A directory with pod data.
     Directory(PathBuf),
+    VolumeParent(Parent),
+    File(PathBuf),
+    EmptyDirectory(PathBuf),
     /// The kubelet's configuration, which is needed to find everything else.
     Files(Files),
 }
@@ -38,14 +59,29 @@ pub enum Operation {
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Pods(_, pods) => {
-                let names: Vec<String> = pods.iter().map(ToString::to_string).collect();
-                write!(f, "stop pods {}", names.join(", "))
+            Self::Pods(_, pods, _) => {
+                let names: Vec<String> = pods
+                    .iter()
+                    .take(PODS_SHOWN_MAX)
+                    .map(ToString::to_string)
+                    .collect();
+                write!(f, "stop pods {}", names.join(", "))?;
+                match pods.len() - names.len() {
+                    0 => Ok(()),
+                    more => write!(f, " and {more} more"),
+                }
             }
             Self::Mount(path) => write!(f, "unmount {}", path.display()),
             Self::ControlGroup(path) => write!(f, "delete control group {}", path.display()),
             Self::Chains(operation) => operation.fmt(f),
             Self::Directory(path) => write!(f, "delete {} and its contents", path.display()),
+            Self::UnusedTable(table) => write!(f, "delete nftables table {table} if it is unused"),
+            Self::VolumeParent(Parent::Delete(path)) | Self::File(path) | Self::EmptyDirectory(path) => {
+                write!(f, "delete {}", path.display())
+            }
+            Self::VolumeParent(Parent::RestoreMode(path, mode)) => {
+                write!(f, "restore mode {mode:o} of {}", path.display())
+            }
             Self::Files(_) => f.write_str("delete the kubelet's configuration"),
         }
     }
@@ -54,17 +90,32 @@ impl fmt::Display for Operation {
 /// A kubelet that svcnet has configured on this host.
 pub(crate) struct Kubelet {
     pub(crate) files: Files,
+    data_dir: PathBuf,
     configuration: Value,
+    record: Option<KubeletRecord>,
 }
 
 impl Kubelet {
     pub(crate) fn all(data_dirs: &BTreeSet<PathBuf>) -> Vec<Self> {
-        let found = data_dirs.iter().filter_map(|dir| {
-            let files = Files::below(dir);
-            let configuration = files.configuration()?;
-            Some(Self { files, configuration })
-        });
-        found.collect()
+        let record = KubeletRecord::read();
+        let mut found = Vec::new();
+        for data_dir in data_dirs {
+            let files = Files::below(data_dir);
+            let record = record.clone().filter(|record| record.data_dir == *data_dir);
+            let configuration = match (files.configuration(), &record) {
+                (None, Some(record)) if !is_replaced(&files) => Some(record.configuration.clone()),
+                (configuration, _) => configuration,
+            };
+            if let Some(configuration) = configuration {
+                found.push(Self {
+                    files,
+                    data_dir: data_dir.clone(),
+                    configuration,
+                    record,
+                });
+            }
+        }
+        found
     }
 
     /// Returns the kubelet's pods and their runtime, or `None` if the runtime is not running.
@@ -74,7 +125,9 @@ impl Kubelet {
         match block_on(container_runtime::pods(&runtime))? {
             Ok(pods) => Ok(Some((runtime, pods)).filter(|(_, pods)| !pods.is_empty())),
             Err(Error::Connect { .. }) => Ok(None),
-            Err(error) => Err(error).context("list the pods of this host"),
+            Err(error) => {
+                Err(error).context("list the pods of this host; restart or stop the container runtime")
+            }
         }
     }
 
@@ -95,50 +148,111 @@ impl Kubelet {
         let all = [PathBuf::from(GROUPS)].into_iter().chain(hierarchies);
         all.flat_map(below).filter(|group| group.exists()).collect()
     }
-
-    /// Lists the operations: pods first, and mounts before the directories that contain them.
-    fn traces(&self) -> anyhow::Result<Vec<Operation>> {
-        let pods = self.pods()?.map(|(runtime, pods)| Operation::Pods(runtime, pods));
-        let mounts = mounts(Path::new(ROOT_DIR))?.into_iter().map(Operation::Mount);
-        let groups = self.groups().into_iter().map(Operation::ControlGroup);
-        Ok(pods.into_iter().chain(mounts).chain(groups).collect())
-    }
 }
 
-/// Plans the removal of what this host's kubelets left, except for files.
-pub(crate) fn plan(data_dirs: &BTreeSet<PathBuf>) -> anyhow::Result<Vec<Operation>> {
+/// Whether the kubelet of another distribution now uses the root directory that has svcnet's record.
+fn is_replaced(files: &Files) -> bool {
+    let socket = Path::new(ROOT_DIR).join("pod-resources/kubelet.sock");
+    UnixStream::connect(socket).is_ok() && files.running_kubelet().is_none()
+}
+
+/// Plans the removal of the pods, and then of their mounts and control groups.
+pub(crate) fn plan(record: &HostRecord) -> anyhow::Result<Vec<Operation>> {
+    let kubelets = Kubelet::all(&record.data_dirs);
     let mut operations = Vec::new();
-    for kubelet in Kubelet::all(data_dirs) {
-        operations.extend(kubelet.traces()?);
-        let chains = replaced_programs::plan(&[Program::Kubelet])?;
-        operations.extend(chains.into_iter().map(Operation::Chains));
+    for kubelet in &kubelets {
+        if let Some((runtime, pods)) = kubelet.pods()? {
+            let plugin = Plugin::plan(record, kubelet.data_dir.clone());
+            operations.push(Operation::Pods(runtime, pods, plugin));
+        }
     }
+
+    if !kubelets.is_empty() {
+        let mounts = mounts::of_kubelet(Path::new(ROOT_DIR))?;
+        operations.extend(mounts.into_iter().map(Operation::Mount));
+    }
+    let groups: BTreeSet<PathBuf> = kubelets.iter().flat_map(Kubelet::groups).collect();
+    operations.extend(groups.into_iter().map(Operation::ControlGroup));
     Ok(operations)
 }
 
-/// The files that `svcnet cleanup --data` removes too: volumes of pods and of claims, logs, and the
-/// configuration.
-pub(crate) fn data(data_dirs: &BTreeSet<PathBuf>) -> Vec<Operation> {
+/// Plans the removal of the kubelet's chains, and of the tables that exist only for them.
+pub(crate) fn rules(data_dirs: &BTreeSet<PathBuf>) -> anyhow::Result<Vec<Operation>> {
     let kubelets = Kubelet::all(data_dirs);
     if kubelets.is_empty() {
-        return Vec::new();
+        return Ok(Vec::new());
     }
-    let directories = [ROOT_DIR, CLAIMS_DIR].into_iter().chain(LOGS).map(PathBuf::from);
-    let directories = directories.filter(|path| path.exists()).map(Operation::Directory);
-    let files = kubelets
-        .into_iter()
-        .map(|kubelet| Operation::Files(kubelet.files));
-    directories.chain(files).collect()
+
+    let chains = replaced_programs::plan(&[Program::Kubelet])?;
+    let records = kubelets.iter().filter_map(|kubelet| kubelet.record.as_ref());
+    let mut tables = Vec::new();
+    for table in records.flat_map(KubeletRecord::new_tables) {
+        let has_chains = chains.contains(&replaced_programs::Operation::Chains(
+            Program::Kubelet,
+            table.clone(),
+        ));
+        if has_chains || is_unused(&table)? {
+            tables.push(Operation::UnusedTable(table));
+        }
+    }
+    Ok(chains.into_iter().map(Operation::Chains).chain(tables).collect())
+}
+
+/// The files that `svcnet cleanup --data` removes too: volumes of pods and of claims, and logs. The kubelet's
+/// own directory and its configuration are last, because they show that the kubelet is svcnet's.
+pub(crate) fn data(data_dirs: &BTreeSet<PathBuf>) -> Vec<Operation> {
+    let mut operations = Vec::new();
+    for data_dir in data_dirs {
+        let (directories, parents) = volumes::plan(data_dir);
+        let directories = directories.into_iter().filter(|path| mounts::is_removable(path));
+        operations.extend(directories.map(Operation::Directory));
+        operations.extend(parents.into_iter().map(Operation::VolumeParent));
+    }
+
+    let kubelets = Kubelet::all(data_dirs);
+    if kubelets.is_empty() {
+        return operations;
+    }
+    let delays_shutdown = kubelets.iter().any(|kubelet| {
+        let fields = ["shutdownGracePeriod", "shutdownGracePeriodByPodPriority"];
+        fields.iter().any(|field| !kubelet.configuration[field].is_null())
+    });
+    if delays_shutdown && Path::new(LOGIND_SETTINGS).exists() {
+        operations.push(Operation::File(LOGIND_SETTINGS.into()));
+    }
+
+    let is_empty = fs::read_dir(NAMESPACES).is_ok_and(|mut entries| entries.next().is_none());
+    if is_empty && mounts::is_removable(Path::new(NAMESPACES)) {
+        operations.push(Operation::EmptyDirectory(NAMESPACES.into()));
+    }
+
+    let directories = LOGS.into_iter().chain([CLAIMS_DIR, ROOT_DIR]).map(PathBuf::from);
+    operations.extend(
+        directories
+            .filter(|path| mounts::is_removable(path))
+            .map(Operation::Directory),
+    );
+    let files = kubelets.into_iter().map(|kubelet| kubelet.files);
+    operations.extend(
+        files
+            .filter(|files| files.configuration().is_some())
+            .map(Operation::Files),
+    );
+    operations
 }
 
 pub(crate) fn execute(operation: &Operation) -> anyhow::Result<()> {
     match operation {
-        Operation::Pods(runtime, pods) => block_on(container_runtime::end(runtime, pods))?,
-        Operation::Mount(path) => Ok(umount2(path, MntFlags::UMOUNT_NOFOLLOW)?),
+        Operation::Pods(runtime, pods, plugin) => block_on(pods::remove(runtime, pods, plugin))?,
+        Operation::Mount(path) => Ok(mounts::unmount(path)?),
         Operation::ControlGroup(path) => remove_group(path),
         Operation::Chains(operation) => replaced_programs::execute(operation),
-        Operation::Directory(path) => remove_directory(path),
-        Operation::Files(files) => remove_files(files),
+        Operation::UnusedTable(table) => remove_if_unused(table),
+        Operation::Directory(path) => mounts::remove_directory(path),
+        Operation::VolumeParent(parent) => Ok(volumes::execute(parent)?),
+        Operation::File(path) => Ok(svcnet_files::remove(path)?),
+        Operation::EmptyDirectory(path) => Ok(fs::remove_dir(path)?),
+        Operation::Files(files) => Ok(files.remove()?),
     }
 }
 
@@ -147,30 +261,24 @@ fn block_on<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
     Ok(runtime.context("start the runtime")?.block_on(work))
 }
 
-/// The mounts below a directory, the innermost first.
-fn mounts(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    Ok(mounts_below(&fs::read_to_string("/proc/self/mountinfo")?, dir))
+/// Whether a table exists and has no effect: it has only iptables' built-in chains, which accept everything.
+fn is_unused(table: &Table) -> anyhow::Result<bool> {
+    let mut socket = Socket::open()?;
+    if socket.table(table)?.is_none() {
+        return Ok(false);
+    }
+    let chains = socket.chains(table)?;
+    let accepts_all = chains.iter().all(|chain| chain.hook.is_some() && !chain.drops);
+    Ok(accepts_all && socket.rules(table)?.is_empty() && socket.sets(table)?.is_empty())
 }
 
-fn mounts_below(mountinfo: &str, dir: &Path) -> Vec<PathBuf> {
-    let points = mountinfo.lines().filter_map(|line| line.split(' ').nth(4));
-    let points = points.map(|point| PathBuf::from(unescaped(point)));
-    let mut below: Vec<PathBuf> = points
-        .filter(|point| point.starts_with(dir) && point != dir)
-        .collect();
-    // Later mounts may be inside earlier ones, or cover them.
-    below.reverse();
-    below
-}
-
-/// Decodes the octal escapes that the kernel uses for spaces and backslashes (proc_pid_mountinfo(5)).
-fn unescaped(text: &str) -> String {
-    let codes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
-    codes
-        .into_iter()
-        .fold(text.to_string(), |text, (code, character)| {
-            text.replace(code, character)
-        })
+fn remove_if_unused(table: &Table) -> anyhow::Result<()> {
+    if is_unused(table)? {
+        let mut batch = Batch::new();
+        batch.remove_table(table);
+        Socket::open()?.commit(batch)?;
+    }
+    Ok(())
 }
 
 fn remove_group(group: &Path) -> anyhow::Result<()> {
@@ -182,9 +290,15 @@ fn remove_group(group: &Path) -> anyhow::Result<()> {
             bail!("`systemctl stop {}` failed", PODS_GROUPS[0]);
         }
     }
-    match remove_groups(group) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
-        _ => Ok(()),
+
+    // systemd removes some of the groups concurrently.
+    let deadline = Instant::now() + GROUP_TIMEOUT;
+    loop {
+        match remove_groups(group) {
+            Err(_) if !group.exists() => return Ok(()),
+            Err(_) if Instant::now() < deadline => thread::sleep(GROUP_POLL),
+            result => return Ok(result?),
+        }
     }
 }
 
@@ -199,58 +313,20 @@ fn remove_groups(group: &Path) -> io::Result<()> {
     fs::remove_dir(group)
 }
 
-/// Removes a directory, but never the contents of a mount inside it.
-fn remove_directory(path: &Path) -> anyhow::Result<()> {
-    if let Some(mount) = mounts(path)?.first() {
-        bail!("{} is mounted inside it", mount.display());
-    }
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        // The directory itself may be a mount.
-        Err(_) if fs::read_dir(path).is_ok_and(|mut left| left.next().is_none()) => Ok(()),
-        other => Ok(other?),
-    }
-}
-
-/// Removes the configuration. This must be last, because it is needed to find everything else.
-fn remove_files(files: &Files) -> anyhow::Result<()> {
-    let configuration = files.configuration().unwrap_or_default();
-    let kubelet = Kubelet {
-        files: files.clone(),
-        configuration,
-    };
-    if let Some(left) = kubelet.traces()?.first() {
-        bail!("still to do: {left}");
-    }
-    Ok(files.remove()?)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn inner_mounts_are_removed_first() {
-        let line = |point: &str| format!("36 35 98:0 / {point} rw,noatime master:1 - tmpfs tmpfs rw\n");
-        let points = [
-            "/",
-            "/var/lib/kubelet",
-            "/var/lib/kubelet/pods/a",
-            "/var/lib/kubelet/pods/a/b\\040c",
-            "/var/lib/kubelets/x",
-        ];
-        let found = mounts_below(&points.map(line).concat(), Path::new("/var/lib/kubelet"));
-        assert_eq!(
-            found,
-            ["/var/lib/kubelet/pods/a/b c", "/var/lib/kubelet/pods/a"].map(PathBuf::from)
-        );
-    }
-
-    #[test]
     fn a_host_without_a_kubelet_of_svcnet_keeps_its_pods() {
         let dir = tempfile::tempdir().unwrap();
         let data_dirs = [dir.path().to_path_buf()].into();
-        assert_eq!(plan(&data_dirs).unwrap(), []);
-        assert_eq!(data(&data_dirs), []);
+        let record = HostRecord {
+            data_dirs,
+            ..HostRecord::default()
+        };
+        assert_eq!(plan(&record).unwrap(), []);
+        assert_eq!(rules(&record.data_dirs).unwrap(), []);
+        assert_eq!(data(&record.data_dirs), []);
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use svcnet_api::ingress_names::FILE_PREFIX;
-use svcnet_api::wellknown::{BRIDGE_NAME, VXLAN_NAME, WIREGUARD_LINKS};
+use svcnet_api::wellknown::{BRIDGE_NAME, DEFAULT_DATA_DIR, VXLAN_NAME, WIREGUARD_LINKS};
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::link::Link;
 use svcnet_netlink::local::LocalFor;
@@ -21,7 +21,7 @@ use svcnet_proxy::{ipvs, uplinks};
 use svcnet_sort::CompactSort as _;
 
 use crate::host_record::HostRecord;
-use crate::kubelet;
+use crate::{data_directory, kubelet};
 
 /// The nftables tables of the roles, in both address families.
 pub(crate) const TABLES: [&str; 7] = [
@@ -81,6 +81,12 @@ pub enum Operation {
     Directory(PathBuf),
 }
 
+impl Operation {
+    pub(crate) fn stops_pods(&self) -> bool {
+        matches!(self, Self::Kubelet(kubelet::Operation::Pods(..)))
+    }
+}
+
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -127,6 +133,13 @@ impl Plan {
         self.0.is_empty() && self.1.is_empty()
     }
 
+    /// The part that stops the kubelet's pods. That changes what is left to do, so plan again afterwards.
+    #[must_use]
+    pub fn pods(&self) -> Self {
+        let pods = self.0.iter().filter(|operation| operation.stops_pods());
+        Self(pods.cloned().collect(), Vec::new())
+    }
+
     /// Describes the removal of the fast path's filters, if there are any. [`apply`](crate::apply()) does that
     /// first, and does not report it.
     pub fn filter_removal(&self) -> Option<String> {
@@ -158,7 +171,7 @@ pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
     let mut plan = Plan::default();
     let record = &scope.record;
     // Pods first: the plugin that frees their addresses is among the files.
-    let pods = kubelet::plan(&record.data_dirs)?;
+    let pods = kubelet::plan(record)?;
     plan.0.extend(pods.into_iter().map(Operation::Kubelet));
     // Restore parameters before deleting tables: one parameter exposes what a rule protects.
     let records: Vec<Sysctls> = record.run_dirs.iter().flat_map(|dir| Sysctls::all(dir)).collect();
@@ -173,8 +186,20 @@ pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
     }
     // Shared chains before tables: they accept packets that one of the tables filters.
     plan.0.extend(shared_chains()?);
+    let rules = kubelet::rules(&record.data_dirs)?;
+    plan.0.extend(rules.into_iter().map(Operation::Kubelet));
     plan.0
         .extend(existing_tables()?.into_iter().map(Operation::Table));
+    plan_links(record, &mut plan)?;
+    plan.0.extend(file_removals(scope, &records));
+    if scope.data {
+        plan.0.extend(data_removals(record));
+    }
+    Ok(plan)
+}
+
+/// Adds interfaces with their filters, routes, routing rules and addresses.
+fn plan_links(record: &HostRecord, plan: &mut Plan) -> anyhow::Result<()> {
     let mut rtnl = Rtnl::open()?;
     let filtered = svcnet_fast_path::links_with_filters(&mut rtnl)?;
     plan.1 = filtered.into_iter().map(|link| link.name).collect();
@@ -223,8 +248,7 @@ pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
                 .map(|ip| Operation::LocalAddress(purpose, ip)),
         );
     }
-    plan.0.extend(file_removals(scope, &records));
-    Ok(plan)
+    Ok(())
 }
 
 /// Lists other programs' bridges for containers and virtual machines that have an IPv4 address.
@@ -268,8 +292,7 @@ fn forwards_ipv4(name: &str) -> bool {
     name == "net/ipv4/ip_forward" || name.starts_with("net/ipv4/conf/") && name.ends_with("/forwarding")
 }
 
-/// Plans the removal of recorded parameters, sockets, cached Ingress Secrets, CNI files, and the state if
-/// requested.
+/// Plans the removal of recorded parameters, sockets, cached Ingress Secrets, and CNI files.
 fn file_removals(scope: &CleanupScope, records: &[Sysctls]) -> Vec<Operation> {
     let record = &scope.record;
     let mut operations: Vec<Operation> = records.iter().cloned().map(Operation::Record).collect();
@@ -318,14 +341,24 @@ fn file_removals(scope: &CleanupScope, records: &[Sysctls]) -> Vec<Operation> {
         .iter()
         .filter(|dir| becomes_empty(dir, &in_run_dirs));
     operations.extend(emptied.cloned().map(Operation::EmptyDirectory));
-    if scope.data {
-        let data = kubelet::data(&record.data_dirs);
-        operations.extend(data.into_iter().map(Operation::Kubelet));
-        let kubeconfigs = record.kubeconfigs.iter().filter(|file| file.exists());
-        operations.extend(kubeconfigs.cloned().map(Operation::File));
-        let states = record.data_dirs.iter().filter(|dir| dir.exists());
-        operations.extend(states.cloned().map(Operation::Directory));
-    }
+    operations
+}
+
+/// Plans the removal of persistent state. The default data directory is last: its record lists the others.
+fn data_removals(record: &HostRecord) -> Vec<Operation> {
+    let data = kubelet::data(&record.data_dirs);
+    let mut operations: Vec<Operation> = data.into_iter().map(Operation::Kubelet).collect();
+    let kubeconfigs = record.kubeconfigs.iter().filter(|file| file.exists());
+    operations.extend(kubeconfigs.cloned().map(Operation::File));
+
+    let mut dirs = Vec::from_iter(
+        record
+            .data_dirs
+            .iter()
+            .filter(|dir| data_directory::has_state(dir)),
+    );
+    dirs.compact_sort_by_key(|dir| *dir == Path::new(DEFAULT_DATA_DIR));
+    operations.extend(dirs.into_iter().cloned().map(Operation::Directory));
     operations
 }
 

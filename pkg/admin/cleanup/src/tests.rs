@@ -7,8 +7,9 @@ use svcnet_netlink::nft::Family;
 use svcnet_netlink::sysctls::Sysctls;
 use svcnet_netlink::{Rtnl, bridge_filter, sysctl};
 
-use crate::apply::{apply, execute, remove_state};
+use crate::apply::{apply, execute};
 use crate::blocked_gateways::plan_gateway_repair;
+use crate::data_directory::{self, remove as remove_state};
 use crate::host_record::HostRecord;
 use crate::plan::{CleanupScope, Operation, plan, restore};
 use crate::replaced_programs::{self, Program};
@@ -182,6 +183,101 @@ fn state_is_removed_but_not_other_files() {
     std::fs::remove_file(data.join("mine")).unwrap();
     remove_state(&data).unwrap();
     assert!(!data.exists());
+}
+
+#[test]
+fn common_names_are_removed_only_from_svcnets_own_directory_and_containerd_stays() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path();
+    for name in [
+        "containerd",
+        "images",
+        "kubelet",
+        "manifests",
+        "releases",
+        "snapshots",
+    ] {
+        std::fs::create_dir(data.join(name)).unwrap();
+    }
+    assert!(remove_state(data).is_err());
+    assert!(data.join("kubelet").exists());
+
+    for name in ["footprint.json", "before-upgrade-1.snapshot"] {
+        std::fs::write(data.join(name), "").unwrap();
+    }
+    std::fs::write(svcnet_files::draft(&data.join("token")), "").unwrap();
+    remove_state(data).unwrap();
+    assert!(data.join("containerd").exists() && !data_directory::has_state(data));
+}
+
+#[test]
+fn only_recorded_volumes_are_removed() {
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+
+    let dir = tempfile::tempdir().unwrap();
+    let at = |name: &str| dir.path().join(name);
+    for name in [
+        "data",
+        "disk",
+        "shared",
+        "shared/pvc-9_other_cluster",
+        "shared/photos",
+    ] {
+        std::fs::create_dir(at(name)).unwrap();
+        std::fs::set_permissions(at(name), std::fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    for name in ["new/pvc-1_a_b", "disk/pvc-2_a_b", "shared/pvc-3_a_b"] {
+        svcnet_node::volumes::prepare(&at("data"), &at(name)).unwrap();
+    }
+    std::os::unix::fs::symlink(at("shared/photos"), at("new/pvc-1_a_b/link")).unwrap();
+
+    let data_dirs = [at("data")].into();
+    for operation in crate::kubelet::data(&data_dirs) {
+        crate::kubelet::execute(&operation).unwrap();
+    }
+
+    assert_eq!(crate::kubelet::data(&data_dirs), []);
+    assert!(!at("new").exists() && !at("disk/pvc-2_a_b").exists() && !at("shared/pvc-3_a_b").exists());
+    assert!(at("shared/photos").exists() && at("shared/pvc-9_other_cluster").exists());
+    assert_eq!(at("disk").metadata().unwrap().mode() & 0o777, 0o755);
+}
+
+#[test]
+fn a_failure_keeps_what_a_repetition_needs() {
+    use svcnet_cni::cri::Runtime;
+    use svcnet_host_kubelet::container_runtime::Pod;
+
+    let dir = tempfile::tempdir().unwrap();
+    let at = |name: &str| dir.path().join(name);
+    std::fs::create_dir_all(at("data/store")).unwrap();
+    let record = HostRecord {
+        cni_conf_dirs: [at("net.d")].into(),
+        cni_bin_dirs: [at("bin")].into(),
+        ..HostRecord::default()
+    };
+    let pod = Pod {
+        namespace: "shop".to_string(),
+        name: "web".to_string(),
+        id: "1".to_string(),
+    };
+    let plugin = crate::pods::Plugin::plan(&record, at("data"));
+    let pods = crate::kubelet::Operation::Pods(Runtime::new(at("no-runtime")), vec![pod], plugin);
+    let conflist = at("net.d/10-svcnet.conflist");
+    let run = |first: Operation| {
+        let rest = [
+            Operation::File(conflist.clone()),
+            Operation::Directory(at("data")),
+        ];
+        let plan = crate::Plan([&[first], &rest[..]].concat(), Vec::new());
+        apply(&plan, &mut |_, _| {})
+    };
+
+    // The runtime needs the configuration and the plugin, which an earlier cleanup has removed.
+    assert!(run(Operation::Kubelet(pods)).is_err());
+    assert!(conflist.exists() && at("bin/svcnet-cni").exists() && at("data/store").exists());
+
+    run(Operation::EmptyDirectory(at("bin"))).unwrap();
+    assert!(!conflist.exists() && at("data/store").exists());
 }
 
 #[test]

@@ -1,0 +1,100 @@
+//! Records that the host's kubelet is svcnet's, and the state of the host before it ran.
+//!
+//! The record is in the kubelet's own directory, so that it survives the loss of the data directory. Kernel
+//! parameters are recorded in the run directory, like those of the roles.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use svcnet_files::PRIVATE;
+use svcnet_host_kubelet::{Files, ROOT_DIR};
+use svcnet_netlink::nft::{Family, Socket, Table};
+use svcnet_netlink::sysctl;
+use svcnet_netlink::sysctls::Sysctls;
+
+const FILE: &str = "svcnet.json";
+/// The kernel parameters that a kubelet sets (`setupKernelTunables` in pkg/kubelet/cm), with their values.
+const KERNEL_PARAMETERS: [(&str, &str); 6] = [
+    ("kernel/keys/root_maxbytes", "25000000"),
+    ("kernel/keys/root_maxkeys", "1000000"),
+    ("kernel/panic", "10"),
+    ("kernel/panic_on_oops", "1"),
+    ("vm/overcommit_memory", "1"),
+    ("vm/panic_on_oom", "0"),
+];
+/// The iptables tables in which a kubelet creates chains (pkg/kubelet/kubelet_network_linux.go).
+const TABLES: [&str; 3] = ["filter", "mangle", "nat"];
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct KubeletRecord {
+    pub(crate) data_dir: PathBuf,
+    /// A copy of the kubelet's configuration.
+    pub(crate) configuration: Value,
+    /// The nftables tables that did not exist before its first start, as in `ip mangle`.
+    absent_tables: BTreeSet<String>,
+}
+
+impl KubeletRecord {
+    pub(crate) fn read() -> Option<Self> {
+        serde_json::from_slice(&fs::read(Path::new(ROOT_DIR).join(FILE)).ok()?).ok()
+    }
+
+    /// The tables that iptables may have created for the kubelet.
+    pub(crate) fn new_tables(&self) -> impl Iterator<Item = Table> {
+        tables().filter(|table| self.absent_tables.contains(&table.to_string()))
+    }
+}
+
+/// Records what `svcnet cleanup` needs to undo the changes of a kubelet that is about to start. Its
+/// configuration must be written already. A failure only makes the cleanup incomplete, so it is a warning.
+pub fn record_kubelet(data_dir: &Path, run_dir: &Path) {
+    for result in [record_parameters(run_dir), write_record(data_dir)] {
+        if let Err(error) = result {
+            eprintln!("svcnet: `svcnet cleanup` may not undo all changes of the kubelet: {error:#}");
+        }
+    }
+}
+
+fn record_parameters(run_dir: &Path) -> anyhow::Result<()> {
+    let record = Sysctls::new(run_dir, "kubelet");
+    for (name, value) in KERNEL_PARAMETERS {
+        if let Ok(current) = sysctl::read(name)
+            && current != value
+        {
+            record.note(name, &current)?;
+        }
+    }
+    Ok(())
+}
+
+fn write_record(data_dir: &Path) -> anyhow::Result<()> {
+    let record = KubeletRecord {
+        data_dir: data_dir.into(),
+        configuration: Files::below(data_dir).configuration().unwrap_or_default(),
+        absent_tables: KubeletRecord::read().map_or_else(absent_tables, |earlier| earlier.absent_tables),
+    };
+
+    let path = Path::new(ROOT_DIR).join(FILE);
+    svcnet_files::replace(&path, &serde_json::to_vec(&record)?, PRIVATE)
+        .with_context(|| format!("write {}", path.display()))
+}
+
+fn absent_tables() -> BTreeSet<String> {
+    let absent = tables().filter(|table| {
+        matches!(
+            Socket::open().and_then(|mut socket| socket.table(table)),
+            Ok(None)
+        )
+    });
+    absent.map(|table| table.to_string()).collect()
+}
+
+fn tables() -> impl Iterator<Item = Table> {
+    let families = [Family::Ip, Family::Ip6].into_iter();
+    families.flat_map(|family| TABLES.map(|name| Table::new(family, name)))
+}

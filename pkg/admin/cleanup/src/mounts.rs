@@ -1,0 +1,140 @@
+//! Finds and removes the mounts of a kubelet, and deletes directories without entering mounts.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use anyhow::bail;
+use nix::errno::Errno;
+use nix::mount::{MntFlags, umount2};
+
+/// A line of proc_pid_mountinfo(5).
+struct Mount<'a> {
+    id: &'a str,
+    parent: &'a str,
+    device: &'a str,
+    /// The mounted directory, within its file system.
+    root: PathBuf,
+    point: PathBuf,
+}
+
+impl<'a> Mount<'a> {
+    fn parse(line: &'a str) -> Option<Self> {
+        let mut fields = line.split(' ');
+        Some(Self {
+            id: fields.next()?,
+            parent: fields.next()?,
+            device: fields.next()?,
+            root: unescaped(fields.next()?),
+            point: unescaped(fields.next()?),
+        })
+    }
+
+    /// Whether it shows the directory that it covers.
+    fn is_bound_to_itself(&self, parent: &Self) -> bool {
+        let covered = self.point.strip_prefix(&parent.point);
+        self.device == parent.device && covered.is_ok_and(|covered| parent.root.join(covered) == self.root)
+    }
+}
+
+/// The mounts of a kubelet with this root directory, the innermost first. Unless the directory is on a shared
+/// mount, the kubelet binds it to itself. Any other mount of the directory is the administrator's.
+pub(crate) fn of_kubelet(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let resolved = dir.canonicalize().unwrap_or_else(|_| dir.into());
+    Ok(of_kubelet_in(&mountinfo()?, &resolved))
+}
+
+fn of_kubelet_in(mountinfo: &str, dir: &Path) -> Vec<PathBuf> {
+    let all: Vec<Mount<'_>> = mountinfo.lines().filter_map(Mount::parse).collect();
+    let mut found = Vec::new();
+    // Later mounts may be inside earlier ones, or cover them.
+    for mount in all.iter().rev().filter(|mount| mount.point.starts_with(dir)) {
+        let parent = all.iter().find(|parent| parent.id == mount.parent);
+        if mount.point != dir || parent.is_some_and(|parent| mount.is_bound_to_itself(parent)) {
+            found.push(mount.point.clone());
+        }
+    }
+    found
+}
+
+fn mountinfo() -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned())
+}
+
+/// Decodes the octal escapes that the kernel uses for spaces and backslashes.
+fn unescaped(text: &str) -> PathBuf {
+    let codes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
+    let mut text = text.to_string();
+    for (code, character) in codes {
+        text = text.replace(code, character);
+    }
+    text.into()
+}
+
+/// Succeeds if the mount is gone, as it is after the removal of a peer that it was propagated from.
+pub(crate) fn unmount(path: &Path) -> io::Result<()> {
+    match umount2(path, MntFlags::UMOUNT_NOFOLLOW) {
+        Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+/// Whether [`remove_directory`] has anything to do. An empty mount point stays.
+pub(crate) fn is_removable(path: &Path) -> bool {
+    let Ok(mut entries) = fs::read_dir(path) else {
+        return false;
+    };
+    let text = mountinfo().unwrap_or_default();
+    let is_mount_point = text
+        .lines()
+        .filter_map(Mount::parse)
+        .any(|mount| mount.point == path);
+    entries.next().is_some() || !is_mount_point
+}
+
+/// Removes a directory, but never the contents of a mount inside it.
+pub(crate) fn remove_directory(path: &Path) -> anyhow::Result<()> {
+    let resolved = path.canonicalize().unwrap_or_else(|_| path.into());
+    let text = mountinfo()?;
+    let mut mounts = text.lines().filter_map(Mount::parse);
+    if let Some(mount) = mounts.find(|mount| mount.point.starts_with(&resolved) && mount.point != resolved) {
+        bail!("{} is mounted inside it", mount.point.display());
+    }
+
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        // The directory itself may be a mount.
+        Err(_) if fs::read_dir(path).is_ok_and(|mut left| left.next().is_none()) => Ok(()),
+        other => Ok(other?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ROOT: &str = "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n";
+
+    fn found(lines: &str) -> Vec<PathBuf> {
+        of_kubelet_in(&format!("{ROOT}{lines}"), Path::new("/var/lib/kubelet"))
+    }
+
+    #[test]
+    fn inner_mounts_are_removed_first() {
+        let lines = "2 1 8:1 /var/lib/kubelet /var/lib/kubelet rw shared:1 - ext4 /dev/sda1 rw
+3 2 0:50 / /var/lib/kubelet/pods/a rw - tmpfs tmpfs rw
+4 3 0:51 / /var/lib/kubelet/pods/a/b\\040c rw - tmpfs tmpfs rw
+5 1 0:52 / /var/lib/kubelets/x rw - tmpfs tmpfs rw";
+        let expected = [
+            "/var/lib/kubelet/pods/a/b c",
+            "/var/lib/kubelet/pods/a",
+            "/var/lib/kubelet",
+        ];
+        assert_eq!(found(lines), expected.map(PathBuf::from));
+    }
+
+    #[test]
+    fn the_administrators_mount_of_the_directory_stays() {
+        assert!(found("2 1 8:2 / /var/lib/kubelet rw - ext4 /dev/sda2 rw").is_empty());
+        assert!(found("2 1 8:1 /srv/kubelet /var/lib/kubelet rw - ext4 /dev/sda1 rw").is_empty());
+    }
+}
