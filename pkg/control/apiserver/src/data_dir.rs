@@ -181,6 +181,8 @@ pub(crate) fn bind_to_ca(data_dir: &Path) -> anyhow::Result<()> {
 fn check_object(_collection: &str, path: &str, entry: &Entry) -> Result<(), String> {
     let object = object::parse(entry).map_err(|e| e.message)?;
     let (namespace, name) = path.split_once('/').unwrap_or(("", path));
+    // The path of a custom resource starts with `PLURAL.GROUP:` (`registry::place`).
+    let namespace = namespace.rsplit(':').next().unwrap_or(namespace);
     // Only objects contain their name; records do not.
     for (field, expected) in [("name", name), ("namespace", namespace)] {
         match object["metadata"][field].as_str() {
