@@ -63,6 +63,13 @@ pub(crate) fn run(command: &Command) -> anyhow::Result<()> {
 
 fn set(args: &Args) -> anyhow::Result<()> {
     let settings = parse(args, FileRequirement::MayBeMissing)?;
+    // The file is replaced by a rename, which would destroy a device such as /dev/null.
+    if settings.file.exists() && !settings.file.is_file() {
+        bail!(
+            "{} is not a regular file: name another with --config or SVCNET_CONFIG",
+            settings.file.display()
+        );
+    }
     // Settings that belong together may be written one at a time, and before the files that they name.
     for problem in settings.start.err().iter().flat_map(|problems| &problems.0) {
         eprintln!("svcnet: warning: the {} does not start yet: {problem}", args.role);

@@ -184,7 +184,9 @@ impl Items {
         let exists = path
             .try_exists()
             .with_context(|| format!("inspect {}", path.display()))?;
-        if !exists || self.0.iter().any(|item| path.starts_with(&item.path)) {
+        // `--config /dev/null` stands for no settings.
+        let is_content = exists && (path.is_file() || path.is_dir());
+        if !is_content || self.0.iter().any(|item| path.starts_with(&item.path)) {
             return Ok(());
         }
         self.push(path, class)

@@ -9,7 +9,8 @@ use crate::{AGENT, SERVER, connect};
 
 const MANIFESTS: &str = "/var/lib/svcnet/manifests";
 
-/// The file sorts before that of its Namespace and its definition.
+/// The file sorts before that of its Namespace and its definition. It includes the volume, because none is
+/// provisioned on a node without a kubelet.
 const APPLICATION: &str = r#"
 {apiVersion: example.com/v1, kind: Widget, metadata: {name: first, namespace: shop}}
 ---
@@ -21,8 +22,20 @@ items:
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
-metadata: {name: data, namespace: shop, annotations: {volume.kubernetes.io/selected-node: old}}
+metadata: {name: data, namespace: shop}
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+---
+apiVersion: v1
+kind: PersistentVolume
+metadata:
+  name: pvc-0
+  annotations: {pv.kubernetes.io/provisioned-by: svcnet.io/local-path, volume.kubernetes.io/selected-node: old}
+spec:
+  accessModes: [ReadWriteOnce]
+  capacity: {storage: 1Gi}
+  claimRef: {namespace: shop, name: data}
+  hostPath: {path: /var/lib/svcnet-volumes/pvc-0_shop_data}
+  storageClassName: local-path
 "#;
 
 const PREREQUISITES: &str = r#"
@@ -43,7 +56,7 @@ fn bare(host: &Host, name: &str, outside: &Path) -> Machine {
     let mut machine = Machine::in_namespace(&host.ns);
     machine.run(&format!(
         "mount -t tmpfs tmpfs /var/lib && rm -rf /etc/svcnet && hostname {name} &&
-        mkdir /run/bin && ln -s {} /run/bin/svcnet &&
+        unset SVCNET_CONFIG && mkdir /run/bin && ln -s {} /run/bin/svcnet &&
         export PATH=/run/bin:$PATH HOME=/run KUBECONFIG=/etc/svcnet/kubeconfig.yaml OUTSIDE={}",
         binary().display(),
         outside.display()
@@ -206,6 +219,16 @@ fn back_up(machine: &mut Machine) -> String {
     let of_agent = machine.run("svcnet backup $OUTSIDE/of-agent --data-dir $OUTSIDE/b2/data");
     assert!(of_agent.contains("of the agent b2"), "{of_agent}");
     volume
+}
+
+#[test]
+fn settings_are_not_written_over_a_device() {
+    let root = tempfile::tempdir().unwrap();
+    let host = Host::new("b3", root.path());
+    let mut machine = bare(&host, "box", root.path());
+    let set = "mknod /run/null c 1 3 && svcnet config set server --config /run/null --disable dns";
+    refuses(&mut machine, set, "is not a regular file");
+    machine.run("test -c /run/null");
 }
 
 fn bad_restores_change_nothing(machine: &mut Machine) {
