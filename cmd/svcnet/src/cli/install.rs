@@ -140,7 +140,7 @@ pub(crate) struct UninstallArgs {
 
 impl HostFlags {
     fn environment(&self) -> Environment {
-        let mut environment = Environment::new(settings::read_values);
+        let mut environment = Environment::new(|path| Ok(settings::read_values(path, &super::command())?));
         environment.bin_dir = self.bin_dir.clone();
         environment.config = env::var_os("SVCNET_CONFIG")
             .filter(|path| !path.is_empty())
@@ -175,7 +175,7 @@ pub(crate) fn install() -> anyhow::Result<()> {
         (false, false) => None,
     };
     request.flags = args.flags;
-    request.check_settings = settings::settings_of("check");
+    request.check_settings = settings::settings_of(&super::command(), "check");
     request.with_kubelet = args.with_kubelet;
     request.start = !args.no_start;
     request.enable = !args.no_enable;

@@ -103,19 +103,15 @@ impl File {
 }
 
 /// Reads a configuration file into the texts that its flags would accept. A missing file is empty.
-pub(crate) fn read_values(path: &Path) -> anyhow::Result<BTreeMap<String, String>> {
+pub(crate) fn read_values(path: &Path, command: &Command) -> Result<BTreeMap<String, String>, ConfigError> {
     let args = ["--config".into(), path.into()];
-    let file = File::read(&args, &crate::cli::command(), FileRequirement::MayBeMissing)?;
-    Ok(file.values)
+    Ok(File::read(&args, command, FileRequirement::MayBeMissing)?.values)
 }
 
-/// The settings for which a command has a flag.
-pub(crate) fn settings_of(name: &str) -> Vec<String> {
-    let command = crate::cli::command();
-    let flags = command
-        .find_subcommand(name)
-        .into_iter()
-        .flat_map(Command::get_arguments);
+/// The settings for which a subcommand has a flag.
+pub(crate) fn settings_of(command: &Command, name: &str) -> Vec<String> {
+    let subcommand = command.find_subcommand(name);
+    let flags = subcommand.into_iter().flat_map(Command::get_arguments);
     flags.filter_map(setting).collect()
 }
 

@@ -44,56 +44,30 @@ pub enum TestError {
     Failed(String),
 }
 
+/// What the server reports about the pod and its Service.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Objects {
-    pod: Pod,
-    service: Service,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Pod {
-    metadata: Metadata,
-    status: PodStatus,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Metadata {
+struct State {
     namespace: String,
     name: String,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct PodStatus {
-    phase: Phase,
-    message: String,
+    phase: Option<Phase>,
+    /// Why the pod has failed.
+    message: Option<String>,
+    /// Why its container does not run.
+    waiting: Option<Waiting>,
     #[serde(rename = "podIP")]
     pod_ip: Option<IpAddr>,
-    container_statuses: Vec<ContainerStatus>,
+    #[serde(rename = "clusterIP")]
+    cluster_ip: Option<IpAddr>,
+    port: u16,
 }
 
-#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Debug, PartialEq, Eq, Deserialize)]
 enum Phase {
     Running,
     Failed,
-    #[default]
     #[serde(other)]
     Other,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct ContainerStatus {
-    state: ContainerState,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct ContainerState {
-    waiting: Option<Waiting>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -101,26 +75,6 @@ struct ContainerState {
 struct Waiting {
     reason: String,
     message: String,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Service {
-    spec: ServiceSpec,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct ServiceSpec {
-    #[serde(rename = "clusterIP")]
-    cluster_ip: Option<IpAddr>,
-    ports: Vec<ServicePort>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct ServicePort {
-    port: u16,
 }
 
 /// Runs the test with a node's credentials, and deletes the pod and the Service afterwards.
@@ -162,8 +116,8 @@ async fn retry(error: TestError, started: Instant, limit: Duration) -> Result<()
 }
 
 async fn attempt(client: &kube::Client, route: Route) -> Result<(), TestError> {
-    let objects = request(client, Method::POST).await?;
-    let address = target(&objects, route)?;
+    let state = request(client, Method::POST).await?;
+    let address = target(&state, route)?;
 
     match timeout(ANSWER_TIMEOUT, get(address)).await {
         Ok(Ok(answer)) if answer.ends_with(ANSWER) => Ok(()),
@@ -182,39 +136,35 @@ fn unreachable(address: SocketAddr, error: &dyn std::error::Error) -> TestError 
 }
 
 /// The address at which a running pod must answer.
-fn target(objects: &Objects, route: Route) -> Result<SocketAddr, TestError> {
-    let status = &objects.pod.status;
-    if status.phase == Phase::Failed {
-        return Err(TestError::Rejected(status.message.clone()));
-    }
-    if status.phase != Phase::Running {
-        return Err(TestError::Failed(not_running(&objects.pod)));
+fn target(state: &State, route: Route) -> Result<SocketAddr, TestError> {
+    match state.phase {
+        Some(Phase::Running) => {}
+        Some(Phase::Failed) => return Err(TestError::Rejected(state.message.clone().unwrap_or_default())),
+        Some(Phase::Other) | None => return Err(TestError::Failed(not_running(state))),
     }
 
     let ip = match route {
-        Route::Service => objects.service.spec.cluster_ip,
-        Route::PodAddress => status.pod_ip,
+        Route::Service => state.cluster_ip,
+        Route::PodAddress => state.pod_ip,
     };
-    match (ip, objects.service.spec.ports.first()) {
-        (Some(ip), Some(port)) => Ok(SocketAddr::new(ip, port.port)),
-        _ => Err(TestError::Failed("the test pod has no address".to_string())),
-    }
+    let ip = ip.ok_or_else(|| TestError::Failed("the test pod has no address".to_string()))?;
+    Ok(SocketAddr::new(ip, state.port))
 }
 
-fn not_running(pod: &Pod) -> String {
-    let container = pod.status.container_statuses.first();
-    let state = match container.and_then(|container| container.state.waiting.as_ref()) {
+fn not_running(state: &State) -> String {
+    let cause = match &state.waiting {
         Some(waiting) => format!("{} {}", waiting.reason, waiting.message),
         None => "the kubelet has not reported on it".to_string(),
     };
-    let Metadata { namespace, name } = &pod.metadata;
     format!(
-        "the test pod does not start ({}); `kubectl events -n {namespace} --for pod/{name}` shows the cause",
-        state.trim()
+        "the test pod does not start ({}); `kubectl events -n {} --for pod/{}` shows the cause",
+        cause.trim(),
+        state.namespace,
+        state.name
     )
 }
 
-async fn request(client: &kube::Client, method: Method) -> Result<Objects, TestError> {
+async fn request(client: &kube::Client, method: Method) -> Result<State, TestError> {
     let body = json!({"image": sandbox_image::NAME}).to_string();
     let request = Request::builder()
         .method(method)
@@ -262,15 +212,15 @@ mod tests {
 
     use super::*;
 
-    fn objects(status: Value) -> Objects {
-        let service = json!({"spec": {"clusterIP": "10.96.0.7", "ports": [{"port": 8080}]}});
-        let pod = json!({"metadata": {"namespace": "n", "name": "p"}, "status": status});
-        serde_json::from_value(json!({"pod": pod, "service": service})).unwrap()
+    fn state(mut fields: Value) -> State {
+        fields["clusterIP"] = json!("10.96.0.7");
+        fields["port"] = json!(8080);
+        serde_json::from_value(fields).unwrap()
     }
 
     #[test]
     fn only_a_running_pod_is_connected_to() {
-        let running = objects(json!({"phase": "Running", "podIP": "10.244.0.5"}));
+        let running = state(json!({"phase": "Running", "podIP": "10.244.0.5"}));
         assert_eq!(
             target(&running, Route::Service).unwrap().to_string(),
             "10.96.0.7:8080"
@@ -280,15 +230,15 @@ mod tests {
             "10.244.0.5:8080"
         );
 
-        let waiting = json!([{"state": {"waiting": {"reason": "ErrImageNeverPull"}}}]);
-        let pending = objects(json!({"phase": "Pending", "containerStatuses": waiting}));
+        let waiting = json!({"reason": "ErrImageNeverPull"});
+        let pending = state(json!({"phase": "Pending", "waiting": waiting}));
         let error = target(&pending, Route::Service).unwrap_err();
         assert!(
             matches!(&error, TestError::Failed(why) if why.contains("ErrImageNeverPull")),
             "{error}"
         );
 
-        let full = objects(json!({"phase": "Failed", "message": "Node didn't have enough resource: pods"}));
+        let full = state(json!({"phase": "Failed", "message": "Node didn't have enough resource: pods"}));
         assert!(matches!(
             target(&full, Route::Service),
             Err(TestError::Rejected(_))

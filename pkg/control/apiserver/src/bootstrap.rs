@@ -14,11 +14,11 @@ use svcnet_api::wellknown::{
 };
 use svcnet_api::{ApiError, Kind, Reason, reserved_addresses};
 
-use crate::handlers::cluster_api::test_pod;
 use crate::object;
 use crate::pki;
 use crate::registry::{DeleteOptions, Registry, WriteRequest, address_pools};
 use crate::server::Server;
+use crate::test_pod;
 
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between scans for expired objects and tokens.

@@ -40,6 +40,7 @@ mod records;
 mod registry;
 mod server;
 mod signing_requests;
+mod test_pod;
 mod standby;
 #[cfg(test)]
 mod stored_state_tests;

@@ -154,6 +154,14 @@ impl Host {
             (None, None) => PathBuf::from(DEFAULT_CONFIG),
         };
 
+        // /dev/null is a common way to run without settings, and must be neither replaced nor removed.
+        if config.exists() && !config.is_file() {
+            bail!(
+                "{} cannot hold the settings, because it is not a regular file: unset SVCNET_CONFIG, or name another file",
+                config.display()
+            );
+        }
+
         Ok(Self {
             paths: Paths { bin_dir, config },
             init: Init::detect(),

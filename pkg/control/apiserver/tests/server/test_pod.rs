@@ -17,15 +17,18 @@ async fn a_node_gets_one_test_pod_on_itself_and_others_get_none() {
 
     let (code, first) = node.send(Method::POST, PATH, "", &request).await;
     assert_eq!(code, 200, "{first}");
-    assert_eq!(first["pod"]["spec"]["nodeName"], "n1");
-    assert_eq!(first["pod"]["spec"]["volumes"], Value::Null, "it has no token");
-    assert_eq!(
-        first["service"]["spec"]["selector"],
-        first["pod"]["metadata"]["labels"]
-    );
+    assert_eq!(first["phase"], "Pending");
 
-    let (_, second) = node.send(Method::POST, PATH, "", &request).await;
-    assert_eq!(second["pod"]["metadata"]["uid"], first["pod"]["metadata"]["uid"]);
+    let name = first["name"].as_str().unwrap();
+    let pod_path = format!("/api/v1/namespaces/kube-node-lease/pods/{name}");
+    let service_path = pod_path.replace("/pods/", "/services/");
+    let (_, pod) = admin.send(Method::GET, &pod_path, "", &Value::Null).await;
+    let (_, service) = admin.send(Method::GET, &service_path, "", &Value::Null).await;
+    assert_eq!(pod["spec"]["nodeName"], "n1");
+    assert_eq!(pod["spec"]["volumes"], Value::Null, "it has no token");
+    assert_eq!(service["spec"]["selector"], pod["metadata"]["labels"]);
+    assert_eq!(service["spec"]["clusterIP"], first["clusterIP"]);
+    assert_eq!(node.send(Method::POST, PATH, "", &request).await.1, first);
 
     let long = json!({"image": "a".repeat(256)});
     assert_eq!(node.send(Method::POST, PATH, "", &long).await.0, 400);
@@ -34,10 +37,7 @@ async fn a_node_gets_one_test_pod_on_itself_and_others_get_none() {
     for _ in 0..2 {
         assert_eq!(node.send(Method::DELETE, PATH, "", &Value::Null).await.0, 200);
     }
-    let name = first["pod"]["metadata"]["name"].as_str().unwrap();
-    for kind in ["pods", "services"] {
-        let path = format!("/api/v1/namespaces/kube-node-lease/{kind}/{name}");
-        assert_eq!(admin.get(&path).await, 404);
-    }
+    assert_eq!(admin.get(&pod_path).await, 404);
+    assert_eq!(admin.get(&service_path).await, 404);
     server.stop().await;
 }

@@ -4,7 +4,7 @@
 mod duplicate_node;
 mod install;
 mod join;
-pub(crate) mod test_pod;
+mod test_pod;
 
 use std::collections::VecDeque;
 use std::sync::Arc;

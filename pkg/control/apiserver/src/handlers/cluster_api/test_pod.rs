@@ -1,43 +1,24 @@
-//! The test pod of a node: a Pod and a Service with which `svcnet install` checks that the node runs
-//! containers.
-//!
-//! Nodes may create neither kind, so the server creates both from a fixed template. The caller only
-//! chooses among the images that it has, and each node has at most one pair.
+//! The routes with which a node requests and deletes its test pod.
 
-use std::fmt::Write as _;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::Response;
 use serde::Deserialize;
-use serde_json::{Value, json};
-use svcnet_api::registry::by_resource;
-use svcnet_api::wellknown::NAMESPACE_NODE_LEASE;
-use svcnet_api::{ApiError, Kind, Reason};
+use serde_json::json;
+use svcnet_api::ApiError;
 
 use super::{forbidden, note, read};
 use crate::auth::Caller;
 use crate::http::{AuditTrail, ErrorResponse, response};
-use crate::object;
-use crate::registry::{DeleteOptions, Registry, WriteRequest};
 use crate::server::Server;
+use crate::test_pod;
 
 pub(super) const PATH: &str = "/svcnet/v1/test-pod";
-/// A node can request tokens for the ServiceAccount of its pods. That of `kube-system` is often granted
-/// permissions; that of this namespace is not.
-const NAMESPACE: &str = NAMESPACE_NODE_LEASE;
-const PORT: u16 = 8080;
 /// The limit of image names in OCI registries.
 const IMAGE_LEN_MAX: usize = 255;
-const LABEL: &str = "svcnet.io/test-pod";
-/// When the server deletes the objects of a caller that was interrupted.
-const TTL: Duration = Duration::from_secs(15 * 60);
-/// The length of the part of an object's name that identifies the node. Service names have at most 63
-/// characters, node names 253.
-const NAME_HASH_BYTES: usize = 8;
 
 #[derive(Debug, Deserialize)]
 struct TestRequest {
@@ -45,7 +26,6 @@ struct TestRequest {
     image: String,
 }
 
-/// Creates the objects that do not exist yet, and returns both.
 pub(super) async fn ensure(
     State(server): State<Arc<Server>>,
     Extension(caller): Extension<Caller>,
@@ -61,10 +41,8 @@ pub(super) async fn ensure(
         );
     }
 
-    let name = name_for(node);
-    let service = get_or_create(&server, "services", &name, service(&name)).await?;
-    let pod = get_or_create(&server, "pods", &name, pod(&name, node, &image)).await?;
-    Ok(response::json(200, &json!({"pod": pod, "service": service})))
+    let state = test_pod::ensure(&server.registry, node, &image).await?;
+    Ok(response::json(200, &state))
 }
 
 pub(super) async fn remove(
@@ -74,129 +52,10 @@ pub(super) async fn remove(
 ) -> Result<Response, ErrorResponse> {
     let node = node_of(&caller, "delete")?;
     note(&trail, "delete", "testpods", node);
-    let name = name_for(node);
-
-    for plural in ["pods", "services"] {
-        delete(&server.registry, kind(plural)?, &name, "").await?;
-    }
+    test_pod::remove(&server.registry, node).await?;
     Ok(response::json(200, &json!({})))
-}
-
-/// Deletes the objects that have outlived their callers.
-pub(crate) async fn delete_expired(registry: &Registry) {
-    for plural in ["pods", "services"] {
-        let Ok(kind) = kind(plural) else { continue };
-        let expired: Vec<Value> = registry
-            .objects(Some(kind), Some(NAMESPACE))
-            .filter(is_expired)
-            .collect();
-
-        for object in expired {
-            let name = object::meta_text(&object, "name");
-            let uid = object::meta_text(&object, "uid");
-            if let Err(error) = delete(registry, kind, name, uid).await {
-                tracing::debug!(%error, name, "cannot delete an expired test pod");
-            }
-        }
-    }
-}
-
-fn is_expired(object: &Value) -> bool {
-    if object["metadata"]["labels"][LABEL].is_null() {
-        return false;
-    }
-    let created = object::meta_text(object, "creationTimestamp").parse::<jiff::Timestamp>();
-    created.is_ok_and(|created| jiff::Timestamp::now().duration_since(created).unsigned_abs() > TTL)
 }
 
 fn node_of<'a>(caller: &'a Caller, method: &str) -> Result<&'a str, ApiError> {
     caller.user.node().ok_or_else(|| forbidden(caller, method, PATH))
-}
-
-fn kind(plural: &str) -> Result<&'static Kind, ApiError> {
-    by_resource("", "v1", plural).ok_or_else(|| ApiError::new(Reason::NotFound, format!("no kind {plural}")))
-}
-
-fn name_for(node: &str) -> String {
-    let hash = ring::digest::digest(&ring::digest::SHA256, node.as_bytes());
-    let mut name = "svcnet-test-".to_string();
-    for byte in &hash.as_ref()[..NAME_HASH_BYTES] {
-        _ = write!(name, "{byte:02x}");
-    }
-    name
-}
-
-async fn get_or_create(
-    server: &Server,
-    plural: &str,
-    name: &str,
-    template: Value,
-) -> Result<Value, ApiError> {
-    let registry = &server.registry;
-    let kind = kind(plural)?;
-    if registry.get(kind, NAMESPACE, name).is_none() {
-        let request = WriteRequest::housekeeping("create", kind, NAMESPACE, name);
-        registry.create(request, template).await?;
-    }
-
-    let entry = registry.get(kind, NAMESPACE, name);
-    let entry = entry.ok_or_else(|| ApiError::new(Reason::Conflict, format!("{name} was deleted")))?;
-    object::parse(&entry)
-}
-
-/// Deletes without a grace period, so that the next test gets a new pod. An empty `uid` matches any object.
-async fn delete(registry: &Registry, kind: &'static Kind, name: &str, uid: &str) -> Result<(), ApiError> {
-    if registry.get(kind, NAMESPACE, name).is_none() {
-        return Ok(());
-    }
-    let options = DeleteOptions {
-        grace_period_seconds: Some(0),
-        uid: uid.to_string(),
-        ..DeleteOptions::default()
-    };
-    let request = WriteRequest::housekeeping("delete", kind, NAMESPACE, name);
-    registry.delete(request, &options).await?;
-    Ok(())
-}
-
-fn metadata(name: &str) -> Value {
-    json!({"name": name, "namespace": NAMESPACE, "labels": {LABEL: name}})
-}
-
-fn service(name: &str) -> Value {
-    json!({
-        "apiVersion": "v1",
-        "kind": "Service",
-        "metadata": metadata(name),
-        "spec": {"selector": {LABEL: name}, "ports": [{"port": PORT}]},
-    })
-}
-
-/// The pod satisfies the restricted Pod Security Standard, and tolerates all taints.
-fn pod(name: &str, node: &str, image: &str) -> Value {
-    json!({
-        "apiVersion": "v1",
-        "kind": "Pod",
-        "metadata": metadata(name),
-        "spec": {
-            "nodeName": node,
-            "automountServiceAccountToken": false,
-            "enableServiceLinks": false,
-            "terminationGracePeriodSeconds": 1,
-            "tolerations": [{"operator": "Exists"}],
-            "containers": [{
-                "name": "test",
-                "image": image,
-                "imagePullPolicy": "Never",
-                "args": ["serve", PORT.to_string()],
-                "securityContext": {
-                    "runAsNonRoot": true,
-                    "runAsUser": 65535,
-                    "allowPrivilegeEscalation": false,
-                    "capabilities": {"drop": ["ALL"]},
-                    "seccompProfile": {"type": "RuntimeDefault"},
-                },
-            }],
-        },
-    })
 }
