@@ -33,6 +33,8 @@ const LOGIND_SETTINGS: &str = "/etc/systemd/logind.conf.d/99-kubelet.conf";
 const NAMESPACES: &str = "/run/netns";
 /// How long a cgroup may stay busy after its processes were killed.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// The exit status of `systemctl stop` for a unit that does not exist.
+const UNIT_NOT_LOADED: i32 = 5;
 const GROUP_POLL: Duration = Duration::from_millis(50);
 /// How many pods an operation names.
 const PODS_SHOWN_MAX: usize = 10;
@@ -285,9 +287,13 @@ fn remove_group(group: &Path) -> anyhow::Result<()> {
     if group.ends_with(PODS_GROUPS[0]) && Path::new("/run/systemd/system").exists() {
         // systemd would keep its unit for a group that disappears, and create no new group for the next
         // kubelet.
-        let stopped = Command::new("systemctl").args(["stop", PODS_GROUPS[0]]).status();
-        if !stopped.context("run systemctl")?.success() {
-            bail!("`systemctl stop {}` failed", PODS_GROUPS[0]);
+        let stopped = Command::new("systemctl").args(["stop", PODS_GROUPS[0]]).output();
+        let stopped = stopped.context("run systemctl")?;
+
+        // With cgroup v1, the unit is gone after the first of the hierarchies.
+        if !stopped.status.success() && stopped.status.code() != Some(UNIT_NOT_LOADED) {
+            let reason = String::from_utf8_lossy(&stopped.stderr);
+            bail!("`systemctl stop {}` failed: {}", PODS_GROUPS[0], reason.trim());
         }
     }
 
