@@ -222,7 +222,7 @@ async fn prepare(args: &Args, given: &GivenSettings) -> anyhow::Result<Command> 
     svcnet_cleanup::record_kubelet(data_dir, &args.dirs.run_dir);
     prepare_runtime(args, &found, &own).await;
     let mut kubelet = Command::new(&found.program);
-    kubelet.args(containerd::cadvisor_flag(&found).await);
+    kubelet.args(containerd::cadvisor_flag(&found.program, &found.runtime).await);
     kubelet.args(settings.flags(&files));
     Ok(kubelet)
 }

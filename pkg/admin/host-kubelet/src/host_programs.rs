@@ -1,28 +1,15 @@
 //! Finds the programs and the container runtime of this host. Those that svcnet has installed take
 //! precedence over the host's own.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use svcnet_cni::cri::{Error, Runtime, SOCKETS};
-use svcnet_programs::{Component, Directory};
+use svcnet_programs::Component;
 
 use crate::container_runtime::{self, lacks_cri};
 use crate::containerd::{SOCKET, foreign};
-
-/// Additional directories to search. systemd's default PATH lacks the last one, which systems with a
-/// read-only /usr use.
-const MORE_DIRECTORIES: [&str; 7] = [
-    "/usr/local/sbin",
-    "/usr/local/bin",
-    "/usr/sbin",
-    "/usr/bin",
-    "/sbin",
-    "/bin",
-    "/opt/bin",
-];
+use crate::search::{is_program, managed, of_host};
 
 /// The state of the container runtime that svcnet did not install.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -135,64 +122,4 @@ async fn host_runtime() -> anyhow::Result<HostRuntime> {
 fn standard_socket() -> Option<PathBuf> {
     let mut sockets = SOCKETS.into_iter().map(PathBuf::from);
     sockets.find(|socket| socket.exists())
-}
-
-/// A program that svcnet has installed, or else the host's.
-pub(crate) fn find(program: &str) -> Option<PathBuf> {
-    managed(program).or_else(|| of_host(program))
-}
-
-/// A program that svcnet has installed.
-pub(crate) fn managed(program: &str) -> Option<PathBuf> {
-    Directory::standard().program(program)
-}
-
-/// A program that svcnet has not installed.
-pub(crate) fn of_host(program: &str) -> Option<PathBuf> {
-    find_in(&search_path(), program, Directory::standard().path())
-}
-
-/// The directories of the host's programs.
-pub(crate) fn search_path() -> Vec<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut directories: Vec<PathBuf> = std::env::split_paths(&path)
-        .filter(|dir| dir.is_absolute())
-        .collect();
-    for dir in MORE_DIRECTORIES.map(PathBuf::from) {
-        if !directories.contains(&dir) {
-            directories.push(dir);
-        }
-    }
-    directories
-}
-
-/// Searches the directories, and skips links into `ignored`.
-fn find_in(directories: &[PathBuf], program: &str, ignored: &Path) -> Option<PathBuf> {
-    let ignored = fs::canonicalize(ignored).unwrap_or_else(|_| ignored.to_path_buf());
-    let mut files = directories.iter().map(|dir| dir.join(program));
-    files
-        .find(|file| is_program(file) && fs::canonicalize(file).is_ok_and(|real| !real.starts_with(&ignored)))
-}
-
-pub(crate) fn is_program(path: &Path) -> bool {
-    fs::metadata(path).is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_link_to_a_program_of_svcnet_is_not_a_program_of_the_host() {
-        let root = tempfile::tempdir().unwrap();
-        let [own, local, system] = ["own", "local", "system"].map(|name| root.path().join(name));
-        svcnet_files::replace(&own.join("kubectl"), b"", 0o755).unwrap();
-        fs::create_dir(&local).unwrap();
-        std::os::unix::fs::symlink(own.join("kubectl"), local.join("kubectl")).unwrap();
-        let path = [local, system.clone()];
-        assert_eq!(find_in(&path, "kubectl", &own), None);
-
-        svcnet_files::replace(&system.join("kubectl"), b"", 0o755).unwrap();
-        assert_eq!(find_in(&path, "kubectl", &own), Some(system.join("kubectl")));
-    }
 }

@@ -12,10 +12,11 @@ use svcnet_programs::Component;
 
 use crate::container_runtime::{self, RuntimeInfo, lacks_cri};
 use crate::containerd::{SOCKET, foreign};
-use crate::host_programs::{self, find, is_program, of_host};
+use crate::findings::{finding, fine, lacks};
 use crate::kubelet_fields::KUBELET_CONFIGURATION;
 use crate::schema::{Kind, Violation};
-use crate::{PORT, files};
+use crate::search::{find, is_program, of_host};
+use crate::{PORT, files, host_programs};
 
 /// Written by kubeadm when a host joins a cluster.
 const KUBEADM_KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
@@ -152,7 +153,8 @@ impl Requirements<'_> {
             findings.push(lacks("mount", detail.to_string()));
         }
         if !Path::new("/dev/kmsg").exists() {
-            let detail = "it is missing, as in LXC containers, and the kubelet needs it by default; remedy: ln -s /dev/console /dev/kmsg";
+            let detail = "it is missing, as in LXC containers, and the kubelet needs it by default; \
+                          remedy: ln -s /dev/console /dev/kmsg";
             findings.push(finding("/dev/kmsg", Verdict::Optional, detail.to_string()));
         }
         if !CA_BUNDLES.iter().any(|path| Path::new(path).exists()) {
@@ -267,22 +269,6 @@ fn no_runtime() -> Finding {
 
 fn not_installed(program: &str) -> Finding {
     lacks(program, format!("not installed; remedy: {INSTALL}"))
-}
-
-pub(crate) fn fine(what: &str, detail: impl ToString) -> Finding {
-    finding(what, Verdict::Fine, detail.to_string())
-}
-
-pub(crate) fn lacks(what: &str, detail: String) -> Finding {
-    finding(what, Verdict::Missing, detail)
-}
-
-pub(crate) fn finding(what: &str, verdict: Verdict, detail: String) -> Finding {
-    Finding {
-        what: what.to_string(),
-        verdict,
-        detail,
-    }
 }
 
 #[cfg(test)]

@@ -55,8 +55,14 @@ fn config_check_refuses_what_stops_a_role() {
         let ran = check(role, settings);
         assert!(!ran.ok && ran.err.contains(reason), "{role} {settings}: {ran:?}");
     }
+}
 
-    // `config set` refuses an invalid value, but accepts one half of a pair.
+#[test]
+fn config_set_refuses_an_invalid_value_but_accepts_one_half_of_a_pair() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("config.yaml");
+    let path = file.to_str().unwrap();
+    let data_dir = format!("data-dir: {}\n", dir.path().join("data").display());
     fs::write(&file, &data_dir).unwrap();
     assert!(
         !svcnet(&[

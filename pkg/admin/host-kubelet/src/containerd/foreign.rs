@@ -9,7 +9,7 @@ use svcnet_cni::cri::Runtime;
 use tokio::net::UnixStream;
 use tokio::process::Command;
 
-use crate::{container_runtime, host_programs, subprocess};
+use crate::{container_runtime, search, subprocess};
 
 pub(crate) const CONFIG: &str = "/etc/containerd/config.toml";
 const SERVICES: [&str; 5] = [
@@ -31,7 +31,7 @@ pub(crate) struct Settings {
 
 /// Whether containerd is installed as a service of its own. Some builds of Docker start a private one.
 pub(crate) fn has_service() -> bool {
-    host_programs::of_host("containerd").is_some() && SERVICES.iter().any(|path| Path::new(path).exists())
+    search::of_host("containerd").is_some() && SERVICES.iter().any(|path| Path::new(path).exists())
 }
 
 /// The number of the line in [`CONFIG`] that disables the CRI plugin.
@@ -83,7 +83,7 @@ fn text(value: &Value) -> Option<&str> {
 
 /// The effective configuration, with defaults and imports.
 async fn dump(socket: Option<&Path>) -> Option<String> {
-    let mut command = Command::new(host_programs::of_host("containerd")?);
+    let mut command = Command::new(search::of_host("containerd")?);
     if let Some(socket) = socket
         && let Some(file) = config_of_listener(socket).await
     {

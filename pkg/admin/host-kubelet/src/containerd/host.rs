@@ -8,7 +8,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use super::config::Snapshotter;
 use crate::container_runtime::CgroupDriver;
-use crate::host_programs;
+use crate::search;
 
 /// The bit of CAP_SYS_RESOURCE (capabilities(7)).
 const CAP_SYS_RESOURCE: u64 = 1 << 24;
@@ -30,7 +30,7 @@ pub(super) fn may_lower_oom_score() -> bool {
 
 /// Debian's kernel enables AppArmor even on hosts that lack its tools.
 pub(super) fn can_load_apparmor_profiles() -> bool {
-    host_programs::of_host("apparmor_parser").is_some() && !is_in_user_namespace()
+    search::of_host("apparmor_parser").is_some() && !is_in_user_namespace()
 }
 
 fn has_capability(status: &str, capability: u64) -> bool {

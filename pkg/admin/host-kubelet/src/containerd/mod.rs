@@ -25,10 +25,10 @@ use svcnet_files::PRIVATE;
 
 use self::config::{Config, Snapshotter};
 use self::version::Version;
-use crate::images::ImageName;
+use crate::findings::{finding, fine, lacks};
+use crate::image_name::ImageName;
 use crate::registries::{self, Registries};
-use crate::requirements::{KubeletInstallation, finding, fine, lacks};
-use crate::{host_programs, sandbox_image, subprocess};
+use crate::{sandbox_image, search, subprocess};
 
 /// The state of svcnet's containerd that does not survive a reboot.
 pub const STATE_DIR: &str = "/run/svcnet-containerd";
@@ -66,7 +66,7 @@ impl Containerd {
 
     /// Writes the configuration, and returns the command that starts containerd.
     pub async fn prepare(&self, cni_conf_dir: &Path, cni_bin_dir: &Path) -> anyhow::Result<Prepared> {
-        let program = host_programs::managed("containerd").context(
+        let program = search::managed("containerd").context(
             "svcnet's containerd is not installed; remedy: svcnet install server --with-kubelet (or agent)",
         )?;
         let version = Version::of(&program).await?;
@@ -110,7 +110,7 @@ impl Containerd {
         // containerd finds its shim on the PATH, and the shim finds runc. Both outlive an upgrade, so the PATH
         // has the link to the current set of programs instead of its target.
         let own = program.parent().map(Path::to_path_buf);
-        let path = std::env::join_paths(own.into_iter().chain(host_programs::search_path()))?;
+        let path = std::env::join_paths(own.into_iter().chain(search::search_path()))?;
         let mut command = Command::new(program);
         command.arg("--config").arg(file).env("PATH", path);
         Ok(Prepared { command, warnings })
@@ -208,12 +208,12 @@ impl Containerd {
 
 /// The flag that directs a kubelet's cAdvisor to svcnet's containerd. Without it, the metrics of containers
 /// have no names. It is deprecated, so it is passed only to a kubelet that lists it.
-pub async fn cadvisor_flag(kubelet: &KubeletInstallation) -> Option<String> {
-    if kubelet.runtime != Path::new(SOCKET) {
+pub async fn cadvisor_flag(kubelet: &Path, socket: &Path) -> Option<String> {
+    if socket != Path::new(SOCKET) {
         return None;
     }
 
-    let mut command = tokio::process::Command::new(&kubelet.program);
+    let mut command = tokio::process::Command::new(kubelet);
     let help = subprocess::output(command.arg("--help"), HELP_TIMEOUT)
         .await
         .ok()?;

@@ -5,7 +5,6 @@
 //! the kubelet's garbage collection, and imported again if they disappear nevertheless.
 
 mod folder;
-mod name;
 mod plan;
 mod sandbox;
 mod store;
@@ -21,10 +20,10 @@ use svcnet_cni::cri::Error;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 use svcnet_runtime::{Context, Health, ticks};
 
-pub use self::name::ImageName;
 use self::plan::{Folder, Imported, Operation, Record, Stamp};
 pub use self::sandbox::provide_sandbox_image;
 use self::store::{Listing, Protection, Store};
+pub use crate::image_name::ImageName;
 use crate::{Files, host_programs};
 
 const PERIOD: Duration = Duration::from_secs(5);

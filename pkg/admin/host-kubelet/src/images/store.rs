@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use super::ImageName;
 use crate::containerd::SOCKET;
 use crate::containerd::version::Version;
-use crate::{container_runtime, host_programs, sandbox_image, subprocess};
+use crate::{container_runtime, sandbox_image, search, subprocess};
 
 /// The kubelet's garbage collection skips images with this label, since containerd 1.6.22 and 1.7.3.
 const PINNED_LABEL: &str = "io.cri-containerd.pinned";
@@ -116,9 +116,9 @@ impl Store {
         );
 
         let ctr = if socket == Path::new(SOCKET) {
-            host_programs::find("ctr")
+            search::find("ctr")
         } else {
-            host_programs::of_host("ctr")
+            search::of_host("ctr")
         };
         let ctr = ctr.context("ctr, which is part of containerd, is not installed")?;
 

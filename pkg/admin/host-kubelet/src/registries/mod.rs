@@ -117,7 +117,8 @@ pub(crate) fn read(path: &Path) -> Result<File, Vec<String>> {
         .get(WILDCARD)
         .is_some_and(|config| config.auth.is_some())
     {
-        warnings.push("configs.*.auth has no effect, because containerd needs credentials by host; remedy: name each registry".to_string());
+        let why = "containerd needs credentials by host; remedy: name each registry";
+        warnings.push(format!("configs.*.auth has no effect, because {why}"));
     }
     if !registries.credentials().is_empty() && metadata.permissions().mode() & 0o004 != 0 {
         warnings.push(format!(
@@ -190,8 +191,8 @@ impl Mirror {
         // Without its rewrite, a mirror would be asked for a different image.
         if self.rewrite.is_some_and(|rules| !rules.is_empty()) {
             problems.push(format!(
-                "mirrors.{key}.rewrite needs k3s's fork of containerd; remedy: remove it, and put a prefix in the endpoint, as in \
-                 https://mirror.example.com/v2/PROJECT"
+                "mirrors.{key}.rewrite needs k3s's fork of containerd; remedy: remove it, and put a prefix \
+                 in the endpoint, as in https://mirror.example.com/v2/PROJECT"
             ));
         }
 

@@ -18,7 +18,7 @@ impl ImageName {
         &self.0
     }
 
-    pub(super) fn has_digest(&self) -> bool {
+    pub(crate) fn has_digest(&self) -> bool {
         self.0.contains('@')
     }
 }

@@ -1,0 +1,19 @@
+//! Builds the findings of `svcnet check --with-kubelet`.
+
+use svcnet_check::{Finding, Verdict};
+
+pub(crate) fn fine(what: &str, detail: impl ToString) -> Finding {
+    finding(what, Verdict::Fine, detail.to_string())
+}
+
+pub(crate) fn lacks(what: &str, detail: String) -> Finding {
+    finding(what, Verdict::Missing, detail)
+}
+
+pub(crate) fn finding(what: &str, verdict: Verdict, detail: String) -> Finding {
+    Finding {
+        what: what.to_string(),
+        verdict,
+        detail,
+    }
+}
