@@ -420,7 +420,8 @@ remove() {
     # An earlier release is installed, or only data is left.
     profile=lab
     find_binary
-    can_install "$binary" || fail "$binary is older than this script: use the install.sh of that version"
+    can_install "$binary" ||
+      fail "$binary cannot remove itself: name a newer binary in SVCNET_BIN, or use the install.sh of that version"
   fi
   "$binary" "$verb" --bin-dir "$bin_dir" "$@"
 }

@@ -51,6 +51,9 @@ pub(crate) struct Args {
     /// With --with-kubelet, skip the programs and sockets that `svcnet install` provides
     #[arg(long, requires = "with_kubelet")]
     before_install: bool,
+    /// Skip the address ranges, which a server or a backup has yet to supply
+    #[arg(long, hide = true)]
+    unknown_ranges: bool,
     /// Pod address range; a cluster member defaults to that of its cluster
     #[arg(long, value_name = "CIDRS", default_value = DEFAULT_CLUSTER_CIDR)]
     cluster_cidr: CidrList,
@@ -102,7 +105,9 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
         svcnet_check::host_with_overlay(&settings, &status, mode, wireguard_port)
     };
     if !args.lab {
-        findings.extend(svcnet_check::ranges(&ranges));
+        if !args.unknown_ranges {
+            findings.extend(svcnet_check::ranges(&ranges));
+        }
         findings.extend(svcnet_check::pod_network(&status));
         findings.extend(svcnet_check::features(&status));
     }

@@ -9,7 +9,7 @@ use svcnet_programs::Component;
 
 use crate::container_runtime::{self, lacks_cri};
 use crate::containerd::{SOCKET, foreign};
-use crate::search::{is_program, managed, of_host};
+use crate::search::{is_program, managed, of_host, of_services};
 
 /// The state of the container runtime that svcnet did not install.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub async fn lacking(
             "{} (--kubelet-path) is not a program; remedy: correct the setting, or remove it to use svcnet's kubelet",
             path.display()
         ),
-        None if of_host("kubelet").is_none() => lacking.push(Component::Kubelet),
+        None if of_services("kubelet").is_none() => lacking.push(Component::Kubelet),
         None => {}
     }
 
@@ -57,7 +57,7 @@ pub async fn lacking(
     };
     if !has_runtime {
         lacking.push(Component::Containerd);
-        if of_host("runc").is_none() {
+        if of_services("runc").is_none() {
             lacking.push(Component::Runc);
         }
     }

@@ -1,8 +1,10 @@
 //! Searches for programs, among those that svcnet has installed and on the host.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use svcnet_programs::Directory;
 
@@ -33,10 +35,32 @@ pub(crate) fn of_host(program: &str) -> Option<PathBuf> {
     find_in(&search_path(), program, Directory::standard().path())
 }
 
+/// A program of the host that a service would find. The PATH of the user's shell may have more.
+pub(crate) fn of_services(program: &str) -> Option<PathBuf> {
+    let Some(path) = systemd_path() else {
+        return of_host(program);
+    };
+    find_in(
+        &with_more_directories(path.as_ref()),
+        program,
+        Directory::standard().path(),
+    )
+}
+
+fn systemd_path() -> Option<String> {
+    let output = Command::new("systemctl").arg("show-environment").output().ok()?;
+    let variables = String::from_utf8(output.stdout).ok()?;
+    let path = variables.lines().find_map(|line| line.strip_prefix("PATH="))?;
+    Some(path.to_string())
+}
+
 /// The directories of the host's programs.
 pub(crate) fn search_path() -> Vec<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut directories: Vec<PathBuf> = std::env::split_paths(&path)
+    with_more_directories(&std::env::var_os("PATH").unwrap_or_default())
+}
+
+fn with_more_directories(path: &OsStr) -> Vec<PathBuf> {
+    let mut directories: Vec<PathBuf> = std::env::split_paths(path)
         .filter(|dir| dir.is_absolute())
         .collect();
     for dir in MORE_DIRECTORIES.map(PathBuf::from) {

@@ -56,11 +56,7 @@ esac
 
 build=$JOIN_BUILD
 for flag in "$@"; do
-  shift
-  case "$flag" in
-  --core | --full) build=${flag#--} ;;
-  *) set -- "$@" "$flag" ;;
-  esac
+  case "$flag" in --core | --full) build=${flag#--} ;; esac
 done
 name=svcnet-$architecture
 if [ "$build" = core ]; then name=svcnet-core-$architecture; fi

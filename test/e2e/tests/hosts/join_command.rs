@@ -132,7 +132,7 @@ fn a_pasted_command_verifies_the_server_and_runs_its_binary() {
     assert_eq!(
         paste(&second, &format!("{line} --full --iface 'e 0'")).text(),
         format!(
-            "https://{}:6443 {token} install agent --overlay direct --node-name b --iface e 0",
+            "https://{}:6443 {token} install agent --overlay direct --node-name b --full --iface e 0",
             SERVER[0]
         )
     );

@@ -76,6 +76,10 @@ fn a_server_is_installed_changed_upgraded_and_removed() {
         "cp svcnet next && echo >>next && SVCNET_BIN=$PWD/next ./install.sh server && cmp next /run/bin/svcnet",
     );
     host.run("cmp svcnet /run/bin/svcnet.old && ls /var/lib/svcnet/before-upgrade-svcnet-*.snapshot");
+
+    // The replaced binary can be installed again, although the other one takes its name.
+    host.run("svcnet upgrade --binary /run/bin/svcnet.old && cmp svcnet /run/bin/svcnet");
+    host.run("svcnet upgrade --binary /run/bin/svcnet.old && cmp next /run/bin/svcnet");
     host.run("KUBECONFIG=/etc/svcnet/kubeconfig.yaml kubectl get service kept");
 
     refusals(&mut host);

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use anyhow::{Context as _, bail};
 use serde::{Deserialize, Serialize};
@@ -47,6 +48,7 @@ pub(crate) struct Record {
 pub(crate) struct Checkpoint {
     /// Identifies the boot in which it was taken.
     pub(crate) boot: String,
+    pub(crate) taken: Option<SystemTime>,
     pub(crate) binary: SavedBinary,
     pub(crate) runtime: Option<SetId>,
     pub(crate) files: Vec<SavedFile>,

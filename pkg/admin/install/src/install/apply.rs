@@ -51,10 +51,6 @@ pub(super) async fn apply(host: &Host, request: &InstallRequest, prepared: &Prep
             return Err(undo_files(host, prepared, &mut record, &checkpoint, error));
         }
     }
-    for file in &plan.optional_files {
-        // /usr may be read-only.
-        _ = file.write();
-    }
     // The service manager does not sync the links that enable services.
     nix::unistd::sync();
 
@@ -71,6 +67,10 @@ pub(super) async fn apply(host: &Host, request: &InstallRequest, prepared: &Prep
         }
     }
 
+    for file in &plan.optional_files {
+        // /usr may be read-only.
+        _ = file.write();
+    }
     record.checkpoint = None;
     if outcome.is_ok() {
         record.restored = None;

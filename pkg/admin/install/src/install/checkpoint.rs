@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::time::{Duration, SystemTime};
 
 use svcnet_programs::Directory;
 
@@ -13,18 +14,22 @@ use crate::host::disk::{self, DesiredFile};
 use crate::host::record::{Checkpoint, SavedBinary, SavedFile, boot_id};
 use crate::host::services::{Unit, Verb};
 
+/// After this time, a rollback would probably undo changes that the user has made since.
+const OUTDATED_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
+
 /// Returns the checkpoint for a plan, and links the binary that the plan replaces.
 ///
 /// After an interruption, the files on the disk are not known to work, so the earlier checkpoint stays. It is
-/// only replaced if the host has booted from those files and is ready.
+/// only replaced if the host has booted from those files, has used them for long, and is ready.
 pub(super) fn take(host: &Host, observed: &Observed, plan: &Plan) -> anyhow::Result<Checkpoint> {
     let earlier = host.record.as_ref().and_then(|record| record.checkpoint.clone());
     let is_healthy =
         observed.is_ready && (observed.is_kubelet_ready || !observed.running.contains(&Unit::Kubelet));
     let mut checkpoint = match earlier {
-        Some(earlier) if earlier.boot == boot_id() || !is_healthy => earlier,
+        Some(earlier) if !is_healthy || !is_outdated(&earlier) => earlier,
         _ => Checkpoint {
             boot: boot_id(),
+            taken: Some(SystemTime::now()),
             runtime: observed.runtime.clone(),
             running: observed.running.clone(),
             was_kubelet_ready: observed.is_kubelet_ready,
@@ -48,6 +53,11 @@ pub(super) fn take(host: &Host, observed: &Observed, plan: &Plan) -> anyhow::Res
         }
     }
     Ok(checkpoint)
+}
+
+fn is_outdated(checkpoint: &Checkpoint) -> bool {
+    let age = checkpoint.taken.and_then(|taken| taken.elapsed().ok());
+    checkpoint.boot != boot_id() && age.is_some_and(|age| age > OUTDATED_AFTER)
 }
 
 fn save_file(checkpoint: &mut Checkpoint, file: &DesiredFile, observed: &Observed) {

@@ -10,6 +10,7 @@ mod runtime;
 mod settings_draft;
 
 use std::ffi::OsString;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use svcnet_programs::Offer;
 use self::desired::Desired;
 use self::observed::Observed;
 use self::plan::Plan;
+use self::preflight::Ranges;
 use self::settings_draft::Draft;
 use crate::host::binary::Binary;
 use crate::host::record::{Lock, Record};
@@ -83,10 +85,27 @@ pub async fn install(environment: &Environment, request: &InstallRequest) -> any
     require_root()?;
     let _lock = Lock::acquire()?;
     let mut host = Host::observe(environment)?;
-    let binary = host.binary_at(&request.binary);
+    let old_binary = host.paths.old_binary();
+    let is_downgrade =
+        fs::canonicalize(&request.binary).ok() == Some(fs::canonicalize(&old_binary).unwrap_or_default());
+    if !is_downgrade || environment.dry_run {
+        return run(&mut host, environment, request).await;
+    }
 
-    let mut prepared = prepare(&host, request, &binary, environment.dry_run).await?;
-    let backup = pending_backup(&host, request);
+    // The installed binary is about to take that name.
+    let mut request = request.clone();
+    request.binary = host.paths.downloaded_binary();
+    disk::replace_with_link(&old_binary, &request.binary)?;
+    let outcome = run(&mut host, environment, &request).await;
+    disk::remove_all(&request.binary)?;
+    outcome
+}
+
+async fn run(host: &mut Host, environment: &Environment, request: &InstallRequest) -> anyhow::Result<()> {
+    let binary = host.binary_at(&request.binary);
+    let backup = pending_backup(host, request);
+
+    let mut prepared = prepare(host, request, &binary, environment.dry_run).await?;
     if let Some(backup) = backup {
         run_restore(&binary, request.role, backup, true)?;
     }
@@ -97,8 +116,8 @@ pub async fn install(environment: &Environment, request: &InstallRequest) -> any
 
     if let Some(backup) = backup {
         // The downloads come first: if they fail, the host has not changed.
-        apply::fetch_runtime(&host, prepared.offer.as_ref()).await?;
-        let mut record = apply::record(&host, request, &prepared.desired);
+        apply::fetch_runtime(host, prepared.offer.as_ref()).await?;
+        let mut record = apply::record(host, request, &prepared.desired);
         record.save()?;
         run_restore(&binary, request.role, backup, false)?;
         record.restored = Some(backup.to_path_buf());
@@ -106,11 +125,11 @@ pub async fn install(environment: &Environment, request: &InstallRequest) -> any
 
         // The backup has brought its own settings.
         host.record = Some(record);
-        prepared = prepare(&host, request, &binary, false).await?;
+        prepared = prepare(host, request, &binary, false).await?;
     }
 
-    apply::apply(&host, request, &prepared).await?;
-    report(&host, request, &prepared);
+    apply::apply(host, request, &prepared).await?;
+    report(host, request, &prepared);
     Ok(())
 }
 
@@ -125,10 +144,14 @@ async fn prepare(
 
     let with_kubelet = request.with_kubelet || host.init.is_installed(Unit::Kubelet);
     let draft = Draft::new(host, request, binary, with_kubelet).await?;
-    preflight::check_host(host, request, &draft.settings, with_kubelet)?;
-    if request.role == Role::Agent && request.backup.is_none() {
-        preflight::check_membership(&draft.settings, dry_run).await?;
-    }
+    let ranges = if request.backup.is_some() {
+        preflight::check_restored(host, request, &draft)?
+    } else if request.role == Role::Agent {
+        preflight::check_membership(request, &draft.settings, dry_run).await?
+    } else {
+        Ranges::Configured
+    };
+    preflight::check_host(host, request, &draft.settings, &ranges, with_kubelet)?;
 
     let mut selection = runtime::Selection::default();
     if with_kubelet {

@@ -3,13 +3,14 @@
 use std::env;
 
 use anyhow::{Context as _, bail};
-use svcnet_runtime::join::{JoinError, JoinToken, join};
+use svcnet_runtime::join::{ClusterFacts, JoinError, JoinToken, join};
 use svcnet_runtime::reason;
 
 use super::InstallRequest;
+use super::settings_draft::Draft;
 use crate::host::binary::Binary;
 use crate::host::settings::Settings;
-use crate::host::{Host, is_packaged, say, warn};
+use crate::host::{Host, Role, is_packaged, say, warn};
 
 /// Variables of k3s's installer, and their equivalents.
 const K3S_VARIABLES: [(&str, &str); 5] = [
@@ -21,6 +22,15 @@ const K3S_VARIABLES: [(&str, &str); 5] = [
 ];
 /// The status with which a server refuses a node name that another host uses.
 const CONFLICT: u16 = 409;
+
+/// Where the cluster's address ranges come from.
+pub(super) enum Ranges {
+    /// The settings, or an earlier join.
+    Configured,
+    Server(ClusterFacts),
+    /// A backup that is not restored yet, or a server that was not queried.
+    Unknown,
+}
 
 /// Checks that the role and the binary fit what is installed.
 pub(super) fn check_installation(
@@ -78,6 +88,7 @@ pub(super) fn check_host(
     host: &Host,
     request: &InstallRequest,
     settings: &Settings,
+    ranges: &Ranges,
     with_kubelet: bool,
 ) -> anyhow::Result<()> {
     let binary = host.own_binary();
@@ -85,8 +96,11 @@ pub(super) fn check_host(
     if with_kubelet {
         command.args(["--with-kubelet", "--before-install"]);
     }
+    if matches!(ranges, Ranges::Unknown) {
+        command.arg("--unknown-ranges");
+    }
     for key in &request.check_settings {
-        if let Some(value) = settings.get(key) {
+        if let Some(value) = settings.get(key).or(ranges.get(key)) {
             command.arg(format!("--{key}={value}"));
         }
     }
@@ -99,13 +113,60 @@ pub(super) fn check_host(
     Ok(())
 }
 
+impl Ranges {
+    /// The server's value for a setting.
+    fn get(&self, key: &str) -> Option<&str> {
+        let Self::Server(facts) = self else {
+            return None;
+        };
+        match key {
+            "cluster-cidr" => Some(&facts.cluster_cidr),
+            "service-cluster-ip-range" => Some(&facts.service_cidr),
+            "cluster-dns" => Some(&facts.cluster_dns),
+            _ => None,
+        }
+    }
+}
+
+/// Once a backup is restored, checks that the services will find it. They would create a new cluster otherwise.
+pub(super) fn check_restored(host: &Host, request: &InstallRequest, draft: &Draft) -> anyhow::Result<Ranges> {
+    if host
+        .record
+        .as_ref()
+        .is_none_or(|record| record.restored != request.backup)
+    {
+        return Ok(Ranges::Unknown);
+    }
+
+    let has_identity = match request.role {
+        Role::Server => draft.settings.data_dir().join("pki").exists(),
+        Role::Agent => draft.settings.node_kubeconfig().exists(),
+    };
+    if !has_identity {
+        bail!(
+            "the backup is restored at its original paths, but these settings use {}: repeat the command without \
+             changing --data-dir or --config",
+            draft.settings.data_dir().display()
+        );
+    }
+    Ok(Ranges::Configured)
+}
+
 /// Checks that an agent is a member of a cluster, or can become one.
 ///
 /// It tries the token by requesting a certificate, which it discards. A server that cannot be reached is not
 /// an error, because hosts may be installed in any order.
-pub(super) async fn check_membership(settings: &Settings, dry_run: bool) -> anyhow::Result<()> {
+pub(super) async fn check_membership(
+    request: &InstallRequest,
+    settings: &Settings,
+    dry_run: bool,
+) -> anyhow::Result<Ranges> {
     if settings.node_kubeconfig().exists() {
-        return Ok(());
+        return Ok(Ranges::Configured);
+    }
+    // A machine image gets its name and its token at its first boot.
+    if !request.start && settings.get("server").is_some() {
+        return Ok(Ranges::Unknown);
     }
 
     let node = node_name(settings);
@@ -117,16 +178,16 @@ pub(super) async fn check_membership(settings: &Settings, dry_run: bool) -> anyh
     };
     let token: JoinToken = token.parse()?;
     if dry_run {
-        return Ok(());
+        return Ok(Ranges::Unknown);
     }
 
     match join(server, &token, &node).await {
-        Ok(_) => Ok(()),
+        Ok(joined) => Ok(Ranges::Server(joined.facts)),
         // Only the agent knows the address by which the server recognizes a host that returns.
-        Err(JoinError::Refused { code: CONFLICT, .. }) => Ok(()),
+        Err(JoinError::Refused { code: CONFLICT, .. }) => Ok(Ranges::Unknown),
         Err(error) if error.is_passing() => {
             say(format_args!("{}; the agent will keep trying", reason(&error)));
-            Ok(())
+            Ok(Ranges::Unknown)
         }
         Err(error) => Err(error).context("nothing was changed"),
     }

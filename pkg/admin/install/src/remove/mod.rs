@@ -136,12 +136,18 @@ fn observe(host: &Host, settings: &Settings, scope: Scope) -> anyhow::Result<Obs
     let containerd_root = settings.data_dir().join("containerd");
     let runtime = Directory::standard();
     observed.has_containerd = runtime.program("containerd").is_some();
-    if Path::new(CONTAINERD_STATE).exists() || containerd_root.exists() {
-        observed.runtime_directories = vec![CONTAINERD_STATE.into(), containerd_root.clone()];
+    if Path::new(CONTAINERD_STATE).exists() {
+        observed.runtime_directories.push(CONTAINERD_STATE.into());
+    }
+    // svcnet's containerd has its database one level deeper. The host's own may have this directory as its root.
+    let is_own_root =
+        containerd_root.exists() && !containerd_root.join("io.containerd.metadata.v1.bolt").exists();
+    if is_own_root {
+        observed.runtime_directories.push(containerd_root.clone());
     }
 
     let mut files = vec![PathBuf::from(CONTAINERD_STATE)];
-    if scope == Scope::Everything {
+    if scope == Scope::Everything && is_own_root {
         files.push(containerd_root);
     }
     if scope != Scope::Stop {
