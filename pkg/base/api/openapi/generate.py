@@ -41,7 +41,7 @@ GROUP_VERSIONS = {
         "CustomResourceDefinition"]),
     ("admissionregistration.k8s.io", "v1"): ("io.k8s.api.admissionregistration.v1.", [
         "MutatingWebhookConfiguration", "ValidatingWebhookConfiguration", "ValidatingAdmissionPolicy",
-        "ValidatingAdmissionPolicyBinding"]),
+        "ValidatingAdmissionPolicyBinding", "MutatingAdmissionPolicy", "MutatingAdmissionPolicyBinding"]),
     ("apiregistration.k8s.io", "v1"): ("io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.", ["APIService"]),
     ("certificates.k8s.io", "v1"): ("io.k8s.api.certificates.v1.", ["CertificateSigningRequest"]),
     ("networking.k8s.io", "v1"): ("io.k8s.api.networking.v1.", [
