@@ -15,4 +15,6 @@ MISMATCH = "the object or the discarded status does not match the schema of a ve
 SENT_NULL = "the client sent null"
 SENT_UNKNOWN = "the client sent an unknown field"
 
+SUSPENDED = "Kubernetes has suspended the Job"
+
 NO_NAME = "CoreDNS answers NXDOMAIN for the name's addresses"

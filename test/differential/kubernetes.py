@@ -32,6 +32,8 @@ CONTROLLERS = (
     *("endpoints", "endpointslice", "endpointslice-mirroring", "service-cidr", "garbage-collector"),
     *("deployment", "replicaset", "statefulset", "daemonset", "job", "cronjob", "replicationcontroller", "disruption"),
 )
+# On by default in the version that svcnet serves, and available in the older one that it is compared with.
+FEATURE_GATES = "--feature-gates=DeploymentReplicaSetTerminatingReplicas=true,PodTopologyLabelsAdmission=true"
 COREFILE = """\
 cluster.local in-addr.arpa ip6.arpa {
   bind 127.0.0.1
@@ -88,6 +90,7 @@ class Kubernetes:
             f"--service-account-signing-key-file={key}",
             "--disable-admission-plugins=ServiceAccount",
             "--allow-privileged=true",
+            FEATURE_GATES,
         )
 
     def is_ready(self) -> bool:
@@ -105,6 +108,7 @@ class Kubernetes:
             "--leader-elect=false",
             "--kube-api-qps=500",
             "--kube-api-burst=500",
+            FEATURE_GATES,
         )
 
     def start_aggregation(self) -> None:

@@ -88,7 +88,11 @@ def without_hash(text: str) -> str:
 def pod(item: dict[str, Any]) -> str:
     metadata, spec = item["metadata"], item["spec"]
     owners = metadata.get("ownerReferences") or [{"kind": "nothing"}]
-    labels = " ".join(f"{key}={value}" for key, value in sorted(known(metadata.get("labels")).items()))
+    shared = known(metadata.get("labels"))
+    if owners[0]["kind"] != "DaemonSet":
+        # Each side chooses the node, and with it the zone.
+        shared.pop("topology.kubernetes.io/zone", None)
+    labels = " ".join(f"{key}={value}" for key, value in sorted(shared.items()))
     image = spec["containers"][0]["image"]
     node = spec.get("nodeName") if owners[0]["kind"] == "DaemonSet" else ""
     return f"of {owners[0]['kind']}, {labels}, {image}, {item['status'].get('phase')} {node}".strip()

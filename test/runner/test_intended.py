@@ -128,6 +128,8 @@ def controlled_objects():
         yield differs(kind, "endpoints[].conditions.ready", False, True)
         yield differs(kind, "status.readyReplicas", ..., 0)
         yield differs(kind, "labels", None, {})
+    yield differs("Job", "status.startTime", ..., "(a time)")
+    yield differs("Job", "status.completionTime", "(a time)", ...)
 
 
 def addresses():
@@ -194,6 +196,7 @@ CONFLICT = "409 Apply failed with 1 conflict: A"
 TOO_MANY = "spec.a: FieldValueTooMany: Too many: {}: must have at most 2 items"
 # These are intended with the fact, and wrong without it.
 CONDITIONAL = (
+    ("workloads", facts.SUSPENDED, differs("Job", "status.startTime", "(a time)", ...)),
     ("api", facts.SENT, differs("NetworkPolicy", "spec.ingress", ..., [])),
     ("api", facts.SENT, differs("Deployment", "spec.paused", ..., False)),
     ("api", facts.SENT_EMPTY, differs("Deployment", "metadata.generation", 1, 2)),

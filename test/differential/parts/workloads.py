@@ -6,7 +6,7 @@ from itertools import count
 from random import Random
 from typing import Any
 
-from .. import nodes
+from .. import facts, nodes
 from ..both import Both
 from ..case import COMPARE, Case, Comparisons, Step
 from ..client import MERGE
@@ -91,12 +91,17 @@ def compare(kubernetes: dict[tuple[str, str], Any], svcnet: dict[tuple[str, str]
     for key in sorted(kubernetes.keys() | svcnet.keys()):
         left, right = kubernetes.get(key), svcnet.get(key)
         if left is not None and right is not None:
-            found += fields(key[0], left, right)
+            known = [facts.SUSPENDED] if key[0] == "Job" and is_suspended(left["status"]) else []
+            found += [difference.given(*known) for difference in fields(key[0], left, right)]
         else:
             what = "exists in Kubernetes only" if left is not None else "exists in svcnet only"
             texts = [MISSING if side is None else f"{key[1]} {side}" for side in (left, right)]
             found.append(Difference(key[0], "", what, *texts))
     return found
+
+
+def is_suspended(status: dict[str, Any]) -> bool:
+    return status.get("condition Suspended", [""])[0] == "True"
 
 
 def template(random: Random, name: str, *, ends: bool = False) -> dict[str, Any]:

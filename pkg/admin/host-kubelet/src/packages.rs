@@ -144,8 +144,8 @@ mod tests {
     fn commands_install_only_what_is_missing() {
         let golden = "\
 apt-get update && apt-get install -y containerd runc ca-certificates curl
-mkdir -p /etc/apt/keyrings && curl -fsSLo /etc/apt/keyrings/kubernetes.asc https://pkgs.k8s.io/core:/stable:/v1.34/deb/Release.key
-echo 'deb [signed-by=/etc/apt/keyrings/kubernetes.asc] https://pkgs.k8s.io/core:/stable:/v1.34/deb/ /' >/etc/apt/sources.list.d/kubernetes.list
+mkdir -p /etc/apt/keyrings && curl -fsSLo /etc/apt/keyrings/kubernetes.asc https://pkgs.k8s.io/core:/stable:/v1.36/deb/Release.key
+echo 'deb [signed-by=/etc/apt/keyrings/kubernetes.asc] https://pkgs.k8s.io/core:/stable:/v1.36/deb/ /' >/etc/apt/sources.list.d/kubernetes.list
 apt-get update && apt-get install -y kubelet
 systemctl disable --now kubelet";
         assert_eq!(commands(PackageManager::Apt, ALL).join("\n"), golden);
@@ -165,7 +165,7 @@ systemctl disable --now kubelet";
     fn distributions_with_rpm_get_cri_o() {
         let lines = commands(PackageManager::Dnf, ALL);
         assert!(
-            lines[0].contains("'baseurl=https://pkgs.k8s.io/core:/stable:/v1.34/rpm/'"),
+            lines[0].contains("'baseurl=https://pkgs.k8s.io/core:/stable:/v1.36/rpm/'"),
             "{lines:?}"
         );
         assert_eq!(

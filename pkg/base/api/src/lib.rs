@@ -24,6 +24,7 @@ mod metadata;
 pub mod metallb;
 pub mod names;
 pub mod node_addresses;
+pub mod node_features;
 pub mod proxy_mode;
 pub mod quota;
 pub mod read;

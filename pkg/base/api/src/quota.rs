@@ -151,21 +151,26 @@ pub fn declared(spec: &Value, part: &str) -> Usage {
     total(spec, part, &|container| listed(&container["resources"], part))
 }
 
-/// The `requests` or `limits` that a Pod is charged for. During a resize, a container is charged for the
-/// larger of its desired and its actual resources.
+/// The `requests` or `limits` that a Pod is charged for. During a resize, that is the larger of the desired
+/// and the actual resources.
 pub(crate) fn charged(pod: &Value, part: &str) -> Usage {
     let resize = ResizeStatus::of(pod);
-    let total = total(&pod["spec"], part, &|container| {
-        let sources = resize.sources(container, part).into_iter();
-        sources.fold(Usage::new(), |most, (owner, field)| {
-            merged(most, listed(owner, field), Total::max)
-        })
+    let mut total = total(&pod["spec"], part, &|container| {
+        largest(resize.sources(container, part))
     });
+    let mut pod_level = largest(resize.pod_sources(part));
+    pod_level.retain(|name, _| is_pod_level(name) && pod["spec"]["resources"][part].has(name));
+    total.extend(pod_level);
 
     // Overhead alone does not create a limit.
     let mut overhead = listed(&pod["spec"], "overhead");
     overhead.retain(|name, _| part == "requests" || total.contains_key(name));
     merged(total, overhead, Total::plus)
+}
+
+fn largest(sources: Vec<(&Value, &str)>) -> Usage {
+    let lists = sources.into_iter().map(|(owner, field)| listed(owner, field));
+    lists.fold(Usage::new(), |most, list| merged(most, list, Total::max))
 }
 
 pub(crate) fn has_pod_level_resources(spec: &Value) -> bool {
@@ -177,13 +182,12 @@ pub(crate) fn has_pod_level_resources(spec: &Value) -> bool {
     })
 }
 
-fn is_pod_level(name: &str) -> bool {
+pub(crate) fn is_pod_level(name: &str) -> bool {
     name == "cpu" || name == "memory" || name.starts_with("hugepages-")
 }
 
-/// The peak of a Pod's containers: init containers run sequentially, and sidecars keep running. Pod-level
-/// amounts replace it.
-fn total(spec: &Value, part: &str, of: &dyn Fn(&Value) -> Usage) -> Usage {
+/// The peak of a Pod's containers: init containers run sequentially, and sidecars keep running.
+pub(crate) fn peak(spec: &Value, of: &dyn Fn(&Value) -> Usage) -> Usage {
     let (mut sidecars, mut most) = (Usage::new(), Usage::new());
     for container in spec.list("initContainers") {
         let mut running = of(container);
@@ -197,7 +201,12 @@ fn total(spec: &Value, part: &str, of: &dyn Fn(&Value) -> Usage) -> Usage {
     }
     let containers = spec.list("containers").iter();
     let running = containers.fold(sidecars, |sum, container| merged(sum, of(container), Total::plus));
-    let mut total = merged(running, most, Total::max);
+    merged(running, most, Total::max)
+}
+
+/// Pod-level amounts replace the peak of the containers.
+fn total(spec: &Value, part: &str, of: &dyn Fn(&Value) -> Usage) -> Usage {
+    let mut total = peak(spec, of);
 
     // A pod-level limit is also the default of a request that no container has.
     let mut pod_level = listed(&spec["resources"], "limits");

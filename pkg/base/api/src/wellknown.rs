@@ -96,12 +96,12 @@ pub const GROUP_GATEWAY: &str = "gateway.networking.k8s.io";
 /// place of a kubelet.
 pub const VERSION_SUFFIX: &str = "+svcnet";
 
-/// The Kubernetes version that svcnet reports, is tested with, and tells users to install, as `MAJOR.MINOR`.
+/// The Kubernetes version whose API svcnet serves and reports, as `MAJOR.MINOR`.
 /// It is a macro so that `concat!` can build constants from it.
 #[macro_export]
 macro_rules! kubernetes_version {
     () => {
-        "1.34"
+        "1.36"
     };
 }
 

@@ -287,7 +287,7 @@ mod tests {
     #[test]
     fn the_status_is_complete() {
         let text = serde_json::to_string_pretty(&status(&wanted(), Timestamp::UNIX_EPOCH)).unwrap();
-        for part in ["172.30.0.11", "\"KubeletReady\"", "v1.34.0+svcnet", "\"6.1\""] {
+        for part in ["172.30.0.11", "\"KubeletReady\"", "v1.36.0+svcnet", "\"6.1\""] {
             assert!(text.contains(part), "{part} in {text}");
         }
     }

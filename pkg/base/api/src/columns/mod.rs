@@ -227,7 +227,7 @@ mod tests {
             "Node_Selectors",
         ),
         ("CustomResourceDefinition", "Name Created_At", ""),
-        ("ServiceAccount", "Name Secrets Age", ""),
+        ("ServiceAccount", "Name Age", ""),
         (
             "ReplicationController",
             "Name Desired Current Ready Age",

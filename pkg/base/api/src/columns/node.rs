@@ -36,7 +36,7 @@ pub(crate) const NODE: [Column; 10] = [
     wide(column(
         "Kernel-Version",
         "Kernel Version reported by the node from 'uname -r'.",
-        |node, _| info(node, "kernelVersion"),
+        |node, _| kernel(node),
     )),
     wide(column(
         "Container-Runtime",
@@ -82,6 +82,17 @@ fn address(node: &Value, type_: &str) -> Value {
     json!(found.map_or(NONE, |a| a.text("address")))
 }
 
+fn kernel(node: &Value) -> Value {
+    let version = info(node, "kernelVersion");
+    match node["status"]["nodeInfo"].text("architecture") {
+        "" => version,
+        architecture => json!(format!(
+            "{} ({architecture})",
+            version.as_str().unwrap_or_default()
+        )),
+    }
+}
+
 fn info(node: &Value, field: &str) -> Value {
     match node["status"]["nodeInfo"].text(field) {
         "" => json!("<unknown>"),
@@ -101,7 +112,7 @@ mod tests {
             "status": {
                 "conditions": [{"type": "Ready", "status": "True"}],
                 "addresses": [{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": "172.30.0.11"}],
-                "nodeInfo": {"kubeletVersion": "v1.33.0+svcnet", "kernelVersion": "6.18.0"},
+                "nodeInfo": {"kubeletVersion": "v1.33.0+svcnet", "kernelVersion": "6.18.0", "architecture": "amd64"},
             },
         });
         let cells: Vec<Value> = NODE.iter().map(|c| (c.cell)(&node, 0)).collect();
@@ -116,7 +127,7 @@ mod tests {
                 "172.30.0.11",
                 "<none>",
                 "<unknown>",
-                "6.18.0",
+                "6.18.0 (amd64)",
                 "<unknown>",
             ]
         );

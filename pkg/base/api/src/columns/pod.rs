@@ -108,9 +108,17 @@ fn status(pod: &Value) -> String {
                 None => running |= container.flag("ready") && container["state"].has("running"),
             }
         }
-        if text == "Completed" && running {
-            let ready = condition(pod, "Ready") == Some("True");
-            text = if ready { "Running" } else { "NotReady" }.to_string();
+        if text == "Completed" {
+            let mut containers = status.list("containerStatuses").iter();
+            let failed =
+                containers.find(|container| container["state"]["terminated"].number("exitCode") != 0);
+            if running && condition(pod, "Ready") == Some("True") {
+                text = "Running".to_string();
+            } else if let Some(reason) = failed.and_then(container_reason) {
+                text = reason;
+            } else if running {
+                text = "NotReady".to_string();
+            }
         }
     }
     if pod["metadata"].has("deletionTimestamp") {
@@ -290,5 +298,13 @@ mod tests {
         assert_eq!(status(&pod), "Init:1/2");
         pod["metadata"]["deletionTimestamp"] = json!("1970-01-01T00:00:10Z");
         assert_eq!(status(&pod), "Terminating");
+    }
+
+    #[test]
+    fn a_completed_container_does_not_hide_a_failed_one() {
+        let ended =
+            |reason: &str, code: i32| json!({"state": {"terminated": {"reason": reason, "exitCode": code}}});
+        let pod = json!({"status": {"phase": "Failed", "containerStatuses": [ended("Completed", 0), ended("Error", 1)]}});
+        assert_eq!(status(&pod), "Error");
     }
 }

@@ -1,6 +1,7 @@
 //! Compares defaults and validation with `answers.json`: what kube-apiserver 1.34.3 answered to a valid
 //! object of each kind, and to the same object with changes, sent for creation or as an update. `base`
-//! changes the object before the update, and `statuses` are successive updates of its status.
+//! changes the object before the update, and `statuses` are successive updates of its status. Rows with
+//! `since` have the messages in the source of that version.
 
 use serde_json::{Value, json};
 

@@ -90,6 +90,8 @@ const COLUMNS: [Column; 8] = [
 
 fn default(new: &mut Value, _old: Option<&Value>) {
     let spec = object_in(new, "spec");
+    // Its feature gate, VolumeLimitScaling, is off by default.
+    spec.remove("preventPodSchedulingIfMissing");
     set_default(spec, "attachRequired", true);
     set_default(spec, "podInfoOnMount", false);
     set_default(spec, "storageCapacity", false);
@@ -109,6 +111,16 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         if !audiences.insert(audience.text()) {
             errors.push(audience.duplicate());
         }
+    }
+    let in_secrets = spec.get("serviceAccountTokenInSecrets");
+    if in_secrets.is_set() && audiences.is_empty() {
+        errors.push(
+            in_secrets.invalid("serviceAccountTokenInSecrets is set but no tokenRequests are specified"),
+        );
+    }
+    let period = spec.get("nodeAllocatableUpdatePeriodSeconds");
+    if period.is_set() && period.number() < 10 {
+        errors.push(period.invalid("must be greater than or equal to 10 seconds"));
     }
     let modes = spec.get("volumeLifecycleModes");
     errors.extend(
@@ -136,7 +148,7 @@ mod tests {
 
     #[test]
     fn defaults_are_those_of_kubernetes() {
-        let filled = driver(json!({"attachRequired": false}));
+        let filled = driver(json!({"attachRequired": false, "preventPodSchedulingIfMissing": true}));
         assert_eq!(
             filled["spec"],
             json!({
@@ -164,5 +176,15 @@ mod tests {
             KIND.messages(&driver(json!({"attachRequired": false})), Some(&old)),
             ["spec.attachRequired: Invalid value: false: field is immutable"]
         );
+    }
+
+    #[test]
+    fn tokens_in_secrets_need_requests_and_updates_a_minimum_period() {
+        let mut spec = json!({"serviceAccountTokenInSecrets": true, "nodeAllocatableUpdatePeriodSeconds": 9});
+        assert_eq!(KIND.messages(&driver(spec.clone()), None).len(), 2);
+
+        spec["tokenRequests"] = json!([{"audience": "a"}]);
+        spec["nodeAllocatableUpdatePeriodSeconds"] = json!(10);
+        assert_eq!(KIND.messages(&driver(spec), None), [""; 0]);
     }
 }

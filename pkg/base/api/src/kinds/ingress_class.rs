@@ -26,7 +26,10 @@ pub(crate) const KIND: Kind = Kind {
 };
 
 const COLUMNS: [Column; 4] = [
-    NAME,
+    Column {
+        cell: |class, _| json!(marked_name(&class["metadata"])),
+        ..NAME
+    },
     column(
         "Controller",
         "Controller that is responsible for handling this class",
@@ -39,6 +42,14 @@ const COLUMNS: [Column; 4] = [
     ),
     AGE,
 ];
+
+fn marked_name(metadata: &Value) -> String {
+    let name = metadata.text("name");
+    if metadata["annotations"]["ingressclass.kubernetes.io/is-default-class"] == "true" {
+        return format!("{name} (default)");
+    }
+    name.to_string()
+}
 
 fn parameters(parameters: &Value) -> String {
     if !parameters.is_object() {
@@ -197,5 +208,15 @@ mod tests {
             parameters(&json!({"kind": "ConfigMap", "name": "a"})),
             "ConfigMap/a"
         );
+    }
+
+    #[test]
+    fn the_default_class_is_marked() {
+        let annotations = json!({"ingressclass.kubernetes.io/is-default-class": "true"});
+        assert_eq!(
+            marked_name(&json!({"name": "a", "annotations": annotations})),
+            "a (default)"
+        );
+        assert_eq!(marked_name(&json!({"name": "a"})), "a");
     }
 }

@@ -61,7 +61,43 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         );
     }
     errors.extend(Field::of(new, "status").get("addresses").duplicates());
+    errors.extend(validate_features(
+        &Field::of(new, "status").get("declaredFeatures"),
+    ));
     errors
+}
+
+/// `validateNodeDeclaredFeatures`
+fn validate_features(features: &Field<'_>) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    let mut previous: Option<&str> = None;
+    for feature in features.items() {
+        errors.extend(feature.check(feature_name));
+        if previous == Some(feature.text()) {
+            errors.push(feature.duplicate());
+        } else if previous > Some(feature.text()) {
+            errors.push(feature.invalid("list must be sorted alphabetically"));
+        }
+        previous = Some(feature.text());
+    }
+    errors
+}
+
+fn feature_name(name: &str) -> Vec<String> {
+    let is_well_formed = name.starts_with(|first: char| first.is_ascii_uppercase())
+        && name.split('/').all(|segment| {
+            segment.starts_with(|first: char| first.is_ascii_alphabetic())
+                && segment.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        });
+    let problem = if name.len() > 253 {
+        "must be no more than 253 characters"
+    } else if is_well_formed {
+        return Vec::new();
+    } else {
+        "must start with an UpperCamelCase segment, with subsequent segments separated by '/' (e.g., MyFeature or \
+         MyFeature/mySubFeature), and contain only alphanumeric characters and slashes"
+    };
+    vec![format!("invalid feature name {name:?}: {problem}")]
 }
 
 fn validate_networks(networks: &Field<'_>) -> Vec<FieldError> {
@@ -115,5 +151,23 @@ mod tests {
                  \"NoSchedule\", \"PreferNoSchedule\"",
             ]
         );
+    }
+
+    #[test]
+    fn declared_features_are_sorted_names() {
+        for (features, end) in [
+            (json!(["A", "B/c1"]), ""),
+            (json!(["B", "A"]), "list must be sorted alphabetically"),
+            (json!(["A", "A"]), "Duplicate value: \"A\""),
+            (json!(["a"]), "characters and slashes"),
+            (json!(["A/"]), "characters and slashes"),
+        ] {
+            let node = json!({"metadata": {"name": "n1"}, "status": {"declaredFeatures": features}});
+            let found = errors(&node, None).join("; ");
+            assert!(
+                found.ends_with(end) && found.is_empty() == end.is_empty(),
+                "{found}"
+            );
+        }
     }
 }

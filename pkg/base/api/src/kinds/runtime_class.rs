@@ -39,7 +39,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let handler = Field::of(new, "handler");
     let mut errors = match old {
         Some(old) => handler.check_unchanged(&old["handler"]).into_iter().collect(),
-        None => handler.check(names::dns_label),
+        None => handler.check_required(names::dns_label),
     };
 
     let (overhead, scheduling) = (Field::of(new, "overhead"), Field::of(new, "scheduling"));
@@ -51,10 +51,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
     let mut seen = HashSet::new();
     let tolerations = scheduling.get("tolerations");
-    for (index, toleration) in tolerations.items().enumerate() {
-        // kube-apiserver repeats the name of the list in this path.
-        let path = tolerations.path.child("tolerations").index(index);
-        errors.extend(template::validate_toleration(&Field { path, ..toleration }));
+    for toleration in tolerations.items() {
+        errors.extend(template::validate_toleration(&toleration));
         if !seen.insert(["key", "operator", "value", "effect"].map(|name| toleration.value.text(name))) {
             errors.push(toleration.duplicate());
         }

@@ -1,10 +1,7 @@
 //! ServiceAccount: the identity of processes in pods.
 
-use serde_json::json;
-
-use crate::columns::{AGE, NAME, column};
+use crate::columns::{AGE, NAME};
 use crate::kind::{Column, Kind};
-use crate::rules::Fields;
 
 pub(crate) const KIND: Kind = Kind {
     kind: "ServiceAccount",
@@ -16,12 +13,4 @@ pub(crate) const KIND: Kind = Kind {
     ..Kind::BASE
 };
 
-const COLUMNS: [Column; 3] = [
-    NAME,
-    column(
-        "Secrets",
-        "Secrets is a list of the secrets in the same namespace that pods running using this ServiceAccount are allowed to use.",
-        |account, _| json!(account.list("secrets").len()),
-    ),
-    AGE,
-];
+const COLUMNS: [Column; 2] = [NAME, AGE];

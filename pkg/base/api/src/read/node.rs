@@ -74,6 +74,14 @@ pub fn has_kubelet(node: &Node) -> bool {
     system_info(node).is_some_and(|info| is_kubelet(&info.kubelet_version))
 }
 
+/// The optional features that the node's kubelet supports. Kubelets before 1.36 declare none.
+pub fn declared_features(node: &Node) -> &[String] {
+    let status = node.status.as_ref();
+    status
+        .and_then(|status| status.declared_features.as_deref())
+        .unwrap_or_default()
+}
+
 /// Where a kubelet serves logs, `exec` and the like.
 pub fn kubelet_port(node: &Node) -> u16 {
     let endpoints = node

@@ -11,7 +11,7 @@ use crate::kind::Kind;
 
 /// By Go struct, the fields that are neither pointers nor omitted when empty. Not listed are `spec` and
 /// `status`, the required fields of a status, and those that have defaults or that validation requires.
-const NEVER_OMITTED: [(&str, &[&str]); 14] = [
+const NEVER_OMITTED: [(&str, &[&str]); 15] = [
     ("APIServiceSpec", &["groupPriorityMinimum", "versionPriority"]),
     ("ContainerStatus", &["lastState", "state"]),
     ("ControllerRevision", &["revision"]),
@@ -31,6 +31,15 @@ const NEVER_OMITTED: [(&str, &[&str]); 14] = [
     ("NetworkPolicySpec", &["podSelector"]),
     ("NodeDaemonEndpoints", &["kubeletEndpoint"]),
     ("NodeStatus", &["daemonEndpoints", "nodeInfo"]),
+    (
+        "PodDisruptionBudgetStatus",
+        &[
+            "currentHealthy",
+            "desiredHealthy",
+            "disruptionsAllowed",
+            "expectedPods",
+        ],
+    ),
     ("PriorityClass", &["value"]),
     ("StatefulSetSpec", &["serviceName"]),
     ("TokenRequest", &["audience"]),

@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 use super::{Pod, ResizeStatus, nano_quantity};
+use crate::node_features;
 
 /// A pod as the scheduler watches it. Other roles watch [`Pod`], which does not store these amounts.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -19,6 +20,9 @@ pub struct PodWithRequests {
     /// The most that the pod needs at any time, including its overhead.
     #[serde(skip)]
     pub requests: ResourceAmounts,
+    /// What the pod's node must list in `status.declaredFeatures`.
+    #[serde(skip)]
+    pub node_features: Vec<&'static str>,
 }
 
 /// Amounts by resource name: thousandths of a core for `cpu`, and whole units for all others.
@@ -126,7 +130,17 @@ impl ResourceAmounts {
         let is_huge_pages = |name: &str| name.starts_with("hugepages-");
         let mut pod_level = Self::of_json(&spec["resources"]["limits"]).0;
         pod_level.retain(|name, _| is_huge_pages(name) || peak.get(name).is_none());
-        pod_level.extend(Self::of_json(&spec["resources"]["requests"]).0);
+        let mut requested = Self::default();
+        for (owner, field) in resize.pod_sources("requests") {
+            for (name, amount) in Self::of_json(&owner[field]).0 {
+                let most = requested.0.entry(name).or_default();
+                *most = amount.max(*most);
+            }
+        }
+        requested
+            .0
+            .retain(|name, _| !spec["resources"]["requests"][name].is_null());
+        pod_level.extend(requested.0);
         pod_level.retain(|name, _| is_huge_pages(name) || name == "cpu" || name == "memory");
         peak.0.extend(pod_level);
 
@@ -140,6 +154,7 @@ impl<'de> Deserialize<'de> for PodWithRequests {
         let object = Value::deserialize(deserializer)?;
         Ok(Self {
             requests: ResourceAmounts::of_pod(&object),
+            node_features: node_features::needed_to_run(&object["spec"]),
             pod: serde_json::from_value(object).map_err(serde::de::Error::custom)?,
         })
     }

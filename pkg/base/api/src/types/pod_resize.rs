@@ -1,11 +1,12 @@
-//! Which amounts count for a container while its pod is being resized (k8s.io/component-helpers/resource).
+//! Which amounts count for a pod and its containers during a resize (k8s.io/component-helpers/resource).
 
 use std::collections::HashMap;
 
 use serde_json::Value;
 
-/// What a kubelet reports about the resources of a pod's containers.
+/// What a kubelet reports about the resources of a pod and its containers.
 pub(crate) struct ResizeStatus<'a> {
+    pod: &'a Value,
     /// The container statuses that report resources, by name.
     statuses: HashMap<&'a str, &'a Value>,
     /// Whether the kubelet has rejected the desired resources.
@@ -19,6 +20,7 @@ impl<'a> ResizeStatus<'a> {
         let statuses = statuses.filter(|status| status["resources"].is_object());
         let pending = list("conditions").find(|condition| condition["type"] == "PodResizePending");
         Self {
+            pod,
             statuses: statuses
                 .filter_map(|status| Some((status["name"].as_str()?, status)))
                 .collect(),
@@ -29,9 +31,25 @@ impl<'a> ResizeStatus<'a> {
     /// The lists of amounts whose maximum counts as the `requests` or `limits` of a container, each as an
     /// object and its field.
     pub(crate) fn sources<'b>(&'b self, container: &'b Value, part: &'b str) -> Vec<(&'b Value, &'b str)> {
-        let desired = (&container["resources"], part);
         let name = container["name"].as_str().unwrap_or_default();
-        let Some(&status) = self.statuses.get(name) else {
+        self.lists(container, self.statuses.get(name).copied(), part)
+    }
+
+    /// Like [`Self::sources`], for pod-level resources. A kubelet also reports amounts that the pod does not
+    /// declare at that level, which callers must ignore.
+    pub(crate) fn pod_sources<'b>(&'b self, part: &'b str) -> Vec<(&'b Value, &'b str)> {
+        let status = Some(&self.pod["status"]).filter(|status| status["resources"].is_object());
+        self.lists(&self.pod["spec"], status, part)
+    }
+
+    fn lists<'b>(
+        &self,
+        spec: &'b Value,
+        status: Option<&'b Value>,
+        part: &'b str,
+    ) -> Vec<(&'b Value, &'b str)> {
+        let desired = (&spec["resources"], part);
+        let Some(status) = status else {
             return vec![desired];
         };
 

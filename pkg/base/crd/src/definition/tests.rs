@@ -206,12 +206,16 @@ fn only_new_unrecognized_formats_are_reported() {
     let mut definition = widgets();
     definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"] = json!({
         "a": {"type": "string", "format": "date-time"},
-        "b": {"type": "array", "items": {"type": "string", "format": "k8s-short-name"}},
+        "b": {"type": "array", "items": {"type": "string", "format": "colour"}},
         "c": {"type": "integer", "format": "int32"},
+        "d": {"type": "string", "format": "k8s-short-name"},
+        "e": {"type": "integer", "format": "uint8"},
     });
+    let mut found = warnings(&definition, None);
+    found.sort_unstable();
     assert_eq!(
-        warnings(&definition, None),
-        ["unrecognized format \"k8s-short-name\""]
+        found,
+        ["unrecognized format \"colour\"", "unrecognized format \"uint8\""]
     );
     assert_eq!(warnings(&definition, Some(&definition)), [""; 0]);
 }

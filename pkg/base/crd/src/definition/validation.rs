@@ -78,16 +78,23 @@ pub fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
 }
 
 fn unrecognized_formats(definition: &Value) -> Vec<&str> {
-    let is_recognized = |format: &str| format.is_empty() || is_validated_format(format);
     let mut formats = Vec::new();
     for version in definition["spec"].list("versions") {
         for schema in subschemas::all(&version["schema"]["openAPIV3Schema"]) {
-            if schema["type"] == "string" && !is_recognized(schema.text("format")) {
+            if !is_recognized(schema.text("type"), schema.text("format")) {
                 formats.push(schema.text("format"));
             }
         }
     }
     formats
+}
+
+fn is_recognized(type_: &str, format: &str) -> bool {
+    match (type_, format) {
+        (_, "") | ("integer", "int32" | "int64") | ("number", "float" | "double") => true,
+        ("" | "string", _) => is_validated_format(format),
+        _ => false,
+    }
 }
 
 fn validate_spec(spec: &Value, versions: &Versions<'_>, errors: &mut Vec<FieldError>) {

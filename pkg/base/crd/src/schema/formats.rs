@@ -3,6 +3,7 @@
 use std::net::Ipv6Addr;
 use std::sync::OnceLock;
 
+use svcnet_api::names;
 use svcnet_api::types::{GoDuration, legacy};
 use svcnet_cel::Pattern;
 
@@ -36,6 +37,8 @@ impl Format {
             "isbn" => |text| is_isbn10(text) || is_isbn13(text),
             "isbn10" => is_isbn10,
             "isbn13" => is_isbn13,
+            "k8slongname" => |text| names::dns_subdomain(text).is_empty(),
+            "k8sshortname" => |text| names::dns_label(text).is_empty(),
             "mac" => is_mac,
             "password" => |_| true,
             "rgbcolor" => is_rgb_color,

@@ -1,4 +1,4 @@
-//! `minimum`, `maximum` and `multipleOf`, with the conversions of k8s.io/kube-openapi.
+//! `minimum`, `maximum`, `multipleOf` and the ranges of formats, with the conversions of k8s.io/kube-openapi.
 
 use std::cmp::Ordering;
 
@@ -21,6 +21,16 @@ pub(super) fn is_integer(number: f64) -> bool {
     let whole = number.trunc();
     number.abs() <= INTEGER_MAX
         && (number == whole || (whole > 0.0 && (number - whole) / (number + whole) < 1e-9))
+}
+
+/// Whether a number is too large for its type and format. The check of the type covers 64 bits.
+pub(super) fn exceeds_format(type_: &str, format: &str, number: &Number) -> bool {
+    let float = number.as_f64().unwrap_or_default();
+    match (type_, format) {
+        ("integer", "int32") => float < f64::from(i32::MIN) || float > f64::from(i32::MAX),
+        ("number", "float") => (float as f32).is_infinite(),
+        _ => false,
+    }
 }
 
 /// An integer is compared with the truncated keywords.

@@ -270,6 +270,13 @@ impl Validator<'_> {
     }
 
     fn number(&mut self, shape: &Shape, number: &Number, at: &Location<'_>) -> usize {
+        let type_ = shape.type_.name();
+        let format = &shape.constraints().format_name;
+        if numbers::exceeds_format(type_, format, number) {
+            let detail = format!("Checked value must be of type {type_} with format {format} in {at}");
+            self.push(FieldError::invalid(self.path(&Location::Root), "", detail), 0);
+        }
+
         for violation in numbers::check(shape.constraints(), number) {
             match violation {
                 Violation::Keyword(detail) => self.invalid(at, go_value(&number.clone().into()), &detail),

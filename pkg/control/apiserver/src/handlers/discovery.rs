@@ -68,8 +68,9 @@ async fn paths(State(server): State<Arc<Server>>) -> Response {
 }
 
 async fn version() -> Response {
+    let minor = svcnet_api::kubernetes_version!().trim_start_matches("1.");
     let version = json!({
-        "major": "1", "minor": svcnet_api::kubernetes_version!().trim_start_matches("1."),
+        "major": "1", "minor": minor, "emulationMajor": "1", "emulationMinor": minor,
         "gitVersion": VERSION, "gitCommit": "", "gitTreeState": "clean",
         "buildDate": "1970-01-01T00:00:00Z", "goVersion": "", "compiler": "rustc", "platform": "linux/amd64",
     });

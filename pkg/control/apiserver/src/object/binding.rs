@@ -75,6 +75,9 @@ impl Binding {
         } else {
             let mut pod = pod.clone();
             pod["spec"]["nodeName"] = self.node.as_str().into();
+            if let Some(Value::Object(status)) = pod.get_mut("status") {
+                status.remove("nominatedNodeName");
+            }
             for (field, marks) in self.marks.iter().filter(|(_, marks)| !marks.is_empty()) {
                 let all = metadata(&mut pod).entry(*field).or_insert_with(|| json!({}));
                 if let Some(all) = all.as_object_mut() {
@@ -109,7 +112,7 @@ mod tests {
     fn a_pod_gets_its_node_once() {
         let pod = json!({
             "metadata": {"name": "web", "uid": "u", "annotations": {"a": "1"}},
-            "spec": {}, "status": {"conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}]},
+            "spec": {}, "status": {"nominatedNodeName": "n1", "conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}]},
         });
         let binding = json!({
             "apiVersion": "v1", "kind": "Binding", "target": {"kind": "Node", "name": "n2"},
@@ -117,6 +120,7 @@ mod tests {
         });
         let bound = bind(binding.clone(), &pod).unwrap();
         assert_eq!(bound["spec"]["nodeName"], "n2");
+        assert_eq!(bound["status"].get("nominatedNodeName"), None);
         assert_eq!(bound["metadata"]["annotations"], json!({"a": "1", "b": "2"}));
         let conditions = bound["status"]["conditions"].as_array().unwrap();
         assert_eq!((conditions.len(), &conditions[0]["status"]), (1, &json!("True")));

@@ -27,6 +27,7 @@ mod runtime_class;
 mod servers;
 pub(crate) mod service_account;
 mod shared_allocations;
+mod topology_labels;
 mod update;
 mod write;
 

@@ -10,7 +10,7 @@ use super::interception::Chain;
 use super::update::{bump_generation, counts, prepare, set_namespace};
 use super::{
     Registry, WriteRequest, certificates, default_class, limit_range, namespace, replaced, rules,
-    runtime_class, service_account,
+    runtime_class, service_account, topology_labels,
 };
 use crate::object::{self, managed, meta_text, scale};
 
@@ -99,6 +99,7 @@ impl Registry {
             service_account::set(self, request, new)?;
             runtime_class::set(self, request, new)?;
         }
+        topology_labels::set(self, request.kind, old, new)?;
         limit_range::set(self, request, old, new)?;
         certificates::set(self, request, old, new)?;
         replaced::admit(self, request, old, new)

@@ -1,7 +1,13 @@
-//! The subresource `pods/resize`, which changes the resources of a Pod's containers. Its kubelet applies them.
+//! The subresource `pods/resize`, which changes the resources of a Pod or its containers. Its kubelet applies
+//! them.
 
-use serde_json::Value;
-use svcnet_api::Fields as _;
+use serde_json::{Value, json};
+use svcnet_api::registry::by_resource;
+use svcnet_api::types::ResourceAmounts;
+use svcnet_api::{ApiError, Fields as _, node_features, quota};
+
+use super::{Registry, WriteRequest};
+use crate::object;
 
 const LISTS: [&str; 2] = ["containers", "initContainers"];
 
@@ -11,6 +17,11 @@ pub(super) fn merged(old: &Value, wanted: &Value) -> Value {
     let mut new = old.clone();
     if let Some(owners) = wanted["metadata"].get("managedFields") {
         new["metadata"]["managedFields"] = owners.clone();
+    }
+
+    let mut given = json!({"resources": wanted["spec"]["resources"]});
+    if given.has("resources") || old["spec"].has("resources") {
+        super::update::take(&mut new["spec"], &mut given, "resources");
     }
 
     for list in LISTS {
@@ -33,4 +44,77 @@ pub(super) fn merged(old: &Value, wanted: &Value) -> Value {
 
 fn name(container: &Value) -> &str {
     container.text("name")
+}
+
+/// Refuses a resize that the Pod's node can never apply (kube-apiserver's admission plugins
+/// `NodeDeclaredFeatureValidator` and `PodResizeValidator`).
+pub(super) fn check(
+    registry: &Registry,
+    request: &WriteRequest,
+    old: Option<&Value>,
+    new: &Value,
+) -> Result<(), ApiError> {
+    let Some(old) = old else { return Ok(()) };
+    let name = new["spec"].text("nodeName");
+    if request.subresource != "resize" || name.is_empty() || old["spec"] == new["spec"] {
+        return Ok(());
+    }
+
+    let nodes = by_resource("", "v1", "nodes");
+    let Some(entry) = nodes.and_then(|kind| registry.get(kind, "", name)) else {
+        return Err(refusal(request, &format!("node {name:?} not found"), None));
+    };
+    let node = object::parse(&entry)?;
+
+    let declared = node["status"].list("declaredFeatures");
+    let mut lacking = node_features::needed_to_resize(&old["spec"], &new["spec"]);
+    lacking.retain(|feature| !declared.iter().any(|each| each == feature));
+    if !lacking.is_empty() {
+        let features = lacking.join(", ");
+        let why = format!("pod update requires features {features} which are not available on node {name:?}");
+        return Err(refusal(request, &why, None));
+    }
+
+    let os = node["metadata"]["labels"]["kubernetes.io/os"].as_str();
+    if let Some(os) = os.filter(|os| *os != "linux") {
+        let why = format!("pod resize is only supported on linux nodes, node {name:?} is {os:?}");
+        return Err(refusal(request, &why, Some("UnsupportedPlatform")));
+    }
+
+    let shortages = shortages(&new["spec"], &node).join("; ");
+    if !shortages.is_empty() {
+        let why = format!("node didn't have enough allocatable resources: {shortages}");
+        return Err(refusal(request, &why, Some("NodeCapacity")));
+    }
+    Ok(())
+}
+
+/// The requests that exceed the whole node. As for the scheduler, an amount that it does not report is no limit.
+fn shortages(spec: &Value, node: &Value) -> Vec<String> {
+    let declared = quota::declared(spec, "requests");
+    let overhead = quota::listed(spec, "overhead");
+    let allocatable = node["status"].entries("allocatable");
+    let allocatable = ResourceAmounts::of(allocatable.map(|(name, amount)| (name.as_str(), amount)));
+
+    let mut shortages = Vec::new();
+    for (name, millis_per_unit) in [("cpu", 1), ("memory", 1000)] {
+        let amounts = [&declared, &overhead]
+            .into_iter()
+            .filter_map(|list| list.get(name));
+        let millis: u128 = amounts.map(|amount| amount.millis()).sum();
+        let requested = millis.div_ceil(millis_per_unit);
+        if let Some(limit) = allocatable.get(name).filter(|limit| requested > *limit) {
+            shortages.push(format!("{name}, requested: {requested}, allocatable: {limit}"));
+        }
+    }
+    shortages
+}
+
+/// Autoscalers read the cause to decide whether to evict the Pod instead.
+fn refusal(request: &WriteRequest, why: &str, cause: Option<&str>) -> ApiError {
+    let mut error = ApiError::forbidden(request.kind, &request.name, why);
+    if let (Some(details), Some(cause)) = (&mut error.details, cause) {
+        details["causes"] = json!([{"reason": cause}]);
+    }
+    error
 }

@@ -12,7 +12,7 @@ use super::mutation::clear_server_fields;
 use super::update::{name_mismatch, prepare, set_namespace};
 use super::{
     AdmissionNotes, Registry, certificates, delete, interception, limit_range, namespace, pod_security,
-    runtime_class,
+    resize, runtime_class,
 };
 use crate::auth::{Attributes, User};
 use crate::object::{self, managed, scale};
@@ -408,6 +408,7 @@ impl Registry {
         }
         runtime_class::check(self, request, old, new)?;
         limit_range::check(self, request, old, new)?;
+        resize::check(self, request, old, new)?;
         certificates::check(self, request, old, new)?;
         pod_security::admit(self, request, old, new).await
     }

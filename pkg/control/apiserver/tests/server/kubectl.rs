@@ -30,7 +30,7 @@ async fn looking_around() {
     let server = Running::start().await;
     let version = server.kubectl(&["version"]).await;
     println!("{version}");
-    assert!(version.contains("v1.34.0+svcnet"));
+    assert!(version.contains("v1.36.0+svcnet"));
     let services = server.kubectl(&["get", "svc", "-A", "-o", "wide"]).await;
     let line = services.lines().find(|l| l.contains("kubernetes")).unwrap();
     let words: Vec<&str> = line.split_whitespace().collect();

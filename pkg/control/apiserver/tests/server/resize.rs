@@ -1,4 +1,4 @@
-//! `pods/resize`. The messages are those of kube-apiserver 1.34.
+//! `pods/resize`. The messages are those of kube-apiserver.
 
 use http::Method;
 use serde_json::{Value, json};
@@ -13,6 +13,10 @@ const STRATEGIC: &str = "application/strategic-merge-patch+json";
 
 async fn with_pod() -> Running {
     let server = Running::start().await;
+    let labels = json!({"topology.kubernetes.io/zone": "east", "kubernetes.io/hostname": "n1"});
+    let node = json!({"metadata": {"name": "n1", "labels": labels}, "status": {"allocatable": {"cpu": "8", "memory": "4Gi"}}});
+    create(&server, "/api/v1/nodes", node).await;
+
     let small = json!({"requests": {"cpu": "1"}});
     let resources =
         json!({"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"cpu": "4", "memory": "2Gi"}});
@@ -76,7 +80,7 @@ async fn only_resources_change_and_only_through_the_subresource() {
     assert_eq!((&pod["spec"], &pod["status"]), (&expected, &before["status"]));
     assert_eq!(
         (&pod["metadata"]["generation"], &pod["metadata"]["labels"]),
-        (&json!(2), &Value::Null)
+        (&json!(2), &before["metadata"]["labels"])
     );
     assert_eq!(server.put(RESIZE, &wanted).await.0, 409);
 
@@ -112,8 +116,8 @@ async fn invalid_resizes_are_refused() {
             "spec.containers: Forbidden: containers may not be added or removed on resize",
         ),
         (
-            json!({"spec": {"initContainers": [{"name": "init", "resources": {"requests": {"cpu": "3"}}}]}}),
-            "resources for non-sidecar init containers are immutable",
+            json!({"spec": {"initContainers": [{"name": "init", "resources": {"requests": {"ephemeral-storage": "3"}}}]}}),
+            "only cpu and memory resources for init or sidecar containers are mutable",
         ),
     ] {
         assert_refused(&server, &change, 422, end).await;
@@ -216,5 +220,95 @@ async fn resizing_is_a_permission_of_its_own() {
     )
     .await;
     assert_eq!(node.patch(RESIZE, &change).await.0, 403);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_node_must_be_able_to_apply_a_resize() {
+    let server = with_pod().await;
+    let large = resources(json!({"requests": {"memory": "5Gi"}, "limits": {"memory": "5Gi"}}));
+    let (code, status) = patch(&server, RESIZE, &large).await;
+    assert_eq!(
+        (code, &status["details"]["causes"]),
+        (403, &json!([{"reason": "NodeCapacity"}]))
+    );
+    assert_refused(
+        &server,
+        &large,
+        403,
+        "memory, requested: 5368709120, allocatable: 4294967296",
+    )
+    .await;
+
+    // A kubelet 1.34 declares no features.
+    let init =
+        json!({"spec": {"initContainers": [{"name": "init", "resources": {"requests": {"cpu": "3"}}}]}});
+    let shared = json!({"spec": {"resources": {"requests": {"cpu": "5"}}}});
+    let features = [
+        "InPlacePodLevelResourcesVerticalScaling",
+        "InPlacePodVerticalScalingInitContainers",
+    ];
+    for (change, feature) in [&shared, &init].into_iter().zip(features) {
+        let end = format!("requires features {feature} which are not available on node \"n1\"");
+        assert_refused(&server, change, 403, &end).await;
+    }
+
+    let declared = json!({"status": {"declaredFeatures": features}});
+    let node = Actor::node(&server, "n1");
+    assert_eq!(node.patch("/api/v1/nodes/n1/status", &declared).await.0, 200);
+    assert_eq!(patch(&server, RESIZE, &init).await.0, 200);
+    let (_, pod) = patch(&server, RESIZE, &shared).await;
+    assert_eq!(pod["spec"]["resources"], shared["spec"]["resources"], "{pod}");
+
+    for (resources, end) in [
+        (
+            json!({"requests": {"cpu": "1"}}),
+            "aggregate container requests of 3",
+        ),
+        (Value::Null, "pod-level resources cannot be removed"),
+    ] {
+        assert_refused(&server, &json!({"spec": {"resources": resources}}), 422, end).await;
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_level_resize_is_charged_until_the_kubelet_has_applied_it() {
+    let server = with_pod().await;
+    let declared = json!({"status": {"declaredFeatures": ["InPlacePodLevelResourcesVerticalScaling"]}});
+    assert_eq!(patch(&server, "/api/v1/nodes/n1/status", &declared).await.0, 200);
+    let shared = json!({"spec": {"resources": {"requests": {"cpu": "3"}}}});
+    assert_eq!(patch(&server, RESIZE, &shared).await.0, 200);
+
+    let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"requests.cpu": "8"}}});
+    create(&server, &format!("{DEFAULT}/resourcequotas"), quota).await;
+    for (actual, charged) in [("5", "5"), ("2", "3")] {
+        let status = json!({"status": {"resources": {"requests": {"cpu": actual}}}});
+        assert_eq!(patch(&server, &format!("{POD}/status"), &status).await.0, 200);
+        until(charged, async || {
+            let (_, quota) = server.get(&format!("{DEFAULT}/resourcequotas/q")).await;
+            quota["status"]["used"]["requests.cpu"] == charged
+        })
+        .await;
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pods_get_the_zone_of_their_node() {
+    let server = with_pod().await;
+    let labels = json!({"topology.kubernetes.io/zone": "claimed"});
+    let pending = json!({"metadata": {"name": "q", "labels": labels}, "spec": {"containers": [{"name": "a", "image": "i"}]}});
+    create(&server, &format!("{DEFAULT}/pods"), pending).await;
+    let binding = json!({"metadata": {"name": "q"}, "target": {"name": "n1"}});
+    create(&server, &format!("{DEFAULT}/pods/q/binding"), binding).await;
+
+    for name in ["p", "q"] {
+        let (_, pod) = server.get(&format!("{DEFAULT}/pods/{name}")).await;
+        assert_eq!(
+            pod["metadata"]["labels"],
+            json!({"topology.kubernetes.io/zone": "east"})
+        );
+    }
     server.stop().await;
 }

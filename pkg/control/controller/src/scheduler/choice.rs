@@ -39,6 +39,7 @@ pub(super) enum UnfitReason {
     Pods,
     Ports,
     Selector,
+    Features,
     AntiAffinity,
     Affinity,
     SpreadingLabel,
@@ -56,6 +57,7 @@ impl fmt::Display for UnfitReason {
             Self::Pods => "Too many pods",
             Self::Ports => "node(s) didn't have free ports for the requested pod ports",
             Self::Selector => "node(s) didn't match Pod's node affinity/selector",
+            Self::Features => "node(s) didn't match Pod's required features",
             Self::AntiAffinity => "node(s) didn't match pod anti-affinity rules",
             Self::Affinity => "node(s) didn't match pod affinity rules",
             Self::SpreadingLabel => {
@@ -142,6 +144,10 @@ fn node_unfit_reasons(
     }
     if !constraints.selector.matches(name, &node.labels) {
         return vec![UnfitReason::Selector];
+    }
+    let mut features = constraints.features.iter();
+    if !features.all(|feature| node.declared_features.iter().any(|declared| declared == feature)) {
+        return vec![UnfitReason::Features];
     }
     let mut ports = pod.host_ports.iter();
     if ports.any(|port| usage.host_ports.iter().any(|used| used.conflicts(port))) {
@@ -336,8 +342,21 @@ mod tests {
         }
         let pod: PodWithRequests = serde_json::from_value(pod).unwrap();
         let facts = PodFacts::of(&pod);
-        let constraints = Constraints::of(&pod.pod, &facts);
+        let constraints = Constraints::of(&pod, &facts);
         (facts, constraints)
+    }
+
+    #[test]
+    fn restarting_all_containers_needs_a_node_that_declares_it() {
+        let spec = json!({"containers": [{"name": "c", "restartPolicyRules": [{"action": "RestartAllContainers"}]}]});
+        let mut nodes = [("a", node("a", json!({}))), ("b", node("b", json!({})))];
+        assert_eq!(
+            chosen(spec.clone(), &nodes, &[]),
+            "0/2 nodes are available: 2 node(s) didn't match Pod's required features."
+        );
+
+        nodes[1].1.declared_features = vec!["RestartAllContainersOnContainerExits".to_string()];
+        assert_eq!(chosen(spec, &nodes, &[]), "b");
     }
 
     /// The node for a pod beside others, which run on the nodes with their names.

@@ -36,6 +36,8 @@ pub(super) struct Constraints {
     pub(super) tolerations: Vec<Toleration>,
     pub(super) together_with: Vec<PodTerm>,
     pub(super) spreading: Vec<SpreadConstraint>,
+    /// What the node must declare.
+    pub(super) features: Vec<&'static str>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -129,8 +131,8 @@ pub(super) fn is_schedulable(pod: &Pod) -> bool {
 }
 
 impl Constraints {
-    pub(super) fn of(pod: &Pod, facts: &PodFacts) -> Self {
-        let spec = pod.spec.clone().unwrap_or_default();
+    pub(super) fn of(watched: &PodWithRequests, facts: &PodFacts) -> Self {
+        let spec = watched.pod.spec.clone().unwrap_or_default();
         let (namespace, labels) = (&facts.namespace, &facts.labels);
         Self {
             selector: NodeSelector::new(
@@ -140,6 +142,7 @@ impl Constraints {
             tolerations: spec.tolerations.clone().unwrap_or_default(),
             together_with: terms(&spec, "podAffinity", namespace, labels),
             spreading: spreading(&spec, labels),
+            features: watched.node_features.clone(),
         }
     }
 }

@@ -125,7 +125,7 @@ impl PodState {
             Some(node) => Placement::On(node),
             None => Placement::Waits {
                 uid: pod.metadata.uid.clone().filter(|_| is_schedulable(pod))?,
-                constraints: Constraints::of(pod, &facts),
+                constraints: Constraints::of(watched, &facts),
             },
         };
         Some(Self { facts, place })

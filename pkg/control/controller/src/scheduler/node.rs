@@ -22,6 +22,7 @@ pub(super) struct Candidate {
     /// The number of `PreferNoSchedule` taints.
     pub(super) soft_taints: usize,
     pub(super) is_unschedulable: bool,
+    pub(super) declared_features: Vec<String>,
     allocatable: ResourceAmounts,
 }
 
@@ -56,6 +57,7 @@ impl Candidate {
             taints,
             soft_taints: soft.len(),
             is_unschedulable: node::is_cordoned(node),
+            declared_features: node::declared_features(node).to_vec(),
             allocatable: ResourceAmounts::of(
                 quantities.map(|(name, quantity)| (name.as_str(), &*quantity.0)),
             ),

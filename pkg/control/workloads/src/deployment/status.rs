@@ -18,6 +18,13 @@ const REPLICA_FAILURE: &str = "ReplicaFailure";
 const NEW_SET_AVAILABLE: &str = "NewReplicaSetAvailable";
 const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 
+/// `None` while a ReplicaSet has a status without the count, which an earlier release wrote.
+fn terminating(sets: &Sets<'_>) -> Option<i32> {
+    let observed = sets.all().filter(|set| set.status.observed_generation != 0);
+    let counts: Option<Vec<i32>> = observed.map(|set| set.status.terminating_replicas).collect();
+    Some(count::sum(counts?))
+}
+
 /// The conditions that a plan changes before it counts the pods.
 pub(super) struct Progress<'a> {
     deployment: &'a Deployment,
@@ -139,6 +146,7 @@ impl<'a> Progress<'a> {
             ready_replicas: sum(|set| set.status.ready_replicas),
             available_replicas: available,
             unavailable_replicas: sum(|set| set.spec.replicas).saturating_sub(available).max(0),
+            terminating_replicas: terminating(sets),
             conditions: std::mem::take(&mut self.conditions),
             collision_count: self.collision_count,
         }

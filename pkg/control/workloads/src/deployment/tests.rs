@@ -28,6 +28,27 @@ fn spec(cluster: &mut Simulation, field: &str, value: Value) {
     });
 }
 
+#[test]
+fn terminating_pods_are_counted_until_they_are_gone() {
+    let mut cluster = Simulation::new();
+    cluster.create(Kind::Deployment, deployment(2, json!(1), json!(0)));
+    cluster.run();
+
+    let pod = cluster.pod_names().remove(0);
+    cluster.delete(POD, &pod);
+    cluster.settle();
+    assert_eq!(
+        cluster.get(Kind::Deployment, "web")["status"]["terminatingReplicas"],
+        1
+    );
+
+    cluster.run();
+    assert_eq!(
+        cluster.get(Kind::Deployment, "web")["status"]["terminatingReplicas"],
+        0
+    );
+}
+
 /// `IMAGE:REVISION:REPLICAS` of each ReplicaSet, by revision.
 fn sets(cluster: &Simulation) -> Vec<String> {
     let mut sets: Vec<_> = cluster.all(Kind::ReplicaSet.resource());

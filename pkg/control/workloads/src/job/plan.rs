@@ -214,6 +214,7 @@ fn suspend_or_resume(
             conditions,
             condition(SUSPENDED, "JobSuspended", "Job suspended", now),
         );
+        *start_time = None;
         outcome.add(Operation::normal("Suspended", "Job suspended".to_string()));
     } else if !job.spec.suspend && is_suspended {
         let resumed = Condition {

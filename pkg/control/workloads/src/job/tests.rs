@@ -210,6 +210,7 @@ fn a_suspended_job_has_no_pods() {
         (cluster.all(POD).len(), result(&cluster)),
         (0, (0, 0, types(&["Suspended"])))
     );
+    assert_eq!(cluster.get(JOBS, "job")["status"]["startTime"], Value::Null);
 }
 
 #[test]

@@ -71,6 +71,8 @@ pub(crate) struct Status {
     pub(crate) available_replicas: i32,
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) unavailable_replicas: i32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) terminating_replicas: Option<i32>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) conditions: Vec<Condition>,
     /// The number of ReplicaSet name collisions.

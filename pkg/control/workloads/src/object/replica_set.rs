@@ -51,6 +51,9 @@ pub(crate) struct Status {
     pub(crate) ready_replicas: i32,
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) available_replicas: i32,
+    /// ReplicationControllers lack this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) terminating_replicas: Option<i32>,
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) observed_generation: i64,
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use super::ranking::first_deleted;
-use crate::kind::{Key, POD};
+use crate::kind::{Key, Kind, POD};
 use crate::object::pod::PodView;
 use crate::object::replica_set::{ReplicaSet, Status};
 use crate::object::status::{self, Condition, difference};
@@ -20,14 +20,17 @@ pub(crate) fn plan(view: &View, set: &ReplicaSet, now: Timestamp) -> Outcome {
     let mut outcome = Outcome::default();
     let (claimed, operations) = set.controller().claim(POD, &view.pods);
     outcome.operations = operations;
-    let active: Vec<&PodView> = claimed.into_iter().filter(|pod| pod.is_active()).collect();
+    let active: Vec<&PodView> = claimed.iter().copied().filter(|pod| pod.is_active()).collect();
     let refusal = view.refusals.get(&Key {
         kind: set.kind,
         object: ObjectKey::new(&set.meta.namespace, &set.meta.name),
     });
     // A creation failure is irrelevant once enough pods exist, for example after a scale-down.
     let refusal = refusal.filter(|_| active.len() < desired_pods(set));
-    let desired = desired_status(set, &active, refusal.map(String::as_str), now);
+    let desired = Status {
+        terminating_replicas: terminating(set, &claimed),
+        ..desired_status(set, &active, refusal.map(String::as_str), now)
+    };
     if let Some(patch) = difference(&set.status, &desired) {
         outcome.add(Operation::status(set.kind, &set.meta, patch));
     }
@@ -42,6 +45,16 @@ pub(crate) fn plan(view: &View, set: &ReplicaSet, now: Timestamp) -> Outcome {
         outcome.again_at(at);
     }
     outcome
+}
+
+fn terminating(set: &ReplicaSet, pods: &[&PodView]) -> Option<i32> {
+    if set.kind != Kind::ReplicaSet {
+        return None;
+    }
+    let stopping = pods
+        .iter()
+        .filter(|pod| pod.meta.is_terminating && !pod.is_finished());
+    Some(i32::try_from(stopping.count()).unwrap_or(i32::MAX))
 }
 
 fn desired_pods(set: &ReplicaSet) -> usize {
@@ -117,6 +130,7 @@ fn desired_status(set: &ReplicaSet, active: &[&PodView], refusal: Option<&str>, 
         }),
         ready_replicas: count(&PodView::is_ready),
         available_replicas: count(&|pod| pod.is_available(set.spec.min_ready_seconds, now)),
+        terminating_replicas: None,
         observed_generation: set.meta.generation,
         conditions,
     }

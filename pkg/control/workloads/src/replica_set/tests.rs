@@ -28,7 +28,8 @@ fn pods_are_created_counted_and_replaced() {
     cluster.create(SETS, set("web", 2));
     cluster.run();
     let status = json!({
-        "replicas": 2, "fullyLabeledReplicas": 2, "readyReplicas": 2, "availableReplicas": 2, "observedGeneration": 1});
+        "replicas": 2, "fullyLabeledReplicas": 2, "readyReplicas": 2, "availableReplicas": 2, "terminatingReplicas": 0,
+        "observedGeneration": 1});
     assert_eq!(cluster.get(SETS, "web")["status"], status);
     let pods = cluster.pod_names();
     let pod = cluster.all(POD)[0];
@@ -42,7 +43,7 @@ fn pods_are_created_counted_and_replaced() {
     cluster.run();
     assert_eq!(
         cluster.get(SETS, "web")["status"],
-        json!({"replicas": 0, "observedGeneration": 2})
+        json!({"replicas": 0, "terminatingReplicas": 0, "observedGeneration": 2})
     );
 }
 

@@ -151,6 +151,9 @@ impl PodContext<'_> {
         if let Some(resource) = &from.resource_field_ref {
             return self.resource(container, resource).map(Some);
         }
+        if from.file_key_ref.is_some() {
+            return Err("lab nodes do not support fileKeyRef: use configMapKeyRef".to_string());
+        }
         let (source, of, kind) = match (&from.config_map_key_ref, &from.secret_key_ref) {
             (Some(of), _) => (Source::ConfigMap(of.name.clone()), of, "ConfigMap"),
             (None, Some(of)) => (Source::Secret(of.name.clone()), of, "Secret"),
@@ -346,6 +349,13 @@ mod tests {
         assert_eq!(
             found(key("other", "key", false), json!([])).unwrap_err(),
             "secret \"other\" not found"
+        );
+        let file =
+            json!([{"name": "V", "valueFrom": {"fileKeyRef": {"volumeName": "v", "path": "a", "key": "V"}}}]);
+        assert!(
+            found(file, json!([]))
+                .unwrap_err()
+                .contains("do not support fileKeyRef")
         );
     }
 }

@@ -123,7 +123,7 @@ impl Plan {
             }
             Run::Starting => false,
             Run::Running(running) => kind != ContainerKind::Init && is_started(container, running),
-            Run::Ended(ended) if restarts(view.spec.restart_policy, kind, ended.code) => {
+            Run::Ended(ended) if restarts(view, name, ended.code) => {
                 self.at(again, Operation::Start(name.clone()));
                 false
             }

@@ -84,6 +84,9 @@ fn unique(list: Vec<String>, most: usize) -> Vec<String> {
 
 /// The FQDN of a pod with a subdomain, as in `web.db.default.svc.cluster.local`.
 pub(crate) fn full_name(view: &PodView, cluster: &ClusterDns) -> Option<String> {
+    if view.spec.hostname_override.is_some() {
+        return None;
+    }
     let subdomain = Some(&view.spec.subdomain).filter(|subdomain| !subdomain.is_empty())?;
     let (namespace, domain) = (&view.key.namespace, &cluster.domain);
     Some(format!(
@@ -174,5 +177,12 @@ mod tests {
             "{text}"
         );
         assert!(text.ends_with("192.0.2.7\ta.example\tb.example\n"), "{text}");
+    }
+
+    #[test]
+    fn a_hostname_override_has_no_domain() {
+        let spec = json!({"hostname": "db-0", "subdomain": "db", "hostnameOverride": "a.example"});
+        let text = hosts(&view(spec), &["10.244.1.2".parse().unwrap()], &cluster(), "");
+        assert!(text.ends_with("\n10.244.1.2\ta.example\n"), "{text}");
     }
 }

@@ -294,7 +294,7 @@ impl PodState {
                 continue;
             };
             let Run::Ended(ended) = &state.run else { continue };
-            if kind == ContainerKind::Init || restarts(view.spec.restart_policy, kind, ended.code) {
+            if kind == ContainerKind::Init || restarts(view, &container.name, ended.code) {
                 state.last = Some(ended.clone());
                 state.restarts += 1;
                 state.run = Run::Created;
@@ -428,7 +428,24 @@ impl ProbeState {
 }
 
 /// Whether a container that exited with this code is restarted.
-pub(crate) fn restarts(policy: RestartPolicy, kind: ContainerKind, code: i32) -> bool {
+pub(crate) fn restarts(view: &PodView, name: &str, code: i32) -> bool {
+    let Some((kind, container)) = view.spec.container(name) else {
+        return false;
+    };
+    if container
+        .restart_policy_rules
+        .iter()
+        .any(|rule| rule.matches(code))
+    {
+        return true;
+    }
+
+    let policy = match container.restart_policy.as_str() {
+        "Always" => RestartPolicy::Always,
+        "OnFailure" => RestartPolicy::OnFailure,
+        "Never" => RestartPolicy::Never,
+        _ => view.spec.restart_policy,
+    };
     match (kind, policy) {
         (ContainerKind::Sidecar, _) | (ContainerKind::Main, RestartPolicy::Always) => true,
         (ContainerKind::Init, RestartPolicy::Always | RestartPolicy::OnFailure)
@@ -439,14 +456,13 @@ pub(crate) fn restarts(policy: RestartPolicy, kind: ContainerKind, code: i32) ->
 
 /// Whether a pod has succeeded. `None` until all containers have exited and none is restarted.
 pub(crate) fn outcome(view: &PodView, state: &PodState) -> Option<bool> {
-    let policy = view.spec.restart_policy;
     let code = |name: &str| match state.run(name) {
         Run::Ended(ended) => Some(ended.code),
         _ => None,
     };
     let has_failed_init = view.spec.all().any(|(kind, container)| {
         kind == ContainerKind::Init
-            && code(&container.name).is_some_and(|code| code != 0 && !restarts(policy, kind, code))
+            && code(&container.name).is_some_and(|code| code != 0 && !restarts(view, &container.name, code))
     });
     if has_failed_init {
         return Some(false);
@@ -455,7 +471,7 @@ pub(crate) fn outcome(view: &PodView, state: &PodState) -> Option<bool> {
         .spec
         .containers
         .iter()
-        .map(|container| code(&container.name).filter(|code| !restarts(policy, ContainerKind::Main, *code)))
+        .map(|container| code(&container.name).filter(|code| !restarts(view, &container.name, *code)))
         .collect();
     codes.map(|codes| codes.iter().all(|code| *code == 0))
 }

@@ -259,7 +259,7 @@ fn container_status(view: &PodView, state: &PodState, kind: ContainerKind, conta
     let running = state.running(&container.name);
     let is_done = matches!(&known.run, Run::Ended(ended) if ended.code == 0) && kind == ContainerKind::Init;
     let is_up = running.is_some_and(|running| is_ready(container, running));
-    let (current, last) = states(view, state, kind, container, known);
+    let (current, last) = states(view, state, container, known);
     let id = match &known.run {
         Run::Running(running) => Some(&running.id),
         Run::Ended(ended) => Some(&ended.id),
@@ -285,7 +285,6 @@ fn container_status(view: &PodView, state: &PodState, kind: ContainerKind, conta
 fn states<'a>(
     view: &PodView,
     state: &PodState,
-    kind: ContainerKind,
     container: &Container,
     known: &'a ContainerState,
 ) -> (Value, Option<&'a Termination>) {
@@ -304,8 +303,7 @@ fn states<'a>(
         },
         Run::Running(running) => (json!({"running": {"startedAt": time(running.since)}}), last),
         Run::Ended(ended) => {
-            let is_back =
-                !is_terminating(view, state) && restarts(view.spec.restart_policy, kind, ended.code);
+            let is_back = !is_terminating(view, state) && restarts(view, &container.name, ended.code);
             if !is_back {
                 return (json!({"terminated": terminated(ended)}), last);
             }

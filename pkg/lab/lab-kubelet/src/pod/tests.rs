@@ -327,6 +327,26 @@ fn the_restart_policy_decides_how_a_pod_ends() {
 }
 
 #[test]
+fn a_containers_rules_and_policy_override_those_of_the_pod() {
+    let restarted = "Running ready=True web=running/1";
+    let failed = "Failed ready=False web=Error/0";
+    for (operator, code, summary) in [
+        ("In", 42, restarted),
+        ("In", 3, failed),
+        ("NotIn", 3, restarted),
+        ("NotIn", 42, failed),
+    ] {
+        let rule = json!({"action": "Restart", "exitCodes": {"operator": operator, "values": [42]}});
+        let mut pod = Simulation::connected(web(
+            json!({"restartPolicy": "Never", "restartPolicyRules": [rule]}),
+        ));
+        pod.exit("web", code);
+        pod.complete_all();
+        assert_eq!(pod.summary(), summary, "{operator} {code}");
+    }
+}
+
+#[test]
 fn init_containers_run_in_order_and_sidecars_go_on() {
     let spec = json!({
         "initContainers": [container("a", json!({})), container("side", json!({"restartPolicy": "Always"})), container("b", json!({}))],

@@ -9,7 +9,7 @@ use super::state::{
     ContainerState, Hook, PodFailure, PodState, RetriedAction, Run, Running, StartRejection, Stop,
     Termination, later, restarts, seconds,
 };
-use super::view::{Container, ContainerKind, PodView, ProbeKind};
+use super::view::{Container, PodView, ProbeKind};
 
 /// Minimum termination grace period, in seconds.
 const GRACE_MIN: i64 = 2;
@@ -223,7 +223,7 @@ impl PodState {
     }
 
     fn exited(&mut self, view: &PodView, name: &str, exit: ContainerExit, now: Timestamp) -> Option<Notice> {
-        let (kind, _) = view.spec.container(name)?;
+        view.spec.container(name)?;
         let running = self.running(name)?;
         let reason = match exit.code {
             _ if exit.out_of_memory => "OOMKilled",
@@ -239,20 +239,13 @@ impl PodState {
             finished: now,
         };
         self.containers.get_mut(name)?.ended(termination);
-        self.backoff(view, kind, name, exit.code, now)
+        self.backoff(view, name, exit.code, now)
     }
 
     /// Returns the Event for a delayed restart.
-    fn backoff(
-        &self,
-        view: &PodView,
-        kind: ContainerKind,
-        name: &str,
-        code: i32,
-        now: Timestamp,
-    ) -> Option<Notice> {
+    fn backoff(&self, view: &PodView, name: &str, code: i32, now: Timestamp) -> Option<Notice> {
         let waits = self.containers.get(name)?.again > now;
-        if !waits || is_terminating(view, self) || !restarts(view.spec.restart_policy, kind, code) {
+        if !waits || is_terminating(view, self) || !restarts(view, name, code) {
             return None;
         }
         let message = format!(

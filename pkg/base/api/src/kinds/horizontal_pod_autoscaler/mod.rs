@@ -126,8 +126,10 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     if min.is_set() && min.number() < 1 {
         errors.push(min.invalid("must be greater than or equal to 1"));
     }
-    if max.number() < 1 {
-        errors.push(max.invalid("must be greater than 0"));
+    if max.number() == 0 {
+        errors.push(max.required("must be set and greater than 0"));
+    } else if max.number() < 0 {
+        errors.push(max.invalid("must be greater than or equal to 1"));
     }
     if max.number() < min.number() {
         errors.push(max.invalid("must be greater than or equal to `minReplicas`"));

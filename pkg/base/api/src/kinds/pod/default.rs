@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{app_armor, resources, volumes};
+use super::{app_armor, disabled, generations, resources, volumes};
 use crate::rules::{Fields, object_in, objects, set_default};
 
 pub(super) fn default(new: &mut Value, old: Option<&Value>) {
@@ -22,6 +22,13 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
     for list in ["containers", "initContainers"] {
         objects(spec.get_mut(list)).for_each(resources::default_requests);
     }
+    objects(spec.get_mut("volumes")).for_each(image_volume);
+    // The kubelet would take new requests of a stored pod for a resize.
+    if old.is_none_or(|old| resources::missing_pod_requests(&old["spec"]).is_empty()) {
+        for (name, amount) in resources::missing_pod_requests(&new["spec"]) {
+            object_in(&mut new["spec"]["resources"], "requests").insert(name, amount.to_string().into());
+        }
+    }
     if new["spec"]["hostNetwork"] == true && old.is_none_or(|old| host_ports_are_set(&old["spec"])) {
         host_ports(&mut new["spec"]);
     }
@@ -31,15 +38,18 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
     let class = resources::qos_class(&new["spec"]);
     let status = object_in(new, "status");
     set_default(status, "phase", "Pending");
-    if old.is_none() {
+    disabled::drop_from_status(status);
+    match old {
         // Admission may change the resources, and then applies the defaults again.
-        status.insert("qosClass".to_string(), class.into());
+        None => _ = status.insert("qosClass".to_string(), class.into()),
+        Some(old) => generations::preserve(status, &old["status"]),
     }
 }
 
 /// The defaults that a pod template has too (`SetDefaults_PodSpec`). Pods get the others when they are
 /// created.
 pub(super) fn default_spec(spec: &mut Map<String, Value>) {
+    disabled::drop_from_spec(spec);
     set_default(spec, "restartPolicy", "Always");
     set_default(spec, "dnsPolicy", "ClusterFirst");
     set_default(spec, "schedulerName", "default-scheduler");
@@ -82,11 +92,7 @@ fn container(container: &mut Map<String, Value>) {
     set_default(container, "resources", json!({}));
     let image = container.get("image").and_then(Value::as_str).unwrap_or_default();
     if !image.is_empty() {
-        let policy = if is_latest(image) {
-            "Always"
-        } else {
-            "IfNotPresent"
-        };
+        let policy = pull_policy(image);
         set_default(container, "imagePullPolicy", policy);
     }
     for port in objects(container.get_mut("ports")) {
@@ -108,6 +114,23 @@ fn container(container: &mut Map<String, Value>) {
                 set_default(get, "scheme", "HTTP");
             }
         }
+    }
+}
+
+/// Templates do not get this default: it would replace the pods of stored workloads.
+fn image_volume(volume: &mut Map<String, Value>) {
+    if let Some(source) = volume.get_mut("image").and_then(Value::as_object_mut) {
+        let reference = source.get("reference").and_then(Value::as_str);
+        let policy = pull_policy(reference.unwrap_or_default());
+        set_default(source, "pullPolicy", policy);
+    }
+}
+
+fn pull_policy(image: &str) -> &'static str {
+    if is_latest(image) {
+        "Always"
+    } else {
+        "IfNotPresent"
     }
 }
 
@@ -145,5 +168,71 @@ mod tests {
         let mut again = pod(true);
         default(&mut again, Some(&host));
         assert_eq!(ports(&again), [80, 53]);
+    }
+
+    #[test]
+    fn fields_of_disabled_features_are_dropped() {
+        let mut pod = json!({
+            "spec": {
+                "schedulingGroup": {"podGroupName": "g"},
+                "volumes": [{"name": "v", "projected": {"sources": [{"podCertificate": {"keyType": "ED25519"}}]}}],
+            },
+            "status": {
+                "nodeAllocatableResourceClaimStatuses": [{"resourceClaimName": "c"}],
+                "containerStatuses": [{"volumeMounts": [{"name": "v", "volumeStatus": {"image": {}}}]}],
+            },
+        });
+        default(&mut pod, None);
+
+        assert!(!pod["spec"].has("schedulingGroup"));
+        assert_eq!(pod["spec"]["volumes"][0]["projected"]["sources"], json!([{}]));
+        assert!(!pod["status"].has("nodeAllocatableResourceClaimStatuses"));
+        assert_eq!(
+            pod["status"]["containerStatuses"][0]["volumeMounts"],
+            json!([{"name": "v"}])
+        );
+    }
+
+    #[test]
+    fn an_image_volume_has_the_pull_policy_of_its_tag() {
+        for (reference, policy) in [("data", "Always"), ("data:1", "IfNotPresent")] {
+            let mut pod = json!({"spec": {"volumes": [{"name": "v", "image": {"reference": reference}}]}});
+            default(&mut pod, None);
+            assert_eq!(pod["spec"]["volumes"][0]["image"]["pullPolicy"], policy);
+        }
+    }
+
+    #[test]
+    fn pod_level_requests_default_to_those_of_the_containers_or_the_limits() {
+        let given = json!({"spec": {
+            "resources": {"limits": {"cpu": "2", "memory": "1Gi"}},
+            "containers": [{"resources": {"requests": {"cpu": "500m"}}}, {"resources": {"limits": {"cpu": "1"}}}],
+        }});
+        let mut new = given.clone();
+        default(&mut new, None);
+        assert_eq!(
+            new["spec"]["resources"]["requests"],
+            json!({"cpu": "1500m", "memory": "1Gi"})
+        );
+
+        let mut stored_without = given.clone();
+        default(&mut stored_without, Some(&given));
+        assert_eq!(stored_without["spec"]["resources"], given["spec"]["resources"]);
+    }
+
+    #[test]
+    fn a_write_without_observed_generations_keeps_them() {
+        let old = json!({"status": {"observedGeneration": 2, "conditions": [
+            {"type": "Ready", "observedGeneration": 2}, {"type": "Initialized", "observedGeneration": 1},
+        ]}});
+        let mut new = json!({"status": {"conditions": [
+            {"type": "Initialized"}, {"type": "Ready", "observedGeneration": 3}, {"type": "Other"},
+        ]}});
+        default(&mut new, Some(&old));
+
+        let conditions = new["status"].list("conditions").iter();
+        let generations: Vec<i64> = conditions.map(|each| each.number("observedGeneration")).collect();
+        assert_eq!(generations, [1, 3, 0]);
+        assert_eq!(new["status"]["observedGeneration"], 2);
     }
 }

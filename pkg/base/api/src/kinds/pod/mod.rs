@@ -2,6 +2,8 @@
 
 mod app_armor;
 mod default;
+mod disabled;
+mod generations;
 mod resources;
 pub(crate) mod template;
 mod usage;

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::quota::{declared, has_pod_level_resources, listed};
+use crate::quota::{declared, has_pod_level_resources, is_pod_level, listed};
 use crate::rules::Fields;
 use crate::types::{Total, Usage};
 
@@ -24,6 +24,24 @@ pub(super) fn default_requests(container: &mut Map<String, Value>) {
             requests.entry(name).or_insert(limit);
         }
     }
+}
+
+/// The pod-level requests that a pod with pod-level limits lacks: what its containers request, or else the
+/// limit (`defaultPodRequests`).
+pub(super) fn missing_pod_requests(spec: &Value) -> Usage {
+    let limits = listed(&spec["resources"], "limits");
+    if limits.is_empty() {
+        return Usage::new();
+    }
+
+    let mut requests = declared(spec, "requests");
+    // Huge pages cannot be overcommitted.
+    requests.retain(|name, _| COUNTED.contains(&name.as_str()));
+    for (name, limit) in limits {
+        requests.entry(name).or_insert(limit);
+    }
+    requests.retain(|name, _| is_pod_level(name) && !spec["resources"]["requests"].has(name));
+    requests
 }
 
 /// `Guaranteed` if the limits of all containers equal their requests, `BestEffort` if no container has

@@ -84,11 +84,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         errors.extend(values.filter(Field::is_empty).map(|values| values.required("")));
     }
     if let Some(old) = old {
-        let fixed = ["provisioner", "parameters", "reclaimPolicy"].into_iter();
-        let changed = fixed.filter(|name| new[*name] != old[*name]);
-        errors
-            .extend(changed.map(|name| field(name).forbidden(&format!("updates to {name} are forbidden."))));
-        errors.extend(mode.check_unchanged(&old["volumeBindingMode"]));
+        for name in ["parameters", "provisioner", "reclaimPolicy", "volumeBindingMode"] {
+            errors.extend(field(name).check_unchanged(&old[name]));
+        }
     }
     errors
 }

@@ -171,11 +171,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.extend(validate_template_labels(&spec));
     errors.extend(validate_hostnames(new));
     if let Some(old) = old {
-        errors.extend(validate_change(
-            &spec,
-            &old["spec"],
-            old["status"].has("startTime"),
-        ));
+        errors.extend(validate_change(&spec, &old["spec"], is_waiting(old)));
         errors.extend(job_status::validate(new, old));
     }
     errors
@@ -232,8 +228,17 @@ fn validate_generated(spec: &Field<'_>, metadata: &Value) -> Vec<FieldError> {
     errors
 }
 
+/// Whether a Job is suspended, and its controller has stopped its pods (`shouldAllowMutablePodTemplate`).
+fn is_waiting(job: &Value) -> bool {
+    let status = &job["status"];
+    let mut conditions = status.list("conditions").iter();
+    let is_stopped = !status.has("startTime")
+        || conditions.any(|condition| condition["type"] == "Suspended" && condition["status"] == "True");
+    job["spec"].flag("suspend") && is_stopped && status.number("active") == 0
+}
+
 /// `ValidateJobSpecUpdate`
-fn validate_change(spec: &Field<'_>, old: &Value, has_started: bool) -> Vec<FieldError> {
+fn validate_change(spec: &Field<'_>, old: &Value, is_waiting: bool) -> Vec<FieldError> {
     let fixed = [
         "selector",
         "completionMode",
@@ -256,27 +261,29 @@ fn validate_change(spec: &Field<'_>, old: &Value, has_started: bool) -> Vec<Fiel
         errors.push(completions.invalid("can only be modified in tandem with spec.parallelism"));
     }
 
-    // Queue controllers may change a Job's node placement before it starts.
-    let is_waiting = old.flag("suspend") && !has_started;
+    // Queue controllers decide where a suspended Job runs, and with which resources.
     let template = spec.get("template");
-    if !is_waiting || without_placement(template.value) != without_placement(&old["template"]) {
+    if !is_waiting {
         errors.extend(template.check_unchanged(&old["template"]));
+    } else if fixed_part(&template.value["spec"]) != fixed_part(&old["template"]["spec"]) {
+        errors.push(template.get("spec").invalid("field is immutable"));
     }
     errors
 }
 
-/// A template without its labels, annotations and scheduling constraints.
-fn without_placement(template: &Value) -> Value {
-    let mut template = template.clone();
-    for (part, fields) in [
-        ("metadata", &["labels", "annotations"][..]),
-        ("spec", &["nodeSelector", "schedulingGates", "tolerations"]),
-    ] {
-        let part = object_in(&mut template, part);
-        fields.iter().for_each(|field| _ = part.remove(*field));
+/// The spec of a pod without its scheduling constraints and the resources of its containers.
+fn fixed_part(spec: &Value) -> Value {
+    let mut spec = spec.clone();
+    object_in(&mut spec, "affinity").remove("nodeAffinity");
+    for field in ["nodeSelector", "schedulingGates", "tolerations"] {
+        spec[field] = Value::Null;
     }
-    object_in(&mut template["spec"], "affinity").remove("nodeAffinity");
-    template
+    for list in ["containers", "initContainers"] {
+        for container in spec.objects_mut(list) {
+            container.remove("resources");
+        }
+    }
+    spec
 }
 
 #[cfg(test)]
@@ -300,5 +307,38 @@ mod tests {
             (status(&json!({})), duration(&json!({}), 0).as_str()),
             ("Running", "")
         );
+    }
+
+    #[test]
+    fn resources_and_placement_change_only_while_a_job_is_suspended_and_idle() {
+        let started = "2026-01-01T00:00:00Z";
+        let suspended = json!([{"type": "Suspended", "status": "True"}]);
+        for (suspend, status, is_mutable) in [
+            (true, json!({}), true),
+            (true, json!({"startTime": started, "conditions": suspended}), true),
+            (
+                true,
+                json!({"startTime": started, "conditions": suspended, "active": 1}),
+                false,
+            ),
+            (true, json!({"startTime": started}), false),
+            (false, json!({}), false),
+        ] {
+            let pod = json!({"restartPolicy": "Never", "containers": [{"name": "a", "image": "i"}]});
+            let mut old = json!({
+                "metadata": {"name": "a", "namespace": "default", "uid": "u"},
+                "spec": {"suspend": suspend, "template": {"spec": pod}}, "status": status,
+            });
+            default(&mut old, None);
+
+            let mut new = old.clone();
+            let pod = &mut new["spec"]["template"]["spec"];
+            pod["containers"][0]["resources"] = json!({"requests": {"cpu": "2"}});
+            pod["nodeSelector"] = json!({"a": "b"});
+            assert_eq!(KIND.messages(&new, Some(&old)).is_empty(), is_mutable, "{status}");
+
+            new["spec"]["template"]["spec"]["containers"][0]["image"] = json!("other");
+            assert_eq!(KIND.messages(&new, Some(&old)).len(), 1);
+        }
     }
 }

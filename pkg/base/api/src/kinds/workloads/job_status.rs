@@ -221,8 +221,7 @@ fn validate_transition(spec: &Value, status: &Field<'_>, old: &Field<'_>) -> Vec
     let is_resumed = is_true(old, "Suspended") && has_condition(status, "Suspended", "False");
     let is_fixed = old.value.has("startTime") && !spec.flag("suspend") && !is_resumed;
     if is_fixed && *start.value != old.value["startTime"] {
-        // Kubernetes 1.34 has this message for a changed time too.
-        errors.push(start.required("startTime cannot be removed for unsuspended job"));
+        errors.push(start.invalid("field is immutable for unsuspended job once set"));
     }
     errors
 }

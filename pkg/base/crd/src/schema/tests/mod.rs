@@ -1,4 +1,5 @@
-//! The tables have the answers of kube-apiserver 1.34.3, with the errors sorted.
+//! The tables have the answers of kube-apiserver 1.34.3, with the errors sorted. Rows with `since` follow
+//! the source of that version.
 
 use serde_json::{Value, json};
 use svcnet_api::{FieldError, FieldPath, Fields};
@@ -75,6 +76,25 @@ fn resources_are_pruned_defaulted_and_validated_like_in_kubernetes() {
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+#[test]
+fn numbers_stay_in_the_range_of_their_format_unless_they_are_stored() {
+    for (type_, format, fits, exceeds) in [
+        ("integer", "int32", json!(i32::MIN), json!(1_i64 << 31)),
+        ("number", "float", json!(3.4e38), json!(3.5e38)),
+    ] {
+        let schema = Schema::compile(&with_spec(&json!({"type": type_, "format": format}))).unwrap();
+        assert_eq!(schema.validate(&json!({"spec": fits}), None, Part::Object), []);
+
+        let large = json!({"spec": exceeds});
+        let errors = schema.validate(&large, None, Part::Object);
+        assert_eq!(
+            errors[0].detail,
+            format!("Checked value must be of type {type_} with format {format} in spec")
+        );
+        assert_eq!(schema.validate(&large, Some(&large), Part::Object), []);
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Pod Security admission: evaluates pods against the Pod Security Standards that the labels of their
-//! namespace select. Rules and messages are those of k8s.io/pod-security-admission in Kubernetes 1.34,
-//! without exemptions or cluster-wide defaults.
+//! namespace select. Rules and messages are those of k8s.io/pod-security-admission in the served version of
+//! Kubernetes, without exemptions or cluster-wide defaults.
 
 mod baseline;
 mod pod;
@@ -163,8 +163,10 @@ fn violations(standard: Standard, pod: &Value) -> Vec<Violation> {
     let restricted_since = |since: u64| standard.level == Level::Restricted && minor >= since;
     // Validation refuses these fields on Windows pods.
     let is_exempt = minor >= 25 && pod.spec["os"]["name"] == "windows";
+    // Root in a user namespace has no privileges on the host.
+    let is_remapped = minor >= 35 && pod.spec["hostUsers"] == false;
 
-    let checks: [(bool, &dyn Fn() -> Option<Violation>); 19] = [
+    let checks: [(bool, &dyn Fn() -> Option<Violation>); 20] = [
         (true, &|| baseline::app_armor(pod)),
         (!restricted_since(22), &|| baseline::capabilities(pod)),
         (true, &|| baseline::host_namespaces(pod)),
@@ -172,7 +174,9 @@ fn violations(standard: Standard, pod: &Value) -> Vec<Violation> {
         (true, &|| baseline::host_ports(pod)),
         (minor >= 34, &|| baseline::probe_hosts(pod)),
         (true, &|| baseline::privileged(pod)),
-        (true, &|| baseline::proc_mount(pod)),
+        (!restricted_since(35) && !is_remapped, &|| {
+            baseline::proc_mount(pod)
+        }),
         (true, &|| baseline::se_linux(pod, minor)),
         (minor < 19, &|| baseline::seccomp_annotations(pod)),
         (minor >= 19 && !restricted_since(19), &|| baseline::seccomp(pod)),
@@ -184,9 +188,14 @@ fn violations(standard: Standard, pod: &Value) -> Vec<Violation> {
         (restricted_since(22) && !is_exempt, &|| {
             restricted::capabilities(pod)
         }),
+        (restricted_since(35), &|| baseline::proc_mount(pod)),
         (restricted_since(0), &|| restricted::volume_types(pod)),
-        (restricted_since(0), &|| restricted::run_as_non_root(pod)),
-        (restricted_since(23), &|| restricted::run_as_user(pod)),
+        (restricted_since(0) && !is_remapped, &|| {
+            restricted::run_as_non_root(pod)
+        }),
+        (restricted_since(23) && !is_remapped, &|| {
+            restricted::run_as_user(pod)
+        }),
         (restricted_since(19) && !is_exempt, &|| restricted::seccomp(pod)),
     ];
     let applicable = checks.into_iter().filter(|(applies, _)| *applies);

@@ -8,7 +8,11 @@ use svcnet_api::{FieldError, FieldPath};
 /// Prefix of the namespace labels and of the audit annotations.
 pub(crate) const PREFIX: &str = "pod-security.kubernetes.io/";
 /// The newest minor version of the standards. Later versions are evaluated as this one, as in kube-apiserver.
-const LATEST_MINOR: u64 = 34;
+const LATEST_MINOR: u64 =
+    match u64::from_str_radix(svcnet_api::kubernetes_version!().split_at("1.".len()).1, 10) {
+        Ok(minor) => minor,
+        Err(_) => panic!("invariant: the version is 1.MINOR"),
+    };
 
 /// Ordered from the most permissive level to the strictest.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

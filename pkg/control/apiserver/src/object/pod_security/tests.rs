@@ -109,3 +109,28 @@ fn a_survey_groups_pods_and_reports_that_it_is_incomplete() {
         ]
     );
 }
+
+#[test]
+fn a_user_namespace_relaxes_checks_since_1_35() {
+    let context = json!({
+        "runAsUser": 0, "procMount": "Unmasked", "allowPrivilegeEscalation": false,
+        "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
+    });
+    let as_root = "procMount, runAsNonRoot != true, runAsUser=0";
+    for (level, version, host_users, expected) in [
+        ("baseline", "latest", false, ""),
+        ("baseline", "latest", true, "procMount"),
+        ("baseline", "v1.34", false, "procMount"),
+        ("restricted", "v1.35", false, "procMount"),
+        ("restricted", "latest", true, as_root),
+        ("restricted", "v1.34", false, as_root),
+    ] {
+        let pod = json!({"spec": {"hostUsers": host_users, "containers": [{"name": "c", "securityContext": context}]}});
+        let standard = policy(&[("enforce", level), ("enforce-version", version)]).enforce;
+        let reasons: Vec<&str> = violations(standard, &pod)
+            .iter()
+            .map(|each| each.reason)
+            .collect();
+        assert_eq!(reasons.join(", "), expected, "{standard} {host_users}");
+    }
+}

@@ -1,39 +1,40 @@
 #!/usr/bin/env python3
 """Writes messages.txt: field numbers of the Kubernetes messages that clients may send in protobuf.
 
-Run by hand when kinds are added:  generate.py K8S_PB_SOURCE > messages.txt
-K8S_PB_SOURCE is the `src` folder of the published crate k8s-pb 0.8 (generated from Kubernetes' own .proto files). That crate
-spells fields in snake case; the JSON names come from the OpenAPI documents beside pkg/base/api. A field that the JSON form
-does not have is a struct that Go embeds: its fields belong to the parent ("~").
+Run by hand when kinds are added, and for a new version of Kubernetes:  generate.py STAGING > messages.txt
+STAGING is the folder staging/src/k8s.io of Kubernetes' source, with the .proto files. The JSON names come from the OpenAPI
+documents in pkg/base/api. A field that the JSON form does not have is a struct that Go embeds: its fields belong to the
+parent ("~").
 """
 import json
 import pathlib
 import re
 import sys
+from typing import NamedTuple
 
 OPENAPI = pathlib.Path(__file__).resolve().parents[5] / "base" / "api" / "openapi"
 FILES = {
-    "": "api/core/v1/mod.rs",
-    "discovery": "api/discovery/v1/mod.rs",
-    "coordination": "api/coordination/v1/mod.rs",
-    "events": "api/events/v1/mod.rs",
-    "networking": "api/networking/v1/mod.rs",
-    "node": "api/node/v1/mod.rs",
-    "storage": "api/storage/v1/mod.rs",
-    "apps": "api/apps/v1/mod.rs",
-    "batch": "api/batch/v1/mod.rs",
-    "policy": "api/policy/v1/mod.rs",
-    "autoscaling": "api/autoscaling/v2/mod.rs",
-    "scale": "api/autoscaling/v1/mod.rs",
-    "rbac": "api/rbac/v1/mod.rs",
-    "scheduling": "api/scheduling/v1/mod.rs",
-    "authentication": "api/authentication/v1/mod.rs",
-    "authorization": "api/authorization/v1/mod.rs",
-    "admissionregistration": "api/admissionregistration/v1/mod.rs",
-    "certificates": "api/certificates/v1/mod.rs",
-    "apiextensions": "apiextensions_apiserver/pkg/apis/apiextensions/v1/mod.rs",
-    "apiregistration": "kube_aggregator/pkg/apis/apiregistration/v1/mod.rs",
-    "meta": "apimachinery/pkg/apis/meta/v1/mod.rs",
+    "": "api/core/v1",
+    "discovery": "api/discovery/v1",
+    "coordination": "api/coordination/v1",
+    "events": "api/events/v1",
+    "networking": "api/networking/v1",
+    "node": "api/node/v1",
+    "storage": "api/storage/v1",
+    "apps": "api/apps/v1",
+    "batch": "api/batch/v1",
+    "policy": "api/policy/v1",
+    "autoscaling": "api/autoscaling/v2",
+    "scale": "api/autoscaling/v1",
+    "rbac": "api/rbac/v1",
+    "scheduling": "api/scheduling/v1",
+    "authentication": "api/authentication/v1",
+    "authorization": "api/authorization/v1",
+    "admissionregistration": "api/admissionregistration/v1",
+    "certificates": "api/certificates/v1",
+    "apiextensions": "apiextensions-apiserver/pkg/apis/apiextensions/v1",
+    "apiregistration": "kube-aggregator/pkg/apis/apiregistration/v1",
+    "meta": "apimachinery/pkg/apis/meta/v1",
 }
 ROOTS = [
     "Namespace", "Node", "Pod", "Service", "Endpoints", "ConfigMap", "Secret", "Event",
@@ -50,10 +51,12 @@ ROOTS = [
     "rbac.ClusterRoleBinding", "scheduling.PriorityClass", "storage.StorageClass",
     "admissionregistration.MutatingWebhookConfiguration", "admissionregistration.ValidatingWebhookConfiguration",
     "admissionregistration.ValidatingAdmissionPolicy", "admissionregistration.ValidatingAdmissionPolicyBinding",
+    "admissionregistration.MutatingAdmissionPolicy", "admissionregistration.MutatingAdmissionPolicyBinding",
     "apiextensions.CustomResourceDefinition", "apiregistration.APIService", "certificates.CertificateSigningRequest",
 ]
+PREFIXES = {"optional": "", "repeated": "[]", "map<string,": "map:"}
 SCALARS = {"string", "int32", "int64", "bool", "bytes", "double"}
-SPECIAL = {"Time", "MicroTime", "IntOrString", "Quantity", "FieldsV1", "RawExtension", "ExtraValue", "Json"}
+SPECIAL = {"Time", "MicroTime", "IntOrString", "Quantity", "FieldsV1", "RawExtension", "ExtraValue", "JSON"}
 # Go encodes a field that is no pointer even if it is zero. These are the ones whose zero its JSON omits (`omitempty` in the types.go of
 # k8s.io/api). Any other zero or `false` was set by the client, and says something else than its absence.
 OMITTED = {
@@ -82,16 +85,18 @@ OMITTED = {
     "admissionregistration.ValidatingAdmissionPolicyStatus": "observedGeneration",
     "admissionregistration.WebhookClientConfig": "caBundle", "apiextensions.WebhookClientConfig": "caBundle",
     "apiextensions.CustomResourceDefinitionSpec": "preserveUnknownFields",
+    "apiextensions.CustomResourceDefinitionStatus": "observedGeneration",
+    "apiextensions.CustomResourceDefinitionCondition": "observedGeneration",
     "apiextensions.CustomResourceDefinitionVersion": "deprecated", "apiextensions.CustomResourceColumnDefinition": "priority",
-    "apiextensions.JsonSchemaProps":
+    "apiextensions.JSONSchemaProps":
         "exclusiveMaximum exclusiveMinimum uniqueItems nullable x-kubernetes-embedded-resource x-kubernetes-int-or-string",
     "apiregistration.APIServiceSpec": "caBundle insecureSkipTLSVerify",
     "certificates.CertificateSigningRequestStatus": "certificate",
-    "GcePersistentDiskVolumeSource": "partition readOnly", "AwsElasticBlockStoreVolumeSource": "partition readOnly",
-    "IscsiVolumeSource": "readOnly chapAuthDiscovery chapAuthSession", "ScaleIoVolumeSource": "sslEnabled readOnly",
+    "GCEPersistentDiskVolumeSource": "partition readOnly", "AWSElasticBlockStoreVolumeSource": "partition readOnly",
+    "ISCSIVolumeSource": "readOnly chapAuthDiscovery chapAuthSession", "ScaleIOVolumeSource": "sslEnabled readOnly",
     **{f"{source}VolumeSource": "readOnly" for source in (
-        "Nfs", "Glusterfs", "PersistentVolumeClaim", "Rbd", "Flex", "Cinder", "CephFs", "Fc", "AzureFile", "Quobyte",
-        "Portworx", "StorageOs")},
+        "NFS", "Glusterfs", "PersistentVolumeClaim", "RBD", "Flex", "Cinder", "CephFS", "FC", "AzureFile", "Quobyte",
+        "Portworx", "StorageOS")},
 }
 # Texts are the other way round: an empty one is as good as none, except for these pointers.
 KEPT = {"storageClassName", "volumeAttributesClassName", "apiGroup"}
@@ -102,98 +107,96 @@ KEPT_IN = {
        for message, field in (("WebhookClientConfig", "url"), ("ServiceReference", "path"))},
     "admissionregistration.Rule": "scope", "admissionregistration.MatchResources": "matchPolicy",
     "admissionregistration.ValidatingAdmissionPolicySpec": "failurePolicy", "admissionregistration.Validation": "reason",
+    "admissionregistration.MutatingAdmissionPolicySpec": "failurePolicy",
     "admissionregistration.ParamRef": "parameterNotFoundAction",
+    "PodSpec": "hostnameOverride",
     "apiextensions.CustomResourceDefinitionVersion": "deprecationWarning", "apiextensions.ValidationRule": "reason",
     "apiextensions.CustomResourceSubresourceScale": "labelSelectorPath",
-    "apiextensions.JsonSchemaProps": "$ref x-kubernetes-list-type x-kubernetes-map-type",
+    "apiextensions.JSONSchemaProps": "$ref x-kubernetes-list-type x-kubernetes-map-type",
 }
 
 
-def structs(path):
-    """Each message of a file: name -> [(field, kind, tag, rust type)]."""
-    text = re.sub(r"^\s*//.*\n", "", path.read_text(), flags=re.M)
-    found = {}
-    for name, body in re.findall(r"pub struct (\w+) \{(?:\}|\n(.*?)\n\})", text, flags=re.S):
-        fields = re.findall(r'#\[prost\((.*?)\)\]\s*pub (?:r#)?(\w+):\s*(.*?),?\s*(?=#\[prost|\Z)', body, flags=re.S)
-        found[name] = [(field, attribute, " ".join(kind.split())) for attribute, field, kind in fields]
+class Field(NamedTuple):
+    number: int
+    name: str
+    type: str
+    """Of a map, the type of its values."""
+    prefix: str
+    """`[]`, `map:`, or nothing."""
+
+
+def messages_in(path: pathlib.Path) -> dict[str, list[Field]]:
+    text = re.sub(r"//.*", "", path.read_text())
+    found: dict[str, list[Field]] = {}
+    for message, body in re.findall(r"message (\w+) \{(.*?)\}", text, flags=re.DOTALL):
+        fields = re.findall(r"(optional|repeated|map<string,) ([\w.]+)>? (\w+) = (\d+);", body)
+        if len(fields) != body.count(";"):
+            sys.exit(f"{path}: cannot parse a field of {message}")
+        found[message] = [Field(int(number), name, type_, PREFIXES[label]) for label, type_, name, number in fields]
     return found
 
 
-def main():
-    source = pathlib.Path(sys.argv[1])
-    messages = {group: structs(source / path) for group, path in FILES.items()}
-    schemas = {}
+def package(folder: str) -> str:
+    return ".k8s.io." + folder.replace("/", ".").replace("-", "_")
+
+
+def json_names() -> dict[str, dict[str, str]]:
+    """By the full name of a message, the names of its fields in JSON, by their letters in lower case."""
+    found: dict[str, dict[str, str]] = {}
     for path in sorted(OPENAPI.glob("*.json")):
         for name, schema in json.loads(path.read_text()).items():
             # Unions such as JSONSchemaPropsOrBool have no properties in JSON.
             if "properties" in schema:
-                schemas.setdefault(name, {re.sub(r"\W", "", p.lower()): p for p in schema["properties"]})
-    anywhere = {lower: name for schema in schemas.values() for lower, name in schema.items() if name.isalnum()}
+                full = name.replace("io.k8s.", ".k8s.io.", 1).replace("-", "_")
+                found[full] = {re.sub(r"\W", "", field.lower()): field for field in schema["properties"]}
+    return found
 
-    def schema_of(group, name):
-        ending = {"": "core.v1.", "discovery": "discovery.v1.", "coordination": "coordination.v1.",
-                  "events": "events.v1.", "meta": "meta.v1.", "scale": "autoscaling.v1.", "autoscaling": "autoscaling.v2."}
-        # Questions about rights have no OpenAPI document here; their fields are spelled alike in both forms.
-        wanted = (ending.get(group, group + ".v1.") + name).lower()
-        return next((s for full, s in schemas.items() if full.lower().endswith(wanted)), None)
 
-    def resolve(group, rust):
-        """The group and name of the message that a Rust path names."""
-        path = re.search(r"((?:\w+::)*)(\w+)[>,]*$", rust.replace(" ", ""))
-        prefix, name = path.group(1), path.group(2)
-        if name in SPECIAL:
-            return None, name
-        if "meta::v1" in prefix:
-            return "meta", name
-        if "core::v1" in prefix:
-            return "", name
-        if name not in messages[group]:
-            group = next(g for g in messages if name in messages[g])
-        return group, name
+def resolve(group: str, type_: str) -> str:
+    """The name that messages.txt has for a type in the file of a group."""
+    owner, _, name = type_.rpartition(".")
+    if name in SCALARS | SPECIAL:
+        return name
+    if owner:
+        group = next(each for each, folder in FILES.items() if package(folder) == owner)
+    return f"{group}.{name}".lstrip(".")
 
-    queue, lines, seen = list(ROOTS), [], set()
-    while queue:
-        full = queue.pop(0)
-        if full in seen:
-            continue
-        seen.add(full)
-        group, _, name = full.rpartition(".")
-        known = schema_of(group, name)
-        parts = []
-        for field, attribute, rust in messages[group][name]:
-            tag = re.search(r'tag = "(\d+)"', attribute).group(1)
-            json_name = (known or {}).get(field.replace("_", "").lower())
-            if known is None:
-                first, *rest = field.split("_")
-                json_name = first + "".join(word.capitalize() for word in rest)
-                json_name = anywhere.get(json_name.lower(), json_name)
-            mapped = re.search(r'btree_map = "string, (\w+)"', attribute)
-            kind = attribute.split(",")[0].strip()
-            if kind.startswith("bytes"):
-                kind = "bytes"
-            if mapped and mapped.group(1) != "message":
-                kind = "map:" + mapped.group(1)
-            elif mapped or kind == "message":
-                owner, target = resolve(group, rust)
-                if owner is not None:
-                    target = f"{owner}.{target}".lstrip(".")
-                    queue.append(target)
-                kind = ("map:" if mapped else "") + target
-            elif kind not in SCALARS:
-                sys.exit(f"{full}.{field}: what is {attribute}?")
-            if json_name is None:
-                if attribute.split(",")[0].strip() != "message":
-                    continue  # not part of the JSON form of this version
-                kind, json_name = "~" + kind, field
-            elif "repeated" in attribute:
-                kind = "[]" + kind
-            if json_name in OMITTED.get(full, "").split():
-                kind += "?"
-            elif kind == "string" and (json_name in KEPT or json_name in KEPT_IN.get(full, "").split()):
-                kind += "!"
-            parts.append(f"{tag}:{json_name}:{kind}")
-        lines.append(f"{full} {' '.join(parts)}".rstrip())
-    print("\n".join(lines))
+
+def entry(message: str, field: Field, type_: str, name: str | None) -> str:
+    """`name` is the field's name in JSON, if it has one."""
+    if name is None:
+        if type_ in SCALARS | SPECIAL or field.prefix:
+            sys.exit(f"{message}.{field.name} is not in the OpenAPI documents: are both of the same version?")
+        return f"{field.number}:{field.name}:~{type_}"
+
+    text = f"{field.number}:{name}:{field.prefix}{type_}"
+    if name in OMITTED.get(message, "").split():
+        return text + "?"
+    if field.prefix + type_ == "string" and (name in KEPT or name in KEPT_IN.get(message, "").split()):
+        return text + "!"
+    return text
+
+
+def main() -> None:
+    staging = pathlib.Path(sys.argv[1])
+    messages = {group: messages_in(staging / folder / "generated.proto") for group, folder in FILES.items()}
+    names = json_names()
+    anywhere = {lower: name for fields in names.values() for lower, name in fields.items() if name.isalnum()}
+
+    queue = list(ROOTS)
+    for message in queue:
+        group, _, name = message.rpartition(".")
+        # The documents have no definition of an embedded struct.
+        known = names.get(f"{package(FILES[group])}.{name}")
+        entries = []
+        for field in messages[group][name]:
+            type_ = resolve(group, field.type)
+            if type_ not in SCALARS | SPECIAL and type_ not in queue:
+                queue.append(type_)
+            letters = field.name.lower()
+            in_json = anywhere.get(letters, field.name) if known is None else known.get(letters)
+            entries.append(entry(message, field, type_, in_json))
+        print(message, *entries)
 
 
 main()

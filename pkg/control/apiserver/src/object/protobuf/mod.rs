@@ -185,9 +185,9 @@ fn value_to_json(type_: Type, content: Content<'_>, depth: usize) -> Result<Valu
 /// The unions in the schemas of custom resources are one of their members in JSON.
 fn json_form(message: &str, mut fields: Map<String, Value>) -> Value {
     let (members, absent) = match message {
-        "apiextensions.JsonSchemaPropsOrArray" => (["jSonSchemas", "schema"], Value::Null),
-        "apiextensions.JsonSchemaPropsOrBool" => (["schema", "allows"], Value::Bool(false)),
-        "apiextensions.JsonSchemaPropsOrStringArray" => (["property", "schema"], Value::Null),
+        "apiextensions.JSONSchemaPropsOrArray" => (["jSONSchemas", "schema"], Value::Null),
+        "apiextensions.JSONSchemaPropsOrBool" => (["schema", "allows"], Value::Bool(false)),
+        "apiextensions.JSONSchemaPropsOrStringArray" => (["property", "schema"], Value::Null),
         _ => return Value::Object(fields),
     };
     let member = members.into_iter().find_map(|name| fields.remove(name));

@@ -123,7 +123,7 @@ impl Type {
             "MicroTime" => Self::MicroTime,
             "IntOrString" => Self::IntOrString,
             "Quantity" => Self::Quantity,
-            "FieldsV1" | "RawExtension" | "Json" => Self::Json,
+            "FieldsV1" | "RawExtension" | "JSON" => Self::Json,
             "ExtraValue" => Self::Texts,
             name => Self::Message(name),
         }

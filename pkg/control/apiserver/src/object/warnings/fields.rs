@@ -112,6 +112,13 @@ pub(super) static ROWS: &[Row] = &[
             "svcnet creates no claim for a generic ephemeral volume, so the pod stays Pending: use an emptyDir or a PersistentVolumeClaim",
         ),
     ),
+    (
+        "Pod",
+        "spec.resourceClaims",
+        Rule::NoEffect(
+            "svcnet has no Dynamic Resource Allocation, so a kubelet does not start the pod: use a device plugin",
+        ),
+    ),
     ("Pod", "spec.dnsConfig.nameservers[]", Rule::Address),
     ("Pod", "spec.hostAliases[].ip", Rule::Address),
     ("Pod", "status.podIPs[].ip", Rule::Address),

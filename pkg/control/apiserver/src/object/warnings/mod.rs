@@ -8,6 +8,7 @@ mod fields;
 mod metallb;
 mod pod;
 mod secret;
+mod service;
 
 use std::cell::LazyCell;
 use std::collections::HashSet;
@@ -19,6 +20,7 @@ use svcnet_api::Kind;
 use self::metallb::{of_metallb, of_pool};
 use self::pod::of_pod;
 use self::secret::of_secret;
+use self::service::of_service;
 
 /// Finalizers that need no domain.
 const STANDARD_FINALIZERS: [&str; 3] = ["kubernetes", "orphan", "foregroundDeletion"];
@@ -45,10 +47,12 @@ type Rule = fn(&Value, bool) -> Vec<String>;
 fn rule(kind: &Kind) -> Option<Rule> {
     Some(match (kind.group, kind.plural) {
         ("", "pods") => of_pod,
+        ("", "resourcequotas") => of_quota,
         ("", "secrets") => of_secret,
         ("", "services") => of_service,
         ("discovery.k8s.io", "endpointslices") => of_endpoint_slice,
         ("networking.k8s.io", "ingresses") => of_ingress,
+        ("storage.k8s.io", "csidrivers") => of_csi_driver,
         ("metallb.io", "ipaddresspools") => of_pool,
         ("metallb.io", "l2advertisements" | "bgppeers" | "bgpadvertisements" | "communities") => of_metallb,
         _ => return None,
@@ -134,17 +138,40 @@ fn annotation<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
     object.get("metadata")?.get("annotations")?.get(name)?.as_str()
 }
 
-/// kubernetes, pkg/api/service/warnings.go, 1.33
-fn of_service(service: &Value, _: bool) -> Vec<String> {
-    const HINTS: &str = "service.kubernetes.io/topology-aware-hints";
-    const MODE: &str = "service.kubernetes.io/topology-mode";
+/// kubernetes, pkg/registry/core/resourcequota/strategy.go
+fn of_quota(quota: &Value, creates: bool) -> Vec<String> {
+    if !creates {
+        return Vec::new();
+    }
+
+    let hard = svcnet_api::quota::listed(&quota["spec"], "hard");
     let mut warnings = Vec::new();
-    if annotation(service, HINTS).is_some() {
-        warnings.push(format!(
-            "annotation {HINTS} is deprecated, please use {MODE} instead"
-        ));
+    for resource in ["cpu", "memory", "storage", "ephemeral-storage"] {
+        let mut request = hard.get_key_value(&format!("requests.{resource}"));
+        if request.is_none() && matches!(resource, "cpu" | "memory") {
+            request = hard.get_key_value(resource);
+        }
+        if let Some((name, request)) = request
+            && let Some(limit) = hard.get(&format!("limits.{resource}"))
+            && request.exceeds(*limit)
+        {
+            warnings.push(format!(
+                "ResourceQuota {name} ({request}) should be less than limits.{resource} ({limit})"
+            ));
+        }
     }
     warnings
+}
+
+/// kubernetes, pkg/registry/storage/csidriver/strategy.go
+fn of_csi_driver(driver: &Value, _: bool) -> Vec<String> {
+    let spec = &driver["spec"];
+    if list(spec, "tokenRequests").is_empty() || !spec["serviceAccountTokenInSecrets"].is_null() {
+        return Vec::new();
+    }
+    let warning = "spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to true to prevent \
+                   possible logging of tokens in volume attributes";
+    vec![warning.to_string()]
 }
 
 /// kubernetes, pkg/registry/discovery/endpointslice/strategy.go
@@ -183,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn services_get_the_warnings_of_1_33() {
+    fn services_get_the_warnings_of_kubernetes() {
         let service = json!({
             "metadata": {"annotations": {"service.kubernetes.io/topology-aware-hints": "auto"}},
             "spec": {
@@ -195,6 +222,7 @@ mod tests {
             of_kind("v1", "Service", &service, false),
             [
                 "annotation service.kubernetes.io/topology-aware-hints is deprecated, please use service.kubernetes.io/topology-mode instead",
+                "spec.externalIPs is deprecated and may no longer be implemented in some clusters",
                 "spec.clusterIPs[1]: IPv6 address \"2001:db8:0:0::2\" should be in RFC 5952 canonical format (\"2001:db8::2\")",
                 "spec.externalIPs[0]: non-standard IP address \"::ffff:1.2.3.4\" will be considered invalid in a future Kubernetes release: use \"1.2.3.4\"",
                 "spec.externalIPs[1]: non-standard IP address \"010.0.0.1\" will be considered invalid in a future Kubernetes release: use \"10.0.0.1\"",
@@ -205,7 +233,7 @@ mod tests {
         );
         let mode = json!({"metadata": {"annotations": {"service.kubernetes.io/topology-mode": "Auto"}}});
         assert!(of_kind("v1", "Service", &mode, true).is_empty());
-        let plain = json!({"metadata": {}, "spec": {"clusterIPs": ["None"], "externalIPs": ["10.0.0.1"]}});
+        let plain = json!({"metadata": {}, "spec": {"clusterIPs": ["None"], "loadBalancerIP": "10.0.0.1"}});
         assert!(of_kind("v1", "Service", &plain, true).is_empty());
     }
 
@@ -334,5 +362,19 @@ mod tests {
         ] {
             assert_eq!(of(node, "", before, now).len(), warnings, "{before:?} {now:?}");
         }
+    }
+
+    #[test]
+    fn quotas_and_csi_drivers_get_advice() {
+        let quota = json!({"spec": {"hard": {"cpu": "2", "limits.cpu": "1", "requests.memory": "1Gi", "limits.memory": "2Gi"}}});
+        assert_eq!(
+            of_kind("v1", "ResourceQuota", &quota, true),
+            ["ResourceQuota cpu (2) should be less than limits.cpu (1)"]
+        );
+
+        let mut driver = json!({"spec": {"tokenRequests": [{"audience": "a"}]}});
+        assert_eq!(of_kind("storage.k8s.io/v1", "CSIDriver", &driver, true).len(), 1);
+        driver["spec"]["serviceAccountTokenInSecrets"] = json!(false);
+        assert_eq!(of_kind("storage.k8s.io/v1", "CSIDriver", &driver, true), [""; 0]);
     }
 }

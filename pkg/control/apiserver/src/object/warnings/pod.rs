@@ -1,4 +1,4 @@
-//! Warnings about Pods (kubernetes, pkg/api/pod/warnings.go, 1.33), except those that concern only
+//! Warnings about Pods (kubernetes, pkg/api/pod/warnings.go), except those that concern only
 //! schedulers, or annotations that fields replaced long ago.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -34,6 +34,7 @@ pub(crate) struct Container {
     pub(crate) readiness_probe: Option<Probe>,
     pub(crate) resources: Resources,
     pub(crate) restart_policy: String,
+    pub(crate) restart_policy_rules: Vec<RestartRule>,
     pub(crate) security_context: SecurityContext,
     pub(crate) startup_probe: Option<Probe>,
     pub(crate) stdin: bool,
@@ -45,6 +46,27 @@ pub(crate) struct Container {
     pub(crate) tty: bool,
     pub(crate) volume_mounts: Vec<VolumeMount>,
     pub(crate) working_dir: String,
+}
+
+/// Restarts a container that exits with certain codes. Lab nodes do not declare the feature that the action
+/// `RestartAllContainers` needs, so the scheduler assigns them only pods with the action `Restart`.
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct RestartRule {
+    exit_codes: ExitCodes,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default)]
+struct ExitCodes {
+    operator: String,
+    values: Vec<i32>,
+}
+
+impl RestartRule {
+    pub(crate) fn matches(&self, code: i32) -> bool {
+        self.exit_codes.values.contains(&code) == (self.exit_codes.operator == "In")
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
@@ -60,6 +82,7 @@ pub(crate) struct EnvVar {
 pub(crate) struct ValueFrom {
     pub(crate) config_map_key_ref: Option<KeyRef>,
     pub(crate) field_ref: Option<FieldRef>,
+    pub(crate) file_key_ref: Option<Value>,
     pub(crate) resource_field_ref: Option<ResourceFieldRef>,
     pub(crate) secret_key_ref: Option<KeyRef>,
 }

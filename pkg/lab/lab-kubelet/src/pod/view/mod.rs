@@ -58,6 +58,7 @@ pub(crate) struct PodSpec {
     #[serde(rename = "hostPID")]
     pub(crate) host_pid: bool,
     pub(crate) hostname: String,
+    pub(crate) hostname_override: Option<String>,
     pub(crate) init_containers: Vec<Container>,
     pub(crate) node_name: String,
     pub(crate) readiness_gates: Vec<ReadinessGate>,
@@ -140,7 +141,8 @@ impl PodView {
     }
 
     pub(crate) fn hostname(&self) -> &str {
-        match self.spec.hostname.as_str() {
+        let given = self.spec.hostname_override.as_ref();
+        match given.unwrap_or(&self.spec.hostname).as_str() {
             // A host name has at most 63 characters.
             "" => self
                 .key

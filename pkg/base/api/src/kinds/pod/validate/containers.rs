@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use serde_json::{Value, json};
 
-use super::{environment, probes, resize, security, volumes};
+use super::{environment, probes, resize, restart, security, volumes};
 use crate::field::{FieldError, FieldPath};
 use crate::names;
 use crate::rules::{Field, Fields, PROTOCOLS, check_text};
@@ -28,6 +28,7 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
             errors.push(name.duplicate());
         }
         errors.extend(validate_container(&container, &volumes));
+        errors.extend(restart::validate(&container));
         errors.extend(probes::validate_sleeps(&container, spec));
         errors.extend(resize::validate_policy(
             &container,
@@ -63,7 +64,7 @@ pub(super) fn validate_container(container: &Field<'_>, volumes: &HashSet<&str>)
     errors.extend(
         container
             .get("imagePullPolicy")
-            .check_supported(&["Always", "IfNotPresent", "Never"]),
+            .check_supported(&volumes::PULL_POLICIES),
     );
     errors.extend(validate_resources(&container.get("resources")));
     errors.extend(security::validate_container(&container.get("securityContext")));
@@ -125,7 +126,7 @@ pub(crate) fn validate_overhead(overhead: &Field<'_>, amounts: &Value) -> Vec<Fi
 }
 
 /// `ValidateContainerResourceRequirements`
-fn validate_resources(resources: &Field<'_>) -> Vec<FieldError> {
+pub(super) fn validate_resources(resources: &Field<'_>) -> Vec<FieldError> {
     let (limits, requests) = (resources.get("limits"), resources.get("requests"));
     let mut errors: Vec<FieldError> = [&limits, &requests]
         .into_iter()

@@ -1,5 +1,8 @@
 //! Environment variables of containers.
 
+use std::collections::HashMap;
+
+use super::volumes::no_steps_back;
 use crate::field::FieldError;
 use crate::names;
 use crate::rules::{Field, Fields};
@@ -57,6 +60,32 @@ pub(super) fn validate(container: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
+/// Requires the volume of each `fileKeyRef` to be an `emptyDir` (`validateFileKeyRefVolumes`).
+pub(super) fn validate_files(spec: &Field<'_>) -> Vec<FieldError> {
+    let volumes = spec.value.list("volumes").iter();
+    let is_empty_dir: HashMap<&str, bool> = volumes
+        .map(|volume| (volume.text("name"), volume.has("emptyDir")))
+        .collect();
+
+    let mut errors = Vec::new();
+    for list in ["initContainers", "containers", "ephemeralContainers"] {
+        for container in spec.get(list).items() {
+            let variables = container.get("env");
+            let files = variables
+                .items()
+                .map(|variable| variable.get("valueFrom").get("fileKeyRef"));
+            for name in files.filter(Field::is_set).map(|file| file.get("volumeName")) {
+                match is_empty_dir.get(name.text()) {
+                    None => errors.push(FieldError::not_found(name.path.clone(), name.text())),
+                    Some(false) => errors.push(name.invalid("referenced volume must be of type emptyDir")),
+                    Some(true) => {}
+                }
+            }
+        }
+    }
+    errors
+}
+
 fn variable_name(name: &str) -> Vec<String> {
     if name.chars().all(|c| (' '..='~').contains(&c) && c != '=') {
         return Vec::new();
@@ -99,8 +128,16 @@ fn validate_source(source: &Field<'_>, value: &str) -> Vec<FieldError> {
             errors.extend(reference.get("key").check_required(names::config_key));
         }
     }
+    let file = source.get("fileKeyRef");
+    if file.is_set() {
+        errors.extend(file.get("key").check_required(variable_name));
+        errors.extend(file.get("volumeName").check_required(names::dns_label));
+        errors.extend(file.get("path").check_required(no_steps_back));
+    }
     let detail = match SOURCES.iter().filter(|name| source.value.has(name)).count() {
-        0 => "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef` or `secretKeyRef`",
+        0 => {
+            "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`"
+        }
         _ if !value.is_empty() => "may not be specified when `value` is not empty",
         1 => return errors,
         _ => "may not have more than one field specified at a time",

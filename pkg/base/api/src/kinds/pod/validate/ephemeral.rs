@@ -11,12 +11,14 @@ use crate::names;
 use crate::rules::{Field, Fields};
 
 /// Fields that would have no effect, or would change the pod's scheduling requirements.
-const NOT_ALLOWED: [&str; 6] = [
+const NOT_ALLOWED: [&str; 8] = [
     "lifecycle",
     "livenessProbe",
     "ports",
     "readinessProbe",
     "resources",
+    "restartPolicy",
+    "restartPolicyRules",
     "startupProbe",
 ];
 

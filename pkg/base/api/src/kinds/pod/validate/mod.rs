@@ -9,8 +9,10 @@ mod environment;
 mod ephemeral;
 mod network;
 mod os;
+mod pod_resources;
 mod probes;
 mod resize;
+mod restart;
 mod scheduling;
 mod security;
 mod volumes;
@@ -32,6 +34,7 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     match old {
         None => {
             errors.extend(validate_spec(&spec));
+            errors.extend(volumes::validate_image_references(&spec.get("volumes")));
             let ephemeral = spec.get("ephemeralContainers");
             errors.extend((!ephemeral.is_empty()).then(|| ephemeral.forbidden("cannot be set on create")));
         }
@@ -75,6 +78,8 @@ pub(super) fn validate_resize(new: &Value, old: &Value) -> Vec<FieldError> {
 pub(super) fn validate_spec(spec: &Field<'_>) -> Vec<FieldError> {
     let mut errors = volumes::validate(&spec.get("volumes"));
     errors.extend(containers::validate(spec));
+    errors.extend(environment::validate_files(spec));
+    errors.extend(pod_resources::validate(spec));
     errors.extend(
         spec.get("restartPolicy")
             .check_known(&["Always", "Never", "OnFailure"]),
@@ -248,7 +253,7 @@ mod tests {
     }
 
     /// `refusals.json` has what kube-apiserver 1.34.3 answered to pods of one container, most of which cannot
-    /// run.
+    /// run. Rows with `since` have the messages of that version's source.
     #[test]
     fn pods_are_refused_as_in_kubernetes() {
         let rows: Vec<Value> = serde_json::from_str(include_str!("refusals.json")).unwrap();
@@ -292,5 +297,136 @@ mod tests {
             found[0].starts_with("spec: Forbidden: pod updates may not change fields other than"),
             "{found:?}"
         );
+    }
+
+    /// A pod with one container and an `emptyDir`.
+    fn pod_with(of_container: &Value, of_spec: &Value) -> Value {
+        let mut spec = json!({"containers": [{"name": "a", "image": "i"}], "volumes": [{"name": "v"}]});
+        for (name, value) in of_container.as_object().unwrap() {
+            spec["containers"][0][name] = value.clone();
+        }
+        for (name, value) in of_spec.as_object().unwrap() {
+            spec[name] = value.clone();
+        }
+        pod(spec)
+    }
+
+    fn assert_answers(rows: &[(Value, Value, &str)]) {
+        for (container, spec, expected) in rows {
+            let found = errors(&pod_with(container, spec), None).join("; ");
+            assert!(
+                found.ends_with(expected) && found.is_empty() == expected.is_empty(),
+                "{container} {spec}: {found}"
+            );
+        }
+    }
+
+    #[test]
+    fn restart_rules_are_validated() {
+        let rule = json!({"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}});
+        let with = |rules: Value| json!({"restartPolicy": "Never", "restartPolicyRules": rules});
+        let rows = [
+            (with(json!([rule])), ""),
+            (
+                json!({"restartPolicy": "Once"}),
+                "supported values: \"Always\", \"Never\", \"OnFailure\"",
+            ),
+            (
+                json!({"restartPolicyRules": [rule]}),
+                "must specify restartPolicy when restart rules are used",
+            ),
+            (
+                with(json!(vec![&rule; 21])),
+                "Too many: 21: must have at most 20 items",
+            ),
+            (
+                with(json!([{"action": "Restart"}])),
+                "[0].exitCodes: Required value: must be specified",
+            ),
+            (
+                with(json!([{"exitCodes": {"operator": "In"}}])),
+                "\"Restart\", \"RestartAllContainers\"",
+            ),
+            (
+                with(json!([{"action": "Restart", "exitCodes": {}}])),
+                "supported values: \"In\", \"NotIn\"",
+            ),
+        ];
+        assert_answers(&rows.map(|(container, expected)| (container, json!({}), expected)));
+    }
+
+    #[test]
+    fn environment_files_are_in_an_empty_dir() {
+        let from = |volume: &str, path: &str| json!({"env": [{"name": "A", "valueFrom": {"fileKeyRef": {"volumeName": volume, "path": path, "key": "A"}}}]});
+        let host = json!({"volumes": [{"name": "v", "hostPath": {"path": "/etc"}}]});
+        assert_answers(&[
+            (from("v", "a.env"), json!({}), ""),
+            (from("v", "../a.env"), json!({}), "must not contain '..'"),
+            (from("v", ""), json!({}), "fileKeyRef.path: Required value"),
+            (
+                from("w", "a.env"),
+                json!({}),
+                "fileKeyRef.volumeName: Not found: \"w\"",
+            ),
+            (
+                from("v", "a.env"),
+                host,
+                "referenced volume must be of type emptyDir",
+            ),
+        ]);
+    }
+
+    #[test]
+    fn hostname_overrides_and_image_volumes_are_validated() {
+        let image = |source: Value| json!({"volumes": [{"name": "v", "image": source}]});
+        let rows = [
+            (json!({"hostnameOverride": "a.example"}), ""),
+            (
+                json!({"hostnameOverride": "a".repeat(65)}),
+                "may not be more than 64 bytes",
+            ),
+            (
+                json!({"hostnameOverride": "a", "hostNetwork": true}),
+                "when hostNetwork is true",
+            ),
+            (
+                json!({"hostnameOverride": "a", "setHostnameAsFQDN": true}),
+                "when setHostnameAsFQDN is true",
+            ),
+            (image(json!({"reference": "data"})), ""),
+            (
+                image(json!({})),
+                "spec.volumes[0].image.reference: Required value",
+            ),
+            (
+                image(json!({"reference": "data", "pullPolicy": "Often"})),
+                "\"IfNotPresent\", \"Never\"",
+            ),
+        ];
+        assert_answers(&rows.map(|(spec, expected)| (json!({}), spec, expected)));
+    }
+
+    #[test]
+    fn containers_fit_into_pod_level_resources() {
+        let cpu = |part: &str, amount: &str| json!({"resources": {part: {"cpu": amount}}});
+        let storage = json!({"resources": {"requests": {"ephemeral-storage": "1"}}});
+        assert_answers(&[
+            (cpu("requests", "1"), cpu("limits", "2"), ""),
+            (
+                cpu("requests", "2"),
+                cpu("requests", "1"),
+                "aggregate container requests of 2",
+            ),
+            (
+                cpu("limits", "3"),
+                cpu("limits", "2"),
+                "must be less than or equal to pod limits of 2",
+            ),
+            (
+                json!({}),
+                storage,
+                "supported values: \"cpu\", \"hugepages-\", \"memory\"",
+            ),
+        ]);
     }
 }

@@ -7,6 +7,8 @@ use crate::rules::{Field, Fields};
 /// The limit of libc's resolver.
 const NAMESERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
+/// The limit of the kernel (`HOST_NAME_MAX`).
+const HOSTNAME_BYTES_MAX: usize = 64;
 
 pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     let policies = ["ClusterFirst", "ClusterFirstWithHostNet", "Default", "None"];
@@ -17,11 +19,31 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     ));
     errors.extend(spec.get("hostname").check_optional(names::dns_label));
     errors.extend(spec.get("subdomain").check_optional(names::dns_label));
+    errors.extend(validate_hostname_override(spec));
     for alias in spec.get("hostAliases").items() {
         errors.extend(alias.get("ip").check(names::ip_address));
         let names = alias.get("hostnames");
         errors.extend(names.items().flat_map(|name| name.check(names::dns_subdomain)));
     }
+    errors
+}
+
+fn validate_hostname_override(spec: &Field<'_>) -> Vec<FieldError> {
+    let name = spec.get("hostnameOverride");
+    if !name.is_set() {
+        return Vec::new();
+    }
+
+    let mut errors = Vec::new();
+    for other in ["setHostnameAsFQDN", "hostNetwork"] {
+        if spec.value.flag(other) {
+            errors.push(name.forbidden(&format!("may not be specified when {other} is true")));
+        }
+    }
+    if name.text().len() > HOSTNAME_BYTES_MAX {
+        errors.push(FieldError::too_long(name.path.clone(), HOSTNAME_BYTES_MAX));
+    }
+    errors.extend(name.check(names::dns_subdomain));
     errors
 }
 

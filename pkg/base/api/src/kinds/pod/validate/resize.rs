@@ -38,7 +38,7 @@ pub(super) fn validate_policy(container: &Field<'_>, restart_policy: &str) -> Ve
             }
         }
         if restart_policy == "Never" && restart != "NotRequired" {
-            let detail = "must be 'NotRequired' when `restartPolicy` is 'Never'";
+            let detail = "must be 'NotRequired' when pod `restartPolicy` is 'Never'";
             errors.push(FieldError::invalid(policies.path.clone(), restart, detail));
         }
     }
@@ -50,12 +50,7 @@ pub(super) fn validate_policy(container: &Field<'_>, restart_policy: &str) -> Ve
 
 /// Rejects a pod that cannot be resized at all.
 pub(super) fn validate_pod(old: &Value) -> Option<FieldError> {
-    let has_pod_level = PARTS
-        .iter()
-        .any(|part| old["spec"]["resources"].entries(part).next().is_some());
-    let detail = if has_pod_level {
-        "pods with pod-level resources cannot be resized"
-    } else if old["metadata"]["annotations"].has(ANNOTATION_MIRROR) {
+    let detail = if old["metadata"]["annotations"].has(ANNOTATION_MIRROR) {
         "static pods cannot be resized"
     } else if old["spec"]["os"]["name"] == "windows" {
         "windows pods cannot be resized"
@@ -98,27 +93,58 @@ pub(super) fn validate_change(spec: &Field<'_>, old: &Value) -> Vec<FieldError> 
         let new: Vec<Field<'_>> = spec.get(list).items().collect();
         new.into_iter().zip(old["spec"].list(list))
     };
-    let sidecars = pairs("initContainers").filter(|(_, old)| is_sidecar(old));
-    for (new, old) in sidecars.chain(pairs("containers")) {
-        errors.extend(validate_kept(&new.get("resources"), &old["resources"]));
+    for (new, old) in pairs("initContainers").chain(pairs("containers")) {
+        errors.extend(validate_kept(
+            &new.get("resources"),
+            &old["resources"],
+            "resource",
+        ));
     }
+    errors.extend(validate_pod_level(spec, &old["spec"]));
 
     // A mutating webhook may have changed any field.
     let is_rest_changed = without_resources(spec.value) != without_resources(&old["spec"]);
     if is_rest_changed || pairs("containers").any(|(new, old)| differs(new.value, old, &RESIZABLE)) {
         errors.push(spec.forbidden("only cpu and memory resources are mutable"));
     }
-    if pairs("initContainers").any(|(new, old)| is_sidecar(old) && differs(new.value, old, &RESIZABLE)) {
-        errors.push(spec.forbidden("only cpu and memory resources for sidecar containers are mutable"));
+    for (new, old) in pairs("initContainers") {
+        errors.extend(validate_init_container(&new, old));
     }
-    if pairs("initContainers").any(|(new, old)| !is_sidecar(old) && differs(new.value, old, &[])) {
-        errors.push(spec.forbidden("resources for non-sidecar init containers are immutable"));
+    errors
+}
+
+fn validate_pod_level(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
+    let resources = spec.get("resources");
+    if !resources.is_set() && old.has("resources") {
+        return vec![resources.forbidden("pod-level resources cannot be removed")];
+    }
+
+    let mut errors = validate_kept(&resources, &old["resources"], "pod-level resource");
+    if differs(spec.value, old, &RESIZABLE) {
+        errors.push(spec.forbidden("only cpu and memory resources are mutable at pod-level"));
+    }
+    errors
+}
+
+fn validate_init_container(new: &Field<'_>, old: &Value) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    if differs(new.value, old, &RESIZABLE) {
+        errors
+            .push(new.forbidden("only cpu and memory resources for init or sidecar containers are mutable"));
+    }
+
+    let mut policies = new.value.list("resizePolicy").iter();
+    let restarts = policies.any(|policy| policy["restartPolicy"] == "RestartContainer");
+    if restarts && !is_sidecar(old) && differs(new.value, old, &[]) {
+        let detail = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
+        errors.push(new.forbidden(detail));
     }
     errors
 }
 
 fn without_resources(spec: &Value) -> Value {
     let mut spec = spec.clone();
+    spec["resources"] = Value::Null;
     for list in ["containers", "initContainers"] {
         for container in spec.objects_mut(list) {
             container.remove("resources");
@@ -147,21 +173,21 @@ fn validate_order(spec: &Field<'_>, old: &Value, list: &str) -> Vec<FieldError> 
 }
 
 /// Rejects the removal of a request or a limit.
-fn validate_kept(resources: &Field<'_>, old: &Value) -> Vec<FieldError> {
+fn validate_kept(resources: &Field<'_>, old: &Value, noun: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for part in PARTS {
         if old
             .entries(part)
             .any(|(name, _)| !resources.value[part].has(name))
         {
-            let detail = format!("resource {part} cannot be removed");
+            let detail = format!("{noun} {part} cannot be removed");
             errors.push(resources.get(part).forbidden(&detail));
         }
     }
     errors
 }
 
-/// Whether the resize policy or the resources of a container differ, apart from the `mutable` ones.
+/// Whether the resize policy or the resources of a container or pod differ, apart from the `mutable` ones.
 fn differs(new: &Value, old: &Value, mutable: &[&str]) -> bool {
     let amounts = |container: &Value, part: &str| -> Vec<(String, Option<i128>)> {
         let entries = container["resources"].entries(part);

@@ -29,6 +29,7 @@ const HOST_PATH_TYPES: [&str; 8] = [
     "FileOrCreate",
     "Socket",
 ];
+pub(super) const PULL_POLICIES: [&str; 3] = ["Always", "IfNotPresent", "Never"];
 /// 0777
 const MODE_MAX: i64 = 511;
 /// The minimum token lifetime, in seconds.
@@ -46,6 +47,15 @@ pub(super) fn validate(volumes: &Field<'_>) -> Vec<FieldError> {
         }
     }
     errors
+}
+
+/// Only a pod needs them. A template may leave them to a mutating webhook.
+pub(super) fn validate_image_references(volumes: &Field<'_>) -> Vec<FieldError> {
+    let images = volumes
+        .items()
+        .map(|volume| volume.get("image"))
+        .filter(Field::is_set);
+    images.flat_map(|image| required(&image, "reference")).collect()
 }
 
 pub(super) fn names<'a>(spec: &Field<'a>) -> HashSet<&'a str> {
@@ -83,6 +93,7 @@ fn validate_source(volume: &Field<'_>) -> Vec<FieldError> {
             is_negative.then(|| size.forbidden(detail)).into_iter().collect()
         }
         "hostPath" => validate_host_path(&source),
+        "image" => Vec::from_iter(source.get("pullPolicy").check_supported(&PULL_POLICIES)),
         "secret" => [required(&source, "secretName"), validate_files(&source)].concat(),
         "configMap" => [required(&source, "name"), validate_files(&source)].concat(),
         "persistentVolumeClaim" => required(&source, "claimName"),
@@ -203,7 +214,7 @@ fn inner_path(path: &str) -> Vec<String> {
     problems
 }
 
-fn no_steps_back(path: &str) -> Vec<String> {
+pub(super) fn no_steps_back(path: &str) -> Vec<String> {
     let goes_back = path.split('/').any(|part| part == "..");
     goes_back
         .then(|| "must not contain '..'".to_string())

@@ -1,0 +1,31 @@
+//! `observedGeneration` in the status of a Pod (pkg/registry/core/pod, preserveOldObservedGeneration).
+
+use std::collections::HashMap;
+
+use serde_json::{Map, Value};
+
+use crate::rules::{Fields, objects};
+
+const FIELD: &str = "observedGeneration";
+
+/// Keeps the stored generations that a write omits, as clients do that predate the field.
+pub(super) fn preserve(status: &mut Map<String, Value>, old: &Value) {
+    keep(status, old.number(FIELD));
+
+    let conditions = old.list("conditions").iter();
+    let stored: HashMap<&str, i64> = conditions
+        .map(|condition| (condition.text("type"), condition.number(FIELD)))
+        .collect();
+    for condition in objects(status.get_mut("conditions")) {
+        let type_ = condition.get("type").and_then(Value::as_str).unwrap_or_default();
+        let generation = stored.get(type_).copied().unwrap_or_default();
+        keep(condition, generation);
+    }
+}
+
+fn keep(owner: &mut Map<String, Value>, stored: i64) {
+    let given = owner.get(FIELD).and_then(Value::as_i64).unwrap_or_default();
+    if given == 0 && stored != 0 {
+        owner.insert(FIELD.to_string(), stored.into());
+    }
+}

@@ -1,0 +1,41 @@
+//! The restart policy and restart rules of a container (`validateContainerRestartPolicy`).
+
+use crate::field::FieldError;
+use crate::rules::Field;
+
+const POLICIES: [&str; 3] = ["Always", "Never", "OnFailure"];
+const ACTIONS: [&str; 2] = ["Restart", "RestartAllContainers"];
+const OPERATORS: [&str; 2] = ["In", "NotIn"];
+const RULES_MAX: usize = 20;
+const EXIT_CODES_MAX: usize = 255;
+
+pub(super) fn validate(container: &Field<'_>) -> Vec<FieldError> {
+    let policy = container.get("restartPolicy");
+    let rules = container.get("restartPolicyRules");
+    let mut errors = Vec::new();
+    errors.extend(policy.check_supported(&POLICIES));
+    if !policy.is_set() && !rules.is_empty() {
+        errors.push(policy.required("must specify restartPolicy when restart rules are used"));
+    }
+
+    errors.extend(rules.check_count(RULES_MAX));
+    for rule in rules.items() {
+        errors.extend(check_one_of(&rule.get("action"), &ACTIONS));
+        let codes = rule.get("exitCodes");
+        if codes.is_set() {
+            errors.extend(check_one_of(&codes.get("operator"), &OPERATORS));
+            errors.extend(codes.get("values").check_count(EXIT_CODES_MAX));
+        } else {
+            errors.push(codes.required("must be specified"));
+        }
+    }
+    errors
+}
+
+/// kube-apiserver reports a missing value as an unsupported one here.
+fn check_one_of(field: &Field<'_>, known: &[&str]) -> Option<FieldError> {
+    if known.contains(&field.text()) {
+        return None;
+    }
+    Some(FieldError::not_supported(field.path.clone(), field.text(), known))
+}

@@ -1,0 +1,99 @@
+//! Warnings about Services (kubernetes, pkg/api/service/warnings.go), except those about addresses.
+
+use serde_json::Value;
+
+use super::{annotation, list, text};
+
+const HINTS: &str = "service.kubernetes.io/topology-aware-hints";
+const MODE: &str = "service.kubernetes.io/topology-mode";
+
+pub(super) fn of_service(service: &Value, _: bool) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if annotation(service, HINTS).is_some() {
+        warnings.push(format!(
+            "annotation {HINTS} is deprecated, please use {MODE} instead"
+        ));
+    }
+
+    let spec = &service["spec"];
+    let is_headless = spec["type"] == "ClusterIP" && spec["clusterIP"] == "None";
+    let is_alias = spec["type"] == "ExternalName";
+    let has_external_ips = !list(spec, "externalIPs").is_empty();
+    let rules = [
+        (
+            is_headless && !text(spec, "loadBalancerIP").is_empty(),
+            "spec.loadBalancerIP is ignored for headless services",
+        ),
+        (
+            is_headless && has_external_ips,
+            "spec.externalIPs is ignored for headless services",
+        ),
+        (
+            is_headless && spec["sessionAffinity"] == "ClientIP",
+            "spec.SessionAffinity is ignored for headless services",
+        ),
+        (
+            has_external_ips && !is_headless && !is_alias,
+            "spec.externalIPs is deprecated and may no longer be implemented in some clusters",
+        ),
+        (
+            has_external_ips && is_alias,
+            "spec.externalIPs is ignored when spec.type is \"ExternalName\"",
+        ),
+        (
+            !is_alias && !text(spec, "externalName").is_empty(),
+            "spec.externalName is ignored when spec.type is not \"ExternalName\"",
+        ),
+        (
+            spec["trafficDistribution"] == "PreferClose",
+            "spec.trafficDistribution: \"PreferClose\" is deprecated; use \"PreferSameZone\"",
+        ),
+    ];
+    for (applies, warning) in rules {
+        if applies {
+            warnings.push(warning.to_string());
+        }
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn ignored_and_deprecated_fields_are_reported() {
+        let ips = json!(["192.0.2.1"]);
+        for (spec, part) in [
+            (
+                json!({"type": "ClusterIP", "externalIPs": ips}),
+                "externalIPs is deprecated",
+            ),
+            (
+                json!({"type": "ClusterIP", "clusterIP": "None", "externalIPs": ips}),
+                "for headless",
+            ),
+            (
+                json!({"type": "ClusterIP", "clusterIP": "None", "sessionAffinity": "ClientIP"}),
+                "for headless",
+            ),
+            (
+                json!({"type": "ExternalName", "externalName": "a", "externalIPs": ips}),
+                "externalIPs is ignored",
+            ),
+            (
+                json!({"type": "NodePort", "externalName": "a"}),
+                "externalName is ignored",
+            ),
+            (
+                json!({"trafficDistribution": "PreferClose"}),
+                "use \"PreferSameZone\"",
+            ),
+        ] {
+            let warnings = of_service(&json!({"spec": spec}), true);
+            assert!(warnings.len() == 1 && warnings[0].contains(part), "{warnings:?}");
+        }
+    }
+}
