@@ -13,9 +13,10 @@ use tokio::sync::mpsc;
 
 use crate::spdy::Stream;
 use crate::stream::{copy_in, copy_out};
+use crate::translate::{PORT_FORWARD_SPDY, PORT_FORWARD_WEBSOCKET};
 use crate::{Protocols, spdy, websocket};
 
-pub const PROTOCOLS: Protocols = Protocols::new(&["SPDY/3.1+portforward.k8s.io"], &["portforward.k8s.io"]);
+pub const PROTOCOLS: Protocols = Protocols::new(&[PORT_FORWARD_WEBSOCKET], &[PORT_FORWARD_SPDY]);
 
 /// Serves an upgraded connection until the client disconnects. `connect` opens a port of the pod.
 pub async fn serve<S, F>(client: S, is_websocket: bool, pod: &str, connect: impl Fn(u16) -> F)

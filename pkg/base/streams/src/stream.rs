@@ -18,8 +18,9 @@ pub(crate) const WAITING_MAX: usize = 8;
 /// Heartbeat interval. Heartbeats keep kubectl from timing out while it waits for a program to read its
 /// input, and detect dead clients.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a client may take to close the connection after the last frame.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a client may take to close the connection after the last frame. A slow one has yet to read the
+/// megabytes in the sockets' buffers.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The data that a client sends on a stream. Closed when the client closes the stream.
 pub type Input = mpsc::Receiver<Bytes>;

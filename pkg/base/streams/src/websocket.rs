@@ -89,6 +89,23 @@ where
     S: AsyncRead + AsyncWrite,
     F: Future<Output = ()>,
 {
+    let (near, far) = duplex(CHUNK_MAX);
+    let (from, to) = split(far);
+    let tunnel = async |input, output| {
+        tokio::select! {
+            _ = async { tokio::join!(spdy::serve(near, session), copy_out(from, &output, pending::<()>)) } => {}
+            () = async { copy_in(input, to).await; pending().await } => {}
+        }
+    };
+    serve_bytes(client, tunnel).await;
+}
+
+/// Serves a WebSocket whose messages are parts of one byte stream.
+pub(crate) async fn serve_bytes<S, F>(client: S, session: impl FnOnce(Input, Output) -> F)
+where
+    S: AsyncRead + AsyncWrite,
+    F: Future<Output = ()>,
+{
     let (reader, writer) = split(client);
     let (frames, outgoing) = mpsc::channel(WAITING_MAX);
     let (sender, input) = mpsc::channel(WAITING_MAX);
@@ -97,17 +114,9 @@ where
         frames: frames.clone(),
         is_reset: watch::channel(false).1,
     };
-    let (near, far) = duplex(CHUNK_MAX);
-    let (from, to) = split(far);
-    let tunnel = async {
-        tokio::select! {
-            _ = async { tokio::join!(spdy::serve(near, session), copy_out(from, &output, pending::<()>)) } => {}
-            () = async { copy_in(input, to).await; pending().await } => {}
-        }
-    };
     let receiving = receive(reader, Receiver::Tunnel(sender), frames.clone());
     let sending = send_frames(writer, outgoing, |frame| encode(frame, false));
-    stream::serve(receiving, sending, tunnel, frames.clone()).await;
+    stream::serve(receiving, sending, session(input, output), frames).await;
 }
 
 /// Dispatches the client's messages until it closes the connection.

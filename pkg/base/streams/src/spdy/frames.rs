@@ -32,7 +32,7 @@ const NO_HEADERS: [u8; 14] = [0, 4, 0, 0xfb, 0xff, 0, 0, 0, 0, 0, 0, 0, 0xff, 0x
 /// The beginning of a zlib stream.
 const ZLIB: [u8; 2] = [0x78, 1];
 
-/// An event from the client.
+/// An event from the peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// `SYN_STREAM`
@@ -56,7 +56,7 @@ pub enum Event {
     Other,
 }
 
-/// Reads the frames of a client.
+/// Reads the frames of the peer.
 #[derive(Debug)]
 pub struct Reader<R> {
     client: R,
@@ -66,6 +66,7 @@ pub struct Reader<R> {
     stream: u32,
     left: usize,
     is_last: bool,
+    replies: usize,
 }
 
 impl<R: AsyncRead + Unpin> Reader<R> {
@@ -77,7 +78,13 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             stream: 0,
             left: 0,
             is_last: false,
+            replies: 0,
         }
+    }
+
+    /// The number of streams that the peer has accepted.
+    pub(crate) fn replies(&self) -> usize {
+        self.replies
     }
 
     /// Fails at the end of the connection, and at the first invalid frame. It must not be cancelled.
@@ -97,6 +104,9 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         }
         let mut content = vec![0; length];
         self.client.read_exact(&mut content).await?;
+        if first == CONTROL | REPLY {
+            self.replies += 1;
+        }
         control(first, is_last, &content, &mut self.headers)
     }
 
@@ -163,8 +173,33 @@ pub(super) fn frame(kind: u32, words: &[u32], rest: &[u8]) -> Vec<u8> {
     frame
 }
 
+/// Opens a stream with one header. The first stream of a connection begins the zlib stream of this side. The
+/// header is not compressed, because a compressor needs 300 KB.
+pub(crate) fn open(stream: u32, (name, value): (&str, &str), is_first: bool) -> Vec<u8> {
+    let mut text = 1_u32.to_be_bytes().to_vec();
+    for part in [name, value] {
+        text.extend(u32::try_from(part.len()).unwrap_or_default().to_be_bytes());
+        text.extend(part.as_bytes());
+    }
+
+    // A priority and a slot precede the headers.
+    let mut rest = vec![0, 0];
+    if is_first {
+        rest.extend(ZLIB);
+    }
+    // The empty block makes the reader deliver the first.
+    for block in [&text[..], &[]] {
+        let length = u16::try_from(block.len()).unwrap_or_default();
+        rest.push(0);
+        rest.extend(length.to_le_bytes());
+        rest.extend((!length).to_le_bytes());
+        rest.extend(block);
+    }
+    frame(OPEN, &[stream, 0], &rest)
+}
+
 /// Accepts a stream. The first reply of a connection begins the zlib stream of this side.
-pub(super) fn reply(stream: u32, is_first: bool) -> Vec<u8> {
+pub(crate) fn reply(stream: u32, is_first: bool) -> Vec<u8> {
     let begin = if is_first { &ZLIB[..] } else { &[] };
     frame(REPLY, &[stream], &[begin, &NO_HEADERS].concat())
 }
@@ -173,7 +208,7 @@ pub(super) fn refuse(stream: u32) -> Vec<u8> {
     frame(RESET, &[stream, REFUSED], &[])
 }
 
-pub(super) fn ping(id: u32) -> Vec<u8> {
+pub(crate) fn ping(id: u32) -> Vec<u8> {
     frame(PING, &[id], &[])
 }
 

@@ -1,12 +1,12 @@
 //! SPDY/3.1, as kubectl up to 1.29 speaks it for commands, and every kubectl for port-forward.
 //!
-//! The other side is always moby/spdystream. It sends no WINDOW_UPDATE and expects none, opens all streams
-//! itself, and waits for the reply to each.
+//! The other side is always moby/spdystream. It sends no WINDOW_UPDATE and expects none. Clients open all
+//! streams, and wait for the reply to each.
 
 #[doc(hidden)]
 pub mod client;
 mod connection;
-mod frames;
+pub(crate) mod frames;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod headers;

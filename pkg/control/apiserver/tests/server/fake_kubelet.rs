@@ -22,6 +22,8 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::harness::{Running, SOON};
 
+const PROTOCOL_VERSION: &str = "x-stream-protocol-version";
+
 pub struct FakeKubelet {
     pub address: SocketAddr,
     /// SHA-256 of its certificate.
@@ -33,7 +35,13 @@ pub struct FakeKubelet {
 }
 
 impl FakeKubelet {
+    /// Has a self-signed certificate, as a kubelet has by default.
     pub async fn start(server: &Running) -> Self {
+        let own = rcgen::generate_simple_self_signed(["n1".to_string()]).unwrap();
+        Self::start_with(server, &own.cert.pem(), &own.signing_key).await
+    }
+
+    pub async fn start_with(server: &Running, pem: &str, key: &rcgen::KeyPair) -> Self {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let authority = std::fs::read(server.path("data/pki/ca.crt")).unwrap();
         let mut roots = rustls::RootCertStore::empty();
@@ -41,16 +49,15 @@ impl FakeKubelet {
             .add(CertificateDer::from_pem_slice(&authority).unwrap())
             .unwrap();
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
-        // As a kubelet signs it for itself.
-        let own = rcgen::generate_simple_self_signed(["n1".to_string()]).unwrap();
-        let key = PrivateKeyDer::from_pem_slice(own.signing_key.serialize_pem().as_bytes()).unwrap();
+        let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+        let key = PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes()).unwrap();
         let tls = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_client_cert_verifier(clients.unwrap())
-            .with_single_cert(vec![own.cert.der().clone()], key)
+            .with_single_cert(vec![certificate.clone()], key)
             .unwrap();
-        let hash = Sha256::digest(own.cert.der())
+        let hash = Sha256::digest(&certificate)
             .iter()
             .map(|byte| format!("{byte:02x}"))
             .collect();
@@ -125,8 +132,8 @@ fn answer(
     let path = request.uri().path().to_string();
     let protocol = request.headers().get(header::UPGRADE).cloned();
     match (path.split('/').nth(1).unwrap_or_default(), protocol) {
-        // Kubelets speak no v5 over WebSocket: kubectl asks again with SPDY.
         ("exec" | "attach" | "portForward", Some(protocol)) if protocol == "websocket" => text(403, ""),
+        ("exec", _) if path.ends_with("/waiting") => text(500, "container not found (waiting)"),
         ("exec" | "attach" | "portForward", Some(protocol)) => {
             let upgrade = hyper::upgrade::on(&mut request);
             tokio::spawn(async move {
@@ -145,6 +152,8 @@ fn answer(
                 .headers_mut()
                 .insert(header::CONNECTION, "Upgrade".parse().unwrap());
             response.headers_mut().insert(header::UPGRADE, protocol);
+            let version = request.headers()[PROTOCOL_VERSION].clone();
+            response.headers_mut().insert(PROTOCOL_VERSION, version);
             response
         }
         ("containerLogs", _) if path.ends_with("/waiting") => {

@@ -35,12 +35,22 @@ async fn with_kubelet(differ: impl FnOnce(&mut svcnet_apiserver::Config)) -> (Ru
 
 /// Asks for another protocol, and returns the connection with the head of the response.
 async fn upgrade(server: &Running, method: &str, path: &str, protocol: &str) -> (TcpStream, String) {
+    upgrade_with(server, method, path, protocol, "v4.channel.k8s.io").await
+}
+
+async fn upgrade_with(
+    server: &Running,
+    method: &str,
+    path: &str,
+    protocol: &str,
+    subprotocol: &str,
+) -> (TcpStream, String) {
     let address = server.plain.trim_start_matches("http://");
     let mut stream = TcpStream::connect(address).await.unwrap();
     let head = format!(
         "{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: {protocol}\r\nContent-Length: 0\r\n\
          Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
-         Sec-WebSocket-Protocol: v5.channel.k8s.io\r\nX-Stream-Protocol-Version: v4.channel.k8s.io\r\n\r\n"
+         Sec-WebSocket-Protocol: {subprotocol}\r\nX-Stream-Protocol-Version: v4.channel.k8s.io\r\n\r\n"
     );
     stream.write_all(head.as_bytes()).await.unwrap();
     let answer = read_until(&mut stream, "\r\n\r\n").await;
@@ -53,7 +63,7 @@ async fn commands_run_through_the_kubelet_of_the_node() {
     let exec = format!(
         "{POD}/exec?command=sh&command=-c&command=ls+%2F&container=c&stdin=true&stdout=true&stderr=false"
     );
-    // As kubectl since 1.30 asks first.
+    // Older WebSocket protocols are left to the kubelet, and this one refuses them.
     let (_, refused) = upgrade(&server, "GET", &exec, "websocket").await;
     assert!(refused.starts_with("HTTP/1.1 403"), "{refused}");
     let (mut stream, answer) = upgrade(&server, "POST", &exec, "SPDY/3.1").await;
@@ -90,6 +100,53 @@ async fn commands_run_through_the_kubelet_of_the_node() {
     // Tunnels end with the server.
     server.stop().await;
     kubelet.wait_for_tunnels(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_websockets_of_kubectl_reach_the_kubelet_as_spdy() {
+    let (server, mut kubelet) = with_kubelet(|_| {}).await;
+    let forward = "SPDY/3.1+portforward.k8s.io";
+    let (mut socket, answer) = upgrade_with(
+        &server,
+        "GET",
+        &format!("{POD}/portforward"),
+        "websocket",
+        forward,
+    )
+    .await;
+    assert!(
+        answer.starts_with("HTTP/1.1 101") && answer.contains(forward),
+        "{answer}"
+    );
+    assert_eq!(kubelet.last(), "POST /portForward/default/web");
+    // A mask of zeros changes nothing.
+    socket.write_all(b"\x82\x85\0\0\0\0hello").await.unwrap();
+    read_until(&mut socket, "\x05hello").await;
+    drop(socket);
+    kubelet.wait_for_tunnels(0).await;
+
+    let exec = async |container: &str| {
+        let path = format!("{POD}/exec?command=ls&stdout=1&container={container}");
+        let (socket, answer) = upgrade_with(&server, "GET", &path, "websocket", "v5.channel.k8s.io").await;
+        assert!(
+            answer.starts_with("HTTP/1.1 101") && answer.contains("v5.channel.k8s.io"),
+            "{answer}"
+        );
+        (socket, answer)
+    };
+    let (socket, _) = exec("c").await;
+    assert_eq!(kubelet.last(), "POST /exec/default/web/c?output=1&command=ls");
+    kubelet.wait_for_tunnels(1).await;
+    drop(socket);
+    kubelet.wait_for_tunnels(0).await;
+
+    // The status may have arrived with the head.
+    let refusal = "unable to upgrade connection: container not found (waiting)";
+    let (mut socket, answer) = exec("waiting").await;
+    if !answer.contains(refusal) {
+        read_until(&mut socket, refusal).await;
+    }
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

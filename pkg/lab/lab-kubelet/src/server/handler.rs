@@ -16,6 +16,7 @@ use hyper_util::rt::TokioIo;
 use jiff::Timestamp;
 use serde_json::json;
 use svcnet_runtime::connections;
+use svcnet_streams::translate::PORT_FORWARD_SPDY;
 use svcnet_streams::{NegotiationError, Protocols, port_forward, spdy, websocket};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
@@ -31,8 +32,8 @@ type Body = UnsyncBoxBody<Bytes, io::Error>;
 pub(super) type Permit = Arc<connections::Permit>;
 
 /// The protocols of `exec` and `attach`, over WebSocket and over SPDY. The last one is that of clients that
-/// name none.
-const COMMANDS: [&str; 3] = ["v5.channel.k8s.io", "v4.channel.k8s.io", "channel.k8s.io"];
+/// name none. Like a stock kubelet before 1.36, this one leaves kubectl's WebSocket protocols to the API server.
+const COMMANDS: [&str; 2] = ["v4.channel.k8s.io", "channel.k8s.io"];
 const COMMANDS_SPDY: [&str; 5] = [
     "v5.channel.k8s.io",
     "v4.channel.k8s.io",
@@ -176,7 +177,7 @@ fn negotiate<B>(
     is_port_forward: bool,
 ) -> Result<NegotiatedProtocol, ErrorResponse> {
     let supported = if is_port_forward {
-        port_forward::PROTOCOLS
+        Protocols::new(&[], &[PORT_FORWARD_SPDY])
     } else {
         Protocols::new(&COMMANDS, &COMMANDS_SPDY)
     };
@@ -268,27 +269,24 @@ mod tests {
     #[test]
     fn every_kubectl_finds_its_protocol() {
         let found = |protocol: &str| Ok((protocol.to_string(), Version::of(protocol)));
-        // 1.28, 1.29, and 1.30 and later.
+        // 1.28, 1.29, and the Python client.
         let old = "v4.channel.k8s.io,v3.channel.k8s.io,v2.channel.k8s.io,channel.k8s.io";
         assert_eq!(spdy(old, false), found("v4.channel.k8s.io"));
         assert_eq!(
             spdy(&format!("v5.channel.k8s.io,{old}"), false),
             found("v5.channel.k8s.io")
         );
-        assert_eq!(websocket("v5.channel.k8s.io", false), found("v5.channel.k8s.io"));
+        assert_eq!(websocket("v4.channel.k8s.io", false), found("v4.channel.k8s.io"));
         assert_eq!(spdy("portforward.k8s.io", true), found("portforward.k8s.io"));
-        assert_eq!(
-            websocket("SPDY/3.1+portforward.k8s.io", true).unwrap().0,
-            "SPDY/3.1+portforward.k8s.io"
-        );
         assert_eq!(spdy("", false), found(""));
         assert!(Version::of("channel.k8s.io") < Version::of("v4.channel.k8s.io"));
     }
 
     #[test]
     fn other_requests_are_refused_with_the_reason() {
-        let refused = websocket("base64.channel.k8s.io", false).unwrap_err();
-        assert!(refused.contains("server accepts v5.channel.k8s.io"), "{refused}");
+        let refused = websocket("v5.channel.k8s.io", false).unwrap_err();
+        assert!(refused.contains("server accepts v4.channel.k8s.io"), "{refused}");
+        assert!(websocket("SPDY/3.1+portforward.k8s.io", true).is_err());
         assert!(
             agreed(&[], false)
                 .unwrap_err()

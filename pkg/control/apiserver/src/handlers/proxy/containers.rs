@@ -1,12 +1,11 @@
 //! Forwards `kubectl exec`, `attach`, `cp`, `port-forward` and `logs` to the kubelet of a pod's node. Paths
 //! and parameters are those of kube-apiserver's requests to kubelets (pkg/registry/core/pod/strategy.go).
 //!
-//! kubectl tries WebSocket first, then SPDY. Kubelets reject protocols that they do not support, and their
-//! response is passed through.
+//! kubectl's WebSocket protocols are translated. All others are relayed, and so is a kubelet's refusal of them.
 
 use std::sync::Arc;
 
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::response::Response;
 use form_urlencoded::Serializer;
 use http::{Method, Request, StatusCode, header};
@@ -15,6 +14,7 @@ use svcnet_api::{ApiError, Fields as _, Kind, Reason};
 
 use super::agent_logs::{self, Runner};
 use super::kubelet::{self, TlsVerification};
+use super::translation::Translation;
 use super::tunnel::Client;
 use super::{agents, ingress_pod, outgoing, requests_upgrade};
 use crate::auth::{LOG, agent_of};
@@ -22,9 +22,6 @@ use crate::http::response::notes;
 use crate::http::{Query, RequestInfo};
 use crate::object;
 use crate::server::Server;
-
-/// Maximum size of a kubelet's error message, in bytes.
-const REASON_MAX: usize = 64 << 10;
 
 /// Serves an authorized request for `attach`, `exec`, `log` or `portforward` of a pod.
 pub(in crate::handlers) async fn serve(
@@ -79,6 +76,10 @@ pub(in crate::handlers) async fn serve(
         TlsVerification::Verified
     };
     let upstream = kubelet::of_name(server, node, trust, alternative(&info.subresource))?;
+    if let Some(translation) = Translation::of(&info.subresource, query, &request) {
+        return translation.serve(server, client, upstream, path).await;
+    }
+
     let uri = request.uri().clone();
     let sent = upstream.send(server, client, |address| match reads {
         true => outgoing(plain(request), address, &path, &uri),
@@ -86,12 +87,7 @@ pub(in crate::handlers) async fn serve(
     });
     let (_, mut response) = sent.await?;
     if response.status() == StatusCode::UNAUTHORIZED {
-        let why = format!(
-            "{} does not accept this server's certificate: its configuration needs the cluster's CA in \
-             authentication.x509.clientCAFile",
-            upstream.what
-        );
-        return Err(ApiError::new(Reason::InternalError, why));
+        return Err(kubelet::distrust(&upstream));
     }
     if reads {
         return log(info.kind, response).await;
@@ -111,25 +107,14 @@ fn plain(request: Request<Body>) -> Request<Body> {
 
 /// Streams the log, or returns the kubelet's message as an error.
 async fn log(kind: &Kind, response: Response) -> Result<Response, ApiError> {
-    let status = response.status();
-    if status.is_success() {
+    if response.status().is_success() {
         let mut text = Response::new(response.into_body());
         let plain = header::HeaderValue::from_static("text/plain");
         text.headers_mut().insert(header::CONTENT_TYPE, plain);
         notes(&mut text).is_output = true;
         return Ok(text);
     }
-    let body = to_bytes(response.into_body(), REASON_MAX).await;
-    let why = String::from_utf8_lossy(&body.unwrap_or_default())
-        .trim()
-        .to_string();
-    let reason = match status.as_u16() {
-        400 | 422 => Reason::BadRequest,
-        404 => Reason::NotFound,
-        _ => Reason::InternalError,
-    };
-    let why = if why.is_empty() { status.to_string() } else { why };
-    let mut error = ApiError::new(reason, why);
+    let mut error = kubelet::refusal(response).await;
     error.details = Some(serde_json::json!({"kind": kind.plural}));
     Err(error)
 }

@@ -1,13 +1,15 @@
 //! Kubelet addresses, and mutual authentication between this server and kubelets.
 //!
 //! The server presents a certificate from the cluster's CA, and the kubelet authorizes it against this API.
-//! The kubelet usually has a self-signed certificate. The agent on the same host reports its hash in an
+//! The kubelet may have a self-signed certificate. The agent on the same host reports its hash in an
 //! annotation of the Node, which only that node can write. Certificates from the cluster's CA are accepted
 //! too: serving certificates, and the one that the node received when it joined.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use axum::body::to_bytes;
+use axum::response::Response;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring};
@@ -32,6 +34,8 @@ use crate::server::Server;
 
 /// The default port, for kubelets that report none in their Node.
 const PORT: u16 = 10250;
+/// Maximum size of a kubelet's error message, in bytes.
+const REASON_MAX: usize = 64 << 10;
 
 /// Whether a kubelet's certificate is verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,6 +107,32 @@ fn of_node(
         addresses: addresses(node, port)?,
         tls: Some(tls(server, node, trust)?),
     })
+}
+
+/// The error for a kubelet that responds with 401.
+pub(super) fn distrust(upstream: &Upstream) -> ApiError {
+    let why = format!(
+        "{} does not accept this server's certificate: its configuration needs the cluster's CA in \
+         authentication.x509.clientCAFile",
+        upstream.what
+    );
+    ApiError::new(Reason::InternalError, why)
+}
+
+/// The error with the message of a kubelet's response.
+pub(super) async fn refusal(response: Response) -> ApiError {
+    let status = response.status();
+    let body = to_bytes(response.into_body(), REASON_MAX).await;
+    let why = String::from_utf8_lossy(&body.unwrap_or_default())
+        .trim()
+        .to_string();
+    let reason = match status.as_u16() {
+        400 | 422 => Reason::BadRequest,
+        404 => Reason::NotFound,
+        _ => Reason::InternalError,
+    };
+    let why = if why.is_empty() { status.to_string() } else { why };
+    ApiError::new(reason, why)
 }
 
 /// The port on which the kubelet listens, if the node has one.
@@ -209,18 +239,13 @@ struct KubeletVerifier {
 }
 
 impl KubeletVerifier {
-    /// Whether the node has joined the cluster with this certificate.
-    fn is_member(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
-        let Some((user, _)) = from_certificate(certificate, &self.authority) else {
-            return false;
-        };
+    /// Whether the subject of a certificate is this node, and has not been revoked since.
+    fn is_this_node(&self, user: &User) -> bool {
         let is_revoked = |revocation: Revocation| {
             let certificate = user.certificate.as_ref();
             certificate.is_none_or(|certificate| revocation.covers(certificate.issue))
         };
-        user.node() == Some(&self.node)
-            && !self.revocation.is_some_and(is_revoked)
-            && self.members.verify_client_cert(certificate, &[], now).is_ok()
+        user.node() == Some(&self.node) && !self.revocation.is_some_and(is_revoked)
     }
 }
 
@@ -233,9 +258,22 @@ impl ServerCertVerifier for KubeletVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if hex(&Sha256::digest(certificate)) == self.reported || self.is_member(certificate, now) {
+        if hex(&Sha256::digest(certificate)) == self.reported {
             return Ok(ServerCertVerified::assertion());
         }
+
+        // A node's certificate may cover an address that another host has acquired since it was issued.
+        let subject = from_certificate(certificate, &self.authority).map(|(user, _)| user);
+        if let Some(user) = subject.filter(|user| user.node().is_some()) {
+            if !self.is_this_node(&user) {
+                let why = format!("its certificate was issued to {}, or has been revoked", user.name);
+                return Err(rustls::Error::General(why));
+            }
+            if self.members.verify_client_cert(certificate, &[], now).is_ok() {
+                return Ok(ServerCertVerified::assertion());
+            }
+        }
+
         let name = ServerName::try_from(self.node.as_str()).ok();
         let is_signed = |name: &ServerName<'_>| {
             self.signed

@@ -2,8 +2,8 @@
 //! pod subresources that kubelets serve ([`containers`]), and port forwarding to [`agents`].
 //!
 //! The server connects through its host's network like any other client. Bodies are streamed in both
-//! directions, and upgraded connections are relayed unchanged. Redirects and the links in HTML are rewritten
-//! ([`links`]).
+//! directions, and upgraded connections are relayed unchanged, except for kubectl's WebSockets
+//! ([`translation`]). Redirects and the links in HTML are rewritten ([`links`]).
 
 mod agent_logs;
 pub(super) mod agents;
@@ -15,6 +15,7 @@ mod ingress_pod;
 mod kubelet;
 mod links;
 mod target;
+mod translation;
 mod tunnel;
 mod upstream;
 pub(super) mod usage;

@@ -27,10 +27,10 @@ pub(in crate::handlers) struct Client {
 }
 
 /// Counts a tunnel in the metrics while it exists.
-struct TunnelGauge;
+pub(super) struct TunnelGauge;
 
 impl TunnelGauge {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         metrics::gauge!("svcnet_apiserver_tunnels").increment(1);
         Self
     }

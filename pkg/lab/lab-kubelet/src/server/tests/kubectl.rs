@@ -188,6 +188,15 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
+/// kubectl silently repeats a refused WebSocket request with SPDY, which many HTTP proxies do not forward.
+fn assert_no_fallback(log: &str) {
+    assert!(
+        log.contains("round_trippers.go"),
+        "kubectl logs no requests: {log}"
+    );
+    assert!(!log.to_lowercase().contains("fallback"), "{log}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn every_kubectl_runs_commands_and_reads_logs() {
     let cluster = Cluster::start().await;
@@ -206,6 +215,14 @@ async fn every_kubectl_runs_commands_and_reads_logs() {
             error.starts_with("error\n") && error.contains("exit code 3"),
             "{version}: {error}"
         );
+        for words in [
+            &["-v=6", "exec", "web", "--", "true"][..],
+            &["-v=6", "attach", "web"],
+        ] {
+            let (code, _, log) = run(words, "").await;
+            assert_eq!(code, 0, "{version}: {log}");
+            assert_no_fallback(&log);
+        }
         let (code, output, _) = run(&["exec", "web", "--", "seq", "100000"], "").await;
         assert_eq!((code, output.len()), (0, 588_895), "{version}");
         let (code, _, error) = run(&["exec", "web", "--", "/missing"], "").await;
@@ -251,7 +268,7 @@ async fn every_kubectl_forwards_ports() {
         }
     });
     for program in kubectls() {
-        let args = ["port-forward", "pod/web", &format!(":{port}")];
+        let args = ["-v=6", "port-forward", "pod/web", &format!(":{port}")];
         let mut child = cluster.command(&program, &args).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let line = timeout(SOON, lines.next_line()).await.unwrap().unwrap().unwrap();
@@ -274,6 +291,9 @@ async fn every_kubectl_forwards_ports() {
             );
             assert!(got == sent);
         }
+
+        child.start_kill().unwrap();
+        assert_no_fallback(&text(&child.wait_with_output().await.unwrap().stderr));
     }
 }
 

@@ -1,0 +1,353 @@
+//! `exec` and `attach`: the channels of a client's WebSocket become the streams of a SPDY connection to a
+//! kubelet.
+//!
+//! The two directions run independently, and each waits for its receiver. A session therefore buffers only a
+//! few chunks, and a program can write all its output before it reads its input.
+
+use std::future::pending;
+use std::io;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde_json::json;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, split};
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::spdy::frames::{self, Event, Reader};
+use crate::stream::{Frame, Input, Output, WAITING_MAX};
+use crate::websocket::{self, ERROR, RESIZE, STDERR, STDIN, STDOUT, Streams};
+
+/// How long a kubelet may take to accept the streams (client-go's timeout).
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// A kubelet is pinged only after this much silence. A ping that reaches a closed socket resets the connection,
+/// which discards the output that is still in transit.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a kubelet may leave pings unanswered.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// How long a kubelet may take to read the remaining input of a client that has disconnected.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Limit on the exit status, in bytes.
+const STATUS_MAX: usize = 64 << 10;
+/// Clients use odd numbers for their pings.
+const PING_ID: u32 = 1;
+
+/// The channels that a client has requested.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Channels {
+    pub stdin: bool,
+    pub stdout: bool,
+    pub stderr: bool,
+    pub tty: bool,
+}
+
+impl Channels {
+    /// The channels that the kubelet expects a stream for, in ascending order, with their `streamType`.
+    fn streams(self) -> Vec<(u32, &'static str)> {
+        let all = [
+            (self.stdin, STDIN, "stdin"),
+            (self.stdout, STDOUT, "stdout"),
+            // A terminal has one output.
+            (self.stderr && !self.tty, STDERR, "stderr"),
+            (true, ERROR, "error"),
+            (self.tty, RESIZE, "resize"),
+        ];
+        let requested = all.into_iter().filter(|(is_requested, ..)| *is_requested);
+        requested.map(|(_, channel, name)| (channel, name)).collect()
+    }
+
+    /// The lowest channel that the client reads.
+    fn first_output(self) -> u32 {
+        match (self.stdout, self.stderr) {
+            (true, _) => STDOUT,
+            (false, true) => STDERR,
+            (false, false) => ERROR,
+        }
+    }
+}
+
+/// Why a session has no exit status.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("the kubelet did not accept the streams within {OPEN_TIMEOUT:?}")]
+    NotOpened,
+    #[error("the kubelet has not responded for {SILENCE_TIMEOUT:?}")]
+    Silent,
+    #[error("the kubelet closed the connection without an exit status")]
+    Closed,
+    #[error("the connection to the kubelet failed: {0}")]
+    Broken(io::Error),
+    #[error("the kubelet sent an exit status of more than {STATUS_MAX} bytes")]
+    StatusTooLong,
+}
+
+/// Serves a client's WebSocket until the command exits or either side disconnects. `kubelet` is the upgraded
+/// connection, or the Status in JSON that explains why there is none.
+pub async fn command(
+    client: impl AsyncRead + AsyncWrite,
+    kubelet: Result<impl AsyncRead + AsyncWrite, String>,
+    channels: Channels,
+) {
+    // The session runs outside `serve`, so that it can deliver the input of a client that has disconnected.
+    let (opened, streams) = oneshot::channel();
+    let (finish, finished) = oneshot::channel();
+    let mut serving = pin!(websocket::serve(client, async |streams| {
+        _ = opened.send(streams);
+        _ = finished.await;
+    }));
+    let mut session = pin!(async {
+        if let Ok(streams) = streams.await {
+            run(streams, kubelet, channels).await;
+        }
+        _ = finish.send(());
+    });
+
+    tokio::select! {
+        () = &mut session => serving.await,
+        () = &mut serving => timeout(DRAIN_TIMEOUT, session).await.unwrap_or_default(),
+    }
+}
+
+async fn run(streams: Streams, kubelet: Result<impl AsyncRead + AsyncWrite, String>, channels: Channels) {
+    // Browsers wait for a first message, which may be empty.
+    _ = streams.output(channels.first_output()).send(Bytes::new()).await;
+
+    let error = streams.output(ERROR);
+    let status = match kubelet {
+        Ok(kubelet) => relay(streams, kubelet, channels).await.unwrap_or_else(status_of),
+        Err(status) => status.into_bytes(),
+    };
+    _ = error.send(status).await;
+}
+
+/// kube-apiserver reports success after a lost connection, so that truncated output looks complete. This
+/// reports the failure.
+fn status_of(failure: Failure) -> Vec<u8> {
+    let status = json!({
+        "metadata": {}, "status": "Failure", "reason": "InternalError", "code": 500,
+        "message": format!("Internal error occurred: {failure}"),
+    });
+    status.to_string().into_bytes()
+}
+
+/// Clients use odd numbers for their streams, in ascending order.
+fn stream_of(channel: u32) -> u32 {
+    2 * channel + 1
+}
+
+/// What the two directions know of each other.
+#[derive(Default)]
+struct Progress {
+    /// Notified once the kubelet has accepted all streams. It discards earlier data.
+    accepted: Notify,
+    has_sent_input: AtomicBool,
+}
+
+/// Returns the exit status.
+async fn relay(
+    mut streams: Streams,
+    kubelet: impl AsyncRead + AsyncWrite,
+    channels: Channels,
+) -> Result<Vec<u8>, Failure> {
+    let requested = channels.streams();
+    let (from_kubelet, to_kubelet) = split(kubelet);
+    let (pings, pending_pings) = mpsc::channel(WAITING_MAX);
+    let progress = Progress::default();
+
+    let mut sender = Sender {
+        stdin: None,
+        resize: None,
+        pings: pending_pings,
+        client: streams.output(ERROR),
+    };
+    let mut receiver = Receiver {
+        outputs: Vec::new(),
+        status: Vec::new(),
+        unaccepted_until: Some((requested.len(), Instant::now() + OPEN_TIMEOUT)),
+        pings,
+    };
+    for &(channel, _) in &requested {
+        match channel {
+            STDIN => sender.stdin = streams.input(STDIN),
+            RESIZE => sender.resize = streams.input(RESIZE),
+            _ => receiver.outputs.push(streams.output(channel)),
+        }
+    }
+    // Input on other channels is discarded.
+    drop(streams);
+
+    let sending = async {
+        // After a failure, the kubelet's output and exit status may still be in transit.
+        _ = sender.run(to_kubelet, &requested, &progress).await;
+        pending().await
+    };
+    tokio::select! {
+        status = receiver.run(Reader::new(from_kubelet), &progress) => status,
+        never = sending => never,
+    }
+}
+
+/// The direction from the client to the kubelet.
+struct Sender {
+    stdin: Option<Input>,
+    resize: Option<Input>,
+    pings: mpsc::Receiver<u32>,
+    client: Output,
+}
+
+impl Sender {
+    async fn run(
+        mut self,
+        mut kubelet: impl AsyncWrite + Unpin,
+        requested: &[(u32, &str)],
+        progress: &Progress,
+    ) -> io::Result<()> {
+        for (index, &(channel, name)) in requested.iter().enumerate() {
+            let frame = frames::open(stream_of(channel), ("streamtype", name), index == 0);
+            kubelet.write_all(&frame).await?;
+        }
+        kubelet.flush().await?;
+        progress.accepted.notified().await;
+
+        loop {
+            let has_input = self.stdin.is_some() || self.resize.is_some();
+            let frame = tokio::select! {
+                frame = next_input(&mut self.stdin, STDIN) => frame,
+                frame = next_input(&mut self.resize, RESIZE) => frame,
+                Some(id) = self.pings.recv() => Frame::Raw(frames::ping(id).into()),
+                () = self.client.frames.closed(), if !has_input => return kubelet.shutdown().await,
+            };
+            if matches!(frame, Frame::Data(..)) {
+                progress.has_sent_input.store(true, Ordering::Relaxed);
+            }
+            kubelet.write_all(&frames::encode(frame)).await?;
+            kubelet.flush().await?;
+        }
+    }
+}
+
+/// The next data of a channel, then its end, and then nothing.
+async fn next_input(input: &mut Option<Input>, channel: u32) -> Frame {
+    let Some(open) = input else {
+        return pending().await;
+    };
+    match open.recv().await {
+        Some(bytes) => Frame::Data(stream_of(channel), bytes),
+        None => {
+            *input = None;
+            Frame::End(stream_of(channel))
+        }
+    }
+}
+
+/// The direction from the kubelet to the client.
+struct Receiver {
+    /// The channels whose streams the kubelet has not closed yet.
+    outputs: Vec<Output>,
+    /// Held back until all output is delivered, because some clients stop reading at the status.
+    status: Vec<u8>,
+    /// The number of streams and the deadline for accepting them, until all are accepted.
+    unaccepted_until: Option<(usize, Instant)>,
+    pings: mpsc::Sender<u32>,
+}
+
+impl Receiver {
+    async fn run(
+        mut self,
+        mut kubelet: Reader<impl AsyncRead + Unpin>,
+        progress: &Progress,
+    ) -> Result<Vec<u8>, Failure> {
+        while !self.outputs.is_empty() {
+            let event = match self.next(&mut kubelet, progress).await {
+                Ok(event) => event,
+                // Runtimes send the status last.
+                Err(_) if !self.status.is_empty() => break,
+                Err(failure) => return Err(failure),
+            };
+            match event {
+                Event::Data {
+                    stream,
+                    bytes,
+                    is_last,
+                } => {
+                    self.deliver(stream, bytes).await?;
+                    if is_last {
+                        self.close(stream);
+                    }
+                }
+                Event::Reset(stream) => self.close(stream),
+                // The reply is dropped while the kubelet does not read.
+                Event::Ping(id) if id & 1 == 0 => _ = self.pings.try_send(id),
+                Event::Leave => break,
+                Event::Ping(_) | Event::Open { .. } | Event::Other => {}
+            }
+
+            if let Some((streams, _)) = self.unaccepted_until
+                && kubelet.replies() >= streams
+            {
+                self.unaccepted_until = None;
+                progress.accepted.notify_one();
+            }
+        }
+
+        if self.status.is_empty() {
+            return Err(Failure::Closed);
+        }
+        Ok(self.status)
+    }
+
+    /// Waits for the kubelet's next frame, and pings it meanwhile.
+    async fn next(
+        &self,
+        kubelet: &mut Reader<impl AsyncRead + Unpin>,
+        progress: &Progress,
+    ) -> Result<Event, Failure> {
+        let silent_since = Instant::now();
+        let mut event = pin!(kubelet.next());
+        loop {
+            tokio::select! {
+                event = &mut event => return event.map_err(|error| match error.kind() {
+                    io::ErrorKind::UnexpectedEof => Failure::Closed,
+                    _ => Failure::Broken(error),
+                }),
+                () = sleep(PING_INTERVAL) => {}
+            }
+            _ = self.pings.try_send(PING_ID);
+
+            let now = Instant::now();
+            if self.unaccepted_until.is_some_and(|(_, deadline)| now >= deadline) {
+                return Err(Failure::NotOpened);
+            }
+            // Pings wait behind input that the program has not read. Only TCP can then detect a dead peer.
+            let can_answer = !progress.has_sent_input.load(Ordering::Relaxed);
+            if can_answer && now >= silent_since + SILENCE_TIMEOUT {
+                return Err(Failure::Silent);
+            }
+        }
+    }
+
+    async fn deliver(&mut self, stream: u32, bytes: Bytes) -> Result<(), Failure> {
+        let mut outputs = self.outputs.iter();
+        let Some(output) = outputs.find(|output| stream_of(output.stream) == stream) else {
+            return Ok(());
+        };
+
+        if output.stream == ERROR {
+            if self.status.len() + bytes.len() > STATUS_MAX {
+                return Err(Failure::StatusTooLong);
+            }
+            self.status.extend(bytes);
+        } else if !bytes.is_empty() {
+            // Fails if the client has disconnected, which the other direction handles.
+            _ = output.send(bytes).await;
+        }
+        Ok(())
+    }
+
+    fn close(&mut self, stream: u32) {
+        self.outputs.retain(|output| stream_of(output.stream) != stream);
+    }
+}
