@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use crate::aggregation::Aggregator;
 use crate::auth::{SigningKey, Tokens};
 use crate::config::{Config, Page};
+use crate::http::measurements::Measurements;
 use crate::http::{Audit, InFlight};
 use crate::pki::{Authority, Serving};
 use crate::registry::Registry;
@@ -26,6 +27,7 @@ pub(crate) struct Server {
     /// Signs the tokens of ServiceAccounts.
     pub(crate) signing_key: SigningKey,
     pub(crate) in_flight: InFlight,
+    pub(crate) measurements: Measurements,
     pub(crate) standbys: Standbys,
     pub(crate) audit: Option<Audit>,
     /// Serves `/ui/`.
@@ -55,11 +57,15 @@ impl Server {
         signing_key: SigningKey,
     ) -> anyhow::Result<Self> {
         let config = Arc::new(config);
+        let registry = Registry::new(config.clone(), store);
+        _ = registry.servers.names.set(serving.covered());
+
         Ok(Self {
             audit: config.audit.clone().map(Audit::open).transpose()?,
             in_flight: InFlight::new(config.limits),
+            measurements: Measurements::new(),
             standbys: Standbys::default(),
-            registry: Arc::new(Registry::new(config.clone(), store)),
+            registry: Arc::new(registry),
             aggregator: Arc::new(Aggregator::new(&authority)?),
             config,
             authority,

@@ -8,6 +8,7 @@ mod extensions;
 mod health;
 mod kubelet;
 mod list_options;
+mod metrics;
 mod objects;
 mod openapi;
 mod page;
@@ -21,10 +22,11 @@ mod watch;
 pub(crate) mod write_options;
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use axum::routing::{any, get};
 use axum::{Extension, Router};
 use svcnet_api::unstored::COMPONENT_STATUS;
@@ -35,6 +37,7 @@ use self::proxy::aggregated::Delegated;
 use self::reviews::Review;
 use crate::auth::{self, Caller};
 use crate::http::connections::Frontend;
+use crate::http::measurements::Labels;
 use crate::http::{
     AuditTrail, Connection, Deadline, ErrorResponse, ObjectRef, Query, RequestInfo, RequestKind, errors,
     pipeline, request_info,
@@ -72,7 +75,7 @@ pub(crate) fn router(server: &Arc<Server>) -> Router {
         .route("/livez/{*check}", get(health::health))
         .route("/readyz", get(health::health))
         .route("/readyz/{*check}", get(health::health))
-        .route("/metrics", get(health::metrics))
+        .route("/metrics", get(metrics::serve))
         .merge(discovery::routes())
         .merge(openapi::routes())
         .merge(accounts::routes())
@@ -112,7 +115,7 @@ fn may_read_path(server: &Server, caller: &Caller, request: &Request) -> Result<
     authorizer.authorize_path(&caller.user, path, &request.method().as_str().to_lowercase())
 }
 
-/// Parses a request's attributes, sets its deadline, and authenticates its caller.
+/// Parses a request's attributes, sets its deadline, authenticates its caller, and measures it.
 async fn authenticate(
     State(server): State<Arc<Server>>,
     Extension(connection): Extension<Arc<Connection>>,
@@ -157,6 +160,8 @@ async fn authenticate(
     let deadline = Deadline::of(request.method(), info.as_ref(), &query, limit)?;
     let store = &server.registry.store;
     let waits = store.is_shared() && needs_latest(&server.registry, path, info.as_ref(), &query);
+    let labels = metrics::of_request(&request, info.as_ref(), &query);
+    let started = Instant::now();
     let response = async {
         if waits {
             store.sync().await.map_err(unavailable)?;
@@ -165,12 +170,18 @@ async fn authenticate(
         let extensions = request.extensions_mut();
         extensions.insert(caller);
         extensions.insert(query);
+        extensions.insert(labels);
         if let Some(info) = info {
             extensions.insert(info);
         }
         Ok(next.run(request).await)
     };
-    deadline.within(response).await?
+    let response = deadline.within(response).await.flatten();
+    let response = response.map_err(ErrorResponse).into_response();
+
+    let sample = metrics::sample(&response, started, &connection);
+    server.measurements.record(labels, sample);
+    Ok(response)
 }
 
 /// Whether a request must see writes that other servers have acknowledged. Discovery and health checks need
@@ -227,6 +238,7 @@ async fn limit(
     State(server): State<Arc<Server>>,
     Extension(connection): Extension<Arc<Connection>>,
     Extension(caller): Extension<Caller>,
+    Extension(labels): Extension<Labels>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, ErrorResponse> {
@@ -238,7 +250,8 @@ async fn limit(
         false => RequestKind::Request,
     };
     let address = connection.from.map(|from| from.ip());
-    let permit = Arc::new(server.in_flight.enter(client, address, what)?);
+    let permit = server.in_flight.enter(client, address, what)?;
+    let permit = Arc::new(permit.measured(server.measurements.begin(labels)));
     // A tunnel outlives its response, and keeps the permit.
     request.extensions_mut().insert(permit.clone());
     Ok(permit.hold(next.run(request).await))

@@ -111,6 +111,7 @@ pub(super) async fn handle(method: Method, uri: Uri, call: Call, body: Body) -> 
     let mut response = call.answer(body).await.map_err(ErrorResponse).into_response();
     // A refused write has not taken the warnings of admission.
     notes(&mut response).warnings.extend(admission.take_warnings());
+    notes(&mut response).webhook_duration = admission.webhook_duration();
     if is_eviction {
         // Clients would retry the request immediately. `kubectl drain` reports that it is waiting, and
         // retries later.

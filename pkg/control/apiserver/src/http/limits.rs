@@ -13,6 +13,7 @@ use http_body_util::BodyExt as _;
 use serde_json::json;
 use svcnet_api::{ApiError, Reason};
 
+use super::measurements::Running;
 use crate::auth::User;
 use crate::config::Limits;
 
@@ -37,6 +38,7 @@ pub(crate) struct InFlight {
 pub(crate) struct Permit {
     counts: Counts,
     counted: (String, RequestKind),
+    running: Option<Running>,
 }
 
 impl InFlight {
@@ -72,11 +74,18 @@ impl InFlight {
         Ok(Permit {
             counts: self.counts.clone(),
             counted,
+            running: None,
         })
     }
 }
 
 impl Permit {
+    /// Keeps the request in the metrics for as long as it counts against the limit.
+    pub(crate) fn measured(mut self, running: Running) -> Self {
+        self.running = Some(running);
+        self
+    }
+
     /// Counts the request until its response is sent.
     pub(crate) fn hold(self: Arc<Self>, response: Response) -> Response {
         let hold = move |error| {

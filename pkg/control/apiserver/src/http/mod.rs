@@ -7,6 +7,7 @@ pub(crate) mod connections;
 mod deadline;
 pub(crate) mod errors;
 mod limits;
+pub(crate) mod measurements;
 pub(crate) mod negotiate;
 mod pipeline;
 pub(crate) mod query;

@@ -1,6 +1,7 @@
 //! Builds responses.
 
 use std::convert::Infallible;
+use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _, to_bytes};
 use axum::response::{IntoResponse, Response};
@@ -33,6 +34,8 @@ pub(crate) struct ResponseInfo {
     /// Whether the body is output of a container, which a WebSocket can transport.
     pub(crate) is_output: bool,
     pub(crate) refusal: Option<ApiError>,
+    /// How long the request has waited for admission webhooks.
+    pub(crate) webhook_duration: Duration,
 }
 
 pub(crate) fn notes(response: &mut Response) -> &mut ResponseInfo {

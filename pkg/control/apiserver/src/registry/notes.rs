@@ -2,6 +2,7 @@
 //! failed.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 /// Clones share their content.
 #[derive(Debug, Clone, Default)]
@@ -11,6 +12,7 @@ pub(crate) struct AdmissionNotes(Arc<Mutex<Content>>);
 struct Content {
     warnings: Vec<String>,
     annotations: Vec<(String, String)>,
+    webhook_duration: Duration,
 }
 
 impl AdmissionNotes {
@@ -43,6 +45,15 @@ impl AdmissionNotes {
 
     pub(crate) fn take_annotations(&self) -> Vec<(String, String)> {
         std::mem::take(&mut self.content().annotations)
+    }
+
+    /// Records a wait for webhooks, which the server's latency objective excludes.
+    pub(super) fn waited_for_webhooks(&self, since: Instant) {
+        self.content().webhook_duration += since.elapsed();
+    }
+
+    pub(crate) fn webhook_duration(&self) -> Duration {
+        self.content().webhook_duration
     }
 
     fn content(&self) -> MutexGuard<'_, Content> {

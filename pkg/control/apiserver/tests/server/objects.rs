@@ -528,7 +528,7 @@ async fn root_paths() {
         "{text}"
     );
     let (_, _, body) = server.http_full(Method::GET, "/metrics", &[], "").await;
-    assert_eq!(body, "svcnet_up 1\n");
+    assert!(body.starts_with(b"svcnet_up 1\n"));
     let (_, api) = server.get("/openapi/v3").await;
     let path = api["paths"]["api/v1"]["serverRelativeURL"].as_str().unwrap();
     let (code, document) = server.get(path).await;

@@ -1,4 +1,4 @@
-//! Health checks and metrics.
+//! Health checks.
 
 mod checks;
 
@@ -137,10 +137,4 @@ pub(super) async fn store_failure(store: &Store) -> Option<String> {
 
 fn text(code: u16, text: String) -> Response {
     response::new(code, "text/plain; charset=utf-8", text)
-}
-
-pub(super) async fn metrics(State(server): State<Arc<Server>>) -> Response {
-    let render = server.config.metrics.as_ref();
-    let text = render.map(|render| render()).unwrap_or_default();
-    response::new(200, "text/plain; version=0.0.4", text)
 }

@@ -102,6 +102,19 @@ pub async fn audited_server() -> Running {
 }
 
 #[tokio::test]
+async fn the_latency_objective_excludes_webhooks() {
+    let (server, mock) = (Running::start().await, Mock::start().await);
+    configure(&server, VALIDATING, &[mock.webhook("a", "/allow")]).await;
+    assert_eq!(attempt(&server).await.0, 201);
+
+    let scrape = crate::metrics::Scrape::of(&server).await;
+    let seconds = |name: &str| scrape.sum(name, "resource=configmaps");
+    let own = seconds("apiserver_request_sli_duration_seconds_sum");
+    assert!(own < seconds("apiserver_request_duration_seconds_sum"));
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_review_describes_the_request() {
     let (server, mock) = (Running::start().await, Mock::start().await);
     configure(&server, VALIDATING, &[mock.webhook("a", "/allow")]).await;
