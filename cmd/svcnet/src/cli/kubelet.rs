@@ -134,6 +134,8 @@ async fn prepare(args: &Args, given: &GivenSettings) -> anyhow::Result<Command> 
     };
     let files = Files::below(data_dir);
     let own = files::own_settings(&args.host.kubelet_config)?;
+    let Settings { node, addresses, .. } = &settings;
+    let own = svcnet_node::kubelet_serving::configure(own, data_dir, &agent, node, addresses).await?;
     let credentials = [
         std::env::current_exe()?,
         "kubelet-credentials".into(),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::auth::{CertificateSubject, NODE_PREFIX};
-use crate::pki::{self, ClientName, write_kubeconfig};
+use crate::pki::{self, ClientName, LOCAL_AGENT, write_kubeconfig};
 use crate::server::Server;
 
 /// Upper bound between checks for certificate expiry.
@@ -67,7 +67,7 @@ impl Kubeconfigs {
                 &self.controller,
                 &here,
             ),
-            ("agent", node.as_str(), "system:nodes", &self.agent, &here),
+            (LOCAL_AGENT, node.as_str(), "system:nodes", &self.agent, &here),
         ];
         let authority = &server.authority;
         for (file, user, group, path, address) in files {

@@ -1,4 +1,4 @@
-//! The serving certificate of this host's kubelet. By default it is self-signed, so no other party can verify
+//! The serving certificate of this host's kubelet. It may be self-signed, so that no other party can verify
 //! it. The agent reads it on the host itself and publishes its hash in a Node annotation, which the API
 //! server then trusts.
 

@@ -18,6 +18,7 @@ pub mod host_address;
 mod host_addresses;
 mod host_ports;
 mod kubelet_certificate;
+pub mod kubelet_serving;
 mod load_balancer_ports;
 mod node_name;
 mod node_ownership;

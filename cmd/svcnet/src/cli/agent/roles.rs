@@ -214,6 +214,9 @@ impl Agent<'_> {
         let handover = process.handover(Part::Lease);
         let role = NodeRole::new(config, ctx)?.with_handover(handover, self.kubeconfig.into());
         process.spawn("node", role.with_arbiter(arbiter.clone()).run());
+
+        let renewal = svcnet_node::kubelet_serving::Renewal::new(ctx, self.kubeconfig);
+        process.spawn("kubelet-certificate", renewal.run());
         Ok(())
     }
 

@@ -32,6 +32,9 @@ pub const AUTHORITY_NAME: &str = "svcnet-ca@";
 /// The common name in the certificates of API servers.
 pub const SERVER_NAME: &str = "svcnet-apiserver";
 
+/// The prefix of the common names of nodes.
+const NODE_PREFIX: &str = "system:node:";
+
 /// Returns the error message for a clock that is behind. It contains only the date, so it is stable for a
 /// day.
 pub(crate) fn behind() -> String {
@@ -132,7 +135,14 @@ impl ServerCertVerifier for ServerVerifier {
                 web_pki([authority.clone().into_owned()].into_iter())?
             }
         };
-        let is_api_server = || common_name(end_entity).is_some_and(|name| name == SERVER_NAME);
+
+        // A kubelet's certificate may cover an address that a server has acquired since it was issued.
+        let subject = common_name(end_entity).unwrap_or_default();
+        if subject.starts_with(NODE_PREFIX) {
+            return Err(CertificateError::InvalidPurpose.into());
+        }
+
+        let is_api_server = || subject == SERVER_NAME;
         leniently(now, is_api_server, |now| {
             verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
         })
@@ -295,6 +305,15 @@ mod tests {
             assert!(accepts(&server, "box"));
             assert!(!accepts(&server, "other") && !accepts(&foreign, "box"));
         }
+    }
+
+    #[test]
+    fn a_kubelet_is_not_accepted_as_an_api_server() {
+        let (ca, kubelet) = certificates_of("svcnet-ca@1", "system:node:box");
+        let verifier = ServerVerifier::from_roots(&[ca]).unwrap();
+        let name = ServerName::try_from("box").unwrap();
+        let verified = verifier.verify_server_cert(&kubelet, &[], &name, &[], year(2026));
+        assert_eq!(verified.unwrap_err(), CertificateError::InvalidPurpose.into());
     }
 
     #[test]

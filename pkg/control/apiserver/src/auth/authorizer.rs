@@ -142,7 +142,7 @@ impl Authorizer {
         let endpoint = endpoint.unwrap_or_default();
         match (&user.role, endpoint.split('/').next().unwrap_or_default()) {
             (Role::Bootstrapper(_), "join") => verb == "post",
-            (Role::Node(_), "renew") => verb == "post" && user.token.is_none(),
+            (Role::Node(_), "renew" | "kubelet-certificate") => verb == "post" && user.token.is_none(),
             (Role::Node(_), "heartbeat-key") => verb == "get",
             (Role::Node(_), "standby") => verb == "get" && endpoint == "standby",
             (_, "tokens" | "store" | "standby") => self.is_administrator(user),

@@ -13,6 +13,7 @@ use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use rustls::crypto::ring;
 use rustls::server::ServerConfig;
+use sha2::{Digest as _, Sha256};
 use socket2::{SockRef, TcpKeepalive};
 use svcnet_runtime::connections::{Connections, files_max};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite};
@@ -65,6 +66,8 @@ pub(crate) struct Connection {
     pub(crate) from: Option<SocketAddr>,
     /// When the client certificate expires, as Unix time in seconds.
     pub(crate) until: Option<i64>,
+    /// SHA-256 of the client certificate.
+    pub(crate) certificate: Option<[u8; 32]>,
     /// Closes the connection when cancelled.
     pub(crate) abort: CancellationToken,
     /// Tracks the WebSocket or tunnel that the connection was upgraded to.
@@ -79,6 +82,7 @@ impl Connection {
             user,
             from,
             until: None,
+            certificate: None,
             abort: CancellationToken::new(),
             sockets: TaskTracker::new(),
             is_tunnel: Arc::default(),
@@ -203,9 +207,9 @@ async fn serve_connection(
         Err(_) => return,
     };
     let certificates = stream.get_ref().1.peer_certificates();
-    let user = certificates
-        .and_then(|c| c.first())
-        .and_then(|der| auth::from_certificate(der, &frontend.serving.authority));
+    let certificate = certificates.and_then(|chain| chain.first());
+    connection.certificate = certificate.map(|der| Sha256::digest(der).into());
+    let user = certificate.and_then(|der| auth::from_certificate(der, &frontend.serving.authority));
     (connection.user, connection.until) = match user {
         Some((user, until)) => (user, Some(until)),
         None => (User::anonymous(), None),

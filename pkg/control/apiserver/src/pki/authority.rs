@@ -5,6 +5,7 @@
 //! expire when it is set. The CA certificate is valid from 1970 until at least 2045, so its hash in tokens
 //! never changes.
 
+pub(super) mod kubelet;
 pub(super) mod signing_request;
 
 use std::path::{Path, PathBuf};

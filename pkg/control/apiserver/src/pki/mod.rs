@@ -14,6 +14,7 @@ mod token;
 
 use std::path::Path;
 
+pub(crate) use authority::kubelet::LOCAL_AGENT;
 pub(crate) use authority::signing_request::{CLIENT_SIGNER, SigningRequest, Terms, expiry_of_chain};
 pub(crate) use authority::{Authority, ClientName, KUBELET_CLIENT, issued_after, issued_at};
 pub(crate) use cluster_keys::ClusterKeys;

@@ -131,6 +131,11 @@ impl Serving {
         self.reload(&names)
     }
 
+    /// The names and addresses in the certificate.
+    pub(crate) fn covered(&self) -> BTreeSet<String> {
+        self.names().all()
+    }
+
     fn names(&self) -> MutexGuard<'_, Names> {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -10,7 +10,7 @@ use svcnet_api::metallb::{AddressRange, IPAddressPool, NamespaceEffect, Neighbou
 use svcnet_api::registry::by_resource;
 use svcnet_api::reserved_addresses::{self, Reserved};
 use svcnet_api::wellknown::NAMESPACE_SYSTEM;
-use svcnet_api::{FieldError, FieldPath, Fields as _};
+use svcnet_api::{ApiError, FieldError, FieldPath, Fields as _};
 use svcnet_sort::CompactSort as _;
 
 use super::Registry;
@@ -132,6 +132,19 @@ pub(crate) fn reservation(registry: &Registry) -> Value {
     json!({"data": {reserved_addresses::key(shared_by): reserved_here(registry).to_string()}})
 }
 
+/// The addresses and networks that any server reserves, even one that is stopped.
+pub(crate) fn reserved_in_cluster(registry: &Registry) -> Result<Reserved, ApiError> {
+    let mut all = reserved_here(registry);
+    if let Some(map) = reservations(registry) {
+        let others = Reserved::read(map.entries("data")).map_err(ApiError::internal)?;
+        all.api.extend(others.api);
+        all.servers.extend(others.servers);
+        all.services.extend(others.services);
+        all.pods.extend(others.pods);
+    }
+    Ok(all)
+}
+
 fn reserved_here(registry: &Registry) -> Reserved {
     let mut reserved = Reserved::default();
     reserved
@@ -155,8 +168,12 @@ fn reserved_here(registry: &Registry) -> Reserved {
 }
 
 fn reserved_by_servers(registry: &Registry) -> Option<Reserved> {
+    Reserved::read(reservations(registry)?.entries("data")).ok()
+}
+
+/// The ConfigMap with the reservations of all servers.
+fn reservations(registry: &Registry) -> Option<Value> {
     let kind = by_resource("", "v1", "configmaps")?;
     let entry = registry.get(kind, NAMESPACE_SYSTEM, reserved_addresses::CONFIG_MAP)?;
-    let map = object::parse(&entry).ok()?;
-    Reserved::read(map.entries("data")).ok()
+    object::parse(&entry).ok()
 }

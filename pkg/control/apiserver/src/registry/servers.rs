@@ -35,6 +35,8 @@ pub(crate) struct Servers {
     pub(crate) advertised: watch::Sender<IpAddr>,
     /// `--api-address`.
     pub(crate) virtual_address: OnceLock<Option<IpAddr>>,
+    /// The configured names and addresses in this server's certificate.
+    pub(crate) names: OnceLock<BTreeSet<String>>,
     /// Withdraws this server's record when cancelled.
     announced: Mutex<Option<CancellationToken>>,
     is_leaving: AtomicBool,
@@ -46,6 +48,7 @@ impl Servers {
             records: Records::new(store, COLLECTION),
             advertised: watch::Sender::new(advertised),
             virtual_address: OnceLock::new(),
+            names: OnceLock::new(),
             announced: Mutex::default(),
             is_leaving: AtomicBool::new(false),
         }
@@ -61,7 +64,7 @@ impl Servers {
             return;
         }
         let address = self.address();
-        let record = records::template(&json!({"address": address, "port": port}));
+        let record = records::template(&json!({"address": address, "port": port, "names": self.names.get()}));
         let key = self.records.key(&format!("{address}_{port}"));
         let present = self.records.store.present(&key, &record);
         let mut announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner);
@@ -114,6 +117,16 @@ impl Servers {
             all.remove(&own);
         }
         all
+    }
+
+    /// The names in the certificates of the servers that have a record. Those of earlier releases report none.
+    pub(crate) fn announced_names(&self) -> Vec<String> {
+        let records = self.records.all().into_iter();
+        let names = records.filter_map(|(_, entry)| {
+            let mut record: Value = serde_json::from_slice(&entry.value).ok()?;
+            serde_json::from_value::<Vec<String>>(record.get_mut("names")?.take()).ok()
+        });
+        names.flatten().collect()
     }
 
     /// The servers that have a record. Without a shared datastore there are none.

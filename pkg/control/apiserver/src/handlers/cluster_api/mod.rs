@@ -3,6 +3,7 @@
 
 mod duplicate_node;
 mod join;
+mod kubelet_certificate;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,6 +33,7 @@ pub(super) fn routes(server: &Arc<Server>) -> Router<Arc<Server>> {
     Router::new()
         .route(JOIN, post(join::join))
         .route("/svcnet/v1/renew", post(join::renew))
+        .route(kubelet_certificate::PATH, post(kubelet_certificate::issue))
         .route("/svcnet/v1/heartbeat-key", get(heartbeat_keys))
         .route("/svcnet/v1/standby", get(agents::stand_by))
         .route("/svcnet/v1/standby/{node}", get(agents::hand_over))

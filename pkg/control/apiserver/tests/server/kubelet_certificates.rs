@@ -1,0 +1,299 @@
+//! The serving certificates of kubelets: what a node gets, who accepts it, and how its agent renews it.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Method;
+use rcgen::{CertificateParams, KeyPair};
+use serde_json::{Value, json};
+use svcnet_node::kubelet_serving::{Renewal, configure};
+use svcnet_runtime::{Context, Health, Informers, connect};
+use tokio_util::sync::CancellationToken;
+use x509_parser::extensions::GeneralName;
+use x509_parser::pem::parse_x509_pem;
+
+use crate::actor::create;
+use crate::client::Client;
+use crate::collect::until;
+use crate::fake_kubelet::FakeKubelet;
+use crate::harness::Running;
+
+const PATH: &str = "/svcnet/v1/kubelet-certificate";
+const NODES: &str = "/api/v1/nodes";
+const MERGE: &str = "application/merge-patch+json";
+/// An address in the API server's certificate.
+const API: &str = "198.51.100.1";
+
+async fn start() -> Running {
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    Running::start_as(dir, |config| config.tls_sans.push(API.to_string())).await
+}
+
+/// Writes the kubeconfig `NODE.yaml`.
+async fn join(server: &Running, node: &str) -> Client {
+    let token = std::fs::read_to_string(server.path("data/token")).unwrap();
+    let joined = svcnet_runtime::join::join(&server.url, &token.parse().unwrap(), node).await;
+    let file = format!("{node}.yaml");
+    joined
+        .unwrap()
+        .write_kubeconfig(&server.path(&file), &server.url)
+        .unwrap();
+    Client::of(server, &file)
+}
+
+/// Registers a node with a kubelet, or changes its addresses.
+async fn claim(server: &Running, node: &str, addresses: &[&str]) {
+    server.post(NODES, &json!({"metadata": {"name": node}})).await;
+    let addresses: Value = addresses
+        .iter()
+        .map(|it| json!({"type": "InternalIP", "address": it}))
+        .collect();
+    let status = json!({"status": {"addresses": addresses, "nodeInfo": {"kubeletVersion": "v1.34.0"}}});
+    let path = format!("{NODES}/{node}/status");
+    let (code, answer) = server.http(Method::PATCH, &path, MERGE, status.to_string()).await;
+    assert_eq!(code, 200, "{answer}");
+}
+
+/// The request asks for a name that it must not get.
+async fn request(client: &Client, token: &str, key: &KeyPair, addresses: &[&str]) -> (u16, Value) {
+    let params = CertificateParams::new(["kubernetes.default.svc".to_string()]).unwrap();
+    let csr = params.serialize_request(key).unwrap().pem().unwrap();
+    client
+        .send(
+            Method::POST,
+            PATH,
+            token,
+            &json!({"csr": csr, "addresses": addresses}),
+        )
+        .await
+}
+
+/// The names in the certificate that the client gets, and why others are omitted.
+async fn granted(client: &Client, addresses: &[&str]) -> (String, String) {
+    let (code, answer) = request(client, "", &KeyPair::generate().unwrap(), addresses).await;
+    assert_eq!(code, 200, "{answer}");
+    (
+        names(answer["certificate"].as_str().unwrap()),
+        answer["omitted"].to_string(),
+    )
+}
+
+fn names(pem: &str) -> String {
+    let (_, block) = parse_x509_pem(pem.as_bytes()).unwrap();
+    let certificate = block.parse_x509().unwrap();
+    let extension = certificate.subject_alternative_name().unwrap().unwrap();
+    let names = extension.value.general_names.iter().map(|name| match *name {
+        GeneralName::DNSName(name) => name.to_string(),
+        GeneralName::IPAddress(&[a, b, c, d]) => IpAddr::from([a, b, c, d]).to_string(),
+        GeneralName::IPAddress(bytes) => IpAddr::from(<[u8; 16]>::try_from(bytes).unwrap()).to_string(),
+        _ => panic!("{name:?}"),
+    });
+    names.collect::<Vec<_>>().join(" ")
+}
+
+fn end(pem: &str) -> i64 {
+    let (_, block) = parse_x509_pem(pem.as_bytes()).unwrap();
+    block.parse_x509().unwrap().validity().not_after.timestamp()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_certificate_covers_only_what_identifies_the_node() {
+    let server = start().await;
+    let node = join(&server, "n2").await;
+    claim(&server, "n3", &["198.51.100.3"]).await;
+    let host = json!({"metadata": {"annotations": {"svcnet.io/host-addresses": "198.51.100.33"}}});
+    server
+        .http(Method::PATCH, &format!("{NODES}/n3"), MERGE, host.to_string())
+        .await;
+
+    let pool = json!({"metadata": {"name": "p"}, "spec": {"addresses": ["203.0.113.0/24"]}});
+    server
+        .post(
+            "/api/v1/namespaces",
+            &json!({"metadata": {"name": "metallb-system"}}),
+        )
+        .await;
+    create(
+        &server,
+        "/apis/metallb.io/v1beta1/namespaces/metallb-system/ipaddresspools",
+        pool,
+    )
+    .await;
+    let services = "/api/v1/namespaces/default/services";
+    let spec = json!({"type": "LoadBalancer", "ports": [{"port": 443}]});
+    create(
+        &server,
+        services,
+        json!({"metadata": {"name": "web"}, "spec": spec}),
+    )
+    .await;
+    let status =
+        json!({"status": {"loadBalancer": {"ingress": [{"ip": "203.0.113.7"}, {"ip": "198.51.100.2"}]}}});
+    server
+        .http(
+            Method::PATCH,
+            &format!("{services}/web/status"),
+            MERGE,
+            status.to_string(),
+        )
+        .await;
+
+    for (address, reason) in [
+        (API, "the API server"),
+        ("::ffff:198.51.100.1", "the API server"),
+        ("127.0.0.2", "one host"),
+        ("10.96.0.1", "a Service"),
+        ("10.100.0.9", "a Service"),
+        ("203.0.113.7", "a Service"),
+        ("10.244.3.4", "the pod network"),
+        ("198.51.100.3", "node n3"),
+        ("198.51.100.33", "node n3"),
+    ] {
+        let (names, omitted) = granted(&node, &[address, "198.51.100.2", "2001:db8::2"]).await;
+        assert_eq!(names, "n2 198.51.100.2 2001:db8::2", "{address}");
+        assert!(omitted.contains(reason), "{address}: {omitted}");
+    }
+
+    for name in [
+        "kubernetes",
+        "kubernetes.default.svc",
+        "box.example",
+        "localhost",
+        "web",
+        "web.default",
+    ] {
+        let client = join(&server, name).await;
+        assert_eq!(
+            granted(&client, &["198.51.100.4"]).await.0,
+            "198.51.100.4",
+            "{name}"
+        );
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_servers_own_agent_gets_its_name_and_address() {
+    let server = start().await;
+    let key = KeyPair::generate().unwrap();
+    let own = Client::of(&server, "data/agent/kubeconfig.yaml");
+    assert_eq!(granted(&own, &[API, "10.96.0.1"]).await.0, format!("n1 {API}"));
+
+    let namesake = join(&server, "n1").await;
+    let (code, refusal) = request(&namesake, "", &key, &[API]).await;
+    assert_eq!(code, 403, "{refusal}");
+    assert!(
+        refusal["message"]
+            .as_str()
+            .unwrap()
+            .contains("n1 identifies the API server")
+    );
+
+    let admin = Client::of(&server, "etc/kubeconfig.yaml");
+    let (_, token) = admin.token(json!({"role": "node", "node": "n1"})).await;
+    assert_eq!(request(&admin, "", &key, &[]).await.0, 403);
+    assert_eq!(
+        request(&Client::anonymous(&server), &token, &key, &[]).await.0,
+        403
+    );
+    assert_eq!(
+        own.send(Method::POST, PATH, "", &json!({"csr": "x", "addresses": []}))
+            .await
+            .0,
+        400
+    );
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_certificate_is_accepted_only_from_the_kubelet_of_its_node() {
+    let server = start().await;
+    let node = join(&server, "n2").await;
+    let key = KeyPair::generate().unwrap();
+    let (_, answer) = request(&node, "", &key, &[]).await;
+    let pem = answer["certificate"].as_str().unwrap();
+
+    let as_client = Client::new(
+        &server,
+        Some((pem.into(), key.serialize_pem().into())),
+        b"http/1.1",
+    );
+    let mut stream = as_client.stream("127.0.0.1").await.unwrap();
+    let refusal = tokio::io::AsyncReadExt::read_u8(&mut stream).await.unwrap_err();
+    assert!(refusal.to_string().contains("alert"), "{refusal}");
+
+    let kubelet = FakeKubelet::start_with(&server, pem, &key).await;
+    let stats = async |name: &str| {
+        let mut object = kubelet.node(name);
+        object["metadata"]["annotations"].take();
+        server.delete(&format!("{NODES}/{name}")).await;
+        create(&server, NODES, object).await;
+        let (code, answer) = server.get(&format!("{NODES}/{name}/proxy/stats/summary")).await;
+        (code, answer.to_string())
+    };
+    assert_eq!(stats("n2").await.0, 200);
+    assert!(stats("n3").await.1.contains("issued to system:node:n2"));
+
+    assert_eq!(server.delete("/svcnet/v1/tokens/nodes/n2").await.0, 200);
+    assert!(stats("n2").await.1.contains("has been revoked"));
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_agent_follows_addresses_and_renews_in_time() {
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    let server = Running::start_as(dir, |config| config.certificates_last = Duration::from_secs(12)).await;
+    claim(&server, "n1", &["198.51.100.2"]).await;
+    let file = server.path("data/kubelet/serving.pem");
+    svcnet_files::replace(&file, b"damaged", svcnet_files::PRIVATE).unwrap();
+
+    let kubeconfig = server.path("data/agent/kubeconfig.yaml");
+    let client = connect::client(&kubeconfig).await.unwrap();
+    let shutdown = CancellationToken::new();
+    let context = Context {
+        node_name: "n1".to_string(),
+        informers: Informers::new(client.clone(), None, shutdown.clone()),
+        client,
+        health: Health::default(),
+        shutdown: shutdown.clone(),
+        data_dir: server.path("data"),
+        run_dir: server.path("run"),
+    };
+    let renewal = tokio::spawn(Renewal::new(&context, &kubeconfig).run());
+    context.informers.start();
+
+    let pem = || std::fs::read_to_string(&file).unwrap();
+    until("the file is replaced", async || pem() != "damaged").await;
+    assert_eq!(names(&pem()), "n1 198.51.100.2");
+
+    claim(&server, "n1", &["198.51.100.9"]).await;
+    until("the address is covered", async || {
+        names(&pem()) == "n1 198.51.100.9"
+    })
+    .await;
+
+    let first = end(&pem());
+    until("the certificate is renewed", async || end(&pem()) > first).await;
+    shutdown.cancel();
+    renewal.await.unwrap().unwrap();
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_kubelet_starts_with_a_certificate_even_while_the_api_is_down() {
+    let server = Running::start().await;
+    let data_dir = server.path("data");
+    let kubeconfig = server.path("data/agent/kubeconfig.yaml");
+    let start = async |last: u8| {
+        let addresses = [IpAddr::from([198, 51, 100, last])];
+        let own = configure(json!({}), &data_dir, &kubeconfig, "n1", &addresses)
+            .await
+            .unwrap();
+        names(&std::fs::read_to_string(own["tlsCertFile"].as_str().unwrap()).unwrap())
+    };
+    assert_eq!(start(2).await, "n1 198.51.100.2");
+
+    let _dir = server.stop().await;
+    assert_eq!(start(9).await, "n1 198.51.100.2");
+}

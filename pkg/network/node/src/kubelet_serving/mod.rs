@@ -1,0 +1,160 @@
+//! The serving certificate of the kubelet that `svcnet kubelet` starts.
+//!
+//! The kubelet reads its certificate and key from one file. `svcnet kubelet` creates the file, with a self-signed
+//! certificate if the API issues none ([`configure`]). While the file exists, the agent keeps a certificate from
+//! the cluster's CA in it ([`Renewal`]).
+//!
+//! The kubelet reloads the file when it changes. Before 1.36, it does so only for clients that send a server
+//! name: those that connect to an address, such as metrics-server, get the certificate with which it started.
+
+mod certificate;
+mod renewal;
+
+use std::fs;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use serde_json::Value;
+use svcnet_files::PRIVATE;
+use tokio::time::timeout;
+
+use self::certificate::Certificate;
+pub use self::renewal::Renewal;
+use self::renewal::{Desired, Renewer};
+
+/// Where a kubelet without a configured certificate looks for one, and otherwise generates one.
+const DEFAULT_DIRECTORY: &str = "/var/lib/kubelet/pki";
+/// How long the start of the kubelet waits for a certificate.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+
+fn path(data_dir: &Path) -> PathBuf {
+    data_dir.join("kubelet/serving.pem")
+}
+
+/// Adds the certificate to `own`, the user's fields of the KubeletConfiguration, unless the user provides one.
+/// `kubeconfig` has the node's certificate.
+pub async fn configure(
+    own: Value,
+    data_dir: &Path,
+    kubeconfig: &Path,
+    node: &str,
+    addresses: &[IpAddr],
+) -> anyhow::Result<Value> {
+    let own = configure_with(own, data_dir, node, Path::new(DEFAULT_DIRECTORY))?;
+
+    // The kubelet must start while the API is down. The agent retries, and logs the failure.
+    let mut renewer = Renewer::new(node, data_dir, kubeconfig);
+    _ = timeout(
+        START_TIMEOUT,
+        renewer.check(&Desired::new(addresses.iter().copied())),
+    )
+    .await;
+    Ok(own)
+}
+
+fn configure_with(mut own: Value, data_dir: &Path, node: &str, defaults: &Path) -> anyhow::Result<Value> {
+    let path = std::path::absolute(path(data_dir))?;
+    let previous = default_pair(defaults);
+    let is_placed = previous
+        .as_ref()
+        .is_some_and(|(_, it)| !it.is_generated_by_kubelet());
+    if is_placed || is_configured(&own) {
+        svcnet_files::remove(&path).with_context(|| format!("remove {}", path.display()))?;
+        return Ok(own);
+    }
+
+    if Certificate::read(&path).is_none() {
+        // Servers of earlier releases issue none, and have the fingerprint of the previous one.
+        let pair = match previous {
+            Some((pair, _)) => pair,
+            None => self_signed(node)?,
+        };
+        let written = svcnet_files::replace(&path, pair.as_bytes(), PRIVATE);
+        written.with_context(|| format!("write {}", path.display()))?;
+    }
+
+    for field in ["tlsCertFile", "tlsPrivateKeyFile"] {
+        own[field] = path.to_string_lossy().into();
+    }
+    Ok(own)
+}
+
+fn is_configured(own: &Value) -> bool {
+    let files = [&own["tlsCertFile"], &own["tlsPrivateKeyFile"]];
+    let has_file = files
+        .iter()
+        .any(|file| file.as_str().is_some_and(|file| !file.is_empty()));
+    has_file || own["serverTLSBootstrap"] == true
+}
+
+/// The certificate that the kubelet would use by default, and its PEM with the key.
+fn default_pair(directory: &Path) -> Option<(String, Certificate)> {
+    let chain = fs::read_to_string(directory.join("kubelet.crt")).ok()?;
+    let key = fs::read_to_string(directory.join("kubelet.key")).ok()?;
+    let pair = format!("{chain}\n{key}");
+    let certificate = Certificate::parse(pair.as_bytes())?;
+    Some((pair, certificate))
+}
+
+fn self_signed(node: &str) -> anyhow::Result<String> {
+    let made = rcgen::generate_simple_self_signed([node.to_string()]).context("create a certificate")?;
+    Ok(made.cert.pem() + &made.signing_key.serialize_pem())
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, DnType, KeyPair};
+    use serde_json::json;
+
+    use super::*;
+
+    fn place(directory: &Path, subject: &str) -> String {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, subject);
+        let pem = params.self_signed(&key).unwrap().pem();
+        fs::write(directory.join("kubelet.crt"), &pem).unwrap();
+        fs::write(directory.join("kubelet.key"), key.serialize_pem()).unwrap();
+        pem
+    }
+
+    #[test]
+    fn the_kubelet_always_has_a_certificate_to_start_with() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = path(dir.path());
+        let configured = || {
+            let own = configure_with(json!({"maxPods": 1}), dir.path(), "n1", dir.path()).unwrap();
+            assert_eq!(
+                own,
+                json!({"maxPods": 1, "tlsCertFile": file, "tlsPrivateKeyFile": file})
+            );
+            fs::read_to_string(&file).unwrap()
+        };
+
+        let first = configured();
+        assert_eq!(configured(), first);
+
+        fs::write(&file, &first[..first.len() - 40]).unwrap();
+        assert!(Certificate::parse(configured().as_bytes()).is_some());
+
+        fs::remove_file(&file).unwrap();
+        let generated = place(dir.path(), "n1@1767225600");
+        assert!(configured().starts_with(&generated));
+    }
+
+    #[test]
+    fn a_certificate_of_the_user_is_left_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let configured = |own: &Value| configure_with(own.clone(), dir.path(), "n1", dir.path()).unwrap();
+        for own in [json!({"tlsCertFile": "/a"}), json!({"serverTLSBootstrap": true})] {
+            configured(&json!({}));
+            assert_eq!(configured(&own), own);
+            assert!(!path(dir.path()).exists());
+        }
+
+        place(dir.path(), "n1.example");
+        assert_eq!(configured(&json!({})), json!({}));
+    }
+}
