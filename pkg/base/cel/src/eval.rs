@@ -6,7 +6,7 @@ use crate::budget::{Budget, Meter};
 use crate::error::{EvalError, Result, fail};
 use crate::functions::Function;
 use crate::library::{self, Context, TimeZones};
-use crate::syntax::{Call, Expr, Kind, Literal, Selection};
+use crate::syntax::{Call, Expr, Kind, Literal, Message, Selection};
 use crate::value::{List, Map, Value, equal};
 
 /// The values of the declared variables.
@@ -92,7 +92,8 @@ impl<'a> Evaluator<'_, 'a> {
             Kind::Map(optional) => self.map(expr, optional),
             Kind::Loop(names) => self.iteration(&expr.operands, names.len()),
             Kind::Bind(_) | Kind::MapOptional(..) => self.binding(expr),
-            Kind::Name(_) | Kind::Apply(..) | Kind::Message(_) => Err(EvalError::no_overload()),
+            Kind::Message(message) => self.message(message, &expr.operands),
+            Kind::Name(_) | Kind::Apply(..) => Err(EvalError::no_overload()),
         }
     }
 
@@ -240,6 +241,12 @@ impl<'a> Evaluator<'_, 'a> {
         self.context.meter.cost(if expr.is_constant { 0 } else { 30 })?;
         let values = self.arguments(&expr.operands)?;
         library::build_map(values, optional, &mut self.context.meter)
+    }
+
+    fn message(&mut self, message: &Message, operands: &[Expr]) -> Result<Value<'a>> {
+        self.context.meter.cost(40)?;
+        let values = self.arguments(operands)?;
+        library::build_message(message, values, &mut self.context.meter)
     }
 
     fn iteration(&mut self, operands: &[Expr], variables: usize) -> Result<Value<'a>> {

@@ -13,14 +13,20 @@ pub fn expression(data: &[u8]) {
         pattern.is_match(source);
     }
 
-    let Ok(program) = Env::kubernetes().variable("self", Type::Dyn).compile(source) else {
+    let Ok(program) = Env::kubernetes()
+        .patch_types()
+        .variable("self", Type::Dyn)
+        .compile(source)
+    else {
         return;
     };
     let object = serde_json::json!({"name": "wéb", "count": 3, "ratio": 0.5, "tags": ["a", "b"], "labels": {"a": null}});
     let run = || {
         let mut budget = Budget::new(BUDGET);
         let result = program.eval(&[("self", Value::json(&object))], &mut budget);
-        (format!("{result:?}"), budget.remaining())
+        let patches = result.as_ref().ok();
+        let patches = patches.map(|value| (value.to_apply_configuration(), value.to_json_patch()));
+        (format!("{result:?} {patches:?}"), budget.remaining())
     };
     assert_eq!(run(), run());
 }

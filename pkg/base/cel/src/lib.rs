@@ -1,4 +1,4 @@
-//! The Common Expression Language, with the environment of Kubernetes 1.34.
+//! The Common Expression Language, with the environment of Kubernetes 1.36.
 //!
 //! ```
 //! use svcnet_cel::{Budget, Env, Type, Value};

@@ -16,6 +16,7 @@ use crate::{check, estimate};
 #[derive(Clone, Debug)]
 pub struct Env {
     variables: Vec<(String, Type)>,
+    has_patch_types: bool,
     time_zones: TimeZones,
 }
 
@@ -29,10 +30,11 @@ pub struct Program {
 }
 
 impl Env {
-    /// The base environment of Kubernetes 1.34, without variables.
+    /// The base environment of Kubernetes, without variables.
     pub fn kubernetes() -> Self {
         Self {
             variables: Vec::new(),
+            has_patch_types: false,
             time_zones: |name| TimeZone::get(name).ok(),
         }
     }
@@ -42,6 +44,14 @@ impl Env {
     pub fn variable(mut self, name: &str, declared: Type) -> Self {
         self.variables.retain(|(known, _)| known != name);
         self.variables.push((name.to_owned(), declared));
+        self
+    }
+
+    /// Declares what the mutations of an admission policy may use: `Object{...}`, `JSONPatch{...}` and
+    /// `jsonpatch.escapeKey`.
+    #[must_use]
+    pub fn patch_types(mut self) -> Self {
+        self.has_patch_types = true;
         self
     }
 
@@ -55,7 +65,7 @@ impl Env {
 
     pub fn compile(&self, source: &str) -> Result<Program, CompileError> {
         let mut root = syntax::parse(source)?;
-        let checked = check::check(&mut root, &self.variables);
+        let checked = check::check(&mut root, &self.variables, self.has_patch_types);
         if let Some(issue) = checked.map_err(|issues| CompileError::new(source, issues))? {
             let declared = self.variables.iter().map(|(name, _)| name);
             let used = declared.filter(|name| uses(&root, name)).cloned().collect();

@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+/// The name of the type of an apply configuration. Its fields have types such as `Object.spec.containers`.
+pub(crate) const OBJECT: &str = "Object";
+pub(crate) const JSON_PATCH: &str = "JSONPatch";
+
 /// A type. Cloning is cheap. A declared type also directs how [`crate::Value::typed`] reads JSON.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
@@ -55,6 +59,8 @@ pub enum ListKind {
 pub struct ObjectType {
     name: String,
     fields: BTreeMap<String, Type>,
+    /// Whether it has all other fields too, with the type dyn.
+    is_open: bool,
 }
 
 /// The types of Kubernetes' libraries.
@@ -101,6 +107,22 @@ impl Type {
     /// The type of the variable `authorizer.requestResource`.
     pub const RESOURCE_CHECK: Self = Self::Opaque(Opaque::ResourceCheck);
 
+    /// `Object`, the type of an apply configuration. See [`crate::Env::patch_types`].
+    pub fn apply_configuration() -> Self {
+        Self::open_object(OBJECT)
+    }
+
+    /// `JSONPatch`, the type of an operation of a JSON patch. See [`crate::Env::patch_types`].
+    pub fn json_patch() -> Self {
+        let fields = [
+            ("op", Self::String),
+            ("path", Self::String),
+            ("from", Self::String),
+            ("value", Self::Dyn),
+        ];
+        Self::object(JSON_PATCH, fields.map(|(name, field)| (name.to_owned(), field)))
+    }
+
     pub fn list(items: Self) -> Self {
         Self::list_of_kind(items, ListKind::Atomic)
     }
@@ -123,11 +145,21 @@ impl Type {
         let mut object = ObjectType {
             name: name.into(),
             fields: BTreeMap::new(),
+            is_open: false,
         };
         for (name, field) in fields {
             object.fields.insert(name, field);
         }
         Self::Object(Arc::new(object))
+    }
+
+    /// An object that may have any field.
+    pub(crate) fn open_object(name: &str) -> Self {
+        Self::Object(Arc::new(ObjectType {
+            name: name.to_owned(),
+            fields: BTreeMap::new(),
+            is_open: true,
+        }))
     }
 
     /// Sets the largest `size()` of a string, bytes, list, map or dyn, which is `MaxElements` in Kubernetes.
@@ -213,6 +245,7 @@ impl ObjectType {
     /// Looks up a field by the name that an expression uses.
     pub fn field(&self, name: &str) -> Option<&Type> {
         match self.fields.get(name) {
+            None if self.is_open => Some(&Type::Dyn),
             None if crate::escape::is_reserved(name) => self.fields.get(&format!("__{name}__")),
             found => found,
         }

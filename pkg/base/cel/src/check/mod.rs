@@ -1,6 +1,7 @@
 //! The type checker. It resolves names and overloads in place, and records the type of each node.
 
 mod literals;
+mod message;
 mod unify;
 
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use unify::{Unifier, most_general};
 
 use crate::error::{ISSUES_MAX, Issue};
-use crate::functions::{self, Declaration, Library};
+use crate::functions::{self, Declaration, Function, Library};
 use crate::syntax::{ACCUMULATOR, Call, Expr, Kind, Literal, Selection};
 use crate::types::{Opaque, Type};
 
@@ -16,9 +17,14 @@ use crate::types::{Opaque, Type};
 const NAME_PARTS_MAX: usize = 4;
 
 /// An expression that passes the check can still have an issue that cel-go finds when it builds the program.
-pub(crate) fn check(root: &mut Expr, variables: &[(String, Type)]) -> Result<Option<Issue>, Vec<Issue>> {
+pub(crate) fn check(
+    root: &mut Expr,
+    variables: &[(String, Type)],
+    has_patch_types: bool,
+) -> Result<Option<Issue>, Vec<Issue>> {
     let mut checker = Checker {
         variables,
+        has_patch_types,
         locals: Vec::new(),
         types: Unifier::default(),
         issues: Vec::new(),
@@ -40,6 +46,7 @@ pub(crate) fn check(root: &mut Expr, variables: &[(String, Type)]) -> Result<Opt
 
 struct Checker<'e> {
     variables: &'e [(String, Type)],
+    has_patch_types: bool,
     locals: Vec<(Box<str>, Type)>,
     types: Unifier,
     issues: Vec<Issue>,
@@ -54,7 +61,7 @@ impl Checker<'_> {
             Kind::Apply(..) => self.call(expr),
             Kind::Logical(_) => self.logical(expr),
             Kind::List(_) | Kind::Map(_) => self.aggregate(expr),
-            Kind::Message(name) => self.undeclared(expr.offset, name),
+            Kind::Message(_) => self.message(expr),
             Kind::Loop(_) => self.iteration(expr),
             Kind::Bind(_) | Kind::MapOptional(..) => self.binding(expr),
             Kind::Variable(_) | Kind::Local(_) | Kind::Call(_) => return,
@@ -154,7 +161,7 @@ impl Checker<'_> {
             .first()
             .filter(|_| is_member)
             .and_then(qualified_name);
-        let qualified = namespace.and_then(|namespace| functions::find(&format!("{namespace}.{name}")));
+        let qualified = namespace.and_then(|namespace| self.function(&format!("{namespace}.{name}")));
         if qualified.is_some() {
             expr.operands.remove(0);
             is_member = false;
@@ -165,6 +172,10 @@ impl Checker<'_> {
             Some(declaration) => self.resolve_overloads(expr, declaration, is_member),
             None => self.undeclared(expr.offset, &name),
         }
+    }
+
+    fn function(&self, name: &str) -> Option<&'static Declaration> {
+        functions::find(name).filter(|found| self.has_patch_types || found.function != Function::EscapeKey)
     }
 
     fn resolve_overloads(

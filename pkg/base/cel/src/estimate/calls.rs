@@ -95,7 +95,9 @@ impl<'e> Estimate<'_, 'e> {
             F::Matches if self.call.is_member => (regex_cost(text.max, argument.max), None),
             F::Find | F::FindAll => (regex_cost(text.max, argument.max), Some(Size::up_to(text.max))),
             F::IndexOf | F::LastIndexOf => self.list_traversal(),
-            F::LowerAscii | F::UpperAscii | F::Substring | F::Trim => (traversal(text.max), Some(text)),
+            F::LowerAscii | F::UpperAscii | F::Substring | F::Trim | F::EscapeKey => {
+                (traversal(text.max), Some(text))
+            }
             F::Replace => (
                 scaled(text.max, 0.2),
                 Some(replaced_size(text, argument, self.size(2))),

@@ -118,6 +118,7 @@ impl<'e> Estimator<'e> {
                     ..sized(30, operands.len() / 2)
                 }
             }
+            Kind::Message(_) => costing(40),
             Kind::Call(call) => self.call(call, expr, operands).facts(inner),
             _ => costing(0),
         })

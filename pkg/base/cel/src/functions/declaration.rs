@@ -40,7 +40,7 @@ pub(crate) enum Function {
     OptionalOf, OptionalOfNonZero, OptionalNone, Unwrap, OptionalValue, HasValue, Or, OrValue, First, Last,
 
     Contains, StartsWith, EndsWith, CharAt, IndexOf, LastIndexOf, LowerAscii, UpperAscii, Replace, Split,
-    Substring, Trim, Join, Format, Quote,
+    Substring, Trim, Join, Format, Quote, EscapeKey,
 
     Matches, Find, FindAll,
 

@@ -99,6 +99,7 @@ pub(super) static DECLARATIONS: &[Declaration] = &[
     declare("join", L::String, F::Join, ".list(string)>string .list(string),string>string"),
     declare("format", L::String, F::Format, ".string,list(dyn)>string"),
     declare("strings.quote", L::String, F::Quote, "string>string"),
+    declare("jsonpatch.escapeKey", L::String, F::EscapeKey, "string>string"),
 
     declare("matches", L::Regex, F::Matches, "string,string>bool .string,string>bool"),
     declare("find", L::Regex, F::Find, ".string,string>string"),

@@ -3,8 +3,9 @@
 use crate::budget::Meter;
 use crate::error::{EvalError, Result, fail};
 use crate::functions::Function as F;
-use crate::syntax::Selection;
-use crate::value::{List, Map, Value};
+use crate::syntax::{Message, Selection};
+use crate::types::JSON_PATCH;
+use crate::value::{List, Map, Text, Value};
 
 pub(crate) fn select<'a>(
     operand: &Value<'a>,
@@ -105,6 +106,32 @@ pub(crate) fn build_map<'a>(
         if let Some(value) = contribution(entry[1].clone(), *is_marked)? {
             map.insert(entry[0].clone(), value, meter)?;
         }
+    }
+    Ok(Value::Map(map))
+}
+
+pub(crate) fn build_message<'a>(
+    message: &Message,
+    values: Vec<Value<'a>>,
+    meter: &mut Meter,
+) -> Result<Value<'a>> {
+    meter.items(2)?;
+    let mut map = Map::message(message.type_name.clone());
+    for (field, value) in message.fields.iter().zip(values) {
+        let Some(value) = contribution(value, field.is_optional)? else {
+            continue;
+        };
+
+        let name = &field.name;
+        if *message.type_name == *JSON_PATCH && **name != *"value" && value.as_str().is_none() {
+            let found = match value {
+                Value::Int(_) => "int64",
+                Value::Double(_) => "float64",
+                other => other.type_name(),
+            };
+            fail!("unexpected type {found} for JSONPatchType '{name}' field");
+        }
+        map.insert(Value::String(Text::Shared(name.clone())), value, meter)?;
     }
     Ok(Value::Map(map))
 }

@@ -55,7 +55,7 @@ fn cost_by_size(call: &Call, arguments: &[Value<'_>]) -> u64 {
         (F::ToString, [Value::Bytes(_)])
         | (F::ToBytes | F::ToIp, [Value::String(_)])
         | (F::StartsWith | F::EndsWith | F::Quote | F::Format | F::LowerAscii | F::UpperAscii, _)
-        | (F::Substring | F::Trim | F::ToUrl | F::ToCidr | F::IsIp | F::IsCidr, _)
+        | (F::Substring | F::Trim | F::EscapeKey | F::ToUrl | F::ToCidr | F::IsIp | F::IsCidr, _)
         | (F::ToQuantity | F::IsQuantity | F::ToSemver | F::IsSemver, _) => traversal(size(0)),
         (F::Replace | F::Split | F::IsCanonical, _) => scaled(size(0), 0.2),
         (F::Contains, _) => traversal(size(0)).saturating_mul(traversal(size(1))),

@@ -13,7 +13,7 @@ mod network;
 mod operators;
 mod strings;
 
-pub(crate) use access::{accumulate, build_list, build_map, check_key, select};
+pub(crate) use access::{accumulate, build_list, build_map, build_message, check_key, select};
 pub(crate) use context::{Context, TimeZones};
 
 use crate::budget::Meter;

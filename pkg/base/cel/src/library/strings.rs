@@ -47,6 +47,7 @@ pub(super) fn call<'a>(
         (F::Split, [Str(separator)]) => split(text, separator, usize::MAX, meter)?,
         (F::Split, [Str(separator), Int(count)]) => split(text, separator, limit(count), meter)?,
         (F::Quote, []) => quote(text).into(),
+        (F::EscapeKey, []) => text.replace('~', "~0").replace('/', "~1").into(),
         _ => return Err(EvalError::no_overload()),
     })
 }

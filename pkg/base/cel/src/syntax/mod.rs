@@ -6,4 +6,4 @@ mod parser;
 mod tree;
 
 pub(crate) use parser::parse;
-pub(crate) use tree::{ACCUMULATOR, Call, Expr, Kind, Literal, Selection};
+pub(crate) use tree::{ACCUMULATOR, Call, Expr, Initializer, Kind, Literal, Message, Selection};

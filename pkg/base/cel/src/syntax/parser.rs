@@ -2,7 +2,7 @@
 
 use super::lexer::{Class, Token, tokenize};
 use super::macros;
-use super::tree::{Expr, HEIGHT_MAX, Kind, Literal, Selection};
+use super::tree::{Expr, HEIGHT_MAX, Initializer, Kind, Literal, Message, Selection};
 use crate::error::{CompileError, Issue};
 use crate::escape::is_reserved;
 
@@ -262,8 +262,43 @@ impl<'s> Parser<'s> {
     fn message(&mut self, name_tokens: usize) -> Parsed {
         let name: String = (0..name_tokens).map(|index| self.peek(index).text).collect();
         self.position += name_tokens;
-        let fields = self.aggregate("}")?;
-        node(Kind::Message(name.into()), fields.offset, Vec::new())
+        let offset = self.advance();
+        let mut message = Box::new(Message {
+            type_name: name.into(),
+            fields: Vec::new(),
+        });
+
+        let mut operands = Vec::new();
+        if self.peek(1).text == "}" {
+            self.accept(",");
+        }
+        while self.peek(0).text != "}" {
+            message.fields.push(self.initializer()?);
+            operands.push(*self.expression()?);
+            if !self.accept(",") {
+                break;
+            }
+        }
+        self.expect("}")?;
+        node(Kind::Message(message), offset, operands)
+    }
+
+    /// Parses a field of a message up to its value.
+    fn initializer(&mut self) -> Result<Initializer, Issue> {
+        let is_optional = self.accept("?");
+        if self.peek(0).class != Class::Identifier {
+            return Err(self.unexpected("mismatched", "{'}', ',', '?', IDENTIFIER, ESC_IDENTIFIER}"));
+        }
+        let name = self.peek(0).text.into();
+        self.advance();
+
+        let offset = self.peek(0).offset;
+        self.expect(":")?;
+        Ok(Initializer {
+            name,
+            is_optional,
+            offset,
+        })
     }
 
     fn literal(&mut self) -> Parsed {

@@ -44,8 +44,8 @@ pub(crate) enum Kind {
     List(Box<[bool]>),
     /// Keys and values alternate. With a flag for each entry that is marked with `?`.
     Map(Box<[bool]>),
-    /// `Name{field: value}`, which no type supports.
-    Message(Box<str>),
+    /// `Name{field: value}`. The operands are the values of the fields.
+    Message(Box<Message>),
     /// With its one or two variables. The operands are the range, the initial accumulator, the condition, the step
     /// and the result.
     Loop(Box<[Box<str>]>),
@@ -75,6 +75,21 @@ pub(crate) enum Selection {
     Optional,
     /// `has(a.b)`
     Presence,
+}
+
+#[derive(Debug)]
+pub(crate) struct Message {
+    pub(crate) type_name: Arc<str>,
+    pub(crate) fields: Vec<Initializer>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Initializer {
+    pub(crate) name: Arc<str>,
+    /// Whether the field is marked with `?`.
+    pub(crate) is_optional: bool,
+    /// The byte of the colon, which errors point to.
+    pub(crate) offset: u32,
 }
 
 #[derive(Debug)]

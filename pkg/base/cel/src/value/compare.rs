@@ -72,7 +72,7 @@ fn equal_extensions(left: &Extension<'_>, right: &Extension<'_>) -> Result<bool>
 }
 
 fn equal_maps<'a>(left: &Map<'a>, right: &Map<'a>, meter: &mut Meter) -> Result<bool> {
-    if left.len() != right.len() {
+    if left.len() != right.len() || left.message_type() != right.message_type() {
         return Ok(false);
     }
     for key in left.keys(meter)? {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use serde_json::Value as Json;
 
@@ -35,6 +36,8 @@ enum Storage<'a> {
 struct Built<'a> {
     entries: BTreeMap<Key<'a>, (Value<'a>, Value<'a>)>,
     depth: u8,
+    /// Set for a message, as in `Object.spec`.
+    type_name: Option<Arc<str>>,
 }
 
 /// A scalar, such that equal values have equal keys: `1`, `1u` and `1.0` are the same.
@@ -87,6 +90,21 @@ impl<'a> Map<'a> {
 
     pub(crate) fn empty() -> Self {
         Self(Storage::Built(Rc::default()))
+    }
+
+    /// A message without fields.
+    pub(crate) fn message(type_name: Arc<str>) -> Self {
+        Self(Storage::Built(Rc::new(Built {
+            type_name: Some(type_name),
+            ..Built::default()
+        })))
+    }
+
+    pub(super) fn message_type(&self) -> Option<&str> {
+        match &self.0 {
+            Storage::Built(built) => built.type_name.as_deref(),
+            _ => None,
+        }
     }
 
     pub(super) fn json(entries: &'a JsonObject, declared: &'a Type) -> Self {
@@ -177,7 +195,7 @@ impl<'a> Map<'a> {
         })
     }
 
-    /// Sets a key of a map that [`Map::empty`] created, and returns whether the key is new.
+    /// Sets a key of a map that [`Map::empty`] or [`Map::message`] created, and returns whether the key is new.
     pub(crate) fn insert(&mut self, key: Value<'a>, value: Value<'a>, meter: &mut Meter) -> Result<bool> {
         let Storage::Built(built) = &mut self.0 else {
             return Err(EvalError::no_overload());

@@ -4,6 +4,7 @@ mod compare;
 mod json;
 mod list;
 mod map;
+mod patch;
 
 use std::net::IpAddr;
 use std::ops::Deref;
