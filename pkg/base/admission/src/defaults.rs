@@ -21,7 +21,7 @@ pub fn default(kind: &Kind, new: &mut Value) {
         }
     }
 
-    if kind.kind == "ValidatingAdmissionPolicy" {
+    if matches!(kind.kind, "MutatingAdmissionPolicy" | "ValidatingAdmissionPolicy") {
         set(new, "spec", json!({}));
         if let Some(spec) = new.get_mut("spec") {
             set(spec, "failurePolicy", json!("Fail"));

@@ -11,6 +11,8 @@ pub(crate) enum Purpose {
     Message,
     Annotation,
     Variable,
+    ApplyConfiguration,
+    JsonPatch,
 }
 
 #[derive(Debug)]
@@ -79,7 +81,13 @@ impl Compiler {
     }
 
     pub(crate) fn compile(&self, source: &str, purpose: Purpose) -> Expression {
-        let program = self.check(source, purpose != Purpose::Message);
+        let program = match purpose {
+            Purpose::ApplyConfiguration | Purpose::JsonPatch => {
+                let env = self.env.clone().patch_types();
+                Self { env }.check(source, true)
+            }
+            _ => self.check(source, purpose != Purpose::Message),
+        };
         let program = program.map_err(|issues| format!("compilation failed: {issues}"));
         let program = program.and_then(|program| {
             let expected = match (purpose, program.result_type()) {
@@ -87,6 +95,14 @@ impl Compiler {
                 | (Purpose::Condition, Type::Bool)
                 | (Purpose::Message, Type::String)
                 | (Purpose::Annotation, Type::String | Type::Null) => return Ok(program),
+                (Purpose::ApplyConfiguration, result) if *result == Type::apply_configuration() => {
+                    return Ok(program);
+                }
+                (Purpose::JsonPatch, result) if *result == Type::list(Type::json_patch()) => {
+                    return Ok(program);
+                }
+                (Purpose::ApplyConfiguration, _) => "Object",
+                (Purpose::JsonPatch, _) => "list(JSONPatch)",
                 (Purpose::Condition, _) => "bool",
                 (Purpose::Message, _) => "string",
                 (Purpose::Annotation, _) => "one of [string null_type]",

@@ -85,6 +85,9 @@ fn admit(kind: &'static Kind, object: &Value) {
     }
     let policy = Policy::parse(object);
     Verdict::default().add(&policy, &Binding::parse(object), policy.evaluate(inputs));
+    for index in 0..policy.mutation_count() {
+        _ = policy.patch(index, inputs);
+    }
 }
 
 #[cfg(test)]

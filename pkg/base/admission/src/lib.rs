@@ -1,6 +1,6 @@
-//! Admission webhooks and ValidatingAdmissionPolicies, as in Kubernetes 1.34. No I/O, no clock.
+//! Admission webhooks and admission policies, as in Kubernetes 1.36. No I/O, no clock.
 //!
-//! [`default`] and [`validate`] apply to writes of the four kinds of `admissionregistration.k8s.io`. Stored
+//! [`default`] and [`validate`] apply to writes of the kinds of `admissionregistration.k8s.io`. Stored
 //! objects are parsed into [`Webhook`], [`Policy`] and [`Binding`], whose expressions compile on first use.
 //! The API server matches them against a request with [`Criteria`], converts its objects, and makes the calls.
 
@@ -10,6 +10,7 @@ mod evaluation;
 mod expression;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
+mod mutation;
 mod policy;
 mod request;
 mod type_check;
@@ -20,6 +21,7 @@ mod webhook;
 pub use criteria::{Criteria, MissingNamespace};
 pub use defaults::default;
 pub use evaluation::Inputs;
+pub use mutation::Patch;
 pub use policy::{Binding, Evaluation, ParamRef, Policy};
 pub use request::{Attributes, Objects, Operation, Request};
 pub use type_check::{Schemas, type_check};

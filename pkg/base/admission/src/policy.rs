@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicies and their bindings (k8s.io/apiserver, pkg/admission/plugin/policy/validating).
+//! Admission policies of both kinds, and their bindings (k8s.io/apiserver, pkg/admission/plugin/policy).
 
 use std::sync::OnceLock;
 
@@ -10,6 +10,7 @@ use svcnet_cel::Budget;
 use crate::criteria::{Criteria, strings};
 use crate::evaluation::{Evaluator, Fault, Inputs, match_conditions};
 use crate::expression::{Compiler, Expression, Purpose};
+use crate::mutation::{Mutation, Patch};
 
 /// A longer result of a `messageExpression` is not used.
 const MESSAGE_BYTES_MAX: usize = 5 << 10;
@@ -69,6 +70,7 @@ pub(crate) struct Violation {
 struct Compiled {
     conditions: Vec<Expression>,
     variables: Vec<(String, Expression)>,
+    mutations: Vec<Mutation>,
     /// Each with its `messageExpression`.
     validations: Vec<(Expression, Option<Expression>)>,
     annotations: Vec<Expression>,
@@ -90,6 +92,41 @@ impl Policy {
         }
     }
 
+    /// Whether the `failurePolicy` is `Ignore`.
+    pub fn ignores_failure(&self) -> bool {
+        self.fails_open
+    }
+
+    /// Whether the `reinvocationPolicy` is `IfNeeded`.
+    pub fn is_reinvoked(&self) -> bool {
+        self.spec["reinvocationPolicy"] == "IfNeeded"
+    }
+
+    pub fn mutation_count(&self) -> usize {
+        self.spec.list("mutations").len()
+    }
+
+    /// Whether all match conditions hold.
+    pub fn conditions_hold(&self, inputs: Inputs<'_>) -> Result<bool, String> {
+        let request = inputs.request.to_json(inputs.objects);
+        match_conditions(&self.compiled().conditions, inputs, &request)
+    }
+
+    /// Evaluates one mutation. Each has its own budget, and computes the variables again, because the previous
+    /// one may have changed the object.
+    pub fn patch(&self, index: usize, inputs: Inputs<'_>) -> Result<Patch, String> {
+        let compiled = self.compiled();
+        let mutation = compiled.mutations.get(index).ok_or("no such mutation")?;
+        let request = inputs.request.to_json(inputs.objects);
+        let evaluator = Evaluator::new(inputs, &request, &compiled.variables);
+        mutation.evaluate(&evaluator)
+    }
+
+    fn compiled(&self) -> &Compiled {
+        self.compiled.get_or_init(|| Compiled::of(&self.spec))
+    }
+
+    /// Evaluates a validating policy.
     pub fn evaluate(&self, inputs: Inputs<'_>) -> Evaluation {
         self.try_evaluate(inputs).unwrap_or_else(|message| Evaluation {
             violations: self.error(0, message).into_iter().collect(),
@@ -99,7 +136,7 @@ impl Policy {
 
     /// Fails if the match conditions fail, or if the budget is exhausted.
     fn try_evaluate(&self, inputs: Inputs<'_>) -> Result<Evaluation, String> {
-        let compiled = self.compiled.get_or_init(|| Compiled::of(&self.spec));
+        let compiled = self.compiled();
         let request = inputs.request.to_json(inputs.objects);
         let mut evaluation = Evaluation::default();
         if !match_conditions(&compiled.conditions, inputs, &request)? {
@@ -198,9 +235,13 @@ impl Compiled {
         };
         let annotation =
             |source: &Value| compiler.compile(source.text("valueExpression"), Purpose::Annotation);
+        let mutations = spec.list("mutations").iter();
         Self {
             conditions,
             variables,
+            mutations: mutations
+                .map(|source| Mutation::compile(&compiler, source))
+                .collect(),
             validations: spec.list("validations").iter().map(validation).collect(),
             annotations: spec.list("auditAnnotations").iter().map(annotation).collect(),
         }

@@ -12,7 +12,7 @@ use crate::{kinds, metadata};
 pub use crate::kinds::priority_class::SYSTEM_PRIORITY_CLASSES;
 pub use crate::kinds::subresource::{EVICTION, SCALE, TOKEN_REQUEST};
 
-static KINDS: [Kind; 73] = [
+static KINDS: [Kind; 75] = [
     kinds::namespace::KIND,
     kinds::node::KIND,
     kinds::pod::KIND,
@@ -84,6 +84,8 @@ static KINDS: [Kind; 73] = [
     kinds::admission_registration::VALIDATING_WEBHOOKS,
     kinds::admission_registration::POLICY,
     kinds::admission_registration::POLICY_BINDING,
+    kinds::admission_registration::MUTATING_POLICY,
+    kinds::admission_registration::MUTATING_POLICY_BINDING,
     kinds::api_service::KIND,
     kinds::certificate_signing_request::KIND,
 ];

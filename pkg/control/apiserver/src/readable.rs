@@ -2,8 +2,8 @@
 //! every informer of its kind.
 
 use k8s_openapi::api::admissionregistration::v1::{
-    MutatingWebhookConfiguration, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
-    ValidatingWebhookConfiguration,
+    MutatingAdmissionPolicy, MutatingAdmissionPolicyBinding, MutatingWebhookConfiguration,
+    ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding, ValidatingWebhookConfiguration,
 };
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
@@ -71,6 +71,8 @@ pub(crate) fn read(kind: &Kind, object: &Value) -> Result<(), serde_json::Error>
         L2Advertisement,
         Lease,
         LimitRange,
+        MutatingAdmissionPolicy,
+        MutatingAdmissionPolicyBinding,
         MutatingWebhookConfiguration,
         Namespace,
         NetworkPolicy,

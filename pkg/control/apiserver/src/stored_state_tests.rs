@@ -48,6 +48,8 @@ fn an_undecodable_admission_configuration_fails_closed() {
         for (kind, field) in [
             ("MutatingWebhookConfiguration", "webhooks"),
             ("ValidatingWebhookConfiguration", "webhooks"),
+            ("MutatingAdmissionPolicy", "spec"),
+            ("MutatingAdmissionPolicyBinding", "spec"),
             ("ValidatingAdmissionPolicy", "spec"),
             ("ValidatingAdmissionPolicyBinding", "spec"),
         ] {

@@ -56,6 +56,8 @@ pub(crate) struct Failure {
 /// A recent write of a node or controller that an admission policy has denied.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Denial {
+    /// The kind of the policy. Servers that have only validating ones omit it.
+    pub(crate) kind: Option<String>,
     pub(crate) policy: String,
     pub(crate) resource: String,
     pub(crate) name: String,

@@ -2,6 +2,7 @@
 //! and conditions are validated by [`Kind::validate`].
 
 mod field;
+mod mutation;
 mod policy;
 mod rules;
 mod webhook;
@@ -31,6 +32,8 @@ pub fn validate(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<FieldError
     match (kind.kind, changed("spec")) {
         ("ValidatingAdmissionPolicy", Some(spec)) => policy::validate(&new["metadata"], &spec),
         ("ValidatingAdmissionPolicyBinding", Some(spec)) => policy::validate_binding(&spec),
+        ("MutatingAdmissionPolicy", Some(spec)) => mutation::validate(&spec),
+        ("MutatingAdmissionPolicyBinding", Some(spec)) => mutation::validate_binding(&spec),
         _ => {}
     }
     if let Some(status) = changed("status") {

@@ -1,4 +1,4 @@
-//! Validates policies and their bindings.
+//! Validates ValidatingAdmissionPolicies and their bindings, and the fields that mutating ones have too.
 
 use std::collections::HashSet;
 
@@ -15,6 +15,26 @@ const NO_EXPRESSION: &str = "expression is not specified";
 const RESERVED: &str = "true false null in as break const continue else for function if import let loop package namespace return var void while";
 
 pub(super) fn validate(metadata: &Value, spec: &Field<'_>) {
+    validate_constraints(spec);
+    let Some(compiler) = validate_declarations(spec) else {
+        return;
+    };
+
+    let validations = spec.get("validations");
+    let annotations = spec.get("auditAnnotations");
+    if validations.list().is_empty() && annotations.list().is_empty() {
+        for list in [&validations, &annotations] {
+            list.required("validations or auditAnnotations must contain at least one item");
+        }
+    }
+    for validation in validations.items() {
+        validate_validation(&validation, &compiler);
+    }
+    validate_annotations(&annotations, metadata.text("name"), &compiler);
+}
+
+/// Validates the failure policy, the kind of the parameters, and the rules.
+pub(super) fn validate_constraints(spec: &Field<'_>) {
     spec.get("failurePolicy").check_supported(&["Fail", "Ignore"]);
     if spec.value.has("paramKind") {
         validate_param_kind(&spec.get("paramKind"));
@@ -27,13 +47,18 @@ pub(super) fn validate(metadata: &Value, spec: &Field<'_>) {
     } else if constraints.value.list("resourceRules").is_empty() {
         constraints.get("resourceRules").required("");
     }
+}
 
+/// Validates the match conditions and variables. Returns the compiler for the other expressions, unless there
+/// are too many variables.
+pub(super) fn validate_declarations(spec: &Field<'_>) -> Option<Compiler> {
     let mut compiler = Compiler::untyped(spec.value);
     validate_conditions(&spec.get("matchConditions"), &compiler);
     let variables = spec.get("variables");
     let count = variables.list().len();
     if count > VARIABLES_MAX {
-        return variables.report(FieldError::too_many(variables.path.clone(), count, VARIABLES_MAX));
+        variables.report(FieldError::too_many(variables.path.clone(), count, VARIABLES_MAX));
+        return None;
     }
     for (variable, (_, compiled)) in variables.items().zip(compiler.declare(spec.value)) {
         validate_variable_name(&variable.get("name"));
@@ -41,25 +66,20 @@ pub(super) fn validate(metadata: &Value, spec: &Field<'_>) {
             .get("expression")
             .check_expression(&compiled, NO_EXPRESSION);
     }
-
-    let (validations, annotations) = (spec.get("validations"), spec.get("auditAnnotations"));
-    if validations.list().is_empty() && annotations.list().is_empty() {
-        for list in [&validations, &annotations] {
-            list.required("validations or auditAnnotations must contain at least one item");
-        }
-    }
-    for validation in validations.items() {
-        validate_validation(&validation, &compiler);
-    }
-    validate_annotations(&annotations, metadata.text("name"), &compiler);
+    Some(compiler)
 }
 
-pub(super) fn validate_binding(spec: &Field<'_>) {
+/// Validates what a binding refers to: its policy, parameters and resources.
+pub(super) fn validate_references(spec: &Field<'_>) {
     spec.get("policyName").check_required(names::dns_subdomain);
     if spec.value.has("paramRef") {
         validate_param_ref(&spec.get("paramRef"));
     }
     validate_resources(&spec.get("matchResources"));
+}
+
+pub(super) fn validate_binding(spec: &Field<'_>) {
+    validate_references(spec);
 
     let actions = spec.get("validationActions");
     let mut seen = HashSet::new();

@@ -55,6 +55,22 @@ pub(crate) const POLICY_BINDING: Kind = Kind {
     ..BASE
 };
 
+pub(crate) const MUTATING_POLICY: Kind = Kind {
+    kind: "MutatingAdmissionPolicy",
+    plural: "mutatingadmissionpolicies",
+    singular: "mutatingadmissionpolicy",
+    columns: &[NAME, MUTATIONS, PARAM_KIND, AGE],
+    ..BASE
+};
+
+pub(crate) const MUTATING_POLICY_BINDING: Kind = Kind {
+    kind: "MutatingAdmissionPolicyBinding",
+    plural: "mutatingadmissionpolicybindings",
+    singular: "mutatingadmissionpolicybinding",
+    columns: &[NAME, POLICY_NAME, PARAM_REF, AGE],
+    ..BASE
+};
+
 const WEBHOOKS: Column = Column {
     type_: "integer",
     ..column("Webhooks", "The number of webhooks.", |configuration, _| {
@@ -66,6 +82,13 @@ const VALIDATIONS: Column = Column {
     type_: "integer",
     ..column("Validations", "The number of validation rules.", |policy, _| {
         json!(policy["spec"].list("validations").len())
+    })
+};
+
+const MUTATIONS: Column = Column {
+    type_: "integer",
+    ..column("Mutations", "The number of mutations.", |policy, _| {
+        json!(policy["spec"].list("mutations").len())
     })
 };
 
@@ -94,7 +117,7 @@ const PARAM_REF: Column = column("ParamRef", "The object with the parameters.", 
     }
 });
 
-/// Validates the label selectors and conditions of any of the four kinds.
+/// Validates the label selectors and conditions of any kind of the group.
 fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let (webhooks, spec) = (Field::of(new, "webhooks"), Field::of(new, "spec"));
     let mut errors = spec.get("paramRef").get("selector").check_label_selector();

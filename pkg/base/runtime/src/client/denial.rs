@@ -2,13 +2,13 @@
 
 use kube::core::Status;
 
-/// Whether a ValidatingAdmissionPolicy has denied a request, which may succeed once the policy changes.
+/// Whether an admission policy has denied a request, which may succeed once the policy changes.
 ///
-/// Such a Status has a single cause with only a message. Authorization reports no cause, and validation
-/// reports a reason and a field.
+/// Such a Status has causes with only a message. Authorization reports no cause, and validation reports a
+/// reason and a field.
 pub fn is_policy_denial(status: &Status) -> bool {
     let causes = status.details.as_ref().map(|details| details.causes.as_slice());
-    let Some([cause]) = causes else {
+    let Some([cause, ..]) = causes else {
         return false;
     };
     (400..500).contains(&status.code) && cause.reason.is_empty() && cause.field.is_empty()
@@ -27,6 +27,7 @@ mod tests {
         for (code, causes, expected) in [
             (422, &plain, true),
             (403, &plain, true),
+            (403, &json!([{"message": "no"}, {"message": "neither"}]), true),
             (500, &plain, false),
             (422, &of_field, false),
             (403, &json!([]), false),

@@ -47,14 +47,20 @@ async fn failures(
     let mut body = json!({"failures": failures, "skipped": skipped});
 
     // Denials contain the names and messages of policies.
-    let policies = Attributes {
-        verb: "list",
-        group: "admissionregistration.k8s.io",
-        resource: "validatingadmissionpolicies",
-        ..Attributes::default()
-    };
-    if server.registry.authorizer.decide(&caller.user, &policies).is_ok() {
-        body["denials"] = json!(server.registry.interceptors.denials());
+    let mut readable = vec!["mutatingadmissionpolicies", "validatingadmissionpolicies"];
+    readable.retain(|resource| {
+        let wanted = Attributes {
+            verb: "list",
+            group: "admissionregistration.k8s.io",
+            resource,
+            ..Attributes::default()
+        };
+        server.registry.authorizer.decide(&caller.user, &wanted).is_ok()
+    });
+    if !readable.is_empty() {
+        let mut denials = server.registry.interceptors.denials();
+        denials.retain(|denial| readable.contains(&denial.policy_resource()));
+        body["denials"] = json!(denials);
     }
     Ok(response::json(200, &body))
 }

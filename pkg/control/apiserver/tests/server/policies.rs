@@ -355,7 +355,10 @@ async fn denied_writes_of_nodes_are_reported_until_the_policy_changes() {
     let path = "/svcnet/v1/extensions";
     assert_eq!(
         server.get(path).await.1["denials"],
-        json!([{"policy": "p", "resource": "nodes", "name": "n2", "message": message(&status)}])
+        json!([{
+            "kind": "ValidatingAdmissionPolicy", "policy": "p", "resource": "nodes", "name": "n2",
+            "message": message(&status),
+        }])
     );
 
     server.delete(&format!("{REGISTRATION}/{BINDINGS}/p")).await;

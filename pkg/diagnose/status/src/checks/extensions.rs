@@ -38,7 +38,9 @@ pub(super) fn check(extensions: &Extensions, index: &ServiceIndex<'_>) -> Vec<Fi
     }
     found.extend(extensions.unavailable_apis.iter().map(of_api));
 
-    let by_policy = extensions.denials.chunk_by(|a, b| a.policy == b.policy);
+    let by_policy = extensions
+        .denials
+        .chunk_by(|a, b| a.kind == b.kind && a.policy == b.policy);
     found.extend(by_policy.filter_map(of_policy));
     found
 }
@@ -130,7 +132,12 @@ fn of_api(UnavailableApi { name, message }: &UnavailableApi) -> Finding {
 }
 
 fn of_policy(denials: &[Denial]) -> Option<Finding> {
-    let Denial { policy, message, .. } = denials.last()?;
+    let Denial {
+        kind,
+        policy,
+        message,
+        ..
+    } = denials.last()?;
     let objects: BTreeSet<String> = denials
         .iter()
         .map(|denial| format!("{} {}", denial.resource, denial.name))
@@ -140,7 +147,7 @@ fn of_policy(denials: &[Denial]) -> Option<Finding> {
         "policy {policy} keeps nodes or controllers from writing {}. Last denial: {message}",
         abbreviated_list(&objects)
     );
-    let object = ObjectRef::new("ValidatingAdmissionPolicy", policy);
+    let object = ObjectRef::new(kind.as_deref().unwrap_or("ValidatingAdmissionPolicy"), policy);
     Some(Finding::new(Id::PolicyDeniesWrites, object, cause).remedy(Id::PolicyDeniesWrites.remedy()))
 }
 

@@ -89,6 +89,9 @@ bases:
   - {kind: Lease, metadata: {namespace: kube-node-lease}, spec: {holderIdentity: a, leaseDurationSeconds: 40}}
   - {kind: LimitRange, spec: {limits: [{type: Container, max: {memory: 2Gi}}]}}
   - {kind: ListenerSet, spec: {parentRef: {name: gateway}, listeners: [{name: http, port: 8081, protocol: HTTP}]}}
+  - {kind: MutatingAdmissionPolicy, spec: {matchConstraints: {resourceRules: *writes}, reinvocationPolicy: Never,
+      mutations: [{patchType: ApplyConfiguration, applyConfiguration: {expression: "Object{}"}}]}}
+  - {kind: MutatingAdmissionPolicyBinding, spec: {policyName: a}}
   - {kind: MutatingWebhookConfiguration, webhooks: *webhooks}
   - {kind: Namespace}
   - {kind: NetworkPolicy, spec: {podSelector: {}, ingress: [{from: *peers, ports: [{port: 80}]}], egress: [{ ports: [{port: 80}]}]}}

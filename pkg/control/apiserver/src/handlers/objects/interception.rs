@@ -56,7 +56,7 @@ impl Call {
             return Ok(());
         }
         let why = format!(
-            "a mutating webhook changed the options of {}, which svcnet does not support",
+            "a mutating webhook or policy changed the options of {}, which svcnet does not support",
             info.subresource
         );
         Err(ApiError::forbidden(info.kind, &info.name, &why))

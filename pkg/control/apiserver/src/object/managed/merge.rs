@@ -137,9 +137,11 @@ fn merge_at(live: Option<&Value>, applied: Option<&Value>, schema: Option<Shape>
 fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<Value> {
     let below = schema.and_then(Shape::items);
     let named = |list: &[Value]| -> Vec<(PathElement, Value)> {
-        let steps = list
-            .iter()
-            .filter_map(|item| Some((step_to(schema, item).ok()?, item.clone())));
+        // A live item without its key, such as `{}` in `imagePullSecrets`, matches no other and is kept.
+        let steps = list.iter().zip(0..).map(|(item, index)| {
+            let step = step_to(schema, item).unwrap_or(PathElement::Index(index));
+            (step, item.clone())
+        });
         steps.collect()
     };
     let (live, applied) = (named(live), named(applied));

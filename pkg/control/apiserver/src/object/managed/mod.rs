@@ -15,6 +15,7 @@
 
 mod last_applied;
 mod merge;
+mod mutation;
 mod owners;
 mod path;
 mod scale;
@@ -66,6 +67,7 @@ pub(crate) struct Writer<'a> {
     pub(crate) now: &'a str,
 }
 
+pub(crate) use self::mutation::mutate;
 pub(crate) use self::scale::rescale;
 pub(crate) use self::shape::Versions;
 pub(crate) use self::walk::{go_text, go_type};
@@ -356,10 +358,7 @@ fn forget_ancient(owners: &mut Owners) {
 
 fn schema_error(kind: &Kind, applied: &Value, errors: &[String]) -> ApiError {
     let meta = |name: &str| meta_text(applied, name);
-    let text = match errors {
-        [one] => one.clone(),
-        many => format!("errors:\n  {}", many.join("\n  ")),
-    };
+    let text = walk::describe(errors);
     let why = format!(
         "failed to create typed patch object ({}/{}; {}/{}, Kind={}): {text}",
         meta("namespace"),

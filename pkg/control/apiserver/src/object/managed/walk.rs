@@ -114,6 +114,14 @@ pub(crate) fn validate(object: &Value, schema: Option<Shape>) -> Vec<String> {
     errors
 }
 
+/// The results of [`validate`] as one message.
+pub(crate) fn describe(errors: &[String]) -> String {
+    match errors {
+        [one] => one.clone(),
+        many => format!("errors:\n  {}", many.join("\n  ")),
+    }
+}
+
 fn check(value: &Value, schema: Option<Shape>, at: &mut Path, errors: &mut Vec<String>) {
     let Some(schema) = schema.filter(|s| s.type_() != Type::Any && !value.is_null()) else {
         return;

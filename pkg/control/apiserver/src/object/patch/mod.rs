@@ -1,27 +1,23 @@
 //! Applies patches to objects. Pure functions.
 
+pub(crate) mod operations;
 mod strategic;
 
 #[cfg(test)]
 mod tests;
 
-use json_patch::PatchOperation;
+use serde::Deserialize as _;
 use serde_json::Value;
 use svcnet_api::schema::SchemaNode;
 use svcnet_api::{ApiError, FieldError, FieldPath, Kind, Reason};
 
+use self::operations::Failure;
 use super::{decode, managed};
-use crate::object;
 
 const JSON: &str = "application/json-patch+json";
 const MERGE: &str = "application/merge-patch+json";
 const STRATEGIC: &str = "application/strategic-merge-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
-
-/// Limit on the operations of a JSON patch (kube-apiserver's).
-const OPERATIONS_MAX: usize = 10_000;
-/// Limit on the total bytes that a JSON patch copies and moves (kube-apiserver's `AccumulatedCopySizeLimit`).
-const COPIED_MAX: usize = 3 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PatchKind {
@@ -136,66 +132,16 @@ fn json(patch: &Value, document: &mut Value) -> Result<(), ApiError> {
         // kube-apiserver reads a missing value as null.
         operation.entry("value").or_insert(Value::Null);
     }
-    let operations: json_patch::Patch = serde_json::from_value(patch)
+    json_patch::Patch::deserialize(&patch)
         .map_err(|e| ApiError::bad_request(format!("error decoding patch: {e}")))?;
-    if operations.0.len() > OPERATIONS_MAX {
-        let why = format!(
-            "The allowed maximum operations in a JSON patch is {OPERATIONS_MAX}, got {}",
-            operations.0.len()
-        );
-        return Err(ApiError::new(Reason::RequestEntityTooLarge, why));
-    }
-    // kube-apiserver does not say which operation failed either (errors.NewGenericServerResponse of 422).
-    let refused = || {
-        let why = "the server rejected our request due to an error in our request";
-        ApiError::new(Reason::Invalid, why)
-    };
-    let mut copied = 0;
-    for operation in &operations.0 {
-        let value = match operation {
-            PatchOperation::Add(add) => Some(&add.value),
-            PatchOperation::Replace(replace) => Some(&replace.value),
-            PatchOperation::Copy(copy) => document.pointer(copy.from.as_str()),
-            PatchOperation::Move(from) => document.pointer(from.from.as_str()),
-            PatchOperation::Remove(_) | PatchOperation::Test(_) => None,
-        };
-        if let Some(value) = value {
-            // A few operations that copy or move an object into itself could exhaust stack and memory.
-            let levels = object::DEPTH_MAX.checked_sub(operation.path().count());
-            if levels.is_none_or(|levels| object::nests_deeper(value, levels)) {
-                return Err(refused());
-            }
-            if matches!(operation, PatchOperation::Copy(_) | PatchOperation::Move(_)) {
-                copied += value.to_string().len();
-            }
-            if copied > COPIED_MAX {
-                return Err(refused());
-            }
-        }
-        if let Some(object) = lacking_member(document, operation) {
-            // Unlike RFC 6902, kube-apiserver (evanphx/json-patch v4) treats a missing member as null.
-            match operation {
-                PatchOperation::Replace(replace) => {
-                    let name = replace.path.back().map(|name| name.decoded().into_owned());
-                    object.insert(name.unwrap_or_default(), replace.value.clone());
-                    continue;
-                }
-                PatchOperation::Test(test) if test.value.is_null() => continue,
-                _ => {}
-            }
-        }
-        // A failure discards the object. `patch`, which would undo the other operations, panics if it cannot.
-        json_patch::patch_unsafe(document, std::slice::from_ref(operation)).map_err(|_| refused())?;
-    }
-    Ok(())
-}
 
-/// The object in which the operation names a member that does not exist.
-fn lacking_member<'a>(
-    document: &'a mut Value,
-    operation: &PatchOperation,
-) -> Option<&'a mut serde_json::Map<String, Value>> {
-    let (parent, name) = operation.path().split_back()?;
-    let object = document.pointer_mut(parent.as_str())?.as_object_mut()?;
-    (!object.contains_key(name.decoded().as_ref())).then_some(object)
+    let all = patch.as_array().map(Vec::as_slice).unwrap_or_default();
+    operations::apply(all, document).map_err(|failure| match failure {
+        Failure::TooMany(_) => ApiError::new(Reason::RequestEntityTooLarge, failure.to_string()),
+        // kube-apiserver does not say which operation failed either (errors.NewGenericServerResponse of 422).
+        Failure::Test | Failure::Operation(_) => ApiError::new(
+            Reason::Invalid,
+            "the server rejected our request due to an error in our request",
+        ),
+    })
 }

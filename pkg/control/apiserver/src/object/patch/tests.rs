@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use svcnet_api::registry;
 
 use super::*;
+use crate::object;
 
 fn service() -> &'static Kind {
     registry::by_resource("", "v1", "services").unwrap()
@@ -178,6 +179,18 @@ fn json_patches_treat_a_missing_member_or_value_as_null() {
         let error = json_patch(&current, json!([operation])).unwrap_err();
         assert_eq!(error.reason, Reason::Invalid, "{operation}");
     }
+}
+
+#[test]
+fn negative_indices_count_from_the_end() {
+    let operations = json!([
+        {"op": "add", "path": "/list/-1", "value": 3},
+        {"op": "remove", "path": "/list/-3"},
+    ]);
+    assert_eq!(
+        json_patch(&json!({"list": [1, 2]}), operations).unwrap(),
+        json!({"list": [2, 3]})
+    );
 }
 
 #[test]

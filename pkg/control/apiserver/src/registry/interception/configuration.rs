@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use serde_json::Value;
-use svcnet_admission::{Binding, GROUP, Policy, Webhook};
+use svcnet_admission::{Binding, GROUP, Operation, Policy, Webhook};
 use svcnet_api::Fields as _;
 use svcnet_api::registry::by_resource;
 use svcnet_api::schema;
@@ -23,9 +23,18 @@ use crate::outbound::{Outbound, Target};
 
 const MUTATING: &str = "mutatingwebhookconfigurations";
 const VALIDATING: &str = "validatingwebhookconfigurations";
-const POLICIES: &str = "validatingadmissionpolicies";
+pub(super) const POLICIES: &str = "validatingadmissionpolicies";
 const BINDINGS: &str = "validatingadmissionpolicybindings";
-const RESOURCES: [&str; 4] = [MUTATING, VALIDATING, POLICIES, BINDINGS];
+pub(super) const MUTATING_POLICIES: &str = "mutatingadmissionpolicies";
+const MUTATING_BINDINGS: &str = "mutatingadmissionpolicybindings";
+const RESOURCES: [&str; 6] = [
+    MUTATING,
+    VALIDATING,
+    POLICIES,
+    BINDINGS,
+    MUTATING_POLICIES,
+    MUTATING_BINDINGS,
+];
 /// The start of [`Hook::caller`].
 const CALLER_PREFIX: &str = "admission webhook ";
 
@@ -40,8 +49,10 @@ pub(crate) struct Interceptors {
 pub(super) struct Configuration {
     pub(super) mutating: Vec<Arc<Hook>>,
     pub(super) validating: Vec<Arc<Hook>>,
-    /// Only policies that have bindings.
+    /// The validating policies that have bindings.
     pub(super) policies: Vec<BoundPolicy>,
+    /// The mutating policies that have bindings.
+    pub(super) mutating_policies: Vec<BoundPolicy>,
     /// What these policies have denied. A change starts over, so that a corrected policy is not reported.
     pub(super) denials: Denials,
     unreadable: Vec<Unreadable>,
@@ -81,6 +92,13 @@ enum Parsed {
     Binding(Arc<Binding>),
 }
 
+/// The policies of one kind, and their bindings by the name of the policy.
+#[derive(Default)]
+struct Unbound {
+    policies: Vec<Arc<Policy>>,
+    bindings: HashMap<String, Vec<Arc<Binding>>>,
+}
+
 impl Interceptors {
     pub(crate) fn new(store: &Store) -> Self {
         Self {
@@ -111,7 +129,7 @@ impl Interceptors {
         self.current().denials.list(Instant::now())
     }
 
-    /// Watches the four resources from now on. `None` if the store's history has just been compacted.
+    /// Watches the resources from now on. `None` if the store's history has just been compacted.
     pub(super) fn watch(&self) -> Option<Vec<Watcher>> {
         let revision = self.store.revision();
         let watch = |resource: &&str| {
@@ -136,7 +154,8 @@ impl Interceptors {
 
         let mut known = std::mem::take(&mut state.parsed);
         let mut configuration = Configuration::default();
-        let (mut policies, mut bindings) = (Vec::new(), HashMap::<String, Vec<_>>::new());
+        let mut validating = Unbound::default();
+        let mut mutating = Unbound::default();
         for resource in RESOURCES {
             let entries = self.list(resource).unwrap_or_else(|why| {
                 let message = format!("cannot list {resource}: {why}");
@@ -145,6 +164,10 @@ impl Interceptors {
                 state.watchers = None;
                 Vec::new()
             });
+            let unbound = match resource {
+                MUTATING_POLICIES | MUTATING_BINDINGS => &mut mutating,
+                _ => &mut validating,
+            };
             for (path, entry) in entries {
                 let key = (resource, path, entry.revision);
                 let parsed = match known
@@ -166,8 +189,9 @@ impl Interceptors {
                         configuration.mutating.extend_from_slice(hooks)
                     }
                     Parsed::Hooks(hooks) => configuration.validating.extend_from_slice(hooks),
-                    Parsed::Policy(policy) => policies.push(policy.clone()),
-                    Parsed::Binding(binding) => bindings
+                    Parsed::Policy(policy) => unbound.policies.push(policy.clone()),
+                    Parsed::Binding(binding) => unbound
+                        .bindings
                         .entry(binding.policy.clone())
                         .or_default()
                         .push(binding.clone()),
@@ -176,8 +200,8 @@ impl Interceptors {
             }
         }
 
-        let bound = |policy: Arc<Policy>| bindings.remove(&policy.name).map(|bindings| (policy, bindings));
-        configuration.policies = policies.into_iter().filter_map(bound).collect();
+        configuration.policies = validating.bind();
+        configuration.mutating_policies = mutating.bind();
         log_changes(&state.current.unreadable, &configuration.unreadable);
         state.current = Arc::new(configuration);
     }
@@ -190,12 +214,34 @@ impl Interceptors {
     }
 }
 
+impl Unbound {
+    fn bind(mut self) -> Vec<BoundPolicy> {
+        let policies = self.policies.into_iter();
+        policies
+            .filter_map(|policy| {
+                self.bindings
+                    .remove(&policy.name)
+                    .map(|bindings| (policy, bindings))
+            })
+            .collect()
+    }
+}
+
 impl Configuration {
     pub(super) fn is_empty(&self) -> bool {
         self.mutating.is_empty()
             && self.validating.is_empty()
             && self.policies.is_empty()
+            && self.mutating_policies.is_empty()
             && self.unreadable.is_empty()
+    }
+
+    /// A deletion has no object to mutate.
+    pub(super) fn mutating_policies_for(&self, operation: Operation) -> &[BoundPolicy] {
+        match operation {
+            Operation::Delete => &[],
+            _ => &self.mutating_policies,
+        }
     }
 
     /// Why it is unknown what intercepts a request. The writes that keep nodes and Services working go on.
@@ -244,8 +290,8 @@ fn parse(resource: &str, stored: &[u8]) -> Result<Parsed, String> {
         })
     };
     Ok(match resource {
-        POLICIES => Parsed::Policy(Arc::new(Policy::parse(&object))),
-        BINDINGS => Parsed::Binding(Arc::new(Binding::parse(&object))),
+        POLICIES | MUTATING_POLICIES => Parsed::Policy(Arc::new(Policy::parse(&object))),
+        BINDINGS | MUTATING_BINDINGS => Parsed::Binding(Arc::new(Binding::parse(&object))),
         _ => Parsed::Hooks(object.list("webhooks").iter().map(hook).collect()),
     })
 }

@@ -96,13 +96,14 @@ impl<'a> Context<'a> {
             return Ok(None);
         };
         let is_selected = criteria.selects(attributes, new, old, &|| self.namespace());
-        let missing = || {
-            ApiError::new(
-                Reason::NotFound,
-                format!("namespaces {:?} not found", attributes.namespace),
-            )
-        };
-        Ok(is_selected.map_err(|_| missing())?.then_some(version))
+        Ok(is_selected
+            .map_err(|_| self.missing_namespace())?
+            .then_some(version))
+    }
+
+    pub(super) fn missing_namespace(&self) -> ApiError {
+        let name = self.request.attributes.namespace;
+        ApiError::new(Reason::NotFound, format!("namespaces {name:?} not found"))
     }
 
     pub(super) async fn versioned<'b>(
@@ -134,6 +135,17 @@ impl<'a> Context<'a> {
             objects: versioned.objects(),
             params: None,
             namespace: None,
+            authorizer: self,
+        }
+    }
+
+    pub(super) fn policy_inputs<'b>(&'b self, objects: Objects<'b>, params: &'b Value) -> Inputs<'b> {
+        let is_namespaced = self.request.attributes.resource.namespaced;
+        Inputs {
+            request: &self.request,
+            objects,
+            params: Some(params),
+            namespace: if is_namespaced { self.namespace() } else { None },
             authorizer: self,
         }
     }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
+use super::configuration::{MUTATING_POLICIES, POLICIES};
 use crate::registry::WriteRequest;
 
 /// Twice the longest interval at which a refused write is retried. A later success does not end a denial,
@@ -15,8 +16,17 @@ const RETENTION: Duration = Duration::from_secs(120);
 /// Maximum denials that are kept for one policy.
 const PER_POLICY_MAX: usize = 64;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(crate) enum PolicyKind {
+    #[serde(rename = "MutatingAdmissionPolicy")]
+    Mutating,
+    #[serde(rename = "ValidatingAdmissionPolicy")]
+    Validating,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Denial {
+    kind: PolicyKind,
     policy: String,
     /// With its subresource, as in `nodes/status`.
     resource: String,
@@ -26,12 +36,14 @@ pub(crate) struct Denial {
     message: String,
 }
 
-/// By policy, with the time of the last attempt.
 #[derive(Debug, Default)]
-pub(super) struct Denials(Mutex<BTreeMap<String, Vec<(Denial, Instant)>>>);
+pub(super) struct Denials(Mutex<ByPolicy>);
+
+/// Each denial with the time of the last attempt.
+type ByPolicy = BTreeMap<(PolicyKind, String), Vec<(Denial, Instant)>>;
 
 impl Denial {
-    pub(super) fn new(policy: &str, write: &WriteRequest, message: &str) -> Self {
+    pub(super) fn new(kind: PolicyKind, policy: &str, write: &WriteRequest, message: &str) -> Self {
         let resource = match write.subresource.as_str() {
             "" => write.kind.plural.to_string(),
             subresource => format!("{}/{subresource}", write.kind.plural),
@@ -41,10 +53,19 @@ impl Denial {
             namespace => format!("{namespace}/{}", write.name),
         };
         Self {
+            kind,
             policy: policy.to_string(),
             resource,
             name,
             message: message.to_string(),
+        }
+    }
+
+    /// The resource of the policy.
+    pub(crate) fn policy_resource(&self) -> &'static str {
+        match self.kind {
+            PolicyKind::Mutating => MUTATING_POLICIES,
+            PolicyKind::Validating => POLICIES,
         }
     }
 }
@@ -52,7 +73,7 @@ impl Denial {
 impl Denials {
     pub(super) fn record(&self, denial: Denial, now: Instant) {
         let mut all = self.lock();
-        let recent = all.entry(denial.policy.clone()).or_default();
+        let recent = all.entry((denial.kind, denial.policy.clone())).or_default();
         recent.retain(|(known, _)| known.resource != denial.resource || known.name != denial.name);
         if recent.len() == PER_POLICY_MAX {
             recent.remove(0);
@@ -68,7 +89,7 @@ impl Denials {
         recent.map(|(denial, _)| denial.clone()).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Vec<(Denial, Instant)>>> {
+    fn lock(&self) -> MutexGuard<'_, ByPolicy> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -81,7 +102,12 @@ mod tests {
 
     fn denial(policy: &str, node: &str) -> Denial {
         let nodes = by_resource("", "v1", "nodes").unwrap();
-        Denial::new(policy, &WriteRequest::internal("patch", nodes, "", node), "no")
+        Denial::new(
+            PolicyKind::Validating,
+            policy,
+            &WriteRequest::internal("patch", nodes, "", node),
+            "no",
+        )
     }
 
     #[test]

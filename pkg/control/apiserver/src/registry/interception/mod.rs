@@ -1,12 +1,15 @@
-//! Admission webhooks and ValidatingAdmissionPolicies. The write path asks for a [`Chain`], and calls it
-//! without holding the object's lock. `svcnet_admission` has everything that needs no I/O.
+//! Admission webhooks and policies. The write path asks for a [`Chain`], and calls it without holding
+//! the object's lock. `svcnet_admission` has everything that needs no I/O.
 
 mod configuration;
 mod context;
 mod denials;
 mod exemptions;
+mod mutating_policies;
+mod patches;
 mod policies;
 mod registration;
+mod selection;
 mod status;
 mod webhooks;
 
@@ -55,7 +58,11 @@ impl Chain {
         let mut hooks = configuration.mutating.iter().chain(&configuration.validating);
         let calls = exemption.calls_webhooks()
             && hooks.any(|hook| hook.webhook.criteria.version(&attributes).is_some());
-        let evaluates = configuration.policies.iter().any(|(policy, _)| {
+        let mut policies = configuration
+            .policies
+            .iter()
+            .chain(configuration.mutating_policies_for(operation));
+        let evaluates = policies.any(|(policy, _)| {
             !exemption.covers(policy, request) && policy.criteria.version(&attributes).is_some()
         });
         let is_unknown = configuration.unreadable_for(exemption).is_some();
@@ -66,13 +73,14 @@ impl Chain {
         })
     }
 
-    /// Calls the mutating webhooks, in order.
+    /// Applies the mutating policies, then calls the mutating webhooks. A second round follows for those that
+    /// ask to see later changes.
     pub(crate) async fn mutate(
         &self,
         registry: &Registry,
         request: &WriteRequest,
         old: Option<&Value>,
-        new: Option<&mut Value>,
+        mut new: Option<&mut Value>,
     ) -> Result<(), ApiError> {
         // Every request passes here first.
         if let Some(why) = self.configuration.unreadable_for(self.exemption) {
@@ -80,18 +88,34 @@ impl Chain {
             return Err(ApiError::forbidden(request.served, &request.name, &why));
         }
 
-        let hooks = &self.configuration.mutating;
-        if !self.exemption.calls_webhooks() || hooks.is_empty() {
+        let configuration = &*self.configuration;
+        let mut hooks = configuration.mutating.as_slice();
+        if !self.exemption.calls_webhooks() {
+            hooks = &[];
+        }
+        if hooks.is_empty() && configuration.mutating_policies.is_empty() {
             return Ok(());
         }
 
         let name = context::name(request, new.as_deref());
         let context = Context::new(registry, request, self.operation, &name);
-        // Boxed, so that the futures of writes without webhooks stay small.
-        Box::pin(webhooks::mutate(&context, hooks, old, new)).await
+        let mut policies = mutating_policies::Mutator::new(&context, configuration, self.exemption);
+        let mut webhooks = webhooks::Mutator::new(&context, hooks);
+        for round in 0..2 {
+            // Boxed, so that the futures of writes without policies and webhooks stay small.
+            if let Some(new) = new.as_deref_mut()
+                && Box::pin(policies.run(round, old, new)).await?
+            {
+                webhooks.note_change();
+            }
+            if Box::pin(webhooks.run(round, old, new.as_deref_mut())).await? {
+                policies.note_change();
+            }
+        }
+        Ok(())
     }
 
-    /// Evaluates the policies, then calls the validating webhooks concurrently.
+    /// Evaluates the validating policies, then calls the validating webhooks concurrently.
     pub(crate) async fn validate(
         &self,
         registry: &Registry,

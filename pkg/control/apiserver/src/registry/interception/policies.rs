@@ -4,21 +4,20 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use serde_json::Value;
-use svcnet_admission::{Binding, Inputs, ParamRef, Policy, Verdict};
-use svcnet_api::{ApiError, Kind};
+use svcnet_admission::{Binding, Policy, Verdict};
+use svcnet_api::ApiError;
 
 use super::configuration::Configuration;
 use super::context::{Context, Versioned};
-use super::denials::Denial;
+use super::denials::{Denial, PolicyKind};
 use super::exemptions::Exemption;
-use crate::object;
+use super::selection::Selection;
 
 /// One matching policy.
 struct Run<'a> {
     context: &'a Context<'a>,
     policy: &'a Policy,
-    param_kind: Option<&'static Kind>,
-    version: &'static Kind,
+    selection: Selection<'a>,
     old: Option<&'a Value>,
     new: Option<&'a Value>,
     /// Converted for the first binding that needs them.
@@ -54,7 +53,7 @@ pub(super) async fn validate(
     };
 
     if exemption == Exemption::Infrastructure && !write.dry_run {
-        let denial = Denial::new(&policy.name, write, &error.message);
+        let denial = Denial::new(PolicyKind::Validating, &policy.name, write, &error.message);
         configuration.denials.record(denial, Instant::now());
     }
     Err(error)
@@ -69,10 +68,18 @@ async fn evaluate(
     new: Option<&Value>,
     verdict: &mut Verdict,
 ) {
-    let mut run = match Run::start(context, policy, old, new) {
-        Ok(Some(run)) => run,
+    let selection = match Selection::of(context, policy, old, new) {
+        Ok(Some(selection)) => selection,
         Ok(None) => return,
         Err(why) => return verdict.misconfigured(policy, None, &why),
+    };
+    let mut run = Run {
+        context,
+        policy,
+        selection,
+        old,
+        new,
+        versioned: None,
     };
     for binding in bindings {
         if let Err(why) = run.evaluate(binding, verdict).await {
@@ -81,102 +88,33 @@ async fn evaluate(
     }
 }
 
-impl<'a> Run<'a> {
-    /// `None` if the policy does not match.
-    fn start(
-        context: &'a Context<'a>,
-        policy: &'a Policy,
-        old: Option<&'a Value>,
-        new: Option<&'a Value>,
-    ) -> Result<Option<Self>, String> {
-        let matched = context.matches(&policy.criteria, old, new);
-        let Some(version) = matched.map_err(|error| error.message)? else {
-            return Ok(None);
-        };
-
-        let resolve = |(api_version, kind): &(String, String)| {
-            let found = context.registry.catalog.by_kind(api_version, kind);
-            found.ok_or_else(|| {
-                let slash = if api_version.contains('/') { "" } else { "/" };
-                format!(
-                    "failed to find resource referenced by paramKind: '{slash}{api_version}, Kind={kind}'"
-                )
-            })
-        };
-        Ok(Some(Self {
-            context,
-            policy,
-            param_kind: policy.param_kind.as_ref().map(resolve).transpose()?,
-            version,
-            old,
-            new,
-            versioned: None,
-        }))
-    }
-
+impl Run<'_> {
     /// Fails if the binding is misconfigured.
     async fn evaluate(&mut self, binding: &Binding, verdict: &mut Verdict) -> Result<(), String> {
         let context = self.context;
-        let matched = context.matches(&binding.criteria, self.old, self.new);
-        if matched.map_err(|error| error.message)?.is_none() {
+        let all_params = self.selection.params(binding).await?;
+        if all_params.is_empty() {
             return Ok(());
         }
-        let all_params = match (self.param_kind, &binding.params) {
-            (Some(kind), Some(reference)) => params(context, kind, reference).await?,
-            _ => vec![Value::Null],
-        };
 
         let versioned = match self.versioned.take() {
             Some(versioned) => Ok(versioned),
-            None => context.versioned(self.version, self.old, self.new).await,
+            None => {
+                context
+                    .versioned(self.selection.version, self.old, self.new)
+                    .await
+            }
         };
         let versioned = versioned.map_err(|error| format!("failed to convert object version: {error}"))?;
         let versioned = &*self.versioned.insert(versioned);
 
-        let is_namespaced = context.request.attributes.resource.namespaced;
         for params in &all_params {
-            let evaluation = self.policy.evaluate(Inputs {
-                params: Some(params),
-                namespace: is_namespaced.then(|| context.namespace()).flatten(),
-                ..context.inputs(versioned)
-            });
+            let inputs = context.policy_inputs(versioned.objects(), params);
+            let evaluation = self.policy.evaluate(inputs);
             verdict.add(self.policy, binding, evaluation);
             // Only one evaluation has a cost limit. Yielding lets other requests run, and this one time out.
             tokio::task::yield_now().await;
         }
         Ok(())
     }
-}
-
-/// The parameter objects of a binding, in the version of the policy's `paramKind`.
-async fn params(
-    context: &Context<'_>,
-    kind: &'static Kind,
-    reference: &ParamRef,
-) -> Result<Vec<Value>, String> {
-    let registry = context.registry;
-    let namespace = reference.namespace(kind, context.request.attributes.namespace)?;
-    let entries: Vec<_> = match reference.name.as_str() {
-        "" => registry
-            .entries(kind, kind.namespaced.then_some(namespace))
-            .collect(),
-        name => registry.get(kind, namespace, name).into_iter().collect(),
-    };
-
-    let mut found = Vec::new();
-    for entry in entries {
-        let object = object::parse(&entry).map_err(|error| error.message)?;
-        if reference.selector.matches_object(&object) {
-            found.push(
-                registry
-                    .convert(object, kind)
-                    .await
-                    .map_err(|error| error.message)?,
-            );
-        }
-    }
-    if found.is_empty() && reference.is_required {
-        return Err("no params found for policy binding with `Deny` parameterNotFoundAction".to_string());
-    }
-    Ok(found)
 }

@@ -5,6 +5,7 @@ use svcnet_admission::{GROUP, Policy, Webhook};
 use svcnet_api::registry::by_resource;
 use svcnet_api::{ApiError, FieldError, FieldPath, Fields as _};
 
+use super::configuration::{MUTATING_POLICIES, POLICIES};
 use super::exemptions::{INFRASTRUCTURE, LEASES};
 use crate::auth::Attributes;
 use crate::object;
@@ -80,7 +81,11 @@ fn authorize_kind(registry: &Registry, request: &WriteRequest, param_kind: &Valu
 /// Why the user may not refer to the parameters of this binding, if so.
 fn authorize_reference(registry: &Registry, request: &WriteRequest, spec: &Value) -> Option<String> {
     let (name, reference) = (spec.text("policyName"), &spec["paramRef"]);
-    let policies = by_resource(GROUP, "v1", "validatingadmissionpolicies");
+    let resource = match request.kind.kind {
+        "MutatingAdmissionPolicyBinding" => MUTATING_POLICIES,
+        _ => POLICIES,
+    };
+    let policies = by_resource(GROUP, "v1", resource);
     let policy = policies.and_then(|kind| object::parse(&registry.get(kind, "", name)?).ok());
     let policy = policy.unwrap_or_default();
 

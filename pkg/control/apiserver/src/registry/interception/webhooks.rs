@@ -1,6 +1,7 @@
 //! Calls admission webhooks (k8s.io/apiserver, pkg/admission/plugin/webhook).
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures::future::join_all;
 use serde_json::{Value, json};
@@ -21,17 +22,34 @@ enum Reinvocation {
     Due,
 }
 
-/// Calls each matching webhook. A second round calls those that ask to see the changes of later ones.
-pub(super) async fn mutate(
-    context: &Context<'_>,
-    hooks: &[Arc<Hook>],
-    old: Option<&Value>,
-    mut new: Option<&mut Value>,
-) -> Result<(), ApiError> {
-    let mut states = vec![Reinvocation::No; hooks.len()];
-    for round in 0..2 {
-        for (index, hook) in hooks.iter().enumerate() {
-            if round > 0 && states[index] != Reinvocation::Due {
+/// The mutating webhooks of one request.
+pub(super) struct Mutator<'a> {
+    context: &'a Context<'a>,
+    hooks: &'a [Arc<Hook>],
+    states: Vec<Reinvocation>,
+}
+
+impl<'a> Mutator<'a> {
+    pub(super) fn new(context: &'a Context<'a>, hooks: &'a [Arc<Hook>]) -> Self {
+        Self {
+            context,
+            hooks,
+            states: vec![Reinvocation::No; hooks.len()],
+        }
+    }
+
+    /// Calls each matching webhook in round 0, and in round 1 those that ask to see later changes. Returns
+    /// whether the object has changed.
+    pub(super) async fn run(
+        &mut self,
+        round: usize,
+        old: Option<&Value>,
+        mut new: Option<&mut Value>,
+    ) -> Result<bool, ApiError> {
+        let context = self.context;
+        let mut has_changed = false;
+        for (index, hook) in self.hooks.iter().enumerate() {
+            if round > 0 && self.states[index] != Reinvocation::Due {
                 continue;
             }
             let Some(versioned) = select(context, hook, old, new.as_deref(), &[]).await? else {
@@ -39,7 +57,11 @@ pub(super) async fn mutate(
             };
 
             let key = format!("mutation.webhook.admission.k8s.io/round_{round}_index_{index}");
-            let patched = match call(context, hook, &versioned, &key).await {
+            let started = Instant::now();
+            let called = call(context, hook, &versioned, &key).await;
+            context.write.notes.waited_for_webhooks(started);
+
+            let patched = match called {
                 Ok(operations) if operations.is_empty() => Ok(None),
                 Ok(operations) => apply(context, hook, &versioned, operations).await.map(Some),
                 Err(error) => Err(error),
@@ -51,17 +73,25 @@ pub(super) async fn mutate(
             if let (Some(patched), Some(new)) = (patched?, new.as_deref_mut()) {
                 *new = patched;
             }
-            for state in &mut states {
-                if is_changed && *state == Reinvocation::IfChanged {
-                    *state = Reinvocation::Due;
-                }
+            if is_changed {
+                has_changed = true;
+                self.note_change();
             }
             if hook.webhook.is_reinvoked {
-                states[index] = Reinvocation::IfChanged;
+                self.states[index] = Reinvocation::IfChanged;
+            }
+        }
+        Ok(has_changed)
+    }
+
+    /// Records that the object has changed since the webhooks that were called have seen it.
+    pub(super) fn note_change(&mut self) {
+        for state in &mut self.states {
+            if *state == Reinvocation::IfChanged {
+                *state = Reinvocation::Due;
             }
         }
     }
-    Ok(())
 }
 
 /// Calls all matching webhooks at once. Fails with the error of the first, in the order of the configurations.
@@ -85,10 +115,10 @@ pub(super) async fn validate(
             call(context, hook, versioned, &key).await
         });
     }
-    join_all(calls)
-        .await
-        .into_iter()
-        .try_for_each(|result| result.map(drop))
+    let started = Instant::now();
+    let results = join_all(calls).await;
+    context.write.notes.waited_for_webhooks(started);
+    results.into_iter().try_for_each(|result| result.map(drop))
 }
 
 /// The objects to send to a webhook, if it matches the request. `earlier` may have them converted already.
@@ -203,7 +233,7 @@ async fn apply(
 }
 
 /// `errors.NewInternalError`
-fn internal(why: &str) -> ApiError {
+pub(super) fn internal(why: &str) -> ApiError {
     let mut error = ApiError::internal(why);
     error.details = Some(json!({"causes": [{"message": why}]}));
     error

@@ -1,0 +1,235 @@
+//! Applies the operations of a JSON patch with the behaviour and messages of kube-apiserver's library
+//! (evanphx/json-patch v4). Unlike RFC 6902, it treats a missing member as null, and counts negative indices from
+//! the end of a list.
+
+use serde_json::Value;
+use svcnet_api::Fields as _;
+
+use crate::object;
+
+/// Limit on the operations of a patch (kube-apiserver's).
+const OPERATIONS_MAX: usize = 10_000;
+/// Limit on the total bytes that a patch copies and moves (kube-apiserver's `AccumulatedCopySizeLimit`).
+const COPIED_MAX: usize = 3 << 20;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error("The allowed maximum operations in a JSON patch is {OPERATIONS_MAX}, got {0}")]
+    TooMany(usize),
+    /// A `test` has found another value.
+    #[error("test failed")]
+    Test,
+    #[error("{0}")]
+    Operation(String),
+}
+
+/// The last step of a path, and the object or list that it applies to. The member may not exist.
+struct Place<'a> {
+    container: &'a mut Value,
+    key: String,
+}
+
+/// After a failure, the document has the changes of the earlier operations.
+pub(crate) fn apply(operations: &[Value], document: &mut Value) -> Result<(), Failure> {
+    if operations.len() > OPERATIONS_MAX {
+        return Err(Failure::TooMany(operations.len()));
+    }
+
+    let mut copied = 0;
+    for operation in operations {
+        let path = operation.text("path");
+        let value = &operation["value"];
+        let done = match operation.text("op") {
+            "add" => add(document, path, value),
+            "remove" => remove(document, path),
+            "replace" => replace(document, path, value),
+            verb @ ("copy" | "move") => transfer(document, verb, operation.text("from"), path, &mut copied),
+            "test" => match test(document, path, value) {
+                Ok(false) => return Err(Failure::Test),
+                other => other.map(drop),
+            },
+            other => Err(format!("Unexpected kind: {other}")),
+        };
+        done.map_err(Failure::Operation)?;
+    }
+    Ok(())
+}
+
+fn add(document: &mut Value, path: &str, value: &Value) -> Result<(), String> {
+    check_depth(path, value)?;
+    let place = Place::find(document, path).ok_or_else(|| missing("add", "path", &format!("\"{path}\"")))?;
+    place.add(value.clone()).map_err(|why| failed("add", path, &why))
+}
+
+fn remove(document: &mut Value, path: &str) -> Result<(), String> {
+    let place =
+        Place::find(document, path).ok_or_else(|| missing("remove", "path", &format!("\"{path}\"")))?;
+    place
+        .remove()
+        .map(drop)
+        .map_err(|why| failed("remove", path, &why))
+}
+
+fn replace(document: &mut Value, path: &str, value: &Value) -> Result<(), String> {
+    check_depth(path, value)?;
+    if path.is_empty() {
+        *document = value.clone();
+        return Ok(());
+    }
+
+    let place = Place::find(document, path).ok_or_else(|| missing("replace", "path", path))?;
+    place
+        .set(value.clone())
+        .map_err(|_| missing("replace", "key", path))
+}
+
+/// Copies or moves a value.
+fn transfer(
+    document: &mut Value,
+    verb: &str,
+    from: &str,
+    path: &str,
+    copied: &mut usize,
+) -> Result<(), String> {
+    if from.is_empty() {
+        return Err(format!(
+            "{verb} operation failed to decode from: operation, missing from field: missing value"
+        ));
+    }
+    let source = Place::find(document, from).ok_or_else(|| missing(verb, "from path", from))?;
+    let value = if verb == "move" {
+        let key = source.key.clone();
+        source.remove().map_err(|why| failed(verb, &key, &why))?
+    } else {
+        let value = source.get().cloned();
+        value.map_err(|why| format!("error in copy for from: '{from}': {why}"))?
+    };
+
+    // A few operations that copy or move an object into itself could exhaust stack and memory.
+    check_depth(path, &value)?;
+    *copied += value.to_string().len();
+    if *copied > COPIED_MAX {
+        return Err(format!(
+            "Unable to complete the copy, the accumulated size increase of copy is {copied}, exceeding the limit \
+             {COPIED_MAX}"
+        ));
+    }
+
+    let target = Place::find(document, path).ok_or_else(|| missing(verb, "destination path", path))?;
+    target.add(value).map_err(|why| match verb {
+        "move" => failed(verb, path, &why),
+        _ => format!("error while adding value during copy: {why}"),
+    })
+}
+
+fn test(document: &mut Value, path: &str, value: &Value) -> Result<bool, String> {
+    if path.is_empty() {
+        return Ok(document == value);
+    }
+
+    let place = Place::find(document, path)
+        .ok_or_else(|| format!("test operation does not apply: is missing path: {path}: missing value"))?;
+    Ok(place.get().map_err(|why| failed("test", path, &why))? == value)
+}
+
+fn check_depth(path: &str, value: &Value) -> Result<(), String> {
+    let levels = object::DEPTH_MAX.checked_sub(path.matches('/').count());
+    if levels.is_none_or(|levels| object::nests_deeper(value, levels)) {
+        return Err(format!(
+            "the object nests deeper than {} levels",
+            object::DEPTH_MAX
+        ));
+    }
+    Ok(())
+}
+
+fn missing(verb: &str, what: &str, path: &str) -> String {
+    format!("{verb} operation does not apply: doc is missing {what}: {path}: missing value")
+}
+
+fn failed(verb: &str, path: &str, why: &str) -> String {
+    format!("error in {verb} for path: '{path}': {why}")
+}
+
+impl<'a> Place<'a> {
+    fn find(document: &'a mut Value, path: &str) -> Option<Self> {
+        // The library ignores whatever precedes the first slash.
+        let steps = path.split('/').skip(1);
+        let mut keys = steps.map(|step| step.replace("~1", "/").replace("~0", "~"));
+        let mut place = Self {
+            container: document,
+            key: keys.next()?,
+        };
+
+        for key in keys {
+            let container = match place.container {
+                Value::Array(items) => {
+                    let index = position(&place.key, items.len()).ok()?;
+                    &mut items[index]
+                }
+                other => other.get_mut(&place.key)?,
+            };
+            place = Self { container, key };
+        }
+        (place.container.is_object() || place.container.is_array()).then_some(place)
+    }
+
+    fn get(&self) -> Result<&Value, String> {
+        match &*self.container {
+            Value::Array(items) => Ok(&items[position(&self.key, items.len())?]),
+            object => Ok(&object[&self.key]),
+        }
+    }
+
+    fn set(self, value: Value) -> Result<(), String> {
+        match self.container {
+            Value::Array(items) => {
+                let index = position(&self.key, items.len())?;
+                items[index] = value;
+            }
+            object => object[self.key] = value,
+        }
+        Ok(())
+    }
+
+    fn add(self, value: Value) -> Result<(), String> {
+        let key = self.key;
+        match self.container {
+            Value::Array(items) if key == "-" => items.push(value),
+            Value::Array(items) => {
+                integer(&key).map_err(|why| format!("value was not a proper array index: '{key}': {why}"))?;
+                items.insert(position(&key, items.len() + 1)?, value);
+            }
+            object => object[key] = value,
+        }
+        Ok(())
+    }
+
+    fn remove(self) -> Result<Value, String> {
+        let key = self.key;
+        match self.container {
+            Value::Array(items) => Ok(items.remove(position(&key, items.len())?)),
+            object => {
+                let removed = object.as_object_mut().and_then(|fields| fields.remove(&key));
+                removed.ok_or_else(|| format!("Unable to remove nonexistent key: {key}: missing value"))
+            }
+        }
+    }
+}
+
+/// The index that a key denotes in a list of this length.
+fn position(key: &str, length: usize) -> Result<usize, String> {
+    let given = integer(key)?;
+    let index = match usize::try_from(given) {
+        Ok(index) => Some(index),
+        Err(_) => length.checked_add_signed(given),
+    };
+    index
+        .filter(|index| *index < length)
+        .ok_or_else(|| format!("Unable to access invalid index: {given}: invalid index referenced"))
+}
+
+fn integer(key: &str) -> Result<isize, String> {
+    key.parse()
+        .map_err(|_| format!("strconv.Atoi: parsing {key:?}: invalid syntax"))
+}

@@ -1,0 +1,144 @@
+//! Applies one patch of a MutatingAdmissionPolicy, and decodes and defaults the result (k8s.io/apiserver,
+//! pkg/admission/plugin/policy/mutating/patch).
+
+use serde_json::Value;
+use svcnet_admission::{Objects, Patch};
+use svcnet_api::registry::{EVICTION, SCALE, TOKEN_REQUEST};
+use svcnet_api::{ApiError, Kind, schema};
+use svcnet_crd::schema::Schema;
+
+use super::context::Context;
+use super::webhooks::internal;
+use crate::object::decode::{self, FieldValidation};
+use crate::object::patch::operations;
+use crate::object::{self, managed};
+use crate::registry::catalog::CustomKind;
+
+/// Maximum size of a mutated object. Each mutation could otherwise multiply it.
+const OBJECT_BYTES_MAX: usize = 8 << 20;
+
+pub(super) enum Failure {
+    /// The policy's `failurePolicy` decides.
+    Policy(String),
+    /// The request fails in any case.
+    Request(ApiError),
+}
+
+/// The object that a patch applies to.
+struct Target<'a> {
+    object: &'a Value,
+    /// `None` for a Binding and for the options of a connection, which have no schema.
+    kind: Option<&'static Kind>,
+    /// The schema of a custom kind.
+    schema: Option<&'a Schema>,
+}
+
+/// Returns the patched `objects.new`.
+pub(super) fn apply(context: &Context<'_>, objects: Objects<'_>, patch: Patch) -> Result<Value, Failure> {
+    let object = objects.new.unwrap_or(&Value::Null);
+    // The objects of some subresources have a kind of their own.
+    let mut kinds = [objects.version, &SCALE, &EVICTION, &TOKEN_REQUEST].into_iter();
+    let kind = kinds.find(|kind| object["kind"] == kind.kind);
+    let custom = match kind {
+        Some(kind) => context.registry.catalog.custom(kind)?,
+        None => None,
+    };
+    let target = Target {
+        object,
+        kind,
+        schema: custom.as_ref().map(CustomKind::schema).transpose()?,
+    };
+
+    let mut patched = match patch {
+        Patch::ApplyConfiguration(applied) => target.merged(applied).map_err(Failure::Policy)?,
+        Patch::Json(all) => target.patched(&all)?,
+        other => return Err(ApiError::internal(format!("unknown patch {other:?}")).into()),
+    };
+    if patched == *object {
+        return Ok(patched);
+    }
+    if patched.to_string().len() > OBJECT_BYTES_MAX {
+        let why = format!("the mutated object is larger than {OBJECT_BYTES_MAX} bytes");
+        return Err(Failure::Policy(why));
+    }
+
+    match (custom, kind) {
+        (Some(custom), _) => custom.complete(&mut patched)?,
+        // The defaults of another version follow its conversion.
+        (None, Some(kind)) if std::ptr::eq(kind, context.write.kind) => {
+            // A new Job has no uid yet, from which the defaults of a creation would derive its selector.
+            let old = match (kind.group, kind.kind) {
+                ("batch", "Job") => objects.old.or(Some(object)),
+                _ => objects.old,
+            };
+            (kind.default)(&mut patched, old);
+            schema::complete(kind, &mut patched);
+        }
+        _ => {}
+    }
+    Ok(patched)
+}
+
+impl Target<'_> {
+    fn merged(&self, applied: Value) -> Result<Value, String> {
+        object::check_depth(&applied).map_err(|error| error.message)?;
+        let merged = managed::mutate(self.kind, self.schema, self.object, applied);
+        let mut merged = merged.map_err(|why| format!("error applying patch: {why}"))?;
+        self.decode(&mut merged, FieldValidation::Ignore)?;
+        Ok(merged)
+    }
+
+    fn patched(&self, all: &[Value]) -> Result<Value, Failure> {
+        // In Kubernetes, a test for CEL's null always fails, even for a missing member.
+        let null_test = all
+            .iter()
+            .position(|operation| operation["op"] == "test" && operation.get("value") == Some(&Value::Null));
+        let reached = null_test.map_or(all, |index| &all[..=index]);
+
+        let mut patched = self.object.clone();
+        match operations::apply(reached, &mut patched) {
+            Ok(()) if null_test.is_none() => {}
+            // A patch whose test fails is not applied.
+            Ok(()) | Err(operations::Failure::Test) => return Ok(self.object.clone()),
+            Err(failure) => return Err(Failure::Policy(format!("JSON Patch: {failure}"))),
+        }
+
+        if !patched.is_object() {
+            return Err(Failure::Policy(
+                "JSON Patch: the result is not an object".to_string(),
+            ));
+        }
+        for field in ["apiVersion", "kind"] {
+            if patched[field].is_null() {
+                patched[field] = self.object[field].clone();
+            } else if patched[field] != self.object[field] {
+                return Err(Failure::Policy(format!(
+                    "JSON Patch: may not change the object's {field}"
+                )));
+            }
+        }
+
+        // Kubernetes decodes a built-in kind strictly, and prunes a custom resource.
+        let validation = if self.kind.is_some_and(Kind::is_custom) {
+            FieldValidation::Ignore
+        } else {
+            FieldValidation::Strict
+        };
+        self.decode(&mut patched, validation)
+            .map_err(|why| internal(&why))?;
+        Ok(patched)
+    }
+
+    fn decode(&self, object: &mut Value, validation: FieldValidation) -> Result<(), String> {
+        match self.kind {
+            Some(kind) => decode::check_schema(kind, self.schema, object, &[], validation).map(drop),
+            None => Ok(()),
+        }
+    }
+}
+
+impl From<ApiError> for Failure {
+    fn from(error: ApiError) -> Self {
+        Self::Request(error)
+    }
+}
