@@ -3,16 +3,14 @@
 
 use serde_json::Value;
 
-use crate::rules::Fields;
-
 const RESTART_ALL_CONTAINERS: &str = "RestartAllContainersOnContainerExits";
 const RESIZE_POD_LEVEL: &str = "InPlacePodLevelResourcesVerticalScaling";
 const RESIZE_INIT_CONTAINERS: &str = "InPlacePodVerticalScalingInitContainers";
 
 /// The features that a node needs to run a pod with this spec.
 pub(crate) fn needed_to_run(spec: &Value) -> Vec<&'static str> {
-    let containers = spec.list("containers").iter().chain(spec.list("initContainers"));
-    let mut rules = containers.flat_map(|container| container.list("restartPolicyRules"));
+    let containers = items(spec, "containers").chain(items(spec, "initContainers"));
+    let mut rules = containers.flat_map(|container| items(container, "restartPolicyRules"));
     if rules.any(|rule| rule["action"] == "RestartAllContainers") {
         return vec![RESTART_ALL_CONTAINERS];
     }
@@ -26,7 +24,7 @@ pub fn needed_to_resize(old: &Value, new: &Value) -> Vec<&'static str> {
         features.push(RESIZE_POD_LEVEL);
     }
 
-    let mut pairs = old.list("initContainers").iter().zip(new.list("initContainers"));
+    let mut pairs = items(old, "initContainers").zip(items(new, "initContainers"));
     if pairs.any(|(old, new)| old["restartPolicy"] != "Always" && is_resized(old, new)) {
         features.push(RESIZE_INIT_CONTAINERS);
     }
@@ -35,5 +33,13 @@ pub fn needed_to_resize(old: &Value, new: &Value) -> Vec<&'static str> {
 
 fn is_resized(old: &Value, new: &Value) -> bool {
     let mut parts = ["requests", "limits"].into_iter();
-    parts.any(|part| !old["resources"].entries(part).eq(new["resources"].entries(part)))
+    parts.any(|part| !amounts(old, part).eq(amounts(new, part)))
+}
+
+fn amounts<'a>(owner: &'a Value, part: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {
+    owner["resources"][part].as_object().into_iter().flatten()
+}
+
+fn items<'a>(owner: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> {
+    owner[list].as_array().into_iter().flatten()
 }

@@ -132,7 +132,7 @@ async fn the_other_kinds_are_shown_as_in_kubernetes() {
         (
             "ingressclass",
             "NAME CONTROLLER PARAMETERS AGE",
-            "nginx k8s.io/ingress-nginx Params.example.com/external ",
+            "nginx (default) k8s.io/ingress-nginx Params.example.com/external ",
         ),
         (
             "ip",

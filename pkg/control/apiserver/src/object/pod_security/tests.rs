@@ -19,7 +19,8 @@ fn modes(labels: &[(&str, &str)]) -> String {
     format!("{enforce} {audit} {warn} {}", errors.len())
 }
 
-/// `answers.json` has the answers of kube-apiserver 1.34.3 to each pod, by enforced standard.
+/// `answers.json` has the answers of kube-apiserver 1.34.3 to each pod, by enforced standard. Where a
+/// later version answers differently, the standard is pinned to v1.34.
 #[test]
 fn denials_are_those_of_kube_apiserver() {
     let answers: BTreeMap<String, Value> = serde_json::from_str(include_str!("answers.json")).unwrap();
