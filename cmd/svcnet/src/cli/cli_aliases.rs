@@ -7,7 +7,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 const SERVICE: &str = "install.sh and the packages install a service: systemctl start, stop or restart svcnet-server (or svcnet-agent)";
 const KUBECTL: &str = "use kubectl itself: export KUBECONFIG=/etc/svcnet/kubeconfig.yaml";
-const REMOVE: &str = "`svcnet uninstall` removes svcnet from this host; `svcnet cleanup` only what it set up in the network";
+const REMOVE: &str =
+    "`svcnet uninstall` removes svcnet from this host; `svcnet cleanup` only what it set up in the network";
 
 /// The words after `svcnet`, without flags, and their tips.
 const ALIASES: [(&str, &str); 18] = [

@@ -30,6 +30,14 @@ pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 /// the mode. A new file is private.
 pub fn rewrite(path: &Path, content: &[u8], mode: Option<u32>) -> io::Result<()> {
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
+    // The rename would replace a device such as /dev/null.
+    if path.exists() && !path.is_file() {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            "it is not a regular file",
+        ));
+    }
+
     fs::create_dir_all(parent(&path))?;
     let file = write_draft(&path, content, PRIVATE)?;
     if let Ok(before) = fs::metadata(&path) {
@@ -142,6 +150,15 @@ mod tests {
         rewrite(&link, b"new", Some(PRIVATE)).unwrap();
         assert_eq!(mode(&file), PRIVATE);
         assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
+    }
+
+    #[test]
+    fn only_regular_files_are_rewritten() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("socket");
+        let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+        assert!(rewrite(&socket, b"new", None).is_err());
+        assert!(!socket.is_file());
     }
 
     #[test]

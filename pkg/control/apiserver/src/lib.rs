@@ -40,10 +40,10 @@ mod records;
 mod registry;
 mod server;
 mod signing_requests;
-mod test_pod;
 mod standby;
 #[cfg(test)]
 mod stored_state_tests;
+mod test_pod;
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;

@@ -252,6 +252,9 @@ impl Agent<'_> {
         let role = NodeRole::new(config, ctx)?.with_handover(handover, self.kubeconfig.into());
         process.spawn("node", role.with_arbiter(arbiter.clone()).run());
 
+        let renewal = svcnet_node::kubelet_serving::Renewal::new(ctx, self.kubeconfig);
+        process.spawn("kubelet-certificate", renewal.run());
+
         if self.flags.lab().is_none() {
             let socket = self.flags.runtimes.cri_socket.clone();
             process.spawn(

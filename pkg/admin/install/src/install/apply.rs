@@ -14,7 +14,7 @@ use super::{InstallRequest, Prepared, checkpoint, runtime};
 use crate::host::record::{self, Checkpoint, Record, SavedBinary};
 use crate::host::services::{Unit, Verb};
 use crate::host::{Host, disk, say, warn};
-use crate::remove::{OWN_DIRECTORIES, shared_directories};
+use crate::remove::{OWN_DIRECTORIES, is_runtime_tree, shared_directories};
 use crate::test_pod::{self, Route, TestError};
 
 /// Why the services of a plan are not working.
@@ -120,6 +120,9 @@ fn preexisting(host: &Host, desired: &Desired) -> BTreeSet<PathBuf> {
             !settings.cni_conf_dir().starts_with(dir) && !settings.cni_bin_dir().starts_with(dir)
         });
         directories.retain(|dir| !dir.starts_with("/usr/local/share"));
+        if host.init.is_installed(Unit::Kubelet) {
+            directories.retain(|dir| !is_runtime_tree(dir));
+        }
     }
     directories.into_iter().collect()
 }

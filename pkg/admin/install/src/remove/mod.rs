@@ -25,7 +25,12 @@ const RUNTIME_ROOT: &str = "/opt/svcnet";
 /// Directories that an installation creates before its services have run.
 pub(crate) const OWN_DIRECTORIES: [&str; 3] = [RUNTIME_ROOT, CONFIG_DIR, record::DIRECTORY];
 /// Directories that containerd and the kubelet create at fixed paths.
-const RUNTIME_DIRECTORIES: [&str; 3] = ["/run/containerd", "/var/lib/cni", "/usr/libexec/kubernetes"];
+const RUNTIME_DIRECTORIES: [&str; 4] = [
+    "/run/containerd",
+    "/run/netns",
+    "/var/lib/cni",
+    "/usr/libexec/kubernetes",
+];
 /// The parent of the completion directories.
 const SHARE_DIR: &str = "/usr/local/share";
 
@@ -118,7 +123,7 @@ pub(crate) fn shared_directories(paths: &Paths, settings: &Settings) -> Vec<Path
 }
 
 /// Whether the runtime leaves empty subdirectories in this directory.
-fn is_runtime_tree(dir: &Path) -> bool {
+pub(crate) fn is_runtime_tree(dir: &Path) -> bool {
     RUNTIME_DIRECTORIES.iter().any(|tree| dir == Path::new(tree))
 }
 

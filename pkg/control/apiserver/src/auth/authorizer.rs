@@ -144,7 +144,7 @@ impl Authorizer {
             (Role::Bootstrapper(_), "join") => verb == "post",
             (Role::Bootstrapper(_) | Role::Node(_), "install") => verb == "get",
             (_, "install") => self.is_administrator(user),
-            (Role::Node(_), "renew") => verb == "post" && user.token.is_none(),
+            (Role::Node(_), "renew" | "kubelet-certificate") => verb == "post" && user.token.is_none(),
             (Role::Node(_), "test-pod") => matches!(verb, "post" | "delete"),
             (Role::Node(_), "heartbeat-key") => verb == "get",
             (Role::Node(_), "standby") => verb == "get" && endpoint == "standby",

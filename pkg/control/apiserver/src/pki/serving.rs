@@ -142,6 +142,11 @@ impl Serving {
         Ok(STANDARD.encode(Sha256::digest(certificate.public_key().raw)))
     }
 
+    /// The names and addresses in the certificate.
+    pub(crate) fn covered(&self) -> BTreeSet<String> {
+        self.names().all()
+    }
+
     fn names(&self) -> MutexGuard<'_, Names> {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -4,6 +4,7 @@
 mod duplicate_node;
 mod install;
 mod join;
+mod kubelet_certificate;
 mod test_pod;
 
 use std::collections::VecDeque;
@@ -35,6 +36,7 @@ pub(super) fn routes(server: &Arc<Server>) -> Router<Arc<Server>> {
         .route(JOIN, post(join::join))
         .route(install::ROUTE, get(install::respond))
         .route("/svcnet/v1/renew", post(join::renew))
+        .route(kubelet_certificate::PATH, post(kubelet_certificate::issue))
         .route("/svcnet/v1/heartbeat-key", get(heartbeat_keys))
         .route("/svcnet/v1/standby", get(agents::stand_by))
         .route("/svcnet/v1/standby/{node}", get(agents::hand_over))

@@ -19,7 +19,8 @@ fn modes(labels: &[(&str, &str)]) -> String {
     format!("{enforce} {audit} {warn} {}", errors.len())
 }
 
-/// `answers.json` has the answers of kube-apiserver 1.34.3 to each pod, by enforced standard.
+/// `answers.json` has the answers of kube-apiserver 1.34.3 to each pod, by enforced standard. Where a
+/// later version answers differently, the standard is pinned to v1.34.
 #[test]
 fn denials_are_those_of_kube_apiserver() {
     let answers: BTreeMap<String, Value> = serde_json::from_str(include_str!("answers.json")).unwrap();
@@ -108,4 +109,29 @@ fn a_survey_groups_pods_and_reports_that_it_is_incomplete() {
             "a (and 2 other pods): host namespaces",
         ]
     );
+}
+
+#[test]
+fn a_user_namespace_relaxes_checks_since_1_35() {
+    let context = json!({
+        "runAsUser": 0, "procMount": "Unmasked", "allowPrivilegeEscalation": false,
+        "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
+    });
+    let as_root = "procMount, runAsNonRoot != true, runAsUser=0";
+    for (level, version, host_users, expected) in [
+        ("baseline", "latest", false, ""),
+        ("baseline", "latest", true, "procMount"),
+        ("baseline", "v1.34", false, "procMount"),
+        ("restricted", "v1.35", false, "procMount"),
+        ("restricted", "latest", true, as_root),
+        ("restricted", "v1.34", false, as_root),
+    ] {
+        let pod = json!({"spec": {"hostUsers": host_users, "containers": [{"name": "c", "securityContext": context}]}});
+        let standard = policy(&[("enforce", level), ("enforce-version", version)]).enforce;
+        let reasons: Vec<&str> = violations(standard, &pod)
+            .iter()
+            .map(|each| each.reason)
+            .collect();
+        assert_eq!(reasons.join(", "), expected, "{standard} {host_users}");
+    }
 }
