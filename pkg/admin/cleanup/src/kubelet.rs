@@ -49,6 +49,8 @@ pub enum Operation {
     Chains(replaced_programs::Operation),
     /// A table that iptables created for the kubelet. It stays if another program has rules in it.
     UnusedTable(Table),
+    /// The same for a built-in chain, in a table that other programs use.
+    UnusedChain(Table, &'static str),
     /// A directory with pod data.
     Directory(PathBuf),
     VolumeParent(Parent),
@@ -78,6 +80,7 @@ impl fmt::Display for Operation {
             Self::Chains(operation) => operation.fmt(f),
             Self::Directory(path) => write!(f, "delete {} and its contents", path.display()),
             Self::UnusedTable(table) => write!(f, "delete nftables table {table} if it is unused"),
+            Self::UnusedChain(table, chain) => write!(f, "delete chain {chain} of {table} if it is unused"),
             Self::VolumeParent(Parent::Delete(path)) | Self::File(path) | Self::EmptyDirectory(path) => {
                 write!(f, "delete {}", path.display())
             }
@@ -187,17 +190,26 @@ pub(crate) fn rules(data_dirs: &BTreeSet<PathBuf>) -> anyhow::Result<Vec<Operati
 
     let chains = replaced_programs::plan(&[Program::Kubelet])?;
     let records = kubelets.iter().filter_map(|kubelet| kubelet.record.as_ref());
-    let mut tables = Vec::new();
+    let mut unused = Vec::new();
+    for (table, chain) in records.clone().flat_map(KubeletRecord::new_chains) {
+        let has_chains = chains.contains(&replaced_programs::Operation::Chains(
+            Program::Kubelet,
+            table.clone(),
+        ));
+        if has_chains || is_chain_unused(&table, chain)? {
+            unused.push(Operation::UnusedChain(table, chain));
+        }
+    }
     for table in records.flat_map(KubeletRecord::new_tables) {
         let has_chains = chains.contains(&replaced_programs::Operation::Chains(
             Program::Kubelet,
             table.clone(),
         ));
         if has_chains || is_unused(&table)? {
-            tables.push(Operation::UnusedTable(table));
+            unused.push(Operation::UnusedTable(table));
         }
     }
-    Ok(chains.into_iter().map(Operation::Chains).chain(tables).collect())
+    Ok(chains.into_iter().map(Operation::Chains).chain(unused).collect())
 }
 
 /// The files that `svcnet cleanup --data` removes too: volumes of pods and of claims, and logs. The kubelet's
@@ -250,6 +262,7 @@ pub(crate) fn execute(operation: &Operation) -> anyhow::Result<()> {
         Operation::ControlGroup(path) => remove_group(path),
         Operation::Chains(operation) => replaced_programs::execute(operation),
         Operation::UnusedTable(table) => remove_if_unused(table),
+        Operation::UnusedChain(table, chain) => remove_chain_if_unused(table, chain),
         Operation::Directory(path) => mounts::remove_directory(path),
         Operation::VolumeParent(parent) => Ok(volumes::execute(parent)?),
         Operation::File(path) => Ok(svcnet_files::remove(path)?),
@@ -278,6 +291,26 @@ fn remove_if_unused(table: &Table) -> anyhow::Result<()> {
     if is_unused(table)? {
         let mut batch = Batch::new();
         batch.remove_table(table);
+        Socket::open()?.commit(batch)?;
+    }
+    Ok(())
+}
+
+/// Whether a chain exists and accepts everything.
+fn is_chain_unused(table: &Table, name: &str) -> anyhow::Result<bool> {
+    let mut socket = Socket::open()?;
+    if socket.table(table)?.is_none() {
+        return Ok(false);
+    }
+    let chains = socket.chains(table)?;
+    let accepts = chains.iter().any(|chain| chain.name == name && !chain.drops);
+    Ok(accepts && socket.rules_in(table, Some(name))?.is_empty())
+}
+
+fn remove_chain_if_unused(table: &Table, name: &str) -> anyhow::Result<()> {
+    if is_chain_unused(table, name)? {
+        let mut batch = Batch::new();
+        batch.delete_chain(table, name);
         Socket::open()?.commit(batch)?;
     }
     Ok(())

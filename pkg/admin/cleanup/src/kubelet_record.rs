@@ -28,6 +28,8 @@ const KERNEL_PARAMETERS: [(&str, &str); 6] = [
 ];
 /// The iptables tables in which a kubelet creates chains (pkg/kubelet/kubelet_network_linux.go).
 const TABLES: [&str; 3] = ["filter", "mangle", "nat"];
+/// The built-in chains of the table `filter` in which it adds rules. iptables creates them on first use.
+const FILTER_CHAINS: [&str; 2] = ["INPUT", "OUTPUT"];
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -37,6 +39,8 @@ pub(crate) struct KubeletRecord {
     pub(crate) configuration: Value,
     /// The nftables tables that did not exist before its first start, as in `ip mangle`.
     absent_tables: BTreeSet<String>,
+    /// The same for built-in chains, as in `ip filter INPUT`.
+    absent_chains: BTreeSet<String>,
 }
 
 impl KubeletRecord {
@@ -47,6 +51,11 @@ impl KubeletRecord {
     /// The tables that iptables may have created for the kubelet.
     pub(crate) fn new_tables(&self) -> impl Iterator<Item = Table> {
         tables().filter(|table| self.absent_tables.contains(&table.to_string()))
+    }
+
+    /// The built-in chains that iptables may have created for the kubelet.
+    pub(crate) fn new_chains(&self) -> impl Iterator<Item = (Table, &'static str)> {
+        chains().filter(|(table, chain)| self.absent_chains.contains(&format!("{table} {chain}")))
     }
 }
 
@@ -77,6 +86,7 @@ fn write_record(data_dir: &Path) -> anyhow::Result<()> {
         data_dir: data_dir.into(),
         configuration: Files::below(data_dir).configuration().unwrap_or_default(),
         absent_tables: KubeletRecord::read().map_or_else(absent_tables, |earlier| earlier.absent_tables),
+        absent_chains: KubeletRecord::read().map_or_else(absent_chains, |earlier| earlier.absent_chains),
     };
 
     let path = Path::new(ROOT_DIR).join(FILE);
@@ -92,6 +102,23 @@ fn absent_tables() -> BTreeSet<String> {
         )
     });
     absent.map(|table| table.to_string()).collect()
+}
+
+fn absent_chains() -> BTreeSet<String> {
+    let mut absent = BTreeSet::new();
+    for (table, name) in chains() {
+        if let Ok(existing) = Socket::open().and_then(|mut socket| socket.chains(&table))
+            && existing.iter().all(|chain| chain.name != name)
+        {
+            absent.insert(format!("{table} {name}"));
+        }
+    }
+    absent
+}
+
+fn chains() -> impl Iterator<Item = (Table, &'static str)> {
+    let families = [Family::Ip, Family::Ip6].into_iter();
+    families.flat_map(|family| FILTER_CHAINS.map(|chain| (Table::new(family, "filter"), chain)))
 }
 
 fn tables() -> impl Iterator<Item = Table> {

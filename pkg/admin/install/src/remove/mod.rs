@@ -25,12 +25,7 @@ const RUNTIME_ROOT: &str = "/opt/svcnet";
 /// Directories that an installation creates before its services have run.
 pub(crate) const OWN_DIRECTORIES: [&str; 3] = [RUNTIME_ROOT, CONFIG_DIR, record::DIRECTORY];
 /// Directories that containerd and the kubelet create at fixed paths.
-const RUNTIME_DIRECTORIES: [&str; 4] = [
-    "/run/containerd",
-    "/run/netns",
-    "/var/lib/cni",
-    "/usr/libexec/kubernetes",
-];
+const RUNTIME_DIRECTORIES: [&str; 3] = ["/run/containerd", "/var/lib/cni", "/usr/libexec/kubernetes"];
 /// The parent of the completion directories.
 const SHARE_DIR: &str = "/usr/local/share";
 
