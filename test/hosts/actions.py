@@ -37,6 +37,12 @@ def check_web(server: Host, name: str = "web") -> None:
     )
 
 
+def sync_pulled_images(host: Host) -> None:
+    """Does what svcnet configures in containerd 2. Version 1.6 has no such setting, and loses recent images."""
+    if " 1.6." in host.run(f"{RUNTIME}/containerd --version"):
+        host.run("sync --file-system /")
+
+
 def checksums(host: Host) -> str:
     """Those of the installed binary and of the programs that svcnet manages."""
     return host.run(f"sha1sum {INSTALLED} $(find {RUNTIME}/ -type f -executable | sort)")
@@ -51,5 +57,7 @@ def configure_containerd(host: Host, *settings: str) -> None:
     """Adds CRI settings to Debian's containerd, with one for sandboxes that lack CAP_SYS_RESOURCE."""
     path = host.path("/etc/containerd/config.toml")
     section = '[plugins."io.containerd.grpc.v1.cri"]'
-    path.write_text(path.read_text().replace(section, "\n".join([section, "restrict_oom_score_adj = true", *settings])))
+    # By default, that port changes with each start.
+    lines = [section, "restrict_oom_score_adj = true", 'stream_server_port = "10010"', *settings]
+    path.write_text(path.read_text().replace(section, "\n".join(lines)))
     host.run("systemctl restart containerd")

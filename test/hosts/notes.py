@@ -44,10 +44,14 @@ spec:
       containers:
       - name: notes
         image: {IMAGE}
-        readinessProbe: {{tcpSocket: {{port: 8080}}, periodSeconds: 1}}
+        readinessProbe: PROBE
         volumeMounts: [{{name: data, mountPath: /data}}, {{name: www, mountPath: /www}}]
       volumes: [{{name: data, persistentVolumeClaim: {{claimName: notes}}}}, {{name: www, emptyDir: {{}}}}]
 """
+PROBE = "{tcpSocket: {port: 8080}, periodSeconds: 1}"
+# An older kubelet marks each pod with a readiness probe as not ready when it restarts, until the next probe (see its
+# feature gate ChangeContainerStatusOnKubeletRestart). Such a pod would lose requests in any upgrade.
+KUBELET_MINOR_FOR_PROBE = 35
 
 
 def publish() -> None:
@@ -69,7 +73,10 @@ class Notes:
         self.written: list[str] = []
 
         publish()
-        server.run(f"kubectl apply -f - <<'END'{MANIFEST}END")
+        version = server.run("kubectl get node box --output 'jsonpath={.status.nodeInfo.kubeletVersion}'")
+        has_probe = int(version.split(".")[1]) >= KUBELET_MINOR_FOR_PROBE
+        manifest = MANIFEST.replace("PROBE", PROBE if has_probe else "null")
+        server.run(f"kubectl apply -f - <<'END'{manifest}END")
         server.run("kubectl expose deployment notes --port 80 --target-port 8080")
         server.run(f"kubectl create ingress notes --rule '{NAME}/*=notes:80'")
         self.check()
@@ -89,6 +96,10 @@ class Notes:
         self.check()
         self.written.append(note)
         assert self._request(self.server, note) == [str(USER_ID), *self.written]
+
+    def restart(self) -> None:
+        self.server.run("kubectl delete pods --selector app=notes")
+        self.check()
 
     def read(self) -> None:
         """One request, which must succeed."""

@@ -7,12 +7,15 @@ import stat
 from collections.abc import Iterator
 
 from host import Host
+from machine import command
 from wait import until
 
 # Logs, and what the tests put on a host as its administrator's downloads.
 IGNORED_FILES = re.compile(r"/var/log/|/root/downloads(/|$)")
 # Each boot of an untouched host changes these.
 CHANGED_BY_BOOT = re.compile(r"/var/lib/systemd/random-seed$")
+# systemd keeps a target active until the next boot, once any unit has wanted it. It has no process or file.
+REACHED_TARGET = "unit network-online.target loaded active active"
 
 ON_HOST = {
     "unit file": "systemctl list-unit-files --no-legend | tr -s ' '",
@@ -42,10 +45,10 @@ IN_NETWORK = {
 def of(host: Host) -> set[str]:
     lines = set(files(host))
     for kind, script in ON_HOST.items():
-        lines |= {f"{kind} {line}" for line in host.run(script).splitlines()}
+        lines |= {f"{kind} {line}" for line in command(*host.command("bash", "-e", "-o", "pipefail", "-c", script)).splitlines()}
     for kind, script in IN_NETWORK.items():
         lines |= {f"{kind} {line}" for line in host.port.inspect(script).splitlines()}
-    return lines
+    return lines - {REACHED_TARGET}
 
 
 def files(host: Host) -> Iterator[str]:

@@ -32,7 +32,7 @@ def tell(world: World) -> None:
         refused(actions.INSTALL, "kubelet", "checksum")
 
     with world.step("a truncated download"), internet.failing(internet.Fault.TRUNCATED):
-        refused(actions.INSTALL, "kubelet", "truncated|incomplete|interrupted")
+        refused(actions.INSTALL, "kubelet", "was cut off")
 
     with world.step("no internet"):
         box.port.set_online(False)

@@ -20,6 +20,10 @@ def tell(world: World) -> None:
         application.add("installed")
 
     with world.step("cut the power"):
+        actions.sync_pulled_images(box)
+        # The files of the new pod are not on the disk yet.
+        application.restart()
+        application.add("acknowledged")
         box.cut_power()
         box.power_on()
         application.check()

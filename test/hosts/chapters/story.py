@@ -79,6 +79,9 @@ class Story:
         self.check_cluster("rebooted")
 
     def cut_power(self) -> None:
+        # The files of the new pod are not on the disk yet.
+        self.application.restart()
+        self.application.add("acknowledged")
         self.box.run("kubectl create configmap acknowledged")
         for host in (self.box, self.two):
             host.cut_power()
