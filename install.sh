@@ -427,7 +427,8 @@ remove() {
 }
 
 has_traces() {
-  for path in "$bin" /etc/svcnet /var/lib/svcnet /var/lib/svcnet-install /opt/svcnet/runtime $(service_file server) $(service_file agent); do
+  for path in "$bin" /etc/svcnet /var/lib/svcnet /var/lib/svcnet-install /opt/svcnet/runtime /run/svcnet-install.lock \
+    $(service_file server) $(service_file agent); do
     if [ -e "$path" ]; then return 0; fi
   done
   return 1

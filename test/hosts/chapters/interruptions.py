@@ -31,11 +31,12 @@ def tell(world: World) -> None:
     world.download(box)
     box.run(f"sync --file-system {DOWNLOADS}")
 
-    with world.step("uninstall after a kill during the download"):
-        internet.LOG.write_text("")
-        kill(box, actions.INSTALL, lambda: "containerd" in internet.LOG.read_text())
-        box.run(UNINSTALL)
-        recording.assert_unchanged(box, before)
+    for ending in (".sha256", ".tar.gz"):
+        with world.step(f"uninstall after a kill during the download of a {ending} file"):
+            internet.LOG.write_text("")
+            kill(box, actions.INSTALL, is_requested(ending))
+            box.run(UNINSTALL)
+            recording.assert_unchanged(box, before)
 
     for place in MILESTONES:
         with world.step(f"install after a kill at {place}"):
@@ -75,6 +76,10 @@ def upgrade(world: World, box: Host) -> None:
     actions.assert_running(box, "svcnet-server", binary)
     actions.assert_running(box, "svcnet-kubelet", kubelet)
     actions.check_web(box)
+
+
+def is_requested(ending: str) -> Callable[[], bool]:
+    return lambda: f"{ending}\n" in internet.LOG.read_text()
 
 
 def exists(host: Host, place: str) -> Callable[[], bool]:
