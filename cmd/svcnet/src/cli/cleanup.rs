@@ -90,6 +90,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
             stop_keepers(&run_dirs);
         }
         say("no traces of svcnet remain in this host's network");
+        svcnet_cleanup::kept_data(&scope).iter().for_each(say);
         return Ok(ExitCode::SUCCESS);
     }
     if args.dry_run {
@@ -109,6 +110,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
     svcnet_cleanup::apply(&plan, &mut report)?;
     let left = svcnet_cleanup::plan(&scope)?;
     if left.is_empty() {
+        svcnet_cleanup::kept_data(&scope).iter().for_each(say);
         return Ok(ExitCode::SUCCESS);
     }
     let why = running_processes(&run_dirs)

@@ -76,9 +76,10 @@ impl Host {
             }
         }
 
-        let mut omitted_volumes = volumes::directories(&self.data_dir);
+        let record = self.volume_record(with_volumes, warnings)?;
+        let mut omitted_volumes = record.directories(&self.data_dir);
         if with_volumes {
-            warnings.extend(self.missing_volumes(&omitted_volumes));
+            warnings.extend(self.missing_volumes(&record, &omitted_volumes));
             for path in omitted_volumes.drain(..) {
                 items.add(&path, Class::Volume)?;
             }
@@ -157,10 +158,25 @@ impl Host {
         Ok(paths)
     }
 
+    fn volume_record(
+        &self,
+        with_volumes: bool,
+        warnings: &mut Vec<String>,
+    ) -> anyhow::Result<volumes::Record> {
+        match volumes::Record::read(&self.data_dir) {
+            Ok(record) => Ok(record),
+            Err(error) if with_volumes => Err(error).context("list the volumes"),
+            Err(error) => {
+                warnings.push(error.to_string());
+                Ok(volumes::Record::default())
+            }
+        }
+    }
+
     /// Describes the volumes that the node has used, but that are not among `found`.
-    fn missing_volumes(&self, found: &[PathBuf]) -> Vec<String> {
-        let recorded = volumes::Record::read(&self.data_dir).volumes;
-        let recorded = recorded
+    fn missing_volumes(&self, record: &volumes::Record, found: &[PathBuf]) -> Vec<String> {
+        let recorded = record
+            .volumes
             .iter()
             .map(|path| volumes::location(&self.data_dir, path));
         let missing = recorded.filter(|path| !found.contains(path));
@@ -236,5 +252,23 @@ pub(crate) fn read_yaml(path: &Path) -> anyhow::Result<Value> {
             path.display(),
             error.without_snippet()
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_corrupt_record_fails_a_backup_of_volumes() {
+        let dir = tempfile::tempdir().unwrap();
+        let host = Host::new(dir.path(), dir.path(), dir.path(), false).unwrap();
+        let mut warnings = Vec::new();
+        host.volume_record(true, &mut warnings).unwrap();
+
+        fs::write(dir.path().join(volumes::RECORD_FILE), "{").unwrap();
+        assert!(host.volume_record(true, &mut warnings).is_err());
+        host.volume_record(false, &mut warnings).unwrap();
+        assert_eq!(warnings.len(), 1);
     }
 }

@@ -110,10 +110,7 @@ impl Contents {
                 *path == self.config_file || item.parent() == Path::new(SETTINGS_DIR) || is_data(MANIFESTS)
             }
             Class::Named => true,
-            Class::Volume => {
-                let name = path.file_name().unwrap_or_default().as_encoded_bytes();
-                name.starts_with(b"pvc-") && StoragePath::from_str(&item.parent().to_string_lossy()).is_ok()
-            }
+            Class::Volume => is_volume(path),
             Class::Store => is_data(STORE),
             Class::SnapshotForEtcd => is_data(SNAPSHOT_FOR_ETCD),
         }
@@ -124,6 +121,13 @@ impl Item {
     pub(crate) fn parent(&self) -> &Path {
         self.path.parent().unwrap_or(&self.path)
     }
+}
+
+/// Whether a volume may be at a path.
+pub(crate) fn is_volume(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+    let parent = path.parent().unwrap_or(path);
+    name.starts_with(b"pvc-") && StoragePath::from_str(&parent.to_string_lossy()).is_ok()
 }
 
 /// Whether a path is absolute, is not the root, and has neither `..` nor control characters.

@@ -339,3 +339,14 @@ fn paths_that_leave_their_place_are_refused() {
     fixture.forge(volume, &[root, link, None, None]);
     fixture.restore();
 }
+
+#[test]
+fn the_parents_of_omitted_volumes_are_created() {
+    let mut fixture = Fixture::new();
+    fixture.contents.omitted_volumes = vec![fixture.at("old/disk/pvc-2_a_b"), "/etc/x/pvc-3_a_b".into()];
+    fixture.back_up();
+    fixture.restore();
+
+    assert_eq!(fixture.restored("disk").metadata().unwrap().mode() & 0o777, 0o700);
+    assert!(!fixture.restored("disk/pvc-2_a_b").exists() && !fixture.at("new/etc").exists());
+}

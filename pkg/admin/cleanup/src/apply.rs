@@ -33,7 +33,7 @@ pub fn apply(plan: &Plan, report: &mut dyn FnMut(&Operation, anyhow::Result<()>)
             "some pods could not be stopped, so their network and all data are kept. Restart the container \
              runtime, and repeat this command"
         );
-        // Other files in one data directory are no reason to keep the next one.
+        // A failure in one data directory is no reason to keep the next one.
         has_failed |= !is_ok && !matches!(operation, Operation::Directory(_));
     }
     Ok(())

@@ -1,13 +1,16 @@
 //! Removes svcnet's files from a data directory. Only names that svcnet uses are removed: a mistyped
-//! `--data-dir /var/lib` must not destroy other data.
+//! `--data-dir /var/lib` must not destroy other data. Mounts are not entered, and symbolic links are not
+//! followed.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use svcnet_api::wellknown::DEFAULT_DATA_DIR;
+use svcnet_node::volumes;
 
-use crate::host_record;
+use crate::plan::CleanupScope;
+use crate::{host_record, mounts};
 
 const NAMES: [&str; 14] = [
     "store",
@@ -23,19 +26,16 @@ const NAMES: [&str; 14] = [
     "cni",
     svcnet_ports::DIRECTORY,
     "wireguard",
-    svcnet_node::volumes::RECORD_FILE,
+    volumes::RECORD_FILE,
 ];
-/// Names that other programs use too. They are removed only from a directory that svcnet has run in.
-const COMMON_NAMES: [&str; 8] = [
-    ".svcnet-restore",
-    "images",
-    "kubelet",
-    "manifests",
-    "releases",
-    "restored",
-    "restored.snapshot",
-    "snapshots",
-];
+/// What `svcnet restore` leaves. These are removed only from a directory that svcnet has run in.
+const RESTORE_NAMES: [&str; 3] = [".svcnet-restore", "restored", "restored.snapshot"];
+/// Folders that users fill, or that other programs have too.
+const COMMON_FOLDERS: [&str; 4] = ["images", "kubelet", "manifests", "releases"];
+const SNAPSHOTS: &str = "snapshots";
+/// The time in the name of a scheduled snapshot, with 0 for each digit.
+const SNAPSHOT_TIME: &str = "00000000T000000Z.snapshot";
+const LOST_AND_FOUND: &str = "lost+found";
 /// The backups that `svcnet store restore`, `new-ca` and `svcnet upgrade` make.
 const PREFIXES: [&str; 3] = ["store.before-", "pki.before-", "before-upgrade-"];
 /// The suffix of files that `svcnet restore` has replaced.
@@ -43,43 +43,178 @@ const ASIDE_SUFFIX: &str = ".before-restore";
 /// The root of svcnet's containerd, which must run during the cleanup. `svcnet uninstall` removes it afterwards.
 const CONTAINERD: &str = "containerd";
 
+/// How much of a data directory is svcnet's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Ownership {
+    /// Nothing shows that svcnet has run there.
+    Unknown,
+    /// It has, or had, other files too.
+    Shared,
+    Dedicated,
+}
+
 /// Whether [`remove`] has anything to do.
 pub(crate) fn has_state(dir: &Path) -> bool {
-    dir.exists() && !names_in(dir).is_ok_and(|names| names == [CONTAINERD])
+    dir.exists() && !removals(dir).is_ok_and(|paths| paths.is_empty())
 }
 
 pub(crate) fn remove(dir: &Path) -> anyhow::Result<()> {
-    let record = dir.join(host_record::FILE);
-    let is_svcnets = record.exists() || dir == Path::new(DEFAULT_DATA_DIR);
-    for name in names_in(dir)? {
-        if is_ours(&name, is_svcnets) {
-            remove_entry(&dir.join(name))?;
+    for path in removals(dir)? {
+        if path == dir {
+            fs::remove_dir(dir)?;
+        } else {
+            remove_entry(&path)?;
         }
     }
-    // Last, because a cleanup that is repeated after an interruption needs it.
-    svcnet_files::remove(&record)?;
-
-    let left = names_in(dir)?;
-    if left == [CONTAINERD] {
-        return Ok(());
-    }
-    ensure!(
-        left.is_empty(),
-        "the remaining files are not svcnet's: {}",
-        left.join(", ")
-    );
-    Ok(fs::remove_dir(dir)?)
+    Ok(())
 }
 
-fn is_ours(name: &str, is_svcnets: bool) -> bool {
+/// Describes what remains in the data directories after a successful cleanup.
+pub fn kept_data(scope: &CleanupScope) -> Vec<String> {
+    let mut notes = Vec::new();
+    if !scope.data {
+        return notes;
+    }
+
+    for dir in &scope.record.data_dirs {
+        let mut names = names_in(dir).unwrap_or_default();
+        names.retain(|name| name != CONTAINERD);
+        if !names.is_empty() {
+            notes.push(format!(
+                "kept in {}, because they have mounts or files that may not be svcnet's: {}",
+                dir.display(),
+                names.join(", ")
+            ));
+        }
+    }
+    notes
+}
+
+/// Whether a directory that svcnet starts to use has nothing that could be a user's.
+pub(crate) fn is_unshared(dir: &Path) -> bool {
+    names_in(dir).is_ok_and(|names| names.iter().all(|name| is_ours(name) || is_neutral(name)))
+}
+
+/// What to delete, in order. The directory itself is last, if nothing remains in it.
+fn removals(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    removals_around(dir, &mounts::points()?)
+}
+
+fn removals_around(dir: &Path, mount_points: &[PathBuf]) -> anyhow::Result<Vec<PathBuf>> {
+    let resolved = dir.canonicalize()?;
+    let names = names_in(dir)?;
+    let ownership = ownership(dir, &names);
+
+    // Snapshots are first, because the node's name is in a file that is deleted too.
+    let mut snapshots = Vec::new();
+    let mut entries = Vec::new();
+    for name in &names {
+        let path = dir.join(name);
+        let entry = resolved.join(name);
+        if mount_points.iter().any(|point| point.starts_with(&entry)) {
+            continue;
+        }
+
+        if name == SNAPSHOTS && ownership != Ownership::Unknown && is_directory(&path) {
+            let node = svcnet_runtime::node_of(&dir.join("agent/kubeconfig.yaml"));
+            snapshots = snapshots_of(node.as_deref(), &path)?;
+            if snapshots.len() == names_in(&path)?.len() {
+                entries.push(path);
+            }
+        } else if is_removable(dir, name, ownership) {
+            entries.push(path);
+        }
+    }
+
+    // Last, because a cleanup that is repeated after an interruption needs it.
+    if names.iter().any(|name| name == host_record::FILE) {
+        entries.push(dir.join(host_record::FILE));
+    }
+    if entries.len() == names.len() && is_directory(dir) && !mount_points.contains(&resolved) {
+        entries.push(dir.to_path_buf());
+    }
+    Ok([snapshots, entries].concat())
+}
+
+fn ownership(dir: &Path, names: &[String]) -> Ownership {
+    if dir == Path::new(DEFAULT_DATA_DIR) {
+        return Ownership::Dedicated;
+    }
+    if !dir.join(host_record::FILE).exists() {
+        return Ownership::Unknown;
+    }
+
+    let has_only_known_names = names.iter().all(|name| {
+        is_ours(name) || is_neutral(name) || is_common(name) || RESTORE_NAMES.contains(&name.as_str())
+    });
+    if has_only_known_names && host_record::was_unshared(dir) {
+        return Ownership::Dedicated;
+    }
+    Ownership::Shared
+}
+
+fn is_removable(dir: &Path, name: &str, ownership: Ownership) -> bool {
+    // The volumes in an unreadable record have not been deleted, and it is the only hint at them.
+    if name == volumes::RECORD_FILE {
+        return volumes::Record::read(dir).is_ok();
+    }
+    if is_ours(name) {
+        return true;
+    }
+
+    let path = dir.join(name);
+    match ownership {
+        Ownership::Unknown => false,
+        Ownership::Shared if is_common(name) => {
+            is_directory(&path) && names_in(&path).is_ok_and(|names| names.is_empty())
+        }
+        Ownership::Shared => RESTORE_NAMES.contains(&name),
+        Ownership::Dedicated => RESTORE_NAMES.contains(&name) || is_common(name),
+    }
+}
+
+fn is_ours(name: &str) -> bool {
     // A process that is killed while it replaces a file leaves a draft.
     let files = NAMES.into_iter().chain([host_record::FILE]);
     let mut drafts = files.map(|file| svcnet_files::draft(Path::new(file)));
 
     NAMES.contains(&name)
         || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-        || (is_svcnets && (COMMON_NAMES.contains(&name) || name.ends_with(ASIDE_SUFFIX)))
         || drafts.any(|draft| draft.ends_with(name))
+}
+
+fn is_common(name: &str) -> bool {
+    COMMON_FOLDERS.contains(&name) || name == SNAPSHOTS || name.ends_with(ASIDE_SUFFIX)
+}
+
+/// Whether an entry is no sign of another use of the directory.
+fn is_neutral(name: &str) -> bool {
+    [CONTAINERD, LOST_AND_FOUND, host_record::FILE].contains(&name)
+}
+
+/// The scheduled snapshots of a node, and their draft. Servers may share the folder.
+fn snapshots_of(node: Option<&str>, folder: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
+    let Some(node) = node else {
+        return Ok(paths);
+    };
+
+    let prefix = format!("scheduled-{node}-");
+    let draft = format!(".{prefix}draft");
+    for name in names_in(folder)? {
+        let time = name.strip_prefix(&prefix).unwrap_or_default();
+        let is_own = name == draft || time.replace(|c: char| c.is_ascii_digit(), "0") == SNAPSHOT_TIME;
+        let path = folder.join(name);
+        if is_own && !is_directory(&path) {
+            paths.push(path);
+        }
+    }
+    Ok(paths)
+}
+
+/// False for a symbolic link.
+fn is_directory(path: &Path) -> bool {
+    path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir())
 }
 
 fn names_in(dir: &Path) -> std::io::Result<Vec<String>> {
@@ -90,10 +225,87 @@ fn names_in(dir: &Path) -> std::io::Result<Vec<String>> {
 }
 
 fn remove_entry(path: &Path) -> anyhow::Result<()> {
-    let removed = if path.is_dir() {
+    let removed = if is_directory(path) {
         fs::remove_dir_all(path)
     } else {
         fs::remove_file(path)
     };
     removed.with_context(|| format!("delete {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::HostRecord;
+
+    fn put(path: &Path) {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, "").unwrap();
+    }
+
+    fn start_in(dir: &Path) {
+        HostRecord::add_to(
+            dir,
+            HostRecord {
+                data_dirs: [dir.into()].into(),
+                ..HostRecord::default()
+            },
+        )
+        .unwrap();
+        put(&dir.join("store/db"));
+    }
+
+    #[test]
+    fn folders_of_users_go_only_with_a_dedicated_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let own = root.path().join("own");
+        let earlier = root.path().join("earlier");
+        let later = root.path().join("later");
+        put(&earlier.join("images/a"));
+        for dir in [&own, &earlier, &later] {
+            start_in(dir);
+            put(&dir.join("images/a"));
+            fs::create_dir(dir.join("manifests")).unwrap();
+        }
+        put(&later.join("notes"));
+
+        for dir in [&own, &earlier, &later] {
+            remove(dir).unwrap();
+            assert!(!has_state(dir));
+        }
+        assert!(!own.exists() && later.join("images/a").exists());
+        assert_eq!(names_in(&earlier).unwrap(), ["images"]);
+    }
+
+    #[test]
+    fn mounts_and_links_are_not_entered() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().canonicalize().unwrap().join("data");
+        start_in(&dir);
+        put(&dir.join("images/nas/a"));
+        put(&dir.join("releases/a"));
+        put(&root.path().join("outside/a"));
+        std::os::unix::fs::symlink("../outside", dir.join(SNAPSHOTS)).unwrap();
+
+        let planned = removals_around(&dir, &[dir.join("images/nas"), dir.join("releases")]).unwrap();
+        assert!(planned.contains(&dir.join("store")));
+        for kept in [dir.join("images"), dir.join("releases"), dir.clone()] {
+            assert!(!planned.contains(&kept), "{kept:?}");
+        }
+
+        remove(&dir).unwrap();
+        assert!(!dir.exists() && root.path().join("outside/a").exists());
+    }
+
+    #[test]
+    fn only_the_snapshots_of_this_node_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let own = dir.path().join("scheduled-n1-20260102T030405Z.snapshot");
+        put(&own);
+        put(&dir.path().join("scheduled-n1-2-20260102T030405Z.snapshot"));
+        put(&dir.path().join("mine.snapshot"));
+
+        assert_eq!(snapshots_of(Some("n1"), dir.path()).unwrap(), [own]);
+        assert!(snapshots_of(None, dir.path()).unwrap().is_empty());
+    }
 }

@@ -15,7 +15,11 @@ use serde::{Deserialize, Serialize};
 use svcnet_api::wellknown::DEFAULT_DATA_DIR;
 use svcnet_files::READABLE;
 
+use crate::data_directory;
+
 pub(crate) const FILE: &str = "footprint.json";
+/// The key in the file that says whether its directory had no other files when svcnet first used it.
+const UNSHARED_KEY: &str = "wasUnshared";
 
 /// Directories, files and addresses used since the last `svcnet cleanup --data`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,7 +72,7 @@ impl HostRecord {
         serde_json::from_slice(&text).unwrap_or_default()
     }
 
-    fn add_to(dir: &Path, more: Self) -> io::Result<()> {
+    pub(crate) fn add_to(dir: &Path, more: Self) -> io::Result<()> {
         fs::create_dir_all(dir)?;
         // Roles in separate processes may start at the same time.
         let lock = File::open(dir)?;
@@ -79,8 +83,22 @@ impl HostRecord {
         if all == before {
             return Ok(());
         }
-        svcnet_files::replace(&dir.join(FILE), &serde_json::to_vec(&all)?, READABLE)
+
+        let is_unshared = if dir.join(FILE).exists() {
+            was_unshared(dir)
+        } else {
+            data_directory::is_unshared(dir)
+        };
+        let mut stored = serde_json::to_value(&all)?;
+        stored[UNSHARED_KEY] = is_unshared.into();
+        svcnet_files::replace(&dir.join(FILE), &serde_json::to_vec(&stored)?, READABLE)
     }
+}
+
+pub(crate) fn was_unshared(dir: &Path) -> bool {
+    let text = fs::read(dir.join(FILE)).unwrap_or_default();
+    let stored: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
+    stored[UNSHARED_KEY] == true
 }
 
 fn record_dirs(data_dir: &Path) -> BTreeSet<PathBuf> {

@@ -234,10 +234,14 @@ pub(crate) fn data(data_dirs: &BTreeSet<PathBuf>) -> Vec<Operation> {
             .filter(|path| mounts::is_removable(path))
             .map(Operation::Directory),
     );
+    let mounted = data_dirs
+        .iter()
+        .filter(|dir| mounts::has_mounts(&dir.join("kubelet")));
+    let kept: Vec<Files> = mounted.map(|dir| Files::below(dir)).collect();
     let files = kubelets.into_iter().map(|kubelet| kubelet.files);
     operations.extend(
         files
-            .filter(|files| files.configuration().is_some())
+            .filter(|files| files.configuration().is_some() && !kept.contains(files))
             .map(Operation::Files),
     );
     operations

@@ -23,6 +23,7 @@ mod volumes;
 
 pub use apply::apply;
 pub use blocked_gateways::free_gateways;
+pub use data_directory::kept_data;
 pub use host_record::HostRecord;
 pub use in_use::in_use;
 pub use kubelet_record::record_kubelet;

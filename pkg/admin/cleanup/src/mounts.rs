@@ -56,6 +56,21 @@ fn of_kubelet_in(mountinfo: &str, dir: &Path) -> Vec<PathBuf> {
     found
 }
 
+pub(crate) fn points() -> io::Result<Vec<PathBuf>> {
+    let text = mountinfo()?;
+    let mounts = text.lines().filter_map(Mount::parse);
+    Ok(mounts.map(|mount| mount.point).collect())
+}
+
+/// Whether a directory is or contains a mount point. Unknown counts as yes.
+pub(crate) fn has_mounts(path: &Path) -> bool {
+    let resolved = path.canonicalize().unwrap_or_else(|_| path.into());
+    let Ok(points) = points() else {
+        return true;
+    };
+    points.iter().any(|point| point.starts_with(&resolved))
+}
+
 fn mountinfo() -> io::Result<String> {
     Ok(String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned())
 }

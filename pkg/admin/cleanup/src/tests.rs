@@ -178,7 +178,8 @@ fn state_is_removed_but_not_other_files() {
     std::fs::create_dir_all(data.join("store.before-1")).unwrap();
     std::fs::write(data.join("encryption.key"), "").unwrap();
     std::fs::write(data.join("mine"), "").unwrap();
-    assert!(remove_state(&data).is_err());
+    remove_state(&data).unwrap();
+    assert!(!data_directory::has_state(&data));
     assert!(data.join("mine").exists() && !data.join("store").exists());
     std::fs::remove_file(data.join("mine")).unwrap();
     remove_state(&data).unwrap();
@@ -199,7 +200,7 @@ fn common_names_are_removed_only_from_svcnets_own_directory_and_containerd_stays
     ] {
         std::fs::create_dir(data.join(name)).unwrap();
     }
-    assert!(remove_state(data).is_err());
+    remove_state(data).unwrap();
     assert!(data.join("kubelet").exists());
 
     for name in ["footprint.json", "before-upgrade-1.snapshot"] {

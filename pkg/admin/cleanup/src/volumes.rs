@@ -9,7 +9,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use svcnet_api::wellknown::CLAIMS_DIR;
-use svcnet_node::volumes::{Origin, Record, directories, location};
+use svcnet_node::volumes::{Origin, Record, location};
 
 /// What to do with a parent directory after its volumes are gone.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,13 +20,15 @@ pub enum Parent {
 
 /// Returns the volumes to delete, and the changes to parents that no volumes remain in.
 pub(crate) fn plan(data_dir: &Path) -> (Vec<PathBuf>, Vec<Parent>) {
-    let record = Record::read(data_dir);
+    // An unreadable record is kept, and reported with the rest of the data directory.
+    let record = Record::read(data_dir).unwrap_or_default();
     let recorded: Vec<PathBuf> = record
         .volumes
         .iter()
         .map(|path| location(data_dir, path))
         .collect();
-    let (own, others): (Vec<_>, Vec<_>) = directories(data_dir)
+    let (own, others): (Vec<_>, Vec<_>) = record
+        .directories(data_dir)
         .into_iter()
         .partition(|path| recorded.contains(path));
 

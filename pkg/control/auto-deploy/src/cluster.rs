@@ -156,6 +156,40 @@ impl Cluster {
         Ok(())
     }
 
+    /// Removes a server from the record of a file, and deletes the record with its last server.
+    pub(crate) async fn retire(&self, file: &str, server: &str) -> Result<(), Error> {
+        let mut stored = self.record(file).await?;
+        if !stored.record.has_server(server) {
+            return Ok(());
+        }
+        if let Some(record) = stored.record.retired(server) {
+            return self.save(file, &mut stored, record).await;
+        }
+
+        let path = format!("{RECORDS}/{}", record_name(file));
+        let options = json!({
+            "apiVersion": "v1", "kind": "DeleteOptions",
+            "preconditions": {"resourceVersion": stored.resource_version},
+        });
+        if_found(self.send(Method::DELETE, &path, Some((JSON, &options))).await).map(drop)
+    }
+
+    /// The files whose records list a server.
+    pub(crate) async fn files_of(&self, server: &str) -> Result<Vec<String>, Error> {
+        let selector = escape(&format!("app.kubernetes.io/managed-by={FIELD_MANAGER}"));
+        let list = self.get(&format!("{RECORDS}?labelSelector={selector}")).await?;
+        let list = list.unwrap_or_default();
+
+        let mut files = Vec::new();
+        for item in list["items"].as_array().into_iter().flatten() {
+            let record: Record = serde_json::from_str(&text(&item["data"][RECORD_KEY])).unwrap_or_default();
+            if record.has_server(server) {
+                files.push(text(&item["data"]["file"]));
+            }
+        }
+        Ok(files)
+    }
+
     async fn path(&mut self, object: &ObjectRef) -> Result<String, Error> {
         let base = match object.api_version.split_once('/') {
             Some((group, version)) => format!("/apis/{}/{}", escape(group), escape(version)),

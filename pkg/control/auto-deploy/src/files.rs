@@ -14,7 +14,7 @@ use crate::record::SupersededBy;
 
 /// How long a file must stay unchanged before objects are deleted. A script may write it in several steps, or
 /// move an object to another file.
-const DELETION_DELAY: Duration = Duration::from_secs(10);
+pub(crate) const DELETION_DELAY: Duration = Duration::from_secs(10);
 /// A request that fails this slowly probably waited for a webhook. The remaining objects of its kind would
 /// too, and delay all other files.
 const SLOW_FAILURE: Duration = Duration::from_secs(5);
@@ -84,6 +84,10 @@ impl Files {
             }
         }
         has_changed
+    }
+
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
     }
 
     pub(crate) fn has_work(&self) -> bool {
@@ -197,6 +201,12 @@ impl File {
 
         let claim = async {
             let mut stored = cluster.record(name).await.map_err(Problem::NoRecord)?;
+            let joined = stored.record.joined(server, &work.checksum);
+            cluster
+                .save(name, &mut stored, joined)
+                .await
+                .map_err(Problem::NoRecord)?;
+
             let record = stored.record.claimed(server, &work.checksum, &self.objects);
             let record = record.map_err(|SupersededBy(other)| Problem::SupersededBy(other))?;
             cluster

@@ -37,6 +37,19 @@ pub(crate) struct Scan {
     pub(crate) files: BTreeMap<String, Content>,
     /// Whether some changes would not be notified, such as those behind a symbolic link.
     pub(crate) needs_polling: bool,
+    /// Whether the folder itself is missing, as it is while its disk is not mounted.
+    pub(crate) is_missing: bool,
+}
+
+impl Scan {
+    /// Whether a file is certainly absent: neither it nor an unreadable folder above it is listed.
+    pub(crate) fn lacks(&self, name: &str) -> bool {
+        !self.is_missing
+            && !self
+                .files
+                .keys()
+                .any(|listed| Path::new(name).starts_with(listed))
+    }
 }
 
 /// Reads the folder, and watches it for the next change. Only files that differ from `known` are parsed.
@@ -95,6 +108,7 @@ impl Listing<'_> {
     fn add_root(&mut self) {
         // The parent reports the creation of a missing folder.
         if !self.root.exists() {
+            self.scan.is_missing = true;
             let parent = self.root.parent().unwrap_or(self.root);
             self.scan.needs_polling = !self.watcher.add(parent);
         }

@@ -6,11 +6,13 @@
 //! | `manifest` | parses a file |
 //! | `record` | decides which server's version of a file applies, and which objects were removed from it |
 //! | `files`, `cluster` | apply and delete objects |
+//! | `absences` | retires the records of deleted files |
 //! | `problem` | the findings |
 //!
 //! Objects are not watched: a file is applied at start and when it changes. With an empty folder, the role
 //! has no timer and no connection.
 
+mod absences;
 mod cluster;
 mod files;
 mod folder;
@@ -30,6 +32,7 @@ use svcnet_runtime::feature::{self, Feature};
 use svcnet_runtime::{Context, connect, if_any, reason, task};
 use tokio::time::{Instant, sleep};
 
+use crate::absences::Absences;
 use crate::cluster::{Cluster, Error};
 use crate::files::Files;
 use crate::watcher::Watcher;
@@ -46,6 +49,7 @@ pub struct AutoDeploy {
     kubeconfig: PathBuf,
     folder: PathBuf,
     files: Files,
+    absences: Absences,
     /// The problems that have been logged.
     logged: Vec<feature::Problem>,
 }
@@ -58,6 +62,7 @@ impl AutoDeploy {
             kubeconfig,
             folder: context.data_dir.join(FOLDER),
             files: Files::default(),
+            absences: Absences::default(),
             logged: Vec::new(),
         }
     }
@@ -81,16 +86,19 @@ impl AutoDeploy {
             let known = self.files.checksums();
             let watches = watcher.clone();
             let scan = task::spawn_blocking(move || folder::scan(&root, &known, &watches)).await?;
-            if self.files.update(scan.files, Instant::now()) {
+            let scanned = Instant::now();
+            self.absences.update(&scan, scanned);
+            if self.files.update(scan.files, scanned) {
                 backoff.reset();
             }
 
-            if self.files.has_work() {
-                self.sync().await;
+            let has_work = self.files.has_work() || !self.absences.overdue(scanned).is_empty();
+            if has_work && let Err(error) = self.sync(scanned).await {
+                self.files.fail(&error);
             }
             self.report();
 
-            let delay = if self.files.needs_retry() {
+            let delay = if self.files.needs_retry() || self.absences.is_waiting() {
                 Some(backoff.next_delay())
             } else if scan.needs_polling {
                 Some(INTERVAL)
@@ -104,15 +112,17 @@ impl AutoDeploy {
         }
     }
 
-    async fn sync(&mut self) {
+    async fn sync(&mut self, scanned: Instant) -> Result<(), Error> {
         // The server rewrites the kubeconfig when its address changes.
-        match connect::client(&self.kubeconfig).await {
-            Ok(client) => {
-                let server = &self.context.node_name;
-                self.files.sync(&mut Cluster::new(client), server).await;
-            }
-            Err(error) => self.files.fail(&Error::Transport(reason(&error))),
-        }
+        let client = connect::client(&self.kubeconfig).await;
+        let mut cluster = Cluster::new(client.map_err(|error| Error::Transport(reason(&error)))?);
+
+        let server = &self.context.node_name;
+        self.absences
+            .retire(&cluster, server, &self.files, scanned)
+            .await?;
+        self.files.sync(&mut cluster, server).await;
+        Ok(())
     }
 
     fn report(&mut self) {

@@ -63,6 +63,15 @@ impl Problem {
             Self::Unreadable(why) => format!("cannot be read: {why}"),
             Self::Invalid(why) | Self::Warning(why) => why.clone(),
             Self::NoRecord(error) => format!("cannot record its objects: {error}"),
+            // The server's message may quote a value.
+            Self::NotApplied {
+                document,
+                object,
+                error: Error::Status { code, .. },
+            } if object.group().is_empty() && object.kind == "Secret" => format!(
+                "{document}: {code}. The message may quote the Secret; to see it, pass the file to \
+                 `kubectl apply --server-side --dry-run=server -f`"
+            ),
             Self::NotApplied { document, error, .. } => format!("{document}: {error}"),
             Self::NotDeleted(object, error) => format!("cannot delete {object}: {error}"),
             Self::DeletionsHeld(doubt, count) => {
@@ -75,8 +84,12 @@ impl Problem {
             Self::MayHaveMoved(object, other) => {
                 format!("{object} is kept, because it may have moved to {other}, which is unusable")
             }
+            Self::SupersededBy(server) if server.is_empty() => {
+                "not applied, because a server that no longer has the file has applied another version"
+                    .to_string()
+            }
             Self::SupersededBy(server) => {
-                format!("not applied, because the server {server} has applied a later version")
+                format!("not applied, because the server {server} has applied another version")
             }
             Self::AlsoIn(object, other) => format!("{object} is also in {other}"),
         }
@@ -96,7 +109,9 @@ impl Problem {
                 "restore its content, or remove the file and delete the objects with kubectl"
             }
             Self::MayHaveMoved(..) => "correct or remove that file",
-            Self::SupersededBy(_) => "give all servers the same file, or keep it on one",
+            Self::SupersededBy(_) => {
+                "give all servers the same file, or keep it on one; an edit applies this version"
+            }
             Self::AlsoIn(..) => "remove it from one of the files",
         }
     }
@@ -112,5 +127,33 @@ fn remedy_for(object: &ObjectRef, error: &Error) -> &'static str {
         // 500.
         Error::Status { .. } => "correct the file or the cause; svcnet keeps retrying",
         _ => RETRIED,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cause(kind: &str) -> String {
+        let problem = Problem::NotApplied {
+            document: "document 1".to_string(),
+            object: ObjectRef {
+                api_version: "v1".to_string(),
+                kind: kind.to_string(),
+                namespace: None,
+                name: "a".to_string(),
+            },
+            error: Error::Status {
+                code: http::StatusCode::BAD_REQUEST,
+                message: "expected a string, got 123456".to_string(),
+            },
+        };
+        problem.cause()
+    }
+
+    #[test]
+    fn the_message_about_a_secret_is_withheld() {
+        assert!(cause("ConfigMap").contains("123456"));
+        assert!(!cause("Secret").contains("123456") && cause("Secret").contains("400"));
     }
 }

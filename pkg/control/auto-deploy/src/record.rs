@@ -20,11 +20,36 @@ pub(crate) struct Record {
     objects: BTreeSet<ObjectRef>,
 }
 
-/// This server has applied its version before, and this other server has applied a different one since.
+/// This other server has applied a different version, and the file has not changed here since. The name is
+/// empty if that server no longer has the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SupersededBy(pub(crate) String);
 
 impl Record {
+    /// The record to store when `server` finds the file. A first version on a further server is no edit, and
+    /// may be older than the current one, so it is only noted.
+    pub(crate) fn joined(&self, server: &str, version: &Checksum) -> Self {
+        let mut joined = self.clone();
+        if !self.servers.is_empty() && !self.has_server(server) && self.current != *version {
+            joined.servers.insert(server.to_string(), version.clone());
+        }
+        joined
+    }
+
+    /// The record after the file has been deleted on `server`; `None` if no server has it.
+    pub(crate) fn retired(&self, server: &str) -> Option<Self> {
+        let mut retired = self.clone();
+        retired.servers.remove(server);
+        if retired.servers.is_empty() {
+            return None;
+        }
+        Some(retired)
+    }
+
+    pub(crate) fn has_server(&self, server: &str) -> bool {
+        self.servers.contains_key(server)
+    }
+
     /// The record to store before `server` applies its version of the file. It lists the objects before they
     /// exist, so that a crash does not lose track of any.
     pub(crate) fn claimed(
@@ -100,5 +125,28 @@ mod tests {
         let record = record.claimed("s1", &Checksum::of(b"2"), &after).unwrap();
         assert_eq!(Vec::from_iter(record.removed(&after)), [&before[1]]);
         assert_eq!(record.objects.len(), 2);
+    }
+
+    #[test]
+    fn a_further_server_wins_only_after_an_edit() {
+        let [old, new, newest] = [b"1", b"2", b"3"].map(|content| Checksum::of(content));
+        let record = Record::default()
+            .joined("s1", &new)
+            .claimed("s1", &new, &[])
+            .unwrap();
+        assert!(record.joined("s2", &new).claimed("s2", &new, &[]).is_ok());
+
+        let record = record.joined("s2", &old);
+        assert_eq!(record.claimed("s2", &old, &[]), Err(SupersededBy("s1".into())));
+        let edited = record.joined("s2", &newest).claimed("s2", &newest, &[]);
+        assert_eq!(edited.unwrap().current, newest);
+    }
+
+    #[test]
+    fn a_record_ends_with_its_last_server() {
+        let version = Checksum::of(b"1");
+        let record = Record::default().claimed("s1", &version, &[]).unwrap();
+        let record = record.claimed("s2", &version, &[]).unwrap();
+        assert_eq!(record.retired("s1").unwrap().retired("s2"), None);
     }
 }

@@ -11,7 +11,7 @@ use svcnet_files::PRIVATE;
 
 use super::{Action, MARKER, Plan, Step, settings};
 use crate::archive::{Archive, Unpacker};
-use crate::contents::Class;
+use crate::contents::{Class, is_volume};
 
 const ASIDE_SUFFIX: &str = ".before-restore";
 const PRIVATE_DIRECTORY: u32 = 0o700;
@@ -68,6 +68,7 @@ impl Restore<'_> {
         for step in &written {
             self.create_staging(step)?;
         }
+        self.create_volume_parents()?;
         self.unpack()?;
         for step in &written {
             if step.item.class == Class::Store {
@@ -110,6 +111,16 @@ impl Restore<'_> {
         if !self.changes.iter().any(is_own) {
             create_directory(&staging, PRIVATE_DIRECTORY)?;
             self.changes.push(Change::Staging(staging));
+        }
+        Ok(())
+    }
+
+    /// Without the parent of a recorded volume, the agent would wait for a disk to be mounted.
+    fn create_volume_parents(&mut self) -> anyhow::Result<()> {
+        let plan = self.plan;
+        for volume in plan.unrestored_volumes().filter(|path| is_volume(path)) {
+            let target = plan.below_root(volume);
+            self.create_directories(target.parent().unwrap_or(&target), PRIVATE_DIRECTORY)?;
         }
         Ok(())
     }

@@ -137,9 +137,7 @@ impl Plan {
     /// What the user must know or do, besides starting svcnet.
     pub fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
-        let skipped = self.steps.iter().filter(|step| step.action == Action::Skip);
-        let omitted = self.contents.omitted_volumes.iter();
-        for path in omitted.chain(skipped.map(|step| &step.item.path)) {
+        for path in self.unrestored_volumes() {
             if !self.below_root(path).exists() {
                 notes.push(format!(
                     "the volume {path:?} is not restored: copy it there before svcnet starts, or its pods \
@@ -160,6 +158,12 @@ impl Plan {
             ));
         }
         notes
+    }
+
+    fn unrestored_volumes(&self) -> impl Iterator<Item = &PathBuf> {
+        let skipped = self.steps.iter().filter(|step| step.action == Action::Skip);
+        let omitted = self.contents.omitted_volumes.iter();
+        omitted.chain(skipped.map(|step| &step.item.path))
     }
 
     fn below_root(&self, path: &Path) -> PathBuf {

@@ -72,7 +72,7 @@ pub fn uninstall(environment: &Environment, request: RemoveRequest) -> anyhow::R
     Ok(())
 }
 
-/// Returns false for a dry run.
+/// Returns whether everything within the scope is gone.
 fn run(environment: &Environment, request: RemoveRequest, scope: Scope) -> anyhow::Result<bool> {
     require_root()?;
     let _lock = Lock::acquire()?;
@@ -88,10 +88,11 @@ fn run(environment: &Environment, request: RemoveRequest, scope: Scope) -> anyho
 
     let data_dir = settings.data_dir();
     if scope == Scope::Everything && data_dir.exists() && !disk::is_empty_directory(data_dir) {
-        bail!(
-            "svcnet is removed, but {} is still there, because it contains files of other programs",
+        say(format_args!(
+            "svcnet is removed. {} is kept, because it has mounts or files that may not be svcnet's",
             data_dir.display()
-        );
+        ));
+        return Ok(false);
     }
     Ok(true)
 }

@@ -31,18 +31,40 @@ const UNUSED_DIRECTORIES_MAX: usize = 64;
 #[non_exhaustive]
 pub enum Access {
     OnlyRoot,
-    /// The parent directory has other uses, so svcnet leaves its mode unchanged.
+    /// The parent directory belongs to another user, or has other uses and so keeps its mode.
     OtherUsers,
 }
 
+/// The result of [`prepare`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Prepared {
+    pub access: Access,
+    /// The directory existed before, was missing, and is empty now.
+    pub is_recreated: bool,
+}
+
 /// Creates and records the directory of a volume and its parent, or corrects their modes.
-pub fn prepare(data_dir: &Path, path: &Path) -> anyhow::Result<Access> {
+pub fn prepare(data_dir: &Path, path: &Path) -> anyhow::Result<Prepared> {
     let parent = parent_of(path)?;
-    record(data_dir, path)?;
+    let known = Record::read(data_dir)?.volumes;
+
+    // A new volume must not create the parent either: the others would follow it to the wrong disk.
+    let had_volumes = known.iter().any(|volume| volume.parent() == Some(parent.path()));
+    if had_volumes && parent != StoragePath::default() && !parent.path().try_exists()? {
+        bail!(
+            "{parent} had volumes, but is missing. Mount its disk, or create the directory to continue with \
+             empty volumes"
+        );
+    }
 
     let access = prepare_parent(data_dir, parent.path()).with_context(|| format!("prepare {parent}"))?;
-    prepare_volume(path).with_context(|| format!("prepare {}", path.display()))?;
-    Ok(access)
+    let is_new = prepare_volume(path).with_context(|| format!("prepare {}", path.display()))?;
+    record(data_dir, path)?;
+    Ok(Prepared {
+        access,
+        is_recreated: is_new && known.contains(path),
+    })
 }
 
 pub(super) fn record(data_dir: &Path, path: &Path) -> anyhow::Result<()> {
@@ -50,14 +72,25 @@ pub(super) fn record(data_dir: &Path, path: &Path) -> anyhow::Result<()> {
         .with_context(|| format!("record the directory in {}", data_dir.display()))
 }
 
-/// Corrects the directories that earlier releases left to the kubelet. They are all in the default location.
+/// Corrects the modes of all existing parents, which a restore may have found open. Continues after an error.
 pub(super) fn correct_existing(data_dir: &Path) -> anyhow::Result<()> {
-    let parent = Path::new(CLAIMS_DIR);
-    if !parent.exists() {
+    let record = Record::read(data_dir)?;
+    let mut result = Ok(());
+    for parent in record.all_parents() {
+        if parent.exists() {
+            result = result.and(correct_parent(data_dir, parent));
+        }
+    }
+    result
+}
+
+fn correct_parent(data_dir: &Path, parent: &Path) -> anyhow::Result<()> {
+    prepare_parent(data_dir, parent).with_context(|| format!("prepare {}", parent.display()))?;
+    if parent != Path::new(CLAIMS_DIR) {
         return Ok(());
     }
 
-    prepare_parent(data_dir, parent).with_context(|| format!("prepare {CLAIMS_DIR}"))?;
+    // Earlier releases left these directories to the kubelet.
     for entry in fs::read_dir(parent)? {
         let entry = entry?;
         let path = entry.path();
@@ -87,16 +120,22 @@ fn prepare_parent(data_dir: &Path, parent: &Path) -> anyhow::Result<Access> {
         create(parent, MODE_PARENT)?;
     }
 
-    let mode = fs::metadata(parent)?.mode() & 0o7777;
+    let metadata = fs::metadata(parent)?;
+    let mode = metadata.mode() & 0o7777;
+    let access_if_closed = if metadata.uid() == geteuid().as_raw() {
+        Access::OnlyRoot
+    } else {
+        Access::OtherUsers
+    };
     if mode & 0o077 == 0 {
-        return Ok(Access::OnlyRoot);
+        return Ok(access_if_closed);
     }
     if !is_dedicated(parent)? {
         return Ok(Access::OtherUsers);
     }
     note(Origin::Existed { mode })?;
     fs::set_permissions(parent, Permissions::from_mode(MODE_PARENT))?;
-    Ok(Access::OnlyRoot)
+    Ok(access_if_closed)
 }
 
 /// Whether a directory serves only volumes. It may be a symbolic link, or the root of a file system.
@@ -120,13 +159,16 @@ fn is_dedicated(parent: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-fn prepare_volume(path: &Path) -> io::Result<()> {
+/// Returns whether the directory is new.
+fn prepare_volume(path: &Path) -> io::Result<bool> {
     // If this process is killed after the first step, the next one finds an unused directory.
-    if create(path, MODE_OF_KUBELET)? {
-        open(path)?.set_permissions(Permissions::from_mode(MODE_VOLUME))
+    let is_new = create(path, MODE_OF_KUBELET)?;
+    if is_new {
+        open(path)?.set_permissions(Permissions::from_mode(MODE_VOLUME))?;
     } else {
-        open_if_unused(path)
+        open_if_unused(path)?;
     }
+    Ok(is_new)
 }
 
 /// Returns whether the directory is new.
@@ -196,10 +238,13 @@ mod tests {
         let parent = dir.path().join("disk/volumes");
         let volume = parent.join("pvc-1_a_b");
 
-        assert_eq!(prepare(dir.path(), &volume).unwrap(), Access::OnlyRoot);
+        assert_eq!(prepare(dir.path(), &volume).unwrap().access, Access::OnlyRoot);
 
         assert_eq!((mode(&parent), mode(&volume)), (0o700, 0o777));
-        assert_eq!(Record::read(dir.path()).parents[&parent], Origin::Created);
+        assert_eq!(
+            Record::read(dir.path()).unwrap().parents[&parent],
+            Origin::Created
+        );
         assert!(directories(dir.path()).contains(&volume));
     }
 
@@ -228,7 +273,7 @@ mod tests {
             ["pvc-1_new", "pvc-1_new/config", "pvc-2_used", "pvc-4_private"].map(|name| mode(&at(name)));
         assert_eq!(modes, [0o777, 0o777, 0o755, 0o700]);
         assert_eq!((mode(&parent), mode(&victim)), (0o700, 0o755));
-        let origin = Record::read(dir.path()).parents[&parent];
+        let origin = Record::read(dir.path()).unwrap().parents[&parent];
         assert_eq!(origin, Origin::Existed { mode: 0o755 });
     }
 
@@ -245,11 +290,69 @@ mod tests {
 
         for parent in [&media, &public, &link] {
             let access = prepare(dir.path(), &parent.join("pvc-1_a_b"));
-            assert_eq!(access.unwrap(), Access::OtherUsers);
+            assert_eq!(access.unwrap().access, Access::OtherUsers);
         }
         assert_eq!((mode(&media), mode(&public)), (0o755, 0o1777));
 
         assert!(prepare(dir.path(), &media.join("photos")).is_err());
         assert!(parent_of(Path::new("/etc/pvc-1_a_b")).is_err());
+    }
+
+    #[test]
+    fn a_missing_disk_is_not_replaced_and_a_lost_volume_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let parent = dir.path().join("disk/volumes");
+        let volume = parent.join("pvc-1_a_b");
+        assert!(!prepare(dir.path(), &volume).unwrap().is_recreated);
+        fs::remove_dir_all(&parent).unwrap();
+
+        for path in [&volume, &parent.join("pvc-2_a_c")] {
+            let error = prepare(dir.path(), path).unwrap_err();
+            assert!(error.to_string().contains("Mount its disk"), "{error}");
+        }
+        assert!(!parent.exists());
+        assert_eq!(Record::read(dir.path()).unwrap().volumes.len(), 1);
+
+        make(&parent, 0o700);
+        assert!(prepare(dir.path(), &volume).unwrap().is_recreated);
+        assert!(!prepare(dir.path(), &volume).unwrap().is_recreated);
+    }
+
+    #[test]
+    fn the_parent_of_another_user_is_not_private() {
+        let dir = tempfile::tempdir().unwrap();
+        let parent = dir.path().join("volumes");
+        make(&parent, 0o700);
+        std::os::unix::fs::chown(&parent, Some(999), None).unwrap();
+
+        let prepared = prepare(dir.path(), &parent.join("pvc-1_a_b")).unwrap();
+        assert_eq!(prepared.access, Access::OtherUsers);
+    }
+
+    #[test]
+    fn a_corrupt_record_is_not_overwritten() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join(crate::volumes::RECORD_FILE);
+        fs::write(&file, "{").unwrap();
+
+        assert!(record(dir.path(), &dir.path().join("volumes/pvc-1_a_b")).is_err());
+        assert_eq!(fs::read_to_string(&file).unwrap(), "{");
+    }
+
+    #[test]
+    fn a_restored_parent_is_made_private() {
+        let dir = tempfile::tempdir().unwrap();
+        let parent = dir.path().join("volumes");
+        make(&parent, 0o755);
+        record(dir.path(), &parent.join("pvc-1_a_b")).unwrap();
+        assert!(
+            Record::read(dir.path())
+                .unwrap()
+                .all_parents()
+                .contains(parent.as_path())
+        );
+
+        correct_parent(dir.path(), &parent).unwrap();
+        assert_eq!(mode(&parent), 0o700);
     }
 }

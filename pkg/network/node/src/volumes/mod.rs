@@ -6,6 +6,7 @@
 
 mod api;
 mod directory;
+mod queue;
 mod record;
 mod release;
 mod storage_path;
@@ -21,16 +22,15 @@ use svcnet_runtime::events::{Recorder, reference};
 use svcnet_runtime::task::spawn_blocking;
 use svcnet_runtime::{Change, Context, Index, Scope, foreign, reason, ticks};
 use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep_until};
 
 use self::api::Backing;
-pub use self::directory::{Access, prepare};
+pub use self::directory::{Access, Prepared, prepare};
+use self::queue::Queue;
 pub use self::record::{Origin, RECORD_FILE, Record, directories, location};
 pub use self::storage_path::{InvalidStoragePath, StoragePath};
 
 const RELEASE_INTERVAL: Duration = Duration::from_secs(60);
-/// A volume usually exists within milliseconds of its pod's binding.
-const RETRY_FIRST: Duration = Duration::from_millis(20);
-const RETRY_MAX: Duration = Duration::from_secs(5);
 
 /// A claim of a pod on this node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -116,20 +116,16 @@ impl VolumeDirectories {
     }
 
     async fn prepare_all(&self, mut uses: watch::Receiver<BTreeSet<Use>>, events: &Recorder) {
-        let mut prepared = BTreeSet::new();
+        let mut queue = Queue::default();
         let mut failures = Backoff::default();
-        let mut retry = Backoff::new(RETRY_FIRST, RETRY_MAX);
+        queue.update(&uses.borrow_and_update());
         loop {
-            let desired = uses.borrow_and_update().clone();
-            prepared.retain(|used| desired.contains(used));
-            for used in &desired {
-                if prepared.contains(used) {
-                    continue;
-                }
-                match self.prepare_claim(used, events).await {
-                    Ok(true) => _ = prepared.insert(used.clone()),
-                    Ok(false) => {}
+            for used in queue.pass(Instant::now()) {
+                match self.prepare_claim(&used, events).await {
+                    Ok(true) => queue.finish(used),
+                    Ok(false) => queue.postpone(&used, Instant::now()),
                     Err(error) => {
+                        queue.postpone(&used, Instant::now());
                         let reason = reason(&*error);
                         if failures.should_log(&reason) {
                             tracing::warn!(object.ns = %used.pod.namespace, object.name = %used.claim, reason,
@@ -139,15 +135,15 @@ impl VolumeDirectories {
                 }
             }
 
-            let is_complete = prepared.len() == desired.len();
-            if is_complete && failures.reset() {
+            let now = Instant::now();
+            let next = queue.next_time(now);
+            if next.is_none() && failures.reset() {
                 tracing::info!("the directories of all claims are prepared");
             }
             tokio::select! {
-                Ok(()) = uses.changed() => {
-                    retry.reset();
-                }
-                () = tokio::time::sleep(retry.next_delay()), if !is_complete => {}
+                biased;
+                Ok(()) = uses.changed() => queue.update(&uses.borrow_and_update()),
+                () = sleep_until(next.unwrap_or(now)), if next.is_some() => {}
                 else => return,
             }
         }
@@ -171,21 +167,30 @@ impl VolumeDirectories {
         }
 
         let pod = reference::<Pod>(&used.pod, used.pod_uid.as_str());
-        match spawn_blocking(move || prepare(&data_dir, &path)).await? {
-            Ok(Access::OnlyRoot) => {}
-            Ok(Access::OtherUsers) => {
-                let message = format!(
-                    "other users of the node can access the volume of claim {claim}: svcnet does not change the \
-                     mode of {parent}, which has other uses. Run `chmod 700` on it, or set \
-                     --default-local-storage-path to a directory only for volumes"
-                );
-                tracing::warn!("{message}");
-                events.warning(pod, "VolumeNotPrivate", message);
-            }
+        let prepared = match spawn_blocking(move || prepare(&data_dir, &path)).await? {
+            Ok(prepared) => prepared,
             Err(error) => {
                 events.warning(pod, "FailedMount", format!("claim {claim}: {error:#}"));
                 return Err(error);
             }
+        };
+
+        if prepared.is_recreated {
+            let message = format!(
+                "the directory of claim {claim} was missing from {parent}, so its volume is empty now. To get \
+                 the data back, stop the pod, and mount the disk or restore the directory"
+            );
+            tracing::warn!("{message}");
+            events.warning(pod.clone(), "VolumeRecreated", message);
+        }
+        if prepared.access == Access::OtherUsers {
+            let message = format!(
+                "other users of the node can access the volume of claim {claim}: {parent} has another owner or \
+                 other uses, so svcnet does not make it private. Run `chown root` and `chmod 700` on it, or set \
+                 --default-local-storage-path to a directory only for volumes"
+            );
+            tracing::warn!("{message}");
+            events.warning(pod, "VolumeNotPrivate", message);
         }
         Ok(true)
     }

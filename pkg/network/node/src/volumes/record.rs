@@ -1,7 +1,7 @@
 //! Records the volume directories that this node has used, in `DATA-DIR/volumes.json`.
 //!
 //! Only the server knows `--default-local-storage-path`, the setting may change, and the directory may also
-//! contain the volumes of another cluster. So the node records each directory before it creates it.
+//! contain the volumes of another cluster. So the node records each directory that it has created.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -42,15 +42,56 @@ pub enum Origin {
 }
 
 impl Record {
-    /// A missing or corrupt file counts as empty. Each directory is recorded again when a pod uses it.
-    pub fn read(data_dir: &Path) -> Self {
-        let text = fs::read(data_dir.join(RECORD_FILE)).unwrap_or_default();
-        serde_json::from_slice(&text).unwrap_or_default()
+    /// A missing file counts as empty. An error names the file and the remedy.
+    pub fn read(data_dir: &Path) -> io::Result<Self> {
+        let path = data_dir.join(RECORD_FILE);
+        let parsed = match fs::read(&path) {
+            Ok(text) => serde_json::from_slice(&text).map_err(io::Error::from),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
+            Err(error) => Err(error),
+        };
+        parsed.map_err(|error| {
+            let message = format!(
+                "cannot read {}: {error}. Repair the file, or delete it and restart svcnet, which then records \
+                 the volumes that pods use",
+                path.display()
+            );
+            io::Error::new(error.kind(), message)
+        })
+    }
+
+    /// Lists the volume directories on this host, in the default location and in all recorded ones.
+    pub fn directories(&self, data_dir: &Path) -> Vec<PathBuf> {
+        let listed = self.list(data_dir).into_iter();
+        listed.map(|path| location(data_dir, &path)).collect()
+    }
+
+    /// Like [`Self::directories`], but returns the paths that PersistentVolumes specify.
+    pub(super) fn list(&self, data_dir: &Path) -> BTreeSet<PathBuf> {
+        let mut found = BTreeSet::new();
+        for parent in self.all_parents() {
+            let entries = fs::read_dir(location(data_dir, parent));
+            for entry in entries.into_iter().flatten().flatten() {
+                let path = parent.join(entry.file_name());
+                if volume_name(&path).is_some() && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                    found.insert(path);
+                }
+            }
+        }
+        found
+    }
+
+    /// The default location, and all recorded ones.
+    pub(super) fn all_parents(&self) -> BTreeSet<&Path> {
+        let mut parents = BTreeSet::from([Path::new(CLAIMS_DIR)]);
+        parents.extend(self.volumes.iter().filter_map(|path| path.parent()));
+        parents.extend(self.parents.keys().map(PathBuf::as_path));
+        parents
     }
 
     pub(super) fn update(data_dir: &Path, change: impl FnOnce(&mut Self)) -> io::Result<()> {
         let _lock = UPDATE.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = Self::read(data_dir);
+        let before = Self::read(data_dir)?;
         let mut record = before.clone();
         change(&mut record);
         if record == before {
@@ -64,30 +105,9 @@ impl Record {
     }
 }
 
-/// Lists the volume directories on this host, in the default location and in all recorded ones.
+/// [`Record::directories`] for reports. If the record is unreadable, only the default location is listed.
 pub fn directories(data_dir: &Path) -> Vec<PathBuf> {
-    let listed = list(data_dir).into_iter();
-    listed.map(|path| location(data_dir, &path)).collect()
-}
-
-/// Like [`directories`], but returns the paths that PersistentVolumes specify.
-pub(super) fn list(data_dir: &Path) -> BTreeSet<PathBuf> {
-    let record = Record::read(data_dir);
-    let mut parents = BTreeSet::from([Path::new(CLAIMS_DIR)]);
-    parents.extend(record.volumes.iter().filter_map(|path| path.parent()));
-    parents.extend(record.parents.keys().map(PathBuf::as_path));
-
-    let mut found = BTreeSet::new();
-    for parent in parents {
-        let entries = fs::read_dir(location(data_dir, parent));
-        for entry in entries.into_iter().flatten().flatten() {
-            let path = parent.join(entry.file_name());
-            if volume_name(&path).is_some() && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                found.insert(path);
-            }
-        }
-    }
-    found
+    Record::read(data_dir).unwrap_or_default().directories(data_dir)
 }
 
 /// Where this host keeps the path of a PersistentVolume. A lab's node has its own root directory.

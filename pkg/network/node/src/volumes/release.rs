@@ -16,10 +16,9 @@ use super::storage_path::volume_name;
 /// Deletes the directories whose claims were deleted, and then their volumes.
 pub(super) async fn delete_released(client: &kube::Client, node: &str, data_dir: &Path) {
     let dir = data_dir.to_path_buf();
-    for path in spawn_blocking(move || record::list(&dir))
-        .await
-        .unwrap_or_default()
-    {
+    // An unreadable record is reported when a volume is prepared.
+    let listed = spawn_blocking(move || Record::read(&dir).unwrap_or_default().list(&dir)).await;
+    for path in listed.unwrap_or_default() {
         let name = volume_name(&path).unwrap_or_default();
         let Ok(volume) = get(client, VOLUMES, name).await else {
             continue;
