@@ -12,7 +12,7 @@ use crate::auth::{SigningKey, Tokens};
 use crate::config::{Config, Installer, Page};
 use crate::http::measurements::Measurements;
 use crate::http::{Audit, InFlight};
-use crate::pki::{Authority, Serving};
+use crate::pki::{Authority, GrantedAddresses, Serving};
 use crate::registry::Registry;
 use crate::standby::Standbys;
 
@@ -29,6 +29,8 @@ pub(crate) struct Server {
     pub(crate) in_flight: InFlight,
     pub(crate) measurements: Measurements,
     pub(crate) standbys: Standbys,
+    /// The addresses in the certificates of kubelets.
+    pub(crate) granted_addresses: GrantedAddresses,
     pub(crate) audit: Option<Audit>,
     /// Serves `/ui/`.
     pub(crate) page: OnceLock<Box<dyn Page>>,
@@ -67,6 +69,7 @@ impl Server {
             in_flight: InFlight::new(config.limits),
             measurements: Measurements::new(),
             standbys: Standbys::default(),
+            granted_addresses: GrantedAddresses::default(),
             registry: Arc::new(registry),
             aggregator: Arc::new(Aggregator::new(&authority)?),
             config,

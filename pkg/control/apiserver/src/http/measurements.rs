@@ -220,8 +220,8 @@ impl Measurements {
             totals.certificate_lifetimes.record(seconds as f64);
         }
 
-        // These responses precede authorization. Clients without permissions must not fill the table.
-        let is_unauthorized = matches!(sample.status.as_u16(), 401 | 403 | 405 | 429);
+        // These responses can precede authorization. Clients without permissions must not fill the table.
+        let is_unauthorized = matches!(sample.status.as_u16(), 401 | 403 | 405 | 429 | 503 | 504);
         let may_add = !is_unauthorized && totals.requests.len() < LABEL_SETS_MAX;
         if !may_add && !totals.requests.contains_key(&labels) {
             labels = Labels {

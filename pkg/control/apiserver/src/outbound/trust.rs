@@ -111,6 +111,7 @@ impl ServerCertVerifier for Verifier {
         } else {
             let algorithms = self.algorithms.all;
             verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms)?;
+            refuse_kubelet(certificate)?;
         }
         verify_server_name(&parsed, server_name)?;
         Ok(ServerCertVerified::assertion())
@@ -148,6 +149,21 @@ fn check_validity(certificate: &[u8], now: UnixTime) -> Result<(), CertificateEr
         validity if now > validity.not_after.timestamp() => Err(CertificateError::Expired),
         _ => Ok(()),
     }
+}
+
+/// Any node can get a certificate from the cluster's CA for an address outside the cluster.
+fn refuse_kubelet(certificate: &[u8]) -> Result<(), CertificateError> {
+    let parsed = x509_parser::parse_x509_certificate(certificate);
+    let (_, parsed) = parsed.map_err(|_| CertificateError::BadEncoding)?;
+
+    let name = parsed.subject().iter_common_name().next();
+    let name = name.and_then(|name| name.as_str().ok()).unwrap_or_default();
+    let issuer = parsed.issuer().iter_common_name().next();
+    let issuer = issuer.and_then(|name| name.as_str().ok()).unwrap_or_default();
+    if name.starts_with("system:node:") && issuer.starts_with("svcnet-ca") {
+        return Err(CertificateError::InvalidPurpose);
+    }
+    Ok(())
 }
 
 /// Describes a failed handshake. The commonest cause has Go's words, which troubleshooting guides quote.

@@ -8,6 +8,7 @@ mod clock_tests;
 mod cluster_keys;
 mod files;
 mod front_proxy;
+mod granted_addresses;
 mod kubeconfig;
 mod serving;
 mod token;
@@ -19,6 +20,7 @@ pub(crate) use authority::signing_request::{CLIENT_SIGNER, SigningRequest, Terms
 pub(crate) use authority::{Authority, ClientName, KUBELET_CLIENT, issued_after, issued_at};
 pub(crate) use cluster_keys::ClusterKeys;
 pub(crate) use front_proxy::FrontProxy;
+pub(crate) use granted_addresses::GrantedAddresses;
 pub(crate) use kubeconfig::write_kubeconfig;
 pub(crate) use serving::{Serving, first_host, sans};
 pub(crate) use token::Token;

@@ -24,7 +24,7 @@ use self::reserved::{Applicant, Reserved};
 use super::{forbidden, note, read};
 use crate::auth::{Caller, CertificateSubject, NODE_PREFIX, Role};
 use crate::http::{AuditTrail, Connection, ErrorResponse, response};
-use crate::pki::{ClientName, LOCAL_AGENT};
+use crate::pki::{ClientName, GrantedAddresses, LOCAL_AGENT};
 use crate::server::Server;
 
 pub(super) const PATH: &str = "/svcnet/v1/kubelet-certificate";
@@ -69,7 +69,7 @@ pub(super) async fn issue(
         .certificate
         .is_some_and(|presented| server.authority.fingerprint(LOCAL_AGENT) == Some(presented));
     let reserved = Reserved::read(&server, Applicant { node, is_this_host }).await?;
-    let Names { granted, omitted } = names(node, &addresses, &reserved);
+    let Names { granted, omitted } = names(node, &addresses, &reserved, &server.granted_addresses);
     if granted.is_empty() {
         let why = format!(
             "node {node} cannot have a serving certificate: {}",
@@ -97,7 +97,7 @@ pub(super) async fn issue(
     ))
 }
 
-fn names(name: &str, addresses: &[IpAddr], reserved: &Reserved) -> Names {
+fn names(name: &str, addresses: &[IpAddr], reserved: &Reserved, earlier: &GrantedAddresses) -> Names {
     let mut names = Names::default();
     match (reserved.name_conflict(name), name.try_into()) {
         (None, Ok(name)) => names.granted.push(SanType::DnsName(name)),
@@ -113,7 +113,10 @@ fn names(name: &str, addresses: &[IpAddr], reserved: &Reserved) -> Names {
     }
     for address in addresses.into_iter().take(ADDRESSES_MAX) {
         match reserved.address_conflict(address) {
-            None => names.granted.push(SanType::IpAddress(address)),
+            None if earlier.try_grant(name, address) => names.granted.push(SanType::IpAddress(address)),
+            None => names.omitted.push(format!(
+                "{address} exceeds the limit of addresses for one node; a restart of the server resets it"
+            )),
             Some(conflict) => names.omitted.push(format!("{address} {conflict}")),
         }
     }

@@ -70,7 +70,6 @@ impl Reserved {
         if applicant.is_this_host {
             // Another node's claim must not take the certificate from a server.
             reserved.addresses.retain(|address, _| !host.contains(address));
-            reserved.names.remove(applicant.node);
         } else {
             let announced = registry.servers.announced().into_iter().map(|server| server.ip());
             for address in host.into_iter().chain(announced).chain(cluster.servers) {
@@ -85,6 +84,9 @@ impl Reserved {
         }
 
         reserved.add_services(registry);
+        if applicant.is_this_host {
+            reserved.names.remove(applicant.node);
+        }
         for address in cluster.api {
             reserved.addresses.insert(address, Conflict::ApiServer);
         }
