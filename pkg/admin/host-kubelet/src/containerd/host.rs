@@ -15,10 +15,23 @@ const CAP_SYS_RESOURCE: u64 = 1 << 24;
 
 /// systemd must be the only writer of the cgroup tree where it is the init system (sd_booted(3)).
 pub(super) fn cgroup_driver() -> CgroupDriver {
-    if Path::new("/run/systemd/system").is_dir() {
+    if !Path::new("/run/systemd/system").is_dir() {
+        return CgroupDriver::Cgroupfs;
+    }
+    driver_with_systemd(Path::new("/sys/fs/cgroup"), search::of_host("dockerd").is_some())
+}
+
+/// With cgroup v1, Docker creates its groups itself. systemd deletes them, with the rest of a hierarchy, when
+/// its last unit that uses that controller stops. Pods must therefore not be units beside Docker.
+fn driver_with_systemd(groups: &Path, has_docker: bool) -> CgroupDriver {
+    let is_unified = groups.join("cgroup.controllers").exists();
+    // The driver must not change under running pods.
+    if is_unified || groups.join("memory/kubepods.slice").exists() {
         CgroupDriver::Systemd
-    } else {
+    } else if has_docker || groups.join("memory/kubepods").exists() {
         CgroupDriver::Cgroupfs
+    } else {
+        CgroupDriver::Systemd
     }
 }
 
@@ -95,6 +108,22 @@ fn supports_overlay(probe: &Path) -> anyhow::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_docker_with_cgroup_v1_changes_the_driver_and_not_under_pods() {
+        for (existing, has_docker, expected) in [
+            ("cgroup.controllers", true, CgroupDriver::Systemd),
+            ("memory", false, CgroupDriver::Systemd),
+            ("memory", true, CgroupDriver::Cgroupfs),
+            ("memory/kubepods.slice", true, CgroupDriver::Systemd),
+            ("memory/kubepods", false, CgroupDriver::Cgroupfs),
+        ] {
+            let groups = tempfile::tempdir().unwrap();
+            fs::create_dir_all(groups.path().join(existing)).unwrap();
+            let driver = driver_with_systemd(groups.path(), has_docker);
+            assert_eq!(driver, expected, "{existing}");
+        }
+    }
 
     #[test]
     fn the_effective_capabilities_decide() {
