@@ -45,7 +45,10 @@ IN_NETWORK = {
 def of(host: Host) -> set[str]:
     lines = set(files(host))
     for kind, script in ON_HOST.items():
-        lines |= {f"{kind} {line}" for line in command(*host.command("bash", "-e", "-o", "pipefail", "-c", script)).splitlines()}
+        lines |= {
+            f"{kind} {line}"
+            for line in command(*host.command("bash", "-e", "-o", "pipefail", "-c", script)).splitlines()
+        }
     for kind, script in IN_NETWORK.items():
         lines |= {f"{kind} {line}" for line in host.port.inspect(script).splitlines()}
     return lines - {REACHED_TARGET}

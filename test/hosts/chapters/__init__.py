@@ -1,3 +1,14 @@
 """The chapters. Each module has a function `tell`, which starts with fresh hosts."""
 
-CHAPTERS = ("short", "story", "upgrade", "removal", "interruptions", "bad_input", "bundle", "runtime", "docker", "guides")
+CHAPTERS = (
+    "short",
+    "story",
+    "upgrade",
+    "removal",
+    "interruptions",
+    "bad_input",
+    "bundle",
+    "runtime",
+    "docker",
+    "guides",
+)
