@@ -1,5 +1,9 @@
 //! Hints for users who bring the flags or the config.yaml of k3s.
 
+use std::path::Path;
+
+use svcnet_check::{Finding, Verdict};
+
 enum Equivalent {
     /// The equivalent svcnet setting, and a note about its values.
     Setting(&'static str, &'static str),
@@ -64,6 +68,34 @@ pub(crate) fn component_hint(name: &str) -> Option<&'static str> {
         "metrics-server" => Some("this is a component of k3s: remove it from the list"),
         _ => None,
     }
+}
+
+/// Reports files that are where k3s would read them, and that svcnet therefore ignores.
+pub(crate) fn misplaced_files(data_dir: &Path) -> Vec<Finding> {
+    let places = [
+        (data_dir.join("server/manifests"), data_dir.join("manifests")),
+        (data_dir.join("agent/images"), data_dir.join("images")),
+        (
+            "/etc/rancher/k3s/registries.yaml".into(),
+            "/etc/svcnet/registries.yaml".into(),
+        ),
+        (
+            "/etc/svcnet/config.yaml.d".into(),
+            "/etc/svcnet/config.yaml".into(),
+        ),
+    ];
+
+    let mut findings = Vec::new();
+    for (of_k3s, own) in places {
+        if of_k3s.exists() {
+            findings.push(Finding {
+                what: "files for k3s".to_string(),
+                verdict: Verdict::Optional,
+                detail: format!("{} is ignored: svcnet reads {}", of_k3s.display(), own.display()),
+            });
+        }
+    }
+    findings
 }
 
 #[cfg(test)]

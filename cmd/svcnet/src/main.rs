@@ -10,9 +10,11 @@ mod settings;
 
 use std::ffi::OsString;
 use std::io::Write as _;
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
+use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG};
 
 use settings::{ConfigError, FileRequirement, GivenSettings};
 
@@ -67,7 +69,8 @@ fn parse(args: &[OsString]) -> anyhow::Result<(cli::Cli, GivenSettings)> {
     Ok((cli::Cli::from_arg_matches(&matches)?, given))
 }
 
-/// Suggests sudo to ordinary users when the kernel refused an operation.
+/// Suggests sudo to ordinary users when the kernel refused an operation, and a server when an agent lacks
+/// the admin kubeconfig.
 fn remedy(error: &str) -> &'static str {
     // Netlink and file errors share no type, only the C library's wording.
     let refused = ["Operation not permitted", "Permission denied"]
@@ -75,9 +78,15 @@ fn remedy(error: &str) -> &'static str {
         .any(|words| error.contains(words));
     if refused && !nix::unistd::geteuid().is_root() {
         " (this needs root: try again with sudo)"
+    } else if error.contains(DEFAULT_KUBECONFIG) && is_agent() {
+        " (this host is an agent: run the command on a server)"
     } else {
         ""
     }
+}
+
+fn is_agent() -> bool {
+    !Path::new(DEFAULT_KUBECONFIG).exists() && svcnet_join::joined(Path::new(DEFAULT_DATA_DIR)).is_some()
 }
 
 /// Formats an error and its causes, omitting causes that the text already contains: standard library errors

@@ -149,6 +149,7 @@ fn kubelet_findings(args: &Args) -> anyhow::Result<Vec<Finding>> {
         Err(_) => (&args.kubelet, Path::new(DEFAULT_DATA_DIR)),
     };
     let mut findings = block_on(async { Ok(flags.findings(data_dir, args.before_install).await) })?;
+    findings.extend(crate::k3s::misplaced_files(data_dir));
 
     if let Err(error) = &configured {
         findings.push(Finding {

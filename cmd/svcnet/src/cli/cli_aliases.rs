@@ -7,11 +7,12 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 const SERVICE: &str = "install.sh and the packages install a service: systemctl start, stop or restart svcnet-server (or svcnet-agent)";
 const KUBECTL: &str = "use kubectl itself: export KUBECONFIG=/etc/svcnet/kubeconfig.yaml";
+const CTR: &str = "for svcnet's containerd: /opt/svcnet/runtime/current/ctr -a /run/svcnet-containerd/containerd.sock -n k8s.io";
 const REMOVE: &str =
     "`svcnet uninstall` removes svcnet from this host; `svcnet cleanup` only what it set up in the network";
 
 /// The words after `svcnet`, without flags, and their tips.
-const ALIASES: [(&str, &str); 18] = [
+const ALIASES: [(&str, &str); 21] = [
     (
         "logs",
         "journalctl -u svcnet-server (or svcnet-agent); in a lab: svcnet lab logs n1",
@@ -26,6 +27,12 @@ const ALIASES: [(&str, &str); 18] = [
     ("start", SERVICE),
     ("restart", SERVICE),
     ("reset", REMOVE),
+    (
+        "etcd-snapshot",
+        "svcnet store snapshot FILE, or svcnet backup FILE",
+    ),
+    ("ctr", CTR),
+    ("crictl", CTR),
     ("up", "svcnet lab up"),
     ("down", "svcnet lab down"),
     ("ps", "svcnet lab list, or svcnet status"),

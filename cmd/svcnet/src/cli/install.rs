@@ -1,5 +1,6 @@
 //! `svcnet install`, `upgrade`, `stop` and `uninstall`.
 
+use std::collections::BTreeSet;
 use std::env;
 use std::ffi::OsString;
 use std::path::{PathBuf, absolute};
@@ -167,6 +168,7 @@ pub(crate) fn install() -> anyhow::Result<()> {
         Target::Binary => return svcnet_install::install_binary(&environment, &binary),
     };
 
+    reject_misspelled_flags(&args.flags)?;
     let mut request = InstallRequest::new(role, binary);
     request.build = match (args.core, args.full) {
         (true, true) => bail!("--core and --full cannot be combined"),
@@ -215,6 +217,27 @@ fn parse_in_any_order(words: Vec<OsString>) -> Result<InstallArgs, clap::Error> 
 
     own.extend(others);
     InstallArgs::from_arg_matches(&command.try_get_matches_from(own)?)
+}
+
+/// The role would reject these too, but does not know the installer's flags.
+fn reject_misspelled_flags(flags: &[OsString]) -> anyhow::Result<()> {
+    let command = super::command();
+    let mut of_roles = settings::settings_of(&command, "server");
+    of_roles.extend(settings::settings_of(&command, "agent"));
+
+    let installer = InstallArgs::augment_args(clap::Command::new("install"));
+    let own = installer.get_arguments().filter_map(clap::Arg::get_long);
+    let own: BTreeSet<String> = own.map(str::to_string).collect();
+
+    for flag in flags.iter().filter_map(|flag| flag.to_str()?.strip_prefix("--")) {
+        let name = flag.split('=').next().unwrap_or(flag);
+        if !of_roles.iter().any(|known| known == name)
+            && let Some(near) = settings::nearest(name, &own)
+        {
+            bail!("unknown flag --{name}: did you mean --{near}?");
+        }
+    }
+    Ok(())
 }
 
 /// Removes `--config FILE` from the flags of a role: it says where the settings are, and is none of them.

@@ -456,7 +456,7 @@ impl<'a> Problems<'a> {
 }
 
 /// Returns the most similar flag, if it is close enough to suggest.
-fn nearest<'a>(word: &str, flags: &'a BTreeSet<String>) -> Option<&'a String> {
+pub(crate) fn nearest<'a>(word: &str, flags: &'a BTreeSet<String>) -> Option<&'a String> {
     let near = flags
         .iter()
         .map(|flag| (strsim::levenshtein(word, flag), flag))

@@ -99,6 +99,8 @@ fn refusals(host: &mut Machine) {
     for (command, reason) in [
         ("server --cluster-cidr 10.0.0.0/99", "--cluster-cidr"),
         ("server --no-such-flag", "--no-such-flag"),
+        ("server --with-kublet", "did you mean --with-kubelet?"),
+        ("server --data-dir /var/lib/other", "would start an empty one"),
         ("agent", "this host runs svcnet-server already"),
         ("start", "unknown command start"),
         ("uninstall --all", "unknown flag --all"),

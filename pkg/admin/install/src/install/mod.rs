@@ -107,7 +107,10 @@ async fn run(host: &mut Host, environment: &Environment, request: &InstallReques
 
     let mut prepared = prepare(host, request, &binary, environment.dry_run).await?;
     if let Some(backup) = backup {
-        run_restore(&binary, request.role, backup, true)?;
+        let contents = run_restore(&binary, request.role, backup, true)?;
+        if environment.dry_run {
+            say(contents.trim_end());
+        }
     }
     if environment.dry_run {
         say(prepared.plan.to_string().trim_end());
@@ -119,7 +122,7 @@ async fn run(host: &mut Host, environment: &Environment, request: &InstallReques
         apply::fetch_runtime(host, prepared.offer.as_ref()).await?;
         let mut record = apply::record(host, request, &prepared.desired);
         record.save()?;
-        run_restore(&binary, request.role, backup, false)?;
+        say(run_restore(&binary, request.role, backup, false)?.trim_end());
         record.restored = Some(backup.to_path_buf());
         record.save()?;
 
@@ -144,6 +147,9 @@ async fn prepare(
 
     let with_kubelet = request.with_kubelet || host.init.is_installed(Unit::Kubelet);
     let draft = Draft::new(host, request, binary, with_kubelet).await?;
+    if request.role == Role::Server && request.backup.is_none() {
+        preflight::check_existing_cluster(&draft)?;
+    }
     let ranges = if request.backup.is_some() {
         preflight::check_restored(host, request, &draft)?
     } else if request.role == Role::Agent {
@@ -186,15 +192,13 @@ fn pending_backup<'a>(host: &Host, request: &'a InstallRequest) -> Option<&'a Pa
     Some(backup)
 }
 
-fn run_restore(binary: &Binary, role: Role, backup: &Path, dry_run: bool) -> anyhow::Result<()> {
+fn run_restore(binary: &Binary, role: Role, backup: &Path, dry_run: bool) -> anyhow::Result<String> {
     let mut command = binary.command(&["restore", "--role", role.name()]);
     command.arg(backup);
     if dry_run {
         command.arg("--dry-run");
     }
-    let output = binary.output(&mut command).context("cannot restore the backup")?;
-    say(output.trim_end());
-    Ok(())
+    binary.output(&mut command).context("cannot restore the backup")
 }
 
 /// Says what the user can do now.

@@ -3,6 +3,8 @@
 use std::env;
 
 use anyhow::{Context as _, bail};
+use svcnet_api::types::CidrList;
+use svcnet_api::wellknown::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR};
 use svcnet_runtime::join::{ClusterFacts, JoinError, JoinToken, join};
 use svcnet_runtime::reason;
 
@@ -19,6 +21,19 @@ const K3S_VARIABLES: [(&str, &str); 5] = [
     ("K3S_TOKEN_FILE", "SVCNET_TOKEN_FILE"),
     ("K3S_NODE_NAME", "SVCNET_NODE_NAME"),
     ("INSTALL_K3S_BIN_DIR", "SVCNET_BIN_DIR"),
+];
+/// The settings for address ranges, their defaults, and what breaks if a cluster loses its range.
+const RANGE_SETTINGS: [(&str, &str, &str); 2] = [
+    (
+        "cluster-cidr",
+        DEFAULT_CLUSTER_CIDR,
+        "existing nodes keep their pod CIDRs, and pods on different nodes cannot connect until each node is deleted and joins again",
+    ),
+    (
+        "service-cluster-ip-range",
+        DEFAULT_SERVICE_CIDR,
+        "running pods keep the old addresses of DNS and the API until they are recreated, and agents must join again",
+    ),
 ];
 /// The status with which a server refuses a node name that another host uses.
 const CONFLICT: u16 = 409;
@@ -128,6 +143,45 @@ impl Ranges {
     }
 }
 
+/// Checks the settings that an existing cluster depends on. The test pod would pass in spite of the damage.
+pub(super) fn check_existing_cluster(draft: &Draft) -> anyhow::Result<()> {
+    let old_dir = draft.current.data_dir();
+    let new_dir = draft.settings.data_dir();
+    if !old_dir.join("pki").exists() {
+        return Ok(());
+    }
+    if !new_dir.join("pki").exists() {
+        bail!(
+            "--data-dir: the cluster is in {old}, so a server with {new} would start an empty one; nothing was changed. \
+             To move it, run `svcnet stop` and `mv -T {old} {new}`, then this command. To start a new cluster, \
+             run `svcnet config set server --data-dir {new}` first",
+            old = old_dir.display(),
+            new = new_dir.display()
+        );
+    }
+
+    for (key, default, effect) in RANGE_SETTINGS {
+        let old = draft.current.get(key).unwrap_or(default);
+        let new = draft.settings.get(key).unwrap_or(default);
+        if !covers(new, old) {
+            warn(format_args!(
+                "--{key} no longer contains {old}: {effect}. To undo this, set --{key} {old}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Whether each network of one comma-separated list is within a network of the other.
+fn covers(outer: &str, inner: &str) -> bool {
+    let (Ok(outer), Ok(inner)) = (outer.parse::<CidrList>(), inner.parse::<CidrList>()) else {
+        return false;
+    };
+    inner
+        .iter()
+        .all(|network| outer.iter().any(|range| range.contains(&network)))
+}
+
 /// Once a backup is restored, checks that the services will find it. They would create a new cluster otherwise.
 pub(super) fn check_restored(host: &Host, request: &InstallRequest, draft: &Draft) -> anyhow::Result<Ranges> {
     if host
@@ -210,4 +264,16 @@ fn node_name(settings: &Settings) -> String {
     }
     let host_name = nix::unistd::gethostname().unwrap_or_default();
     host_name.to_string_lossy().to_lowercase()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_may_grow_and_gain_a_family() {
+        assert!(covers("10.244.0.0/15", "10.244.0.0/16"));
+        assert!(covers("10.244.0.0/16,fd00:244::/56", "10.244.0.0/16"));
+        assert!(!covers("10.42.0.0/16", "10.244.0.0/16"));
+    }
 }
