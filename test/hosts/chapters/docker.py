@@ -42,6 +42,9 @@ def host_with_docker(world: World, has_cri: bool) -> Host:
     box.run(f"docker load --input {DOWNLOADS}/web.tar")
     box.run("docker run --detach --name web --publish 8080:80 web:1")
     box.until("curl -fsS 127.0.0.1:8080", "nginx")
+    # A link-local address gets its route after duplicate address detection, when its flags are only 0x80 (permanent).
+    for link in ("docker0", "veth"):
+        box.until(f"grep -E ' 80 +{link}' /proc/net/if_inet6", link)
     return box
 
 
