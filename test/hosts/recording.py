@@ -16,6 +16,8 @@ IGNORED_FILES = re.compile(r"/var/log/|/root/downloads(/|$)")
 CHANGED_BY_BOOT = re.compile(r"/var/lib/systemd/random-seed$")
 # systemd keeps a target active until the next boot, once any unit has wanted it. It has no process or file.
 REACHED_TARGET = "unit network-online.target loaded active active"
+# A link-local address gets its route after duplicate address detection, when its flags are only 0x80 (permanent).
+HAS_SETTLED_ADDRESS = "[ ! -e /proc/net/if_inet6 ] || grep -E '^fe80.* 80 +eth0$' /proc/net/if_inet6"
 
 ON_HOST = {
     "unit file": "systemctl list-unit-files --no-legend | tr -s ' '",
@@ -43,6 +45,8 @@ IN_NETWORK = {
 
 
 def of(host: Host) -> set[str]:
+    host.until(HAS_SETTLED_ADDRESS)
+
     lines = set(files(host))
     for kind, script in ON_HOST.items():
         lines |= {

@@ -9,9 +9,12 @@ use anyhow::Context as _;
 use svcnet_api::wellknown::DEFAULT_DATA_DIR;
 use svcnet_node::volumes;
 
-use crate::plan::CleanupScope;
-use crate::{host_record, mounts};
+use crate::mounts;
 
+/// The file with the record of the host.
+pub(crate) const RECORD_FILE: &str = "footprint.json";
+/// The key in that file that says whether its directory had no other files when svcnet first used it.
+pub(crate) const UNSHARED_KEY: &str = "wasUnshared";
 const NAMES: [&str; 14] = [
     "store",
     "store.restoring",
@@ -69,25 +72,25 @@ pub(crate) fn remove(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Describes what remains in the data directories after a successful cleanup.
-pub fn kept_data(scope: &CleanupScope) -> Vec<String> {
-    let mut notes = Vec::new();
-    if !scope.data {
-        return notes;
+/// Describes what remains in a directory after a successful cleanup.
+pub(crate) fn describe_kept(dir: &Path) -> Option<String> {
+    let mut names = names_in(dir).unwrap_or_default();
+    names.retain(|name| name != CONTAINERD);
+    if names.is_empty() {
+        return None;
     }
 
-    for dir in &scope.record.data_dirs {
-        let mut names = names_in(dir).unwrap_or_default();
-        names.retain(|name| name != CONTAINERD);
-        if !names.is_empty() {
-            notes.push(format!(
-                "kept in {}, because they have mounts or files that may not be svcnet's: {}",
-                dir.display(),
-                names.join(", ")
-            ));
-        }
-    }
-    notes
+    Some(format!(
+        "kept in {}, because they have mounts or files that may not be svcnet's: {}",
+        dir.display(),
+        names.join(", ")
+    ))
+}
+
+pub(crate) fn was_unshared(dir: &Path) -> bool {
+    let text = fs::read(dir.join(RECORD_FILE)).unwrap_or_default();
+    let stored: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
+    stored[UNSHARED_KEY] == true
 }
 
 /// Whether a directory that svcnet starts to use has nothing that could be a user's.
@@ -127,8 +130,8 @@ fn removals_around(dir: &Path, mount_points: &[PathBuf]) -> anyhow::Result<Vec<P
     }
 
     // Last, because a cleanup that is repeated after an interruption needs it.
-    if names.iter().any(|name| name == host_record::FILE) {
-        entries.push(dir.join(host_record::FILE));
+    if names.iter().any(|name| name == RECORD_FILE) {
+        entries.push(dir.join(RECORD_FILE));
     }
     if entries.len() == names.len() && is_directory(dir) && !mount_points.contains(&resolved) {
         entries.push(dir.to_path_buf());
@@ -140,14 +143,14 @@ fn ownership(dir: &Path, names: &[String]) -> Ownership {
     if dir == Path::new(DEFAULT_DATA_DIR) {
         return Ownership::Dedicated;
     }
-    if !dir.join(host_record::FILE).exists() {
+    if !dir.join(RECORD_FILE).exists() {
         return Ownership::Unknown;
     }
 
     let has_only_known_names = names.iter().all(|name| {
         is_ours(name) || is_neutral(name) || is_common(name) || RESTORE_NAMES.contains(&name.as_str())
     });
-    if has_only_known_names && host_record::was_unshared(dir) {
+    if has_only_known_names && was_unshared(dir) {
         return Ownership::Dedicated;
     }
     Ownership::Shared
@@ -175,7 +178,7 @@ fn is_removable(dir: &Path, name: &str, ownership: Ownership) -> bool {
 
 fn is_ours(name: &str) -> bool {
     // A process that is killed while it replaces a file leaves a draft.
-    let files = NAMES.into_iter().chain([host_record::FILE]);
+    let files = NAMES.into_iter().chain([RECORD_FILE]);
     let mut drafts = files.map(|file| svcnet_files::draft(Path::new(file)));
 
     NAMES.contains(&name)
@@ -189,7 +192,7 @@ fn is_common(name: &str) -> bool {
 
 /// Whether an entry is no sign of another use of the directory.
 fn is_neutral(name: &str) -> bool {
-    [CONTAINERD, LOST_AND_FOUND, host_record::FILE].contains(&name)
+    [CONTAINERD, LOST_AND_FOUND, RECORD_FILE].contains(&name)
 }
 
 /// The scheduled snapshots of a node, and their draft. Servers may share the folder.

@@ -15,11 +15,7 @@ use serde::{Deserialize, Serialize};
 use svcnet_api::wellknown::DEFAULT_DATA_DIR;
 use svcnet_files::READABLE;
 
-use crate::data_directory;
-
-pub(crate) const FILE: &str = "footprint.json";
-/// The key in the file that says whether its directory had no other files when svcnet first used it.
-const UNSHARED_KEY: &str = "wasUnshared";
+use crate::data_directory::{self, RECORD_FILE as FILE, UNSHARED_KEY, was_unshared};
 
 /// Directories, files and addresses used since the last `svcnet cleanup --data`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,12 +89,6 @@ impl HostRecord {
         stored[UNSHARED_KEY] = is_unshared.into();
         svcnet_files::replace(&dir.join(FILE), &serde_json::to_vec(&stored)?, READABLE)
     }
-}
-
-pub(crate) fn was_unshared(dir: &Path) -> bool {
-    let text = fs::read(dir.join(FILE)).unwrap_or_default();
-    let stored: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
-    stored[UNSHARED_KEY] == true
 }
 
 fn record_dirs(data_dir: &Path) -> BTreeSet<PathBuf> {

@@ -23,11 +23,10 @@ mod volumes;
 
 pub use apply::apply;
 pub use blocked_gateways::free_gateways;
-pub use data_directory::kept_data;
 pub use host_record::HostRecord;
 pub use in_use::in_use;
 pub use kubelet_record::record_kubelet;
-pub use plan::{CleanupScope, Operation, Plan, plan};
+pub use plan::{CleanupScope, Operation, Plan, kept_data, plan};
 
 /// The exit status of `svcnet cleanup` if it has refused to start, and so has changed nothing.
 pub const STATUS_REFUSED: u8 = 3;

@@ -166,6 +166,16 @@ const LOCAL: [LocalFor; 6] = [
     LocalFor::IngressSource,
 ];
 
+/// Describes what remains in the data directories after a successful cleanup.
+pub fn kept_data(scope: &CleanupScope) -> Vec<String> {
+    if !scope.data {
+        return Vec::new();
+    }
+    let dirs = scope.record.data_dirs.iter();
+    dirs.filter_map(|dir| data_directory::describe_kept(dir))
+        .collect()
+}
+
 /// Finds everything that svcnet set up and that still exists.
 pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
     let mut plan = Plan::default();
