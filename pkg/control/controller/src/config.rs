@@ -31,6 +31,8 @@ pub struct Options {
     pub node_load_balancer: bool,
     /// Whether one of the tasks orders certificates, and so needs to know who holds each host name.
     pub orders_certificates: bool,
+    /// Whether one of the tasks runs the workload controllers. A leader without them yields to such a process.
+    pub runs_workloads: bool,
     /// Like a [`Companion`](crate::Companion), for tasks that have settings.
     pub tasks: Vec<Arc<TaskFactory>>,
 }

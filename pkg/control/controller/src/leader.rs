@@ -41,7 +41,8 @@ pub async fn lead_with(
     timing: Timing,
 ) -> anyhow::Result<()> {
     let lease = ObjectKey::new(NAMESPACE, config.selection.lease());
-    let handover = LeaseHandover::new(context, &config.selection, companion.is_some(), timing);
+    let has_workloads = companion.is_some() || options.runs_workloads;
+    let handover = LeaseHandover::new(context, &config.selection, has_workloads, timing);
     let mut candidate = Candidate::new(
         &handover.candidate_context(context),
         lease,

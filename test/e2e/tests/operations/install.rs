@@ -53,6 +53,15 @@ fn a_server_is_installed_changed_upgraded_and_removed() {
     let said = host.run("./install.sh server --service-node-port-range 30000-31000 --node-ip 172.30.0.100");
     assert!(said.contains("svcnet-server is ready"), "{said}");
     host.run("KUBECONFIG=/etc/svcnet/kubeconfig.yaml kubectl get node box");
+    let lease = svcnet_e2e::until("the controllers have a leader", || {
+        let get = "KUBECONFIG=/etc/svcnet/kubeconfig.yaml kubectl get lease -n kube-system svcnet-controller";
+        let (exists, text) = host.try_run(get);
+        exists.then_some(text)
+    });
+    assert!(
+        !lease.contains("_core"),
+        "the full build leads as a core build: {lease}"
+    );
     host.run(&format!("bash -c '. {completion}; complete -p svcnet'"));
     let first = main(&mut host);
 

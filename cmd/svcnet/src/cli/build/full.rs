@@ -31,6 +31,7 @@ use crate::settings::GivenSettings;
 pub(in crate::cli) fn add_workloads(options: &mut Options, storage_path: Option<String>) {
     let task = move |ctx: &Context| svcnet_workloads::start_with(ctx, storage_path.clone());
     options.tasks.push(Arc::new(task));
+    options.runs_workloads = true;
 }
 
 /// The commands that only the full build has.
