@@ -188,8 +188,8 @@ pub(crate) fn install() -> anyhow::Result<()> {
     block_on(svcnet_install::install(&environment, &request))
 }
 
-/// Parses the words after `install` again. clap takes everything after the first flag of the role for flags
-/// of the role, so those of the installer are moved to the front.
+/// Parses the arguments after `install` again, with the installer's flags first. clap treats everything after
+/// the first unknown flag as trailing arguments.
 fn parse_in_any_order(words: Vec<OsString>) -> Result<InstallArgs, clap::Error> {
     let command = InstallArgs::augment_args(clap::Command::new("svcnet install")).args_override_self(true);
     let mut own = vec![OsString::from("svcnet install")];

@@ -49,7 +49,7 @@ pub enum Operation {
     Chains(replaced_programs::Operation),
     /// A table that iptables created for the kubelet. It stays if another program has rules in it.
     UnusedTable(Table),
-    /// The same for a built-in chain, in a table that other programs use.
+    /// A built-in chain that iptables created for the kubelet, in a table that other programs use.
     UnusedChain(Table, &'static str),
     /// A directory with pod data.
     Directory(PathBuf),

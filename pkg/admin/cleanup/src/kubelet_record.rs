@@ -39,7 +39,7 @@ pub(crate) struct KubeletRecord {
     pub(crate) configuration: Value,
     /// The nftables tables that did not exist before its first start, as in `ip mangle`.
     absent_tables: BTreeSet<String>,
-    /// The same for built-in chains, as in `ip filter INPUT`.
+    /// The built-in chains that did not exist before its first start, as in `ip filter INPUT`.
     absent_chains: BTreeSet<String>,
 }
 

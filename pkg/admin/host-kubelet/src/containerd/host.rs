@@ -21,8 +21,8 @@ pub(super) fn cgroup_driver() -> CgroupDriver {
     driver_with_systemd(Path::new("/sys/fs/cgroup"), search::of_host("dockerd").is_some())
 }
 
-/// With cgroup v1, Docker creates its groups itself. systemd deletes them, with the rest of a hierarchy, when
-/// its last unit that uses that controller stops. Pods must therefore not be units beside Docker.
+/// With cgroup v1, Docker uses the cgroupfs driver. systemd removes Docker's cgroups from a hierarchy when the
+/// last unit that uses that controller stops, so a host with Docker must use cgroupfs for pods too.
 fn driver_with_systemd(groups: &Path, has_docker: bool) -> CgroupDriver {
     let is_unified = groups.join("cgroup.controllers").exists();
     // The driver must not change under running pods.

@@ -13,8 +13,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use svcnet_programs::Directory;
 
-/// Kills containerd, its shims and their containers, and unmounts everything below `directories`. Removing
-/// those then cannot delete files through a mount.
+/// Kills containerd, its shims and their containers, and unmounts everything below `directories`, so that
+/// a recursive removal cannot cross a mount point.
 pub(super) fn release(directories: &[PathBuf]) -> anyhow::Result<()> {
     for pid in runtime_processes() {
         // A container ends with its first process, which is a child of its shim.
