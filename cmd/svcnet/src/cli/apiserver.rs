@@ -73,6 +73,9 @@ struct SecurityFlags {
     /// Maximum watches per client
     #[arg(long, value_name = "COUNT", default_value = "4000", value_parser = positive)]
     max_watches: usize,
+    /// Maximum memory of one decoded object; a write may need five times as much
+    #[arg(long, value_name = "MEGABYTES", default_value = "24", value_parser = positive)]
+    max_object_memory: usize,
     /// Timeout of requests other than watches; clients can request a shorter one
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = request_timeout)]
     request_timeout: Duration,
@@ -259,6 +262,7 @@ pub(super) async fn start(
         metrics: Some(Arc::new(process.render_metrics())),
     };
     let server = ApiServer::start_at(config, options.virtual_address).await?;
+    let server = server.with_object_memory_max(security.max_object_memory.saturating_mul(1 << 20));
     Ok((super::build::extend_api(server), allocator))
 }
 

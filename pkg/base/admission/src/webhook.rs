@@ -1,5 +1,6 @@
 //! A webhook, and the AdmissionReviews that are exchanged with it.
 
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -95,12 +96,18 @@ impl Webhook {
     pub fn review(&self, uid: &str, request: &Request<'_>, objects: Objects<'_>) -> Vec<u8> {
         let mut request = request.to_json(objects);
         request["uid"] = uid.into();
-        request["object"] = objects.new.cloned().into();
-        request["oldObject"] = objects.old.cloned().into();
 
-        let mut review = json!({"kind": "AdmissionReview", "apiVersion": self.api_version()});
-        review["request"] = request;
-        review.to_string().into_bytes()
+        // The objects are written from where they are: a copy would take many times the memory of its text.
+        let mut fields: BTreeMap<&str, &Value> = BTreeMap::new();
+        for (name, value) in request.as_object().into_iter().flatten() {
+            fields.insert(name, value);
+        }
+        fields.insert("object", objects.new.unwrap_or(&Value::Null));
+        fields.insert("oldObject", objects.old.unwrap_or(&Value::Null));
+
+        let version = self.api_version();
+        let request = serde_json::to_string(&fields).unwrap_or_default();
+        format!(r#"{{"apiVersion":"{version}","kind":"AdmissionReview","request":{request}}}"#).into_bytes()
     }
 
     /// Decodes the response to the review with this uid. An error is subject to the failure policy.

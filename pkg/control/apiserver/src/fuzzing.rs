@@ -151,7 +151,7 @@ fn through(served: &'static Kind, object: Value, old: Option<&Value>) {
         (kind.default)(&mut updated, Some(&object));
         assert_eq!(updated, object, "writing back what was created changes it");
     }
-    table::table(kind, None, &[object.clone()], IncludeObject::Metadata, &json!({}));
+    table::table(kind, None, &object, IncludeObject::Metadata, &json!({}));
     for field in kind.selectable_fields {
         field_value(&object, field);
     }

@@ -6,6 +6,7 @@
 //!    +- registry    writes: defaulting, field ownership, admission, validation, commit; garbage collection
 //!    +- http        connections, encoding, limits, deadlines, audit log; no endpoint logic
 //!    |
+//!    +- budget      the memory and the processor time of requests
 //!    +- auth        users, tokens, RBAC, the permissions of nodes
 //!    +- object      pure: decoding, patches, managed fields, warnings
 //!    +- pki         the CA, certificates, the join token
@@ -19,6 +20,7 @@ mod account_secrets;
 mod aggregation;
 mod auth;
 mod bootstrap;
+mod budget;
 mod built_in_definitions;
 mod compat;
 mod config;
@@ -283,6 +285,14 @@ impl ApiServer {
     pub fn with_disabled(self, components: &[&str]) -> Self {
         let names = components.iter().map(ToString::to_string).collect();
         _ = self.server.registry.disabled.set(names);
+        self
+    }
+
+    /// Refuses objects that need more than `bytes` of memory when decoded. A write needs up to five times as
+    /// much.
+    #[must_use]
+    pub fn with_object_memory_max(self, bytes: usize) -> Self {
+        self.server.registry.budget.set_weight_max(bytes);
         self
     }
 

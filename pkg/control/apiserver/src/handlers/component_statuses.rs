@@ -14,7 +14,9 @@ use svcnet_api::wellknown::{LEASE_CONTROLLER, NAMESPACE_SYSTEM};
 use svcnet_api::{ApiError, Fields as _};
 
 use super::health::store_failure;
-use super::read::{self, Selection};
+use super::list_body::ListForm;
+use super::read;
+use super::selection::Selection;
 use crate::http::{Query, RequestInfo, negotiate};
 use crate::object::meta_text;
 use crate::registry::Registry;
@@ -31,7 +33,12 @@ pub(super) async fn serve(
     if info.name.is_empty() {
         let selection = Selection::of(info, query)?;
         components.retain(|component| selection.matches(component));
-        return read::render_list(kind, None, components, &json!({}), query, headers);
+        let objects = components
+            .iter()
+            .map(|component| component.to_string().into())
+            .collect();
+        let form = ListForm::of(kind, None, query, headers)?;
+        return form.render(&registry.budget.job(), objects, &json!({})).await;
     }
 
     let found = components.iter().find(|it| meta_text(it, "name") == info.name);

@@ -1,12 +1,15 @@
 //! The endpoints, and the middleware that they share.
 
 pub(crate) mod accounts;
+mod body_cost;
 mod cluster_api;
 mod component_statuses;
 mod discovery;
 mod extensions;
 mod health;
 mod kubelet;
+mod list;
+mod list_body;
 mod list_options;
 mod metrics;
 mod objects;
@@ -16,9 +19,11 @@ mod proxy;
 mod read;
 mod resource_metrics;
 mod reviews;
+mod selection;
 pub(crate) mod table;
 mod verbs;
 mod watch;
+mod watch_events;
 pub(crate) mod write_options;
 
 use std::sync::Arc;
@@ -36,14 +41,18 @@ pub use self::discovery::VERSION;
 use self::proxy::aggregated::Delegated;
 use self::reviews::Review;
 use crate::auth::{self, Caller};
+use crate::budget::Allowance;
 use crate::http::connections::Frontend;
 use crate::http::measurements::Labels;
 use crate::http::{
     AuditTrail, Connection, Deadline, ErrorResponse, ObjectRef, Query, RequestInfo, RequestKind, errors,
-    pipeline, request_info,
+    pipeline, request_info, response,
 };
 use crate::registry::{Registry, unavailable};
 use crate::server::Server;
+
+/// What a request reserves for a document whose length is not known yet.
+const DOCUMENT_BYTES: usize = 64 << 10;
 
 pub(crate) fn frontend(server: &Arc<Server>) -> Frontend {
     Frontend {
@@ -68,6 +77,12 @@ pub(crate) fn router(server: &Arc<Server>) -> Router {
         .merge(resource_metrics::routes())
         .merge(page::routes())
         .route_layer(from_fn_with_state(server.clone(), limit));
+    let documents = Router::new()
+        .route("/metrics", get(metrics::serve))
+        .merge(discovery::routes())
+        .merge(openapi::routes())
+        .merge(accounts::routes())
+        .route_layer(from_fn_with_state(server.clone(), limit_documents));
     let readable = Router::new()
         .route("/healthz", get(health::health))
         .route("/healthz/{*check}", get(health::health))
@@ -75,10 +90,7 @@ pub(crate) fn router(server: &Arc<Server>) -> Router {
         .route("/livez/{*check}", get(health::health))
         .route("/readyz", get(health::health))
         .route("/readyz/{*check}", get(health::health))
-        .route("/metrics", get(metrics::serve))
-        .merge(discovery::routes())
-        .merge(openapi::routes())
-        .merge(accounts::routes())
+        .merge(documents)
         .method_not_allowed_fallback(method_not_allowed)
         .route_layer(from_fn_with_state(server.clone(), authorize_path));
     limited
@@ -251,10 +263,44 @@ async fn limit(
     };
     let address = connection.from.map(|from| from.ip());
     let permit = server.in_flight.enter(client, address, what)?;
+    let allowance = allowance(&server, &connection, &caller);
+    let permit = permit.charged(&allowance, &request)?;
     let permit = Arc::new(permit.measured(server.measurements.begin(labels)));
     // A tunnel outlives its response, and keeps the permit.
     request.extensions_mut().insert(permit.clone());
-    Ok(permit.hold(next.run(request).await))
+    request.extensions_mut().insert(allowance.clone());
+
+    let mut response = next.run(request).await;
+    response::notes(&mut response).allowance = Some(allowance);
+    Ok(permit.hold(response))
+}
+
+/// Makes a request for a document, such as discovery, wait until its client has read the earlier ones.
+async fn limit_documents(
+    State(server): State<Arc<Server>>,
+    Extension(connection): Extension<Arc<Connection>>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+    next: Next,
+) -> Result<Response, ErrorResponse> {
+    let allowance = allowance(&server, &connection, &caller);
+    let _request = allowance.request(0)?;
+    let mut download = allowance.download();
+    download.reserve(DOCUMENT_BYTES).await?;
+
+    let mut response = next.run(request).await;
+    download.settle(response::length(&response));
+    response::notes(&mut response).allowance = Some(allowance);
+    Ok(response::hold(response, download))
+}
+
+fn allowance(server: &Server, connection: &Connection, caller: &Caller) -> Allowance {
+    let client = caller.impersonator.as_ref().unwrap_or(&caller.user);
+    let address = connection.from.map(|from| from.ip());
+    server
+        .registry
+        .budget
+        .allowance(client, address, connection.abort.clone())
 }
 
 async fn authorize_path(

@@ -6,6 +6,7 @@ mod eviction;
 mod interception;
 mod scale;
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -23,8 +24,9 @@ use svcnet_crd::schema::Schema;
 use svcnet_store::Entry;
 
 use super::write_options::Options;
-use super::{accounts, component_statuses, kubelet, list_options, proxy, read, verbs, watch};
+use super::{accounts, body_cost, component_statuses, kubelet, list_options, proxy, read, verbs, watch};
 use crate::auth::{self, Attributes, Caller, PROXY, TOKEN, User};
+use crate::budget::{Allowance, Download, WRITE_COPIES};
 use crate::http::errors::{method_not_allowed, not_found};
 use crate::http::request_info::VERB_OPTIONS;
 use crate::http::response::{self, notes};
@@ -48,6 +50,7 @@ pub(super) struct Call {
     connection: Arc<Connection>,
     trail: AuditTrail,
     user: User,
+    allowance: Allowance,
     info: RequestInfo,
     /// The definition of a custom kind.
     custom: Option<CustomKind>,
@@ -70,9 +73,16 @@ impl FromRequestParts<Arc<Server>> for Call {
             Extension<AuditTrail>,
             Extension<Caller>,
             Extension<Query>,
+            Extension<Allowance>,
         );
         let extensions = Extensions::from_request_parts(parts, server).await?;
-        let (Extension(connection), Extension(trail), Extension(caller), Extension(query)) = extensions;
+        let (
+            Extension(connection),
+            Extension(trail),
+            Extension(caller),
+            Extension(query),
+            Extension(allowance),
+        ) = extensions;
         let info = info.map_err(ErrorResponse::into_response)?;
         let custom = server.registry.catalog.custom(info.kind);
         Ok(Self {
@@ -80,6 +90,7 @@ impl FromRequestParts<Arc<Server>> for Call {
             connection,
             trail,
             user: caller.user,
+            allowance,
             info,
             custom: custom.map_err(|error| ErrorResponse(error).into_response())?,
             query,
@@ -184,26 +195,66 @@ impl Call {
             return component_statuses::serve(registry, info, query, &self.headers).await;
         }
         match verb {
-            "get" if info.subresource == verbs::SCALE => return self.scale().await,
-            "get" => return read::get(registry, info, self.custom.as_ref(), query, self.form).await,
-            "list" => return read::list(registry, info, self.custom.as_ref(), query, &self.headers).await,
+            "get" | "list" | "watch" => self.allowance.job().run(pin!(self.read())).await,
+            _ if info.kind.namespaced && info.namespace.is_empty() => Err(method_not_allowed()),
+            _ => self.start_write(body).await,
+        }
+    }
+
+    async fn read(&self) -> Result<Response, ApiError> {
+        let Self {
+            server, info, query, ..
+        } = self;
+        let registry = &server.registry;
+        let custom = self.custom.as_ref();
+        match info.verb {
+            "list" => read::list(registry, &self.allowance, info, custom, query, &self.headers).await,
             "watch" => {
                 let client = watch::Client {
                     user: self.user.clone(),
+                    allowance: self.allowance.clone(),
                     form: self.form,
                     abort: self.connection.abort.clone(),
                 };
-                return watch::watch(server, info, self.custom.clone(), query, client);
+                watch::watch(server, info, self.custom.clone(), query, client).await
             }
-            _ => {}
+            _ if info.subresource == verbs::SCALE => self.scale().await,
+            _ => {
+                let download = self.reserve_response(0).await?;
+                let response = read::get(registry, info, custom, query, self.form).await?;
+                Ok(settled(response, download))
+            }
         }
-        if info.kind.namespaced && info.namespace.is_empty() {
-            return Err(method_not_allowed());
+    }
+
+    /// The object that the request names, as it is stored now.
+    fn stored(&self) -> Option<Entry> {
+        let info = &self.info;
+        if info.name.is_empty() {
+            return None;
         }
-        let body = request_body::read(body).await?;
+        self.server.registry.get(info.kind, &info.namespace, &info.name)
+    }
+
+    /// Waits for the memory of a response with the stored object and `more` bytes.
+    async fn reserve_response(&self, more: usize) -> Result<Download, ApiError> {
+        let stored = self.stored().map_or(0, |entry| entry.value.len());
+        let mut download = self.allowance.download();
+        download.reserve(stored + more).await?;
+        Ok(download)
+    }
+
+    async fn start_write(self, body: Body) -> Result<Response, ApiError> {
+        let body = request_body::read(body, &self.allowance).await?;
+        let download = self.reserve_response(body.len()).await?;
         // A write continues if its client disconnects: admission hooks and the audit log need its outcome.
         let write = svcnet_runtime::task::spawn(async move {
-            let written = self.write(&body).await;
+            let written = self.allowance.job().run(pin!(self.write(&body))).await;
+            let written = match written {
+                // That response has a reservation of its own.
+                Ok(response) if self.info.verb == "deletecollection" => Ok(response),
+                written => written.map(|response| settled(response, download)),
+            };
             let (code, refusal) = match &written {
                 Ok(response) => (response.status().as_u16(), None),
                 Err(error) => (error.reason.code(), Some(error.clone())),
@@ -245,6 +296,12 @@ impl Call {
     }
 
     async fn write(&self, body: &[u8]) -> Result<Response, ApiError> {
+        self.reserve_for_body(body).await?;
+        // Decoding may have to compile the schema.
+        if self.custom.is_some() {
+            self.server.registry.budget.job().offload().await;
+        }
+
         match self.info.verb {
             "create" if self.info.subresource == verbs::BINDING => self.bind(body).await,
             "create" if std::ptr::eq(self.info.kind, &BINDING) => self.create_binding(body).await,
@@ -256,6 +313,22 @@ impl Call {
             "patch" => self.patch(body).await,
             "delete" => self.delete(body).await,
             _ => self.delete_collection(body).await,
+        }
+    }
+
+    async fn reserve_for_body(&self, body: &[u8]) -> Result<(), ApiError> {
+        let budget = &self.server.registry.budget;
+        let job = budget.job();
+        let media = request_body::media_type(&self.headers);
+        let is_unstored = matches!(self.info.verb, "delete" | "deletecollection")
+            || matches!(
+                self.info.subresource.as_str(),
+                verbs::BINDING | verbs::EVICTION | verbs::SCALE | TOKEN
+            );
+        if is_unstored {
+            body_cost::reserve_for_unstored(&job, media, body, self.stored()).await
+        } else {
+            body_cost::reserve_for_object(&job, media, body, budget.weight_max(), || self.stored()).await
         }
     }
 
@@ -391,23 +464,29 @@ impl Call {
         let (registry, kind) = (&self.server.registry, self.info.kind);
         let request = self.request(&options);
         let has_revision = !object::meta_text(&object, "resourceVersion").is_empty();
+        // A second attempt decodes the body again, so that the first needs no copy.
+        let mut first = Some(object);
+        let mut take_object = || match first.take() {
+            Some(object) => Ok::<_, ApiError>(object),
+            None => Ok(self.object(body, &options)?.0),
+        };
         let replace = |old: &Value| {
+            let object = take_object()?;
             if !has_revision && request.kind.revision_required {
                 registry
                     .authorizer
                     .admit(&request.user, &request.attributes(), Some(old), Some(&object))?;
                 return Err(no_revision(&request));
             }
-            Ok(kind.to_stored(object.clone()))
+            Ok(kind.to_stored(object))
         };
         // A client that specifies a resourceVersion expects an existing object.
         let creates = kind.create_on_update && request.subresource.is_empty() && !has_revision;
         let done = match registry.modify(request.clone(), replace).await {
             Err(error) if creates && is_missing(&request, &error) => {
                 self.authorize_create()?;
-                registry
-                    .create(request.clone(), kind.to_stored(object.clone()))
-                    .await?
+                let object = kind.to_stored(take_object()?);
+                registry.create(request.clone(), object).await?
             }
             done => done?,
         };
@@ -420,8 +499,10 @@ impl Call {
         let options = self.options(how == patch::PatchKind::Apply)?;
         let (patch, strict_errors) = patch::parse(how, body)?;
         if how == patch::PatchKind::Apply {
-            return self.apply(&patch, &strict_errors, &options).await;
+            return self.apply(patch, &strict_errors, &options).await;
         }
+        self.reserve_for_copies(patch::copies(&patch)).await?;
+
         let (schema, mut warnings) = (self.schema()?, Vec::new());
         let done = self.server.registry.modify(self.request(&options), |current| {
             let served = kind.is_view().then(|| kind.to_served(current.clone()));
@@ -432,24 +513,36 @@ impl Call {
             Ok(kind.to_stored(new))
         });
         let done = done.await?;
+        drop(patch);
         self.written(&done, warnings).await
+    }
+
+    /// Each `copy` operation of a JSON patch may double the object.
+    async fn reserve_for_copies(&self, copies: usize) -> Result<(), ApiError> {
+        let budget = &self.server.registry.budget;
+        let job = budget.job();
+        let factor = 2_usize.saturating_pow(u32::try_from(copies).unwrap_or(u32::MAX));
+        let bytes_max = budget.weight_max().saturating_mul(WRITE_COPIES);
+        job.reserve(job.reserved().saturating_mul(factor).min(bytes_max))
+            .await
     }
 
     async fn apply(
         &self,
-        patch: &Value,
+        patch: Value,
         strict_errors: &[String],
         options: &Options,
     ) -> Result<Response, ApiError> {
         let served = self.info.kind;
-        patch::check_applied(served, patch)?;
+        patch::check_applied(served, &patch)?;
         // Errors name the fields of the kind that the client has applied. For a subresource, a missing object
         // takes precedence, and the merge checks the configuration.
         if self.info.subresource.is_empty() {
-            managed::check(served, self.schema()?, patch)?;
+            managed::check(served, self.schema()?, &patch)?;
         }
-        let patch = served.to_stored(patch.clone());
+        let patch = served.to_stored(patch);
         let (done, warnings) = self.merge_applied(&patch, strict_errors, options).await?;
+        drop(patch);
         self.written(&done, warnings).await
     }
 
@@ -518,6 +611,12 @@ impl Call {
         }
         Err(ApiError::already_exists(kind, &request.name))
     }
+}
+
+/// Keeps as much of a reservation as the response needs.
+fn settled(response: Response, mut download: Download) -> Response {
+    download.settle(response::length(&response));
+    response::hold(response, download)
 }
 
 /// Whether a write failed because its own object does not exist, rather than one that it refers to.

@@ -2,20 +2,21 @@
 //! auth can-i` and `auth whoami`. They are evaluated by the functions that authorize requests. Nothing is
 //! stored. As in Kubernetes, webhooks are called for them, but no policies are evaluated.
 
+use std::pin::pin;
 use std::sync::Arc;
 
-use axum::body::Body;
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::post;
 use axum::{Extension, Router};
-use http::{HeaderMap, Uri};
+use http::request::Parts;
 use serde_json::{Map, Value, json};
 use svcnet_api::{ApiError, Fields as _, Kind, Reason, registry, unstored};
 
 use super::write_options::Options;
-use super::{accounts, method_not_allowed};
+use super::{accounts, body_cost, method_not_allowed};
 use crate::auth::{Attributes, Caller, TokenCheck, User};
+use crate::budget::Allowance;
 use crate::http::{AuditTrail, ErrorResponse, ObjectRef, Query, errors, negotiate, request_body, response};
 use crate::object::{self, decode, text};
 use crate::registry::interception::{Chain, Operation};
@@ -82,10 +83,10 @@ async fn answer(
     Extension(caller): Extension<Caller>,
     Extension(query): Extension<Query>,
     Extension(trail): Extension<AuditTrail>,
-    uri: Uri,
-    headers: HeaderMap,
-    body: Body,
+    Extension(allowance): Extension<Allowance>,
+    request: Request,
 ) -> Result<Response, ErrorResponse> {
+    let (Parts { uri, headers, .. }, body) = request.into_parts();
     let (review, namespace) = Review::at(uri.path()).ok_or_else(errors::not_found)?;
     let wanted = Attributes::of("create", review.kind, namespace, "");
     server.registry.authorizer.authorize(&caller.user, &wanted)?;
@@ -99,12 +100,22 @@ async fn answer(
         ..WriteRequest::internal("create", review.kind, namespace, "")
     };
 
-    let body = request_body::read(body).await?;
-    let (question, _) = decode::value(request_body::media_type(&headers), &body)?;
-    let answer = review.answer(&server, &caller, &request, question).await;
+    let body = request_body::read(body, &allowance).await?;
+    // The response repeats the body.
+    let mut download = allowance.download();
+    download.reserve(body.len()).await?;
+    let job = allowance.job();
+    let answer = pin!(async {
+        let media = request_body::media_type(&headers);
+        body_cost::reserve_for_unstored(&job, media, &body, None).await?;
+        let (question, _) = decode::value(media, &body)?;
+        let answer = review.answer(&server, &caller, &request, question).await?;
+        Ok::<_, ApiError>(response::json(201, &answer))
+    });
+    let response = job.run(answer).await;
     trail.set_admission(request.notes.take_annotations());
 
-    let mut response = response::json(201, &answer?);
+    let mut response = response?;
     response::notes(&mut response).warnings = request.notes.take_warnings();
     Ok(response)
 }
@@ -156,6 +167,7 @@ impl Review {
         let registry = &server.registry;
         let chain = Chain::of(registry, request, Operation::Create);
         if let Some(chain) = &chain {
+            registry.budget.job().offload().await;
             chain.mutate(registry, request, None, Some(&mut question)).await?;
         }
 

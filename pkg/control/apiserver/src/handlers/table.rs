@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use svcnet_api::columns::{self, IncludeObject};
+use svcnet_api::registry::SCALE;
 use svcnet_api::{ApiError, Kind};
 
 use crate::http::Query;
@@ -18,58 +19,79 @@ pub(crate) fn include(query: &Query) -> Result<IncludeObject, ApiError> {
     })
 }
 
-/// A `meta.k8s.io/v1` Table.
+/// A `meta.k8s.io/v1` Table of one object.
 pub(crate) fn table(
     kind: &Kind,
     custom: Option<&CustomKind>,
-    objects: &[Value],
+    object: &Value,
     include: IncludeObject,
-    meta: &Value,
+    metadata: &Value,
 ) -> Value {
-    let now = Timestamp::now().as_second();
-    let mut table = columns::table(kind, objects, meta, include, now);
-    let Some(columns) = custom.map(|custom| &custom.version().columns) else {
-        return table;
-    };
-    if std::ptr::eq(kind, &svcnet_api::registry::SCALE) {
-        add_replicas(&mut table, objects);
-        return table;
-    }
+    let mut table = json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": metadata});
+    table["columnDefinitions"] = definitions(kind, custom);
+    table["rows"] = vec![row(kind, custom, object, include, Timestamp::now().as_second())].into();
+    table
+}
 
-    if let Some(definitions) = table["columnDefinitions"].as_array_mut() {
-        definitions.extend(columns.iter().map(|column| {
+/// `columnDefinitions`
+pub(crate) fn definitions(kind: &Kind, custom: Option<&CustomKind>) -> Value {
+    let mut definitions = columns::definitions(kind);
+    let (Some(custom), Some(all)) = (custom, definitions.as_array_mut()) else {
+        return definitions;
+    };
+
+    if std::ptr::eq(kind, &SCALE) {
+        // The Scale of a custom resource has its numbers of replicas between the name and the age.
+        all[1]["type"] = "date".into();
+        all.splice(
+            1..1,
+            [
+                replicas_column("Desired", "desired"),
+                replicas_column("Available", "actual"),
+            ],
+        );
+    } else {
+        all.extend(custom.version().columns.iter().map(|column| {
             json!({
                 "name": column.name, "type": column.type_, "format": column.format,
                 "description": column.description, "priority": column.priority,
             })
         }));
     }
-    let rows = table["rows"].as_array_mut().into_iter().flatten();
-    for (cells, object) in rows.filter_map(|row| row["cells"].as_array_mut()).zip(objects) {
-        cells.extend(columns.iter().map(|column| column.cell(object, now)));
-    }
-    table
+    definitions
 }
 
-/// The Scale of a custom resource has its numbers of replicas between the name and the age.
-fn add_replicas(table: &mut Value, scales: &[Value]) {
-    let column = |(name, which)| {
-        let description = format!("Number of {which} replicas");
-        json!({"name": name, "type": "integer", "format": "", "description": description, "priority": 0})
+/// `now` is Unix time in seconds.
+pub(crate) fn row(
+    kind: &Kind,
+    custom: Option<&CustomKind>,
+    object: &Value,
+    include: IncludeObject,
+    now: i64,
+) -> Value {
+    let mut row = columns::row(kind, object, include, now);
+    let (Some(custom), Some(cells)) = (custom, row["cells"].as_array_mut()) else {
+        return row;
     };
-    table["columnDefinitions"][1]["type"] = "date".into();
-    if let Some(definitions) = table["columnDefinitions"].as_array_mut() {
-        definitions.splice(
-            1..1,
-            [("Desired", "desired"), ("Available", "actual")].map(column),
+
+    if std::ptr::eq(kind, &SCALE) {
+        let counts = ["spec", "status"].map(|part| object[part]["replicas"].as_i64().unwrap_or(0).into());
+        cells.splice(1..1, counts);
+    } else {
+        cells.extend(
+            custom
+                .version()
+                .columns
+                .iter()
+                .map(|column| column.cell(object, now)),
         );
     }
+    row
+}
 
-    let rows = table["rows"].as_array_mut().into_iter().flatten();
-    for (cells, scale) in rows.filter_map(|row| row["cells"].as_array_mut()).zip(scales) {
-        let count = |part| scale[part]["replicas"].as_i64().unwrap_or(0).into();
-        cells.splice(1..1, ["spec", "status"].map(count));
-    }
+fn replicas_column(name: &str, which: &str) -> Value {
+    let description = format!("Number of {which} replicas");
+    json!({"name": name, "type": "integer", "format": "", "description": description, "priority": 0})
 }
 
 /// The object as `PartialObjectMetadata`.

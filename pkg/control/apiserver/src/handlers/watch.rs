@@ -1,24 +1,28 @@
 //! Watches: streams the changes since a revision.
+//!
+//! A watch holds changes only while its client's allowance covers them. Otherwise they wait in the store's
+//! history.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
-use serde_json::{Value, json};
-use svcnet_api::columns::IncludeObject;
-use svcnet_api::{ApiError, Kind};
-use svcnet_store::{Entry, Event, ListError, Range, Watcher};
+use svcnet_api::{ApiError, Kind, Reason};
+use svcnet_store::{Entry, Event, ListError, Watcher};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::read::{self, Selection};
+use super::list::{self, Lister, Window};
+use super::selection::Selection;
+use super::watch_events::{Encoder, error_event};
 use super::{accounts, table};
 use crate::auth::User;
+use crate::budget::{Allowance, Download};
 use crate::http::{Form, Query, RequestInfo, response};
-use crate::object;
 use crate::registry::catalog::CustomKind;
 use crate::registry::{Place, Registry};
 use crate::server::Server;
@@ -29,23 +33,25 @@ const BOOKMARK_INTERVAL: Duration = Duration::from_secs(10);
 const TIMEOUT_MIN_SECS: u64 = 1800;
 /// Chunks queued for a slow client. Further changes wait in the store's history.
 const CHUNKS_MAX: usize = 4;
-/// Approximate size of a chunk in bytes.
-const CHUNK: usize = 64 << 10;
+/// The existing objects that are encoded at a time, in bytes.
+const INITIAL_SLICE_BYTES: usize = 256 << 10;
+/// The memory of an event besides its object.
+const EVENT_BYTES: usize = 128;
 
 /// The state of a watch.
 struct Watch {
+    server: Arc<Server>,
     watcher: Watcher,
     kind: &'static Kind,
     custom: Option<CustomKind>,
     place: Place,
     namespace: String,
     selection: Selection,
-    form: Form,
-    include: IncludeObject,
-    /// Whether the client has the column definitions of its Table.
-    columns_sent: bool,
     bookmarks: bool,
-    chunk: Vec<u8>,
+    deadline: Instant,
+    allowance: Allowance,
+    encoder: Encoder,
+    sender: Sender,
 }
 
 /// The client of a watch.
@@ -53,90 +59,122 @@ struct Watch {
 pub(crate) struct Client {
     /// The watch is closed when the user's token or certificate becomes invalid.
     pub(crate) user: User,
+    pub(crate) allowance: Allowance,
     pub(crate) form: Form,
     /// Closes the connection when cancelled.
     pub(crate) abort: CancellationToken,
 }
 
-pub(crate) fn watch(
+/// The objects that exist when a watch starts, and the memory for sending them.
+struct Initial {
+    entries: Vec<Entry>,
+    download: Download,
+    /// Whether a bookmark follows them.
+    marks_end: bool,
+}
+
+/// Some changes that may concern a watch, and the memory for sending them.
+struct Batch {
+    events: Vec<Arc<Event>>,
+    download: Download,
+    /// Whether more changes are available.
+    more: bool,
+}
+
+/// Why a watch ends.
+enum End {
+    /// It has expired, or its client or the server has gone.
+    Closed,
+    /// The client gets an event with this error.
+    Failed(ApiError),
+}
+
+pub(crate) async fn watch(
     server: &Arc<Server>,
     info: &RequestInfo,
     custom: Option<CustomKind>,
     query: &Query,
     client: Client,
 ) -> Result<Response, ApiError> {
-    let store = &server.registry.store;
+    let registry = &server.registry;
     let selection = Selection::of(info, query)?;
-    let asked = read::number(query, "resourceVersion")?.unwrap_or_default();
-    let place = server.registry.place(info.kind);
+    let mut from = list::number(query, "resourceVersion")?.unwrap_or_default();
+    let duration = duration(query)?;
+    let encoder = Encoder::new(info.kind, custom.clone(), client.form, table::include(query)?);
+
     // A client without a revision needs the existing objects first.
-    let send_initial = if query.has("sendInitialEvents") {
-        query.flag("sendInitialEvents")
-    } else {
-        asked == 0
-    };
-    let range = Range {
-        namespace: Some(info.namespace.clone()).filter(|n| !n.is_empty()),
-        ..Range::default()
-    };
-    let snapshot = send_initial.then(|| place.list(store, &range, None)).transpose();
-    let snapshot = snapshot.map_err(|e| read::list_error(e, None))?;
-    let from = match &snapshot {
-        Some(snapshot) => snapshot.revision,
-        None if asked == 0 => store.revision(),
-        None => asked,
-    };
-    let watcher = match store.watch(place.collection, from) {
+    let marks_end = query.flag("sendInitialEvents");
+    let mut initial = None;
+    if marks_end || (from == 0 && !query.has("sendInitialEvents")) {
+        let lister = Lister {
+            registry,
+            info,
+            custom: custom.as_ref(),
+            selection: &selection,
+            allowance: &client.allowance,
+            is_rendered: encoder.is_rendered(),
+        };
+        let (page, download) = match lister.page(&Window::default()).await {
+            Ok(found) => found,
+            Err(error) if error.reason == Reason::TooManyRequests => return Err(error),
+            Err(error) => return Ok(response::events(Body::from(error_event(&error)))),
+        };
+        from = page.revision;
+        initial = Some(Initial {
+            entries: page.entries,
+            download,
+            marks_end,
+        });
+    } else if from == 0 {
+        from = registry.store.revision();
+    }
+
+    let place = registry.place(info.kind);
+    let watcher = match registry.store.watch(place.collection, from) {
         Ok(watcher) => watcher,
-        Err(error) => return Ok(gone(error)),
+        // As in kube-apiserver, the only event is the error.
+        Err(error) => return Ok(response::events(Body::from(error_event(&gone(error))))),
     };
-    let seconds = read::number(query, "timeoutSeconds")?.filter(|s| *s > 0);
-    // Random, so that the clients of a restarted server do not all reconnect at the same time.
-    let seconds = seconds.unwrap_or_else(|| TIMEOUT_MIN_SECS + rand::random::<u64>() % TIMEOUT_MIN_SECS);
+    let (chunks, receiver) = mpsc::channel(CHUNKS_MAX);
     let watch = Watch {
+        server: server.clone(),
         watcher,
         kind: info.kind,
         custom,
         place,
         namespace: info.namespace.clone(),
         selection,
-        form: client.form,
-        include: table::include(query)?,
-        columns_sent: false,
         bookmarks: query.flag("allowWatchBookmarks"),
-        chunk: Vec::new(),
+        deadline: Instant::now() + duration,
+        allowance: client.allowance,
+        encoder,
+        sender: Sender {
+            chunks,
+            unread_max: server.config.limits.unread_max,
+            abort: client.abort,
+        },
     };
-    let (chunks, receiver) = mpsc::channel(CHUNKS_MAX);
-    let sender = Sender {
-        chunks,
-        unread_max: server.config.limits.unread_max,
-        abort: client.abort,
-    };
-    let (server, marks_end) = (server.clone(), query.flag("sendInitialEvents"));
-    let deadline = Instant::now() + Duration::from_secs(seconds.min(24 * 60 * 60));
-    let entries = snapshot.map(|s| s.entries).unwrap_or_default();
-    let initial = entries.into_iter().map(|(_, entry)| entry).collect();
-    svcnet_runtime::task::spawn(watch.run(server, client.user, initial, marks_end, deadline, sender));
+    svcnet_runtime::task::spawn(watch.run(client.user, initial));
     Ok(response::events(response::stream(receiver)))
 }
 
-/// The response to a watch that cannot start. As in kube-apiserver, its only event is the error. A revision
-/// that the store has not reached comes from another store: a client that gets `Gone` relists, while one that
-/// is told to wait would wait forever.
-fn gone(error: ListError) -> Response {
+fn duration(query: &Query) -> Result<Duration, ApiError> {
+    let seconds = match list::number(query, "timeoutSeconds")? {
+        Some(seconds @ 1..) => seconds,
+        // Random, so that the clients of a restarted server do not all reconnect at the same time.
+        _ => TIMEOUT_MIN_SECS + rand::random::<u64>() % TIMEOUT_MIN_SECS,
+    };
+    Ok(Duration::from_secs(seconds.min(24 * 60 * 60)))
+}
+
+/// The error of a watch that cannot continue from its revision. A revision that the store has not reached comes
+/// from another store: a client that gets `Gone` relists, while one that is told to wait would wait forever.
+fn gone(error: ListError) -> ApiError {
     let why = match error {
         ListError::Compacted(compacted) => compacted.to_string(),
         ListError::Future { asked, current } => format!("too old resource version: {asked} ({current})"),
     };
-    response::events(Body::from(error_event(&expired(why))))
-}
-
-fn expired(why: String) -> ApiError {
-    ApiError::new(svcnet_api::Reason::Expired, why)
-}
-
-fn error_event(error: &ApiError) -> String {
-    format!("{{\"type\":\"ERROR\",\"object\":{}}}\n", error.to_status())
+    ApiError::new(Reason::Expired, why)
 }
 
 /// Returns once a custom kind is no longer served as it was.
@@ -153,77 +191,174 @@ async fn redefined(registry: &Registry, custom: Option<CustomKind>) {
 }
 
 impl Watch {
-    async fn run(
-        mut self,
-        server: Arc<Server>,
-        user: User,
-        initial: Vec<Entry>,
-        marks_end: bool,
-        deadline: Instant,
-        sender: Sender,
-    ) {
-        metrics::gauge!("svcnet_apiserver_watches", "resource" => self.kind.plural).increment(1);
-        if self
-            .initial(&server.registry, initial, marks_end, &sender)
-            .await
-            .is_some()
-        {
+    async fn run(mut self, user: User, initial: Option<Initial>) {
+        let gauge = metrics::gauge!("svcnet_apiserver_watches", "resource" => self.kind.plural);
+        gauge.increment(1);
+        if let Err(End::Failed(error)) = self.serve(&user, initial).await {
+            self.encoder.error(&error);
+            _ = self.flush(self.allowance.download()).await;
+        }
+        gauge.decrement(1);
+    }
+
+    async fn serve(&mut self, user: &User, initial: Option<Initial>) -> Result<(), End> {
+        // Boxed, so that a watch does not keep the memory of this step.
+        if let Some(initial) = initial {
+            Box::pin(self.send_initial(initial)).await?;
+        }
+
+        let server = self.server.clone();
+        tokio::select! {
+            // A change that follows a revocation must not be delivered.
+            biased;
+            () = invalidated(&server, user) => Ok(()),
+            followed = self.follow() => followed,
+        }
+    }
+
+    async fn send_initial(&mut self, initial: Initial) -> Result<(), End> {
+        let download = Arc::new(initial.download);
+        let mut entries = initial.entries.into_iter().peekable();
+        while entries.peek().is_some() {
+            let mut slice = Vec::new();
+            let mut bytes = 0;
+            while bytes < INITIAL_SLICE_BYTES
+                && let Some(entry) = entries.next()
+            {
+                bytes += entry.value.len();
+                slice.push(entry);
+            }
+
+            let job = self.allowance.job();
+            job.run(pin!(self.encode_existing(slice))).await?;
+            self.sender.send(self.encoder.take(), &download).await?;
+        }
+
+        if initial.marks_end {
+            self.encoder.bookmark(self.watcher.position(), true);
+        }
+        self.sender.send(self.encoder.take(), &download).await
+    }
+
+    async fn encode_existing(&mut self, mut entries: Vec<Entry>) -> Result<(), ApiError> {
+        let registry = &self.server.registry;
+        if !self.selection.reads_content() {
+            registry.serve(self.custom.as_ref(), &mut entries).await?;
+        }
+
+        let job = registry.budget.job();
+        for entry in entries {
+            self.encoder.event(&job, "ADDED", &entry.value).await?;
+        }
+        Ok(())
+    }
+
+    async fn follow(&mut self) -> Result<(), End> {
+        let mut bookmarks = interval_at(Instant::now() + BOOKMARK_INTERVAL, BOOKMARK_INTERVAL);
+        bookmarks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let server = self.server.clone();
+        let mut redefined = Box::pin(redefined(&server.registry, self.custom.clone()));
+        let mut is_bookmark_due = false;
+        let mut is_last = false;
+        loop {
+            let batch = self.next_batch().await?;
+            if !batch.events.is_empty() {
+                let job = self.allowance.job();
+                job.run(Box::pin(self.encode_changes(batch.events)).as_mut())
+                    .await?;
+            }
+            // Only now does the watcher's position match what was sent.
+            if is_bookmark_due && !batch.more {
+                self.encoder.bookmark(self.watcher.position(), false);
+                is_bookmark_due = false;
+            }
+            self.flush(batch.download).await?;
+
+            if batch.more {
+                tokio::task::consume_budget().await;
+                continue;
+            }
+            if is_last {
+                return Ok(());
+            }
             tokio::select! {
-                // A change that follows a revocation must not be delivered.
-                biased;
-                () = invalidated(&server, &user) => {}
-                () = self.follow(&server, deadline, &sender) => {}
+                // The deletions that preceded that of the definition are still sent.
+                () = &mut redefined => is_last = true,
+                changed = self.watcher.changed() => changed.map_err(|_| End::Closed)?,
+                _ = bookmarks.tick(), if self.bookmarks => is_bookmark_due = true,
+                () = ended(&server, self.deadline, &self.sender) => return Ok(()),
             }
         }
-        metrics::gauge!("svcnet_apiserver_watches", "resource" => self.kind.plural).decrement(1);
     }
 
-    /// Sends the existing objects. Returns `None` if the watch has ended.
-    async fn initial(
-        &mut self,
-        registry: &Registry,
-        mut entries: Vec<Entry>,
-        marks_end: bool,
-        sender: &Sender,
-    ) -> Option<()> {
-        if let Err(error) = registry.serve(self.custom.as_ref(), &mut entries).await {
-            self.fail(&error, sender).await;
-            return None;
-        }
-        for Entry { value, .. } in entries {
-            if self.selection.matches_bytes(&value) {
-                self.event("ADDED", &value);
+    /// Takes the next changes, once the client has room for them.
+    async fn next_batch(&mut self) -> Result<Batch, End> {
+        let mut download = self.allowance.download();
+        loop {
+            let position = self.watcher.position();
+            let pending = self.watcher.pending();
+            let mut pending = pending.map_err(|compacted| gone(ListError::Compacted(compacted)))?;
+            pending.events.retain(|event| self.may_concern(event));
+
+            let bytes = pending
+                .events
+                .iter()
+                .map(|event| event.value.len() + EVENT_BYTES)
+                .sum();
+            let cost = self.cost(&download, bytes);
+            if download.try_reserve(cost) {
+                return Ok(Batch {
+                    events: pending.events,
+                    download,
+                    more: pending.more,
+                });
             }
-            if self.chunk.len() >= CHUNK {
-                self.flush(sender).await?;
+
+            drop(pending);
+            let store = &self.server.registry.store;
+            self.watcher = store.watch(self.place.collection, position).map_err(gone)?;
+            tokio::select! {
+                // A watch is not refused. It tries again until its changes have left the history.
+                _ = Box::pin(download.reserve(cost)) => {}
+                () = ended(&self.server, self.deadline, &self.sender) => return Err(End::Closed),
             }
         }
-        if marks_end {
-            self.bookmark(true);
-        }
-        self.flush(sender).await
     }
 
-    async fn fail(&mut self, error: &ApiError, sender: &Sender) {
-        self.chunk.extend_from_slice(error_event(error).as_bytes());
-        self.flush(sender).await;
+    fn may_concern(&self, event: &Event) -> bool {
+        if !self.place.concerns(event, &self.namespace) {
+            return false;
+        }
+        let previous = event.previous.as_ref();
+        self.selection.may_select(&event.value)
+            || previous.is_some_and(|entry| self.selection.may_select(&entry.value))
     }
 
-    /// The changes of the watched objects, in the requested version.
-    async fn own(
-        &self,
-        registry: &Registry,
-        mut events: Vec<Arc<Event>>,
-    ) -> Result<Vec<Arc<Event>>, ApiError> {
-        events.retain(|event| self.place.concerns(event, &self.namespace));
-        if self.custom.is_none() {
-            return Ok(events);
+    fn cost(&self, download: &Download, bytes: usize) -> usize {
+        if self.encoder.is_rendered() || self.custom.is_some() {
+            return bytes;
+        }
+        download.cost_of_stored(bytes)
+    }
+
+    async fn encode_changes(&mut self, mut events: Vec<Arc<Event>>) -> Result<(), ApiError> {
+        if self.custom.is_some() {
+            self.convert(&mut events).await?;
         }
 
+        let job = self.server.registry.budget.job();
+        for event in events {
+            self.encoder.change(&job, &self.selection, &event).await?;
+        }
+        Ok(())
+    }
+
+    /// Brings changes of custom resources into the requested version.
+    async fn convert(&self, events: &mut [Arc<Event>]) -> Result<(), ApiError> {
         // The previous states matter only to selectors. A deleted object may be older than its revision says.
         let selects = !self.selection.is_everything();
         let mut states = Vec::new();
-        for event in &events {
+        for event in events.iter() {
             let revision = if event.deleted { 0 } else { event.revision };
             states.push(Entry {
                 revision,
@@ -231,7 +366,10 @@ impl Watch {
             });
             states.extend(event.previous.clone().filter(|_| selects));
         }
-        registry.serve(self.custom.as_ref(), &mut states).await?;
+        self.server
+            .registry
+            .serve(self.custom.as_ref(), &mut states)
+            .await?;
 
         let mut states = states.into_iter();
         for event in events.iter_mut().map(Arc::make_mut) {
@@ -240,145 +378,31 @@ impl Watch {
                 event.previous = states.next();
             }
         }
-        Ok(events)
+        Ok(())
     }
 
-    async fn follow(&mut self, server: &Server, deadline: Instant, sender: &Sender) {
-        let mut bookmarks = interval_at(Instant::now() + BOOKMARK_INTERVAL, BOOKMARK_INTERVAL);
-        bookmarks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut redefined = Box::pin(redefined(&server.registry, self.custom.clone()));
-        let (mut mark_due, mut is_last) = (false, false);
-        loop {
-            let pending = match self.watcher.pending() {
-                Ok(pending) => pending,
-                Err(compacted) => return self.fail(&expired(compacted.to_string()), sender).await,
-            };
-            let events = match self.own(&server.registry, pending.events).await {
-                Ok(events) => events,
-                Err(error) => return self.fail(&error, sender).await,
-            };
-            for event in &events {
-                self.change(event);
-                if self.chunk.len() >= CHUNK && self.flush(sender).await.is_none() {
-                    return;
-                }
-            }
-            // Only now does the watcher's position match what was sent.
-            if mark_due && !pending.more {
-                self.bookmark(false);
-                mark_due = false;
-            }
-            if self.flush(sender).await.is_none() {
-                return;
-            }
-            if pending.more {
-                continue;
-            }
-            if is_last {
-                return;
-            }
-            tokio::select! {
-                // The deletions that preceded that of the definition are still sent.
-                () = &mut redefined => is_last = true,
-                changed = self.watcher.changed() => if changed.is_err() { return },
-                _ = bookmarks.tick(), if self.bookmarks => mark_due = true,
-                () = sleep_until(deadline) => return,
-                () = server.shutdown.cancelled() => return,
-                () = sender.chunks.closed() => return,
-            }
+    async fn flush(&mut self, mut download: Download) -> Result<(), End> {
+        let chunks = self.encoder.take();
+        if chunks.is_empty() {
+            return Ok(());
         }
+        download.settle(self.cost(&download, chunks.iter().map(Bytes::len).sum()));
+        self.sender.send(chunks, &Arc::new(download)).await
     }
+}
 
-    /// Sends a change. An object that no longer matches the selectors is reported as deleted.
-    fn change(&mut self, event: &Event) {
-        let is = !event.deleted && self.selection.matches_bytes(&event.value);
-        let was = event
-            .previous
-            .as_ref()
-            .is_some_and(|p| self.selection.matches_bytes(&p.value));
-        match (was, is) {
-            (false, true) => self.event("ADDED", &event.value),
-            (true, true) => self.event("MODIFIED", &event.value),
-            (true, false) if event.deleted => self.event("DELETED", &event.value),
-            (true, false) => {
-                // Send the previous state, at the revision of the change.
-                let previous = event
-                    .previous
-                    .as_ref()
-                    .map(|p| p.value.clone())
-                    .unwrap_or_default();
-                let mut last: Value = serde_json::from_slice(&previous).unwrap_or_default();
-                object::metadata(&mut last)
-                    .insert("resourceVersion".to_string(), event.revision.to_string().into());
-                self.event("DELETED", &Bytes::from(last.to_string()));
-            }
-            (false, false) => {}
-        }
+/// Returns when a watch is over, whatever changes are pending.
+async fn ended(server: &Server, deadline: Instant, sender: &Sender) {
+    tokio::select! {
+        () = sleep_until(deadline) => {}
+        () = server.shutdown.cancelled() => {}
+        () = sender.chunks.closed() => {}
     }
+}
 
-    fn event(&mut self, what: &str, stored: &Bytes) {
-        let value = &read::served(self.kind, stored.clone());
-        let head = format!("{{\"type\":\"{what}\",\"object\":");
-        self.chunk.extend_from_slice(head.as_bytes());
-        match self.form {
-            Form::Plain => self.chunk.extend_from_slice(value),
-            Form::Metadata => {
-                let object: Value = serde_json::from_slice(value).unwrap_or_default();
-                self.chunk
-                    .extend_from_slice(table::metadata_only(&object).to_string().as_bytes());
-            }
-            Form::Table => {
-                let object: Value = serde_json::from_slice(value).unwrap_or_default();
-                let meta = json!({"resourceVersion": object::meta_text(&object, "resourceVersion")});
-                let table = self.table(&object, self.include, &meta);
-                self.chunk.extend_from_slice(table.to_string().as_bytes());
-            }
-        }
-        self.chunk.extend_from_slice(b"}\n");
-    }
-
-    fn bookmark(&mut self, ends_initial: bool) {
-        let revision = self.watcher.position();
-        let mut meta = json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
-        if ends_initial {
-            meta["annotations"] = json!({"k8s.io/initial-events-end": "true"});
-        }
-        let object = match self.form {
-            Form::Plain => {
-                json!({"kind": self.kind.kind, "apiVersion": self.kind.api_version(), "metadata": meta})
-            }
-            Form::Metadata => table::metadata_only(&json!({"metadata": meta})),
-            // Clients look for the annotation in the object of a row.
-            Form::Table => {
-                let object = json!({"metadata": meta});
-                let list = json!({"resourceVersion": revision.to_string()});
-                self.table(&object, IncludeObject::Metadata, &list)
-            }
-        };
-        self.chunk
-            .extend_from_slice(format!("{{\"type\":\"BOOKMARK\",\"object\":{object}}}\n").as_bytes());
-    }
-
-    /// A Table of one row. Only the first one defines the columns.
-    fn table(&mut self, object: &Value, include: IncludeObject, meta: &Value) -> Value {
-        let mut table = table::table(
-            self.kind,
-            self.custom.as_ref(),
-            std::slice::from_ref(object),
-            include,
-            meta,
-        );
-        if std::mem::replace(&mut self.columns_sent, true) {
-            table["columnDefinitions"] = Value::Null;
-        }
-        table
-    }
-
-    async fn flush(&mut self, sender: &Sender) -> Option<()> {
-        if self.chunk.is_empty() {
-            return Some(());
-        }
-        sender.send(std::mem::take(&mut self.chunk).into()).await
+impl From<ApiError> for End {
+    fn from(error: ApiError) -> Self {
+        Self::Failed(error)
     }
 }
 
@@ -390,15 +414,19 @@ struct Sender {
 }
 
 impl Sender {
-    /// Returns `None` if the client has disconnected. A client that does not read is disconnected: other
-    /// HTTP/2 streams could otherwise keep its connection, and the queued data, alive.
-    async fn send(&self, chunk: Bytes) -> Option<()> {
-        let Ok(sent) = tokio::time::timeout(self.unread_max, self.chunks.send(chunk)).await else {
-            metrics::counter!("svcnet_apiserver_slow_readers_total").increment(1);
-            self.abort.cancel();
-            return None;
-        };
-        sent.ok()
+    /// A client that does not read is disconnected: other HTTP/2 streams could otherwise keep its connection,
+    /// and the queued data, alive.
+    async fn send(&self, chunks: Vec<Bytes>, download: &Arc<Download>) -> Result<(), End> {
+        for chunk in chunks {
+            let sending = self.chunks.send(download.attach(chunk));
+            let Ok(sent) = tokio::time::timeout(self.unread_max, sending).await else {
+                metrics::counter!("svcnet_apiserver_slow_readers_total").increment(1);
+                self.abort.cancel();
+                return Err(End::Closed);
+            };
+            sent.map_err(|_| End::Closed)?;
+        }
+        Ok(())
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io::Write as _;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use axum::body::Body;
@@ -12,8 +13,10 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 
+use crate::budget::Download;
+
 /// Size of the chunks of a long body.
-const CHUNK: usize = 64 << 10;
+pub(super) const CHUNK: usize = 64 << 10;
 
 /// A body in many pieces, such as the stored objects of a list.
 #[derive(Debug)]
@@ -37,8 +40,9 @@ impl ChunkedBody {
         }
         let mut chunk = Vec::with_capacity(CHUNK + first.len());
         chunk.extend_from_slice(&first);
+        // A long piece is not copied.
         while chunk.len() < CHUNK
-            && let Some(piece) = self.pieces.pop_front()
+            && let Some(piece) = self.pieces.pop_front_if(|piece| piece.len() < CHUNK)
         {
             chunk.extend_from_slice(&piece);
         }
@@ -72,6 +76,9 @@ impl HttpBody for ChunkedBody {
 #[derive(Debug)]
 pub(super) struct Gzip {
     body: Body,
+    /// The part of the last frame that is not compressed yet.
+    input: Bytes,
+    must_yield: bool,
     /// `None` at the end.
     encoder: Option<GzEncoder<Vec<u8>>>,
 }
@@ -80,7 +87,12 @@ impl Gzip {
     pub(super) fn new(body: Body) -> Self {
         // kube-apiserver's level: lists are long and repetitive.
         let encoder = Some(GzEncoder::new(Vec::new(), Compression::fast()));
-        Self { body, encoder }
+        Self {
+            body,
+            input: Bytes::new(),
+            must_yield: false,
+            encoder,
+        }
     }
 }
 
@@ -93,24 +105,58 @@ impl HttpBody for Gzip {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let this = &mut *self;
-        while let Some(encoder) = &mut this.encoder {
-            let chunk = match ready!(Pin::new(&mut this.body).poll_frame(context)) {
-                Some(Ok(frame)) => {
-                    // Writing to memory does not fail.
-                    _ = encoder.write_all(&frame.into_data().unwrap_or_default());
-                    std::mem::take(encoder.get_mut())
-                }
-                Some(Err(error)) => return Poll::Ready(Some(Err(error))),
-                None => this
-                    .encoder
-                    .take()
-                    .and_then(|e| e.finish().ok())
-                    .unwrap_or_default(),
-            };
-            if !chunk.is_empty() {
-                return Poll::Ready(Some(Ok(Frame::data(chunk.into()))));
-            }
+        let Some(encoder) = &mut this.encoder else {
+            return Poll::Ready(None);
+        };
+        // Compression is slow, so other tasks run after each chunk.
+        if std::mem::take(&mut this.must_yield) {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
         }
-        Poll::Ready(None)
+        if this.input.is_empty() {
+            let Some(frame) = ready!(Pin::new(&mut this.body).poll_frame(context)) else {
+                let rest = this.encoder.take().and_then(|encoder| encoder.finish().ok());
+                return Poll::Ready(Some(Ok(Frame::data(rest.unwrap_or_default().into()))));
+            };
+            this.input = frame?.into_data().unwrap_or_default();
+        }
+
+        // Writing to memory does not fail.
+        _ = encoder.write_all(&this.input.split_to(this.input.len().min(CHUNK)));
+        let chunk = std::mem::take(encoder.get_mut());
+        if chunk.is_empty() {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        this.must_yield = true;
+        Poll::Ready(Some(Ok(Frame::data(chunk.into()))))
+    }
+}
+
+/// Another body, whose memory stays reserved until the connection has written all of it.
+#[derive(Debug)]
+pub(super) struct Charged {
+    pub(super) body: Body,
+    pub(super) download: Arc<Download>,
+}
+
+impl HttpBody for Charged {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let polled = Pin::new(&mut self.body).poll_frame(context);
+        polled.map_ok(|frame| frame.map_data(|data| self.download.attach(data)))
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
     }
 }

@@ -36,6 +36,8 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of the headers of an HTTP/2 request: selectors may be long (Go's
 /// `http.DefaultMaxHeaderBytes`).
 const HEADERS_MAX: u32 = 1 << 20;
+/// What an HTTP/2 stream may buffer for a client that does not read, in bytes.
+const SEND_BUFFER_MAX: usize = 128 << 10;
 /// Interval of pings on idle HTTP/2 connections.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// Detects a dead client after two minutes, even on an idle connection.
@@ -249,6 +251,7 @@ where
         .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_INTERVAL)
+        .max_send_buf_size(SEND_BUFFER_MAX)
         .max_header_list_size(HEADERS_MAX)
         .max_concurrent_streams(1000);
     let Frontend {

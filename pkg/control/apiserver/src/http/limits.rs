@@ -8,14 +8,18 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::body::Body;
+use axum::extract::Request;
 use axum::response::Response;
 use http_body_util::BodyExt as _;
-use serde_json::json;
-use svcnet_api::{ApiError, Reason};
+use svcnet_api::ApiError;
 
 use super::measurements::Running;
 use crate::auth::User;
+use crate::budget::{Allowance, Share, too_many_requests};
 use crate::config::Limits;
+
+/// The memory of a query for each of its bytes: it is decoded, and its selectors are parsed.
+const QUERY_FACTOR: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum RequestKind {
@@ -39,6 +43,7 @@ pub(crate) struct Permit {
     counts: Counts,
     counted: (String, RequestKind),
     running: Option<Running>,
+    memory: Option<Share>,
 }
 
 impl InFlight {
@@ -68,13 +73,14 @@ impl InFlight {
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.get(&counted).copied().unwrap_or_default();
         if count >= limit {
-            return Err(too_many());
+            return Err(too_many_requests());
         }
         counts.insert(counted.clone(), count + 1);
         Ok(Permit {
             counts: self.counts.clone(),
             counted,
             running: None,
+            memory: None,
         })
     }
 }
@@ -84,6 +90,22 @@ impl Permit {
     pub(crate) fn measured(mut self, running: Running) -> Self {
         self.running = Some(running);
         self
+    }
+
+    /// Also counts the memory of the request without its body, or refuses it with 429.
+    pub(crate) fn charged(mut self, allowance: &Allowance, request: &Request) -> Result<Self, ApiError> {
+        let headers = request.headers().iter();
+        let header_bytes: usize = headers
+            .map(|(name, value)| name.as_str().len() + value.len())
+            .sum();
+        let query_bytes = request.uri().query().map_or(0, str::len);
+        let bytes = header_bytes + request.uri().path().len() + QUERY_FACTOR * query_bytes;
+
+        self.memory = Some(match self.counted.1 {
+            RequestKind::Request => allowance.request(bytes)?,
+            RequestKind::Watch => allowance.watch(bytes)?,
+        });
+        Ok(self)
     }
 
     /// Counts the request until its response is sent.
@@ -109,19 +131,10 @@ impl Drop for Permit {
     }
 }
 
-/// kube-apiserver's message. The response gets `Retry-After`.
-fn too_many() -> ApiError {
-    metrics::counter!("svcnet_apiserver_requests_refused_total").increment(1);
-    let mut error = ApiError::new(
-        Reason::TooManyRequests,
-        "Too many requests, please try again later.",
-    );
-    error.details = Some(json!({"retryAfterSeconds": 1}));
-    error
-}
-
 #[cfg(test)]
 mod tests {
+    use svcnet_api::Reason;
+
     use super::*;
 
     #[test]

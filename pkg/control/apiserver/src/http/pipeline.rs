@@ -11,9 +11,10 @@ use http::header::{CACHE_CONTROL, VARY};
 use http::{HeaderValue, Method};
 
 use super::audit::{self, AUDIT_ID};
+use super::encoding::Encoding;
 use super::response::{self, ResponseInfo};
 use super::websocket::{self, Framing, Handshake};
-use super::{Audit, AuditTrail, Connection, ErrorResponse, negotiate};
+use super::{Audit, AuditTrail, Connection, ErrorResponse};
 
 /// Audits and measures a request, and encodes the response as the client requests.
 pub(crate) async fn pipeline(
@@ -23,10 +24,7 @@ pub(crate) async fn pipeline(
     next: Next,
 ) -> Response {
     let started = Instant::now();
-    let (gzip, yaml) = (
-        negotiate::gzip(request.headers()),
-        negotiate::yaml(request.headers()),
-    );
+    let encoding = Encoding::of(request.headers());
     let (method, path) = (request.method().clone(), request.uri().path().to_string());
     let id = audit::request_id(request.headers());
     let trail = AuditTrail::begin(audit, &id, connection.from, &request);
@@ -61,13 +59,7 @@ pub(crate) async fn pipeline(
             let headers = response.headers_mut();
             headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
             headers.insert(VARY, HeaderValue::from_static("Accept-Encoding, Accept"));
-            if yaml && !notes.events {
-                response = response::to_yaml(response).await;
-            }
-            if gzip {
-                response = response::compressed(response);
-            }
-            response
+            encoding.apply(response, notes).await
         }
     };
     if let Ok(id) = HeaderValue::from_str(&id) {

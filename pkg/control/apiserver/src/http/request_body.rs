@@ -1,5 +1,6 @@
 //! Request bodies.
 
+use std::ops::Deref;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -8,9 +9,11 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
-use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use svcnet_api::{ApiError, Reason};
+
+use crate::budget::{Allowance, Share};
 
 /// kube-apiserver's limit for JSON, in bytes.
 const BODY_MAX: usize = 3 << 20;
@@ -20,29 +23,66 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 const DRAIN_BYTES_MAX: usize = 8 << 20;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A body in memory, which counts against its client's allowance until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Upload {
+    bytes: Vec<u8>,
+    shares: Vec<Share>,
+    reserved: usize,
+}
+
 /// Reads a whole body, up to the limits.
-pub(crate) async fn read(body: Body) -> Result<Bytes, ApiError> {
-    // If the declared length is too large, reject the body without reading it.
-    if body.size_hint().lower() > BODY_MAX as u64 {
-        return Err(too_large());
+pub(crate) async fn read(body: Body, allowance: &Allowance) -> Result<Upload, ApiError> {
+    let read = tokio::time::timeout(BODY_TIMEOUT, Upload::read(body, allowance)).await;
+    read.map_err(|_| ApiError::new(Reason::Timeout, "timed out reading the request body"))?
+}
+
+impl Upload {
+    async fn read(mut body: Body, allowance: &Allowance) -> Result<Self, ApiError> {
+        let mut upload = Self {
+            bytes: Vec::new(),
+            shares: Vec::new(),
+            reserved: 0,
+        };
+        // A declared length is refused without reading the body.
+        let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+        upload.make_room(declared, allowance)?;
+
+        while let Some(frame) = body.frame().await {
+            let frame = frame
+                .map_err(|error| ApiError::bad_request(format!("cannot read the request body: {error}")))?;
+            let data = frame.into_data().unwrap_or_default();
+            upload.make_room(upload.bytes.len() + data.len(), allowance)?;
+            upload.bytes.extend_from_slice(&data);
+        }
+        Ok(upload)
     }
-    let collected = tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, BODY_MAX).collect()).await;
-    let collected =
-        collected.map_err(|_| ApiError::new(Reason::Timeout, "timed out reading the request body"))?;
-    match collected {
-        Ok(collected) => Ok(collected.to_bytes()),
-        Err(error) if error.downcast_ref::<LengthLimitError>().is_some() => Err(too_large()),
-        Err(error) => Err(ApiError::bad_request(format!(
-            "cannot read the request body: {error}"
-        ))),
+
+    fn make_room(&mut self, length: usize, allowance: &Allowance) -> Result<(), ApiError> {
+        if length > BODY_MAX {
+            return Err(ApiError::new(
+                Reason::RequestEntityTooLarge,
+                format!("Request entity too large: limit is {BODY_MAX}"),
+            ));
+        }
+        if length <= self.reserved {
+            return Ok(());
+        }
+
+        let room = length.max(2 * self.reserved).min(BODY_MAX);
+        self.shares.push(allowance.upload(room - self.reserved)?);
+        self.reserved = room;
+        self.bytes.reserve_exact(room - self.bytes.len());
+        Ok(())
     }
 }
 
-fn too_large() -> ApiError {
-    ApiError::new(
-        Reason::RequestEntityTooLarge,
-        format!("Request entity too large: limit is {BODY_MAX}"),
-    )
+impl Deref for Upload {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 /// The media type of a body without its parameters. JSON is the default.

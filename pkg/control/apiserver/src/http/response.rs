@@ -1,26 +1,23 @@
 //! Builds responses.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::{Body, HttpBody as _, to_bytes};
+use axum::body::{Body, HttpBody as _};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WARNING, WWW_AUTHENTICATE};
+use http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WARNING, WWW_AUTHENTICATE};
 use http::{HeaderName, StatusCode};
 use serde_json::Value;
-use serde_saphyr::SerializerOptions;
 use svcnet_api::{ApiError, Reason};
 use tokio::sync::mpsc;
 
 pub(crate) use super::body::ChunkedBody;
-use super::body::Gzip;
+use crate::budget::{Allowance, Download};
 use crate::object::warnings;
 
 pub(crate) const JSON: &str = "application/json";
-
-/// Smaller bodies are not compressed (kube-apiserver's limit).
-const GZIP_MIN: u64 = 128 << 10;
 
 /// Response extension through which an endpoint passes information to the middleware.
 #[derive(Debug, Clone, Default)]
@@ -33,6 +30,12 @@ pub(crate) struct ResponseInfo {
     pub(crate) is_forwarded: bool,
     /// Whether the body is output of a container, which a WebSocket can transport.
     pub(crate) is_output: bool,
+    /// Whether to indent the body, which is compact JSON.
+    pub(crate) is_pretty: bool,
+    /// Pays for the memory of the body. Health checks have none.
+    pub(crate) allowance: Option<Allowance>,
+    /// The memory of the body, if the endpoint has reserved it.
+    pub(super) download: Option<Arc<Download>>,
     pub(crate) refusal: Option<ApiError>,
     /// How long the request has waited for admission webhooks.
     pub(crate) webhook_duration: Duration,
@@ -47,6 +50,18 @@ pub(crate) fn new(code: u16, content_type: &'static str, body: impl Into<Body>) 
     *response.status_mut() = StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let content_type = HeaderValue::from_static(content_type);
     response.headers_mut().insert(CONTENT_TYPE, content_type);
+    response
+}
+
+/// The length of the body, or 0 for a stream.
+pub(crate) fn length(response: &Response) -> usize {
+    let length = response.body().size_hint().exact().unwrap_or_default();
+    usize::try_from(length).unwrap_or(usize::MAX)
+}
+
+/// Keeps memory reserved until the response is sent.
+pub(crate) fn hold(mut response: Response, download: Download) -> Response {
+    notes(&mut response).download = Some(Arc::new(download));
     response
 }
 
@@ -104,39 +119,4 @@ pub(super) fn add_warnings(response: &mut Response, texts: &[String]) {
             response.headers_mut().append(WARNING, value);
         }
     }
-}
-
-/// Converts a JSON response to YAML. Strings that YAML 1.1 would parse as another type, such as `on` and
-/// dates, are quoted.
-pub(super) async fn to_yaml(response: Response) -> Response {
-    let headers = response.headers();
-    if headers.get(CONTENT_TYPE).is_none_or(|t| t != JSON) || headers.contains_key(CONTENT_ENCODING) {
-        return response;
-    }
-    let (mut head, body) = response.into_parts();
-    let json = to_bytes(body, usize::MAX).await.unwrap_or_default();
-    let mut options = SerializerOptions::default();
-    // Go's decoder refuses block scalars that begin with a tab.
-    options.prefer_block_scalars = false;
-    let value = serde_json::from_slice::<Value>(&json).ok();
-    match value.and_then(|value| serde_saphyr::to_string_with_options(&value, options).ok()) {
-        Some(yaml) => {
-            let content_type = HeaderValue::from_static("application/yaml");
-            head.headers.insert(CONTENT_TYPE, content_type);
-            Response::from_parts(head, yaml.into())
-        }
-        None => Response::from_parts(head, json.into()),
-    }
-}
-
-/// Compresses a long response that is not compressed yet.
-pub(super) fn compressed(mut response: Response) -> Response {
-    let length = response.body().size_hint().exact();
-    let is_encoded = response.headers().contains_key(CONTENT_ENCODING);
-    if is_encoded || length.is_none_or(|length| length < GZIP_MIN) {
-        return response;
-    }
-    let gzip = HeaderValue::from_static("gzip");
-    response.headers_mut().insert(CONTENT_ENCODING, gzip);
-    response.map(|body| Body::new(Gzip::new(body)))
 }

@@ -29,11 +29,18 @@ impl<'a> Review<'a> {
     }
 
     pub(crate) fn request(&self, objects: &[&Value]) -> Vec<u8> {
-        let request =
-            json!({"uid": self.uid, "desiredAPIVersion": self.to.api_version(), "objects": objects});
-        let review =
-            json!({"apiVersion": format!("{GROUP}/{}", self.version), "kind": KIND, "request": request});
-        review.to_string().into_bytes()
+        // The objects are written from where they are: a copy would take many times the memory of its text.
+        let objects = serde_json::to_string(objects).unwrap_or_default();
+        let desired = json!(self.to.api_version());
+        let request = format!(
+            r#"{{"desiredAPIVersion":{desired},"objects":{objects},"uid":"{}"}}"#,
+            self.uid
+        );
+        format!(
+            r#"{{"apiVersion":"{GROUP}/{}","kind":"{KIND}","request":{request}}}"#,
+            self.version
+        )
+        .into_bytes()
     }
 
     /// The converted objects. Of the metadata, a webhook may change only labels and annotations.

@@ -12,6 +12,11 @@ use super::protobuf;
 /// `managedFields` is not: it requests a reset, and is removed afterwards.
 const OMITTED_EMPTY: [&str; 4] = ["annotations", "finalizers", "labels", "ownerReferences"];
 
+/// The unknown fields that are reported, as in Kubernetes (sigs.k8s.io/json).
+const UNKNOWN_FIELDS_MAX: usize = 100;
+
+pub(crate) const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
+
 /// `fieldValidation`
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FieldValidation {
@@ -26,14 +31,17 @@ pub(crate) fn value(media: &str, body: &[u8]) -> Result<(Value, Vec<String>), Ap
         "application/json" => schema::decode(body).map_err(|error| {
             ApiError::bad_request(format!("couldn't get version/kind; json parse error: {error}"))
         }),
-        "application/yaml" | "application/apply-patch+yaml" | "application/x-yaml" => yaml(body),
-        "application/vnd.kubernetes.protobuf" => Ok((protobuf::decode(body)?, Vec::new())),
-        _ => Err(unsupported(&[
-            "application/json",
-            "application/yaml",
-            "application/vnd.kubernetes.protobuf",
-        ])),
+        _ if is_yaml(media) => yaml(body),
+        PROTOBUF => Ok((protobuf::decode(body)?, Vec::new())),
+        _ => Err(unsupported(&["application/json", "application/yaml", PROTOBUF])),
     }
+}
+
+pub(crate) fn is_yaml(media: &str) -> bool {
+    matches!(
+        media,
+        "application/yaml" | "application/apply-patch+yaml" | "application/x-yaml"
+    )
 }
 
 /// Decodes YAML as Go does: the last of duplicate keys wins, and the first strict decoding error is returned.
@@ -90,7 +98,7 @@ pub(crate) fn object(
     if body.is_empty() {
         return Err(ApiError::bad_request("the request has no body"));
     }
-    if custom.is_some() && media == "application/vnd.kubernetes.protobuf" {
+    if custom.is_some() && media == PROTOBUF {
         return Err(unsupported(&["application/json", "application/yaml"]));
     }
     let unrecognized = |why: &str| {
@@ -207,10 +215,11 @@ pub(crate) fn check_schema(
     strict_errors: &[String],
     validation: FieldValidation,
 ) -> Result<Vec<String>, String> {
-    let check = match custom {
+    let mut check = match custom {
         Some(custom) => prune_custom(custom, value),
         None => schema::check(kind, value),
     };
+    check.unknown.truncate(UNKNOWN_FIELDS_MAX);
     if let Some(error) = check.type_error {
         return Err(error);
     }

@@ -10,8 +10,11 @@ pub(crate) mod owner_references;
 pub(crate) mod patch;
 pub(crate) mod pod_security;
 pub(crate) mod protobuf;
+pub(crate) mod required_text;
 pub(crate) mod scale;
+pub(crate) mod size;
 pub(crate) mod warnings;
+pub(crate) mod weight;
 
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
@@ -56,8 +59,11 @@ pub(crate) fn nests_deeper(value: &Value, levels: usize) -> bool {
 }
 
 pub(crate) fn parse(entry: &Entry) -> Result<Value, ApiError> {
-    serde_json::from_slice(&entry.value)
-        .map_err(|e| ApiError::internal(format!("a stored object is damaged: {e}")))
+    parse_bytes(&entry.value)
+}
+
+pub(crate) fn parse_bytes(stored: &[u8]) -> Result<Value, ApiError> {
+    serde_json::from_slice(stored).map_err(|e| ApiError::internal(format!("a stored object is damaged: {e}")))
 }
 
 /// The object's bytes, with a placeholder for the revision that the store assigns.

@@ -7,6 +7,7 @@ pub(crate) mod dial;
 pub(crate) mod endpoints;
 mod failures;
 mod pool;
+mod response;
 mod target;
 mod trust;
 
@@ -18,7 +19,6 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE, HOST, USER_AGENT};
 use http::{Request, Response, StatusCode};
-use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -34,7 +34,9 @@ use self::endpoints::Route;
 pub(crate) use self::failures::Failure;
 use self::failures::Failures;
 use self::pool::{Connection, Pool};
+pub(crate) use self::response::{CallError, reserve_for_response};
 pub(crate) use self::target::Target;
+use crate::budget::Budget;
 use crate::config::Config;
 
 /// A response may have this many bytes plus twice those of its request. A patch in Base64 can replace an
@@ -68,24 +70,30 @@ impl Outbound {
         }
     }
 
-    /// Posts JSON. The limit covers the whole call. The caller decodes the response, and then calls [`Self::record`].
+    /// Posts JSON, and reserves the memory for decoding the response. The limit covers the whole call. The caller
+    /// decodes the response, and then calls [`Self::record`].
     pub(crate) async fn exchange(
         &self,
+        budget: &Budget,
         target: &Target,
         body: Vec<u8>,
         limit: Duration,
-    ) -> Result<Bytes, Error> {
+    ) -> Result<Bytes, CallError> {
         let path = format!("{}?timeout={}s", target.path, limit.as_millis().div_ceil(1000));
         let mut is_connected = false;
-        let sent = self.send(target, &path, body.into(), &mut is_connected);
+        let sent = self.send(budget, target, &path, body.into(), &mut is_connected);
         let why = match timeout(limit, sent).await {
-            Ok(Ok((status, body))) if status.is_success() => return Ok(body),
-            Ok(Ok((status, body))) => return Err(refusal(status, &body)),
-            Ok(Err(why)) => why,
+            Ok(Ok((status, body))) if status.is_success() => {
+                reserve_for_response(budget, &body).await?;
+                return Ok(body);
+            }
+            Ok(Ok((status, body))) => return Err(CallError::Failed(refusal(status, &body).0)),
+            Ok(Err(CallError::Overloaded)) => return Err(CallError::Overloaded),
+            Ok(Err(CallError::Failed(why))) => why,
             Err(_) if is_connected => "context deadline exceeded".to_string(),
             Err(_) => self.with_hint(target, "context deadline exceeded".to_string()),
         };
-        Err(Error(format!(
+        Err(CallError::Failed(format!(
             "Post \"https://{}{path}\": {why}",
             target.authority
         )))
@@ -120,11 +128,12 @@ impl Outbound {
 
     async fn send(
         &self,
+        budget: &Budget,
         target: &Target,
         path: &str,
         body: Bytes,
         is_connected: &mut bool,
-    ) -> Result<(StatusCode, Bytes), String> {
+    ) -> Result<(StatusCode, Bytes), CallError> {
         let request = || {
             let request = Request::post(path)
                 .header(HOST, &target.authority)
@@ -144,9 +153,9 @@ impl Outbound {
             *is_connected = true;
             if idle.sender.ready().await.is_ok() {
                 match idle.sender.try_send_request(request()?).await {
-                    Ok(response) => return self.read(idle, response, bytes_max).await,
+                    Ok(response) => return self.read(budget, idle, response, bytes_max).await,
                     Err(failed) if failed.message().is_some() => {}
-                    Err(failed) => return Err(describe(&failed.into_error())),
+                    Err(failed) => return Err(describe(&failed.into_error()).into()),
                 }
             }
             *is_connected = false;
@@ -161,30 +170,27 @@ impl Outbound {
 
         let response = sender.send_request(request()?).await;
         let response = response.map_err(|error| describe(&error))?;
-        self.read(Connection::new(target, &route, peer, sender), response, bytes_max)
-            .await
+        self.read(
+            budget,
+            Connection::new(target, &route, peer, sender),
+            response,
+            bytes_max,
+        )
+        .await
     }
 
     /// Reads a response, and returns its connection to the pool.
     async fn read(
         &self,
+        budget: &Budget,
         connection: Connection,
         response: Response<Incoming>,
         bytes_max: usize,
-    ) -> Result<(StatusCode, Bytes), String> {
-        let (head, mut body) = response.into_parts();
-        let mut bytes = Vec::new();
-        while let Some(frame) = body.frame().await {
-            let data = frame.map_err(|error| describe(&error))?.into_data();
-            let data = data.unwrap_or_default();
-            if bytes.len() + data.len() > bytes_max {
-                return Err(format!("the response is larger than {bytes_max} bytes"));
-            }
-            bytes.extend_from_slice(&data);
-        }
-
+    ) -> Result<(StatusCode, Bytes), CallError> {
+        let (head, body) = response.into_parts();
+        let bytes = response::read(budget, body, bytes_max).await?;
         self.pool.put(connection);
-        Ok((head.status, bytes.into()))
+        Ok((head.status, bytes))
     }
 
     async fn open(

@@ -1,22 +1,22 @@
 //! One attempt of a write, and its lock.
 //!
-//! A write normally holds its object's lock from reading it until the commit. Objects share locks, so a write
-//! that calls a webhook must not: a webhook that hangs would stop heartbeats, and one that writes to the API
-//! could deadlock. Such a write locks only between the calls, and starts over if the object has changed.
+//! A write normally holds its object's lock from reading it until the commit. A write that calls a webhook must
+//! not: a webhook that hangs would block all other writes of the object, and one that writes to it would
+//! deadlock. Such a write locks only between the calls, and starts over if the object has changed.
 
 use serde_json::Value;
 use svcnet_api::{ApiError, schema};
 use svcnet_store::{Entry, Key};
-use tokio::sync::MutexGuard;
 
 use super::catalog::CustomKind;
 use super::interception::{Chain, Operation};
-use super::{Registry, WriteRequest};
+use super::locks::Guard;
+use super::{Registry, WriteRequest, rules};
 use crate::object;
 
 pub(super) struct Attempt<'a> {
     registry: &'a Registry,
-    lock: Option<MutexGuard<'a, ()>>,
+    lock: Option<Guard<'a, Key>>,
     pub(super) key: Key,
     /// The webhooks and policies that match the write.
     pub(super) chain: Option<Chain>,
@@ -57,10 +57,29 @@ impl<'a> Attempt<'a> {
             custom,
             guards: guard.into_iter().collect(),
         };
-        if !attempt.calls_out() {
-            attempt.lock = Some(registry.lock(&attempt.key).await);
+
+        let job = registry.budget.job();
+        if attempt.evaluates_user_code(request) {
+            job.offload().await;
         }
-        Ok(attempt)
+        loop {
+            if !attempt.calls_out() {
+                attempt.lock = Some(registry.lock(&attempt.key).await);
+            }
+            let stored = registry.store.get(&attempt.key);
+            if stored.as_ref().is_none_or(|entry| job.try_prepare_write(entry)) {
+                return Ok(attempt);
+            }
+            attempt.unlock();
+            job.prepare_write(0, stored).await?;
+        }
+    }
+
+    /// Whether the write compiles or evaluates schemas, patterns or CEL, whose cost its size does not tell.
+    fn evaluates_user_code(&self, request: &WriteRequest) -> bool {
+        // Heartbeats and elections never wait for other work, even if a policy matches them.
+        let is_intercepted = self.chain.is_some() && !request.kind.volatile;
+        is_intercepted || self.custom.is_some() || rules::is_definition(request.kind)
     }
 
     /// Whether the write may wait for a webhook.

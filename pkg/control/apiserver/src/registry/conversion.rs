@@ -8,14 +8,16 @@ use svcnet_store::Entry;
 
 use super::Registry;
 use super::catalog::CustomKind;
-use crate::object;
+use crate::budget::too_many_requests;
 use crate::object::conversion_review::Review;
-use crate::outbound::Target;
+use crate::object::{self, weight};
+use crate::outbound::{CallError, Target};
 
 /// Kubernetes waits for the whole request's timeout. This is the longest that it allows admission webhooks.
 const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
-/// Stored bytes that are parsed, and sent to a webhook, at a time.
-const BATCH_BYTES: usize = 512 << 10;
+/// The weight of the objects that are parsed, and sent to a webhook, at a time. A batch fits into the pool of
+/// the budget, so that a slow webhook does not hold the overdraft.
+const BATCH_WEIGHT: usize = 1 << 20;
 
 /// The name under which `svcnet status` reports the webhook of a definition, followed by its name.
 pub(super) const CALLER: &str = "conversion webhook of ";
@@ -55,14 +57,13 @@ impl Registry {
         };
         let mut outdated: Vec<&mut Entry> =
             entries.iter_mut().filter(|entry| !to.is_current(entry)).collect();
+        let job = self.budget.job();
         let mut rest = outdated.as_mut_slice();
         while !rest.is_empty() {
-            let mut bytes = 0;
-            let fitting = rest.iter().take_while(|entry| {
-                bytes += entry.value.len();
-                bytes <= BATCH_BYTES
-            });
-            let count = fitting.count().max(1);
+            // The schema may have to be compiled.
+            job.offload().await;
+            let (count, weight) = first_batch(rest);
+            job.reserve_read(weight).await?;
             let (batch, more) = rest.split_at_mut(count);
             rest = more;
 
@@ -76,7 +77,7 @@ impl Registry {
             for (entry, object) in batch.iter_mut().zip(objects) {
                 entry.value = object.to_string().into();
             }
-            tokio::task::consume_budget().await;
+            job.pace(batch.iter().map(|entry| entry.value.len()).sum()).await;
         }
         Ok(())
     }
@@ -124,16 +125,19 @@ impl Registry {
     ) -> Result<Vec<Value>, ApiError> {
         let uid = uuid::Uuid::new_v4().to_string();
         let call = async {
-            let failed = |why: String| format!("failed: {why}");
-            let review = Review::new(webhook, &uid, to.kind()).map_err(failed)?;
-            let target = Target::parse(&webhook["clientConfig"]).map_err(failed)?;
+            let review = Review::new(webhook, &uid, to.kind())?;
+            let target = Target::parse(&webhook["clientConfig"])?;
+            let request = review.request(originals);
             let body = self
                 .outbound
-                .exchange(&target, review.request(originals), WEBHOOK_TIMEOUT)
-                .await;
-            review.converted(originals, &body.map_err(|error| failed(error.to_string()))?)
+                .exchange(&self.budget, &target, request, WEBHOOK_TIMEOUT);
+            Ok((review, body.await?))
         };
-        let converted = call.await;
+        let converted = match call.await {
+            Ok((review, body)) => review.converted(originals, &body),
+            Err(CallError::Failed(why)) => Err(format!("failed: {why}")),
+            Err(CallError::Overloaded) => return Err(too_many_requests()),
+        };
 
         let caller = format!("{CALLER}{}", to.installed.definition.name);
         self.outbound
@@ -144,4 +148,17 @@ impl Registry {
             ApiError::new(Reason::Unknown, why)
         })
     }
+}
+
+/// The number and the weight of the objects in the first batch. It has at least one.
+fn first_batch(entries: &[&mut Entry]) -> (usize, usize) {
+    let mut total = 0;
+    for (index, entry) in entries.iter().enumerate() {
+        let weight = weight::of_json(&entry.value, usize::MAX);
+        if index > 0 && total + weight > BATCH_WEIGHT {
+            return (index, total);
+        }
+        total += weight;
+    }
+    (entries.len(), total)
 }

@@ -2,6 +2,7 @@
 //! objects before a definition is removed.
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use svcnet_api::registry::by_kind;
 use svcnet_api::{ApiError, Kind, Reason};
 use svcnet_crd::definition::Definition;
 use svcnet_crd::status::{self, CLEANUP_FINALIZER};
-use svcnet_store::Watcher;
+use svcnet_store::{Entry, Watcher};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -89,11 +90,15 @@ async fn update_status(
             .collect();
         status::desired(current, &others, &object::now())
     };
-    let current = object::parse(&installed.entry)?;
-    if desired(&current) == current["status"] {
+    let job = registry.budget.job();
+    let comparison = pin!(async {
+        job.prepare_read(&installed.entry.value).await?;
+        let current = object::parse(&installed.entry)?;
+        Ok::<_, ApiError>(desired(&current) == current["status"])
+    });
+    if job.run(comparison).await? {
         return Ok(());
     }
-    drop(current);
 
     let request = WriteRequest {
         subresource: "status".to_string(),
@@ -137,8 +142,8 @@ async fn clean_up(
     installed: &Arc<Installed>,
 ) -> Result<(), ApiError> {
     if let Some(stored) = installed.storage().map(|storage| storage.kind()) {
-        let deletions = futures::stream::iter(registry.objects(Some(stored), None));
-        let deletions = deletions.map(|object| delete(registry, stored, object));
+        let deletions = futures::stream::iter(registry.entries(stored, None));
+        let deletions = deletions.map(|entry| delete(registry, stored, entry));
         let results: Vec<_> = deletions.buffer_unordered(DELETIONS_MAX).collect().await;
         results.into_iter().try_for_each(ignore_missing)?;
         if registry.entries(stored, None).next().is_some() {
@@ -161,7 +166,16 @@ async fn clean_up(
     registry.modify(request, release).await.map(drop)
 }
 
-async fn delete(registry: &Registry, kind: &'static Kind, object: Value) -> Result<(), ApiError> {
+async fn delete(registry: &Registry, kind: &'static Kind, entry: Entry) -> Result<(), ApiError> {
+    let job = registry.budget.job();
+    job.run(pin!(async {
+        job.prepare_write(0, Some(entry.clone())).await?;
+        delete_parsed(registry, kind, object::parse(&entry)?).await
+    }))
+    .await
+}
+
+async fn delete_parsed(registry: &Registry, kind: &'static Kind, object: Value) -> Result<(), ApiError> {
     if object::is_terminating(&object) {
         return Ok(());
     }

@@ -9,6 +9,8 @@
 //! or were written by hand. Their deletion might never be confirmed. They are deleted immediately if they
 //! never started (`status.startTime`), and otherwise [`OVERDUE`] after the grace period.
 
+use std::pin::pin;
+
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
@@ -193,13 +195,17 @@ impl Registry {
         request: WriteRequest,
         options: &DeleteOptions,
     ) -> Result<WriteResult, ApiError> {
-        for _ in 0..GUARD_TRIES {
-            match self.delete_once(&request, options).await {
-                Err(Stop::Conflict) => self.catch_up().await?,
-                done => return done.map_err(Stop::into_error),
+        let job = self.budget.job();
+        job.run(pin!(async {
+            for _ in 0..GUARD_TRIES {
+                match self.delete_once(&request, options).await {
+                    Err(Stop::Conflict) => self.catch_up().await?,
+                    done => return done.map_err(Stop::into_error),
+                }
             }
-        }
-        Err(Stop::Conflict.into_error())
+            Err(Stop::Conflict.into_error())
+        }))
+        .await
     }
 
     async fn delete_once(

@@ -13,6 +13,7 @@ mod delete;
 pub(crate) mod garbage_collector;
 pub(crate) mod interception;
 mod limit_range;
+mod locks;
 mod migration;
 mod mutation;
 mod namespace;
@@ -32,7 +33,6 @@ mod update;
 mod write;
 
 use std::collections::HashMap;
-use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -40,9 +40,9 @@ use serde_json::Value;
 use svcnet_api::Kind;
 use svcnet_api::registry::stored_kinds;
 use svcnet_store::{Collection, CollectionSpec, Entry, Key, Range, Store};
-use tokio::sync::{Mutex, MutexGuard};
 
 pub(crate) use self::delete::DeleteOptions;
+use self::locks::{Guard, Locks};
 pub(crate) use self::notes::AdmissionNotes;
 pub(crate) use self::place::Place;
 pub use self::servers::Advertiser;
@@ -51,17 +51,16 @@ use self::shared_allocations::SharedAllocations;
 pub(crate) use self::update::{no_revision, no_uid, set_namespace};
 pub(crate) use self::write::{Outcome, WriteRequest, WriteResult, unavailable};
 use crate::auth::{Authorizer, TOKEN_COLLECTION};
+use crate::budget::Budget;
 use crate::config::Config;
 use crate::object;
 use crate::outbound::Outbound;
-
-/// Number of locks that the writers of all objects share.
-const LOCKS: usize = 256;
 
 #[derive(Debug)]
 pub(crate) struct Registry {
     pub(crate) config: Arc<Config>,
     pub(crate) store: Store,
+    pub(crate) budget: Budget,
     pub(crate) servers: Servers,
     pub(crate) authorizer: Authorizer,
     pub(crate) disabled: replaced::Disabled,
@@ -73,11 +72,10 @@ pub(crate) struct Registry {
     collections: HashMap<(&'static str, &'static str), Collection>,
     /// The collections of custom resources.
     shared_collections: Vec<Collection>,
-    locks: Vec<Mutex<()>>,
+    locks: Locks<Key>,
     quotas: quota::Quotas,
     /// Lists at earlier revisions have expired ([`compaction`]).
     oldest_listable: AtomicU64,
-    hasher: RandomState,
 }
 
 /// The collections to open the store with.
@@ -112,6 +110,7 @@ impl Registry {
             stored_kinds().filter_map(|k| Some(((k.group, k.plural), store.collection(&k.resource())?)));
         Self {
             collections: collections.collect(),
+            budget: Budget::new(config.limits),
             servers: Servers::new(&store, config.advertise_address),
             authorizer: Authorizer::new(&store, config.ingress_secrets.clone()),
             disabled: replaced::Disabled::new(),
@@ -124,11 +123,10 @@ impl Registry {
             outbound: Outbound::new(&store, config.clone()),
             config,
             store,
-            locks: (0..LOCKS).map(|_| Mutex::new(())).collect(),
+            locks: Locks::default(),
             quotas: quota::Quotas::default(),
             aggregated: garbage_collector::AggregatedObjects::default(),
             oldest_listable: AtomicU64::new(0),
-            hasher: RandomState::new(),
         }
     }
 
@@ -200,9 +198,7 @@ impl Registry {
 
     /// Locks an object against other writers, from reading it until the admission hooks know the outcome. The
     /// store's compare-and-swap protects the data without this, but not the state of the hooks.
-    async fn lock(&self, key: &Key) -> MutexGuard<'_, ()> {
-        let hash = self.hasher.hash_one(key);
-        let index = usize::try_from(hash % LOCKS as u64).unwrap_or_default();
-        self.locks[index].lock().await
+    async fn lock(&self, key: &Key) -> Guard<'_, Key> {
+        self.locks.lock(key.clone()).await
     }
 }

@@ -12,10 +12,20 @@ use super::{
     Registry, WriteRequest, certificates, default_class, limit_range, namespace, replaced, rules,
     runtime_class, service_account, topology_labels,
 };
-use crate::object::{self, managed, meta_text, scale};
+use crate::budget::{WRITE_COPIES, too_many_requests};
+use crate::object::{self, managed, meta_text, scale, size};
 
 /// The metadata that the server sets on a new object.
 const IDENTITY: [&str; 3] = ["uid", "creationTimestamp", "generation"];
+
+/// How much heavier than its limit an object may be before its managed fields are updated, in bytes.
+const WEIGHT_SLACK: usize = 1 << 20;
+
+/// What the managed fields of a write are derived from.
+enum Before<'a> {
+    Stored(&'a Value),
+    Given(managed::Given),
+}
 
 /// Removes what a client cannot set on a new object.
 pub(super) fn clear_server_fields(request: &WriteRequest, new: &mut Value) {
@@ -44,35 +54,38 @@ impl Registry {
         let (old, custom) = (stored.map(|stored| &stored.object), attempt.custom.as_ref());
         self.authorizer
             .admit(&request.user, &request.attributes(), old, Some(&new))?;
-        let given = if old.is_none() { new.clone() } else { Value::Null };
+        let before = match old {
+            Some(old) => Before::Stored(old),
+            None => Before::Given(managed::Given::of(request.kind, &new)),
+        };
 
         // Omitting a default is not a change, and neither is a default that an earlier release did not set.
         // A custom resource is read with its defaults, so one that only the written version has is a change.
         let mut is_edited = custom.is_some() && request.subresource.is_empty()
             || old.is_some_and(|old| counts(request, old, &new));
         rules::default(request, custom, &mut new, old)?;
-        track_fields(request, custom, old, &given, &mut new)?;
+        self.check_growth(old, &new)?;
+        track_fields(request, custom, before, &mut new)?;
         object::check_depth(&new)?;
         self.set_built_in(request, old, &mut new)?;
 
         if let Some(chain) = &attempt.chain {
-            let mut patched = match stored {
-                Some(stored) => {
-                    self.intercept_update(request, chain, custom, stored, new.clone())
-                        .await?
-                }
-                None => {
-                    self.intercept_create(request, chain, is_named, new.clone())
-                        .await?
-                }
+            // As text, which takes a fraction of the memory of a copy.
+            let unpatched = new.to_string();
+            new = match stored {
+                Some(stored) => self.intercept_update(request, chain, custom, stored, new).await?,
+                None => self.intercept_create(request, chain, is_named, new).await?,
             };
-            if patched != new {
-                is_edited |= counts(request, &new, &patched);
-                rules::default(request, custom, &mut patched, old)?;
-                object::check_depth(&patched)?;
+            let patched = new.to_string();
+            if patched != unpatched {
+                if !is_edited && old.is_some() {
+                    is_edited = counts(request, &object::parse_bytes(unpatched.as_bytes())?, &new);
+                }
+                rules::default(request, custom, &mut new, old)?;
+                self.check_growth(old, &new)?;
+                object::check_depth(&new)?;
                 // As in Kubernetes, built-in admission also applies to what webhooks have added.
-                self.set_built_in(request, old, &mut patched)?;
-                new = patched;
+                self.set_built_in(request, old, &mut new)?;
             }
         }
 
@@ -83,6 +96,18 @@ impl Registry {
             bump_generation(&mut new);
         }
         Ok(new)
+    }
+
+    /// Defaults and patches can make an object much heavier than the request. This stops such an object before
+    /// it is copied, and has the budget cover it.
+    fn check_growth(&self, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {
+        let weight = size::check_weight(old, new, self.budget.weight_max(), WEIGHT_SLACK)?;
+        // A write that holds its lock cannot wait. The reservation has room for the usual defaults.
+        let job = self.budget.job();
+        if weight > job.reserved().max(WEIGHT_SLACK) && !job.try_reserve(weight * WRITE_COPIES) {
+            return Err(too_many_requests());
+        }
+        Ok(())
     }
 
     fn set_built_in(
@@ -158,11 +183,10 @@ impl Registry {
             return scale::apply(&new, &wanted, paths);
         }
 
-        let before = new.clone();
-        chain
+        let is_changed = chain
             .mutate(self, request, Some(&stored.object), Some(&mut new))
             .await?;
-        if new == before {
+        if !is_changed {
             return Ok(new);
         }
         // A webhook can change no more than the client.
@@ -170,12 +194,11 @@ impl Registry {
     }
 }
 
-/// Updates the managed fields. `given` is a new object as the client sent it.
+/// Updates the managed fields.
 fn track_fields(
     request: &WriteRequest,
     custom: Option<&CustomKind>,
-    old: Option<&Value>,
-    given: &Value,
+    before: Before<'_>,
     new: &mut Value,
 ) -> Result<(), ApiError> {
     let now = object::now();
@@ -187,14 +210,14 @@ fn track_fields(
         manager: &request.manager,
         now: &now,
     };
-    match old {
+    match before {
         _ if request.applies => {}
-        Some(old) if request.subresource == "scale" => {
+        Before::Stored(old) if request.subresource == "scale" => {
             let paths = custom.and_then(|custom| custom.version().scale.as_ref());
             managed::rescale(writer, scale::replicas_path(paths), old, new);
         }
-        Some(old) => managed::update(writer, old, new),
-        None => managed::create(writer, given, new),
+        Before::Stored(old) => managed::update(writer, old, new),
+        Before::Given(given) => managed::create(writer, given, new),
     }
     Ok(())
 }

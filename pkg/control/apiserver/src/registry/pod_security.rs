@@ -91,7 +91,7 @@ async fn survey(registry: &Registry, namespace: &str, standard: Standard) -> Vec
         if Instant::now() >= deadline {
             break;
         }
-        tokio::task::consume_budget().await;
+        registry.budget.job().pace(entry.value.len()).await;
     }
     survey.warnings(namespace, pods.len())
 }

@@ -14,9 +14,11 @@ use crate::object::{self, meta_text, scale};
 
 /// The largest known installations, of Crossplane's providers, have about 1,000.
 const DEFINITIONS_MAX: usize = 2000;
+/// The errors that are reported for one object.
+const ERRORS_MAX: usize = 1000;
 const GROUP_ADMISSION: &str = "admissionregistration.k8s.io";
 
-fn is_definition(kind: &Kind) -> bool {
+pub(super) fn is_definition(kind: &Kind) -> bool {
     (kind.group, kind.plural) == ("apiextensions.k8s.io", "customresourcedefinitions")
 }
 
@@ -120,6 +122,7 @@ impl Registry {
         if errors.is_empty() {
             return Ok(());
         }
+        errors.truncate(ERRORS_MAX);
         Err(ApiError::invalid(kind, &request.name, &errors))
     }
 

@@ -87,9 +87,8 @@ fn merged(request: &WriteRequest, old: &Value, mut wanted: Value) -> Value {
                 take(&mut new["metadata"], &mut wanted["metadata"], "managedFields");
             } else {
                 new["metadata"] = wanted["metadata"].take();
-                let mut kept = old["metadata"].clone();
                 for field in request.kind.status_keeps {
-                    take(&mut new["metadata"], &mut kept, field);
+                    copy(&mut new["metadata"], &old["metadata"], field);
                 }
             }
             take(&mut new, &mut wanted, "status");
@@ -112,7 +111,7 @@ fn merged(request: &WriteRequest, old: &Value, mut wanted: Value) -> Value {
         "binding" => wanted,
         _ => {
             if request.kind.status {
-                take(&mut wanted, &mut old.clone(), "status");
+                copy(&mut wanted, old, "status");
             }
             if request.kind.finalize
                 && let Some(kept) = old["spec"].get("finalizers")
@@ -163,6 +162,15 @@ pub(super) fn take(into: &mut Value, from: &mut Value, field: &str) {
     let Some(into) = into.as_object_mut() else { return };
     match from.as_object_mut().and_then(|f| f.remove(field)) {
         Some(value) => into.insert(field.to_string(), value),
+        None => into.remove(field),
+    };
+}
+
+/// Like [`take`], but leaves the source unchanged.
+fn copy(into: &mut Value, from: &Value, field: &str) {
+    let Some(into) = into.as_object_mut() else { return };
+    match from.get(field) {
+        Some(value) => into.insert(field.to_string(), value.clone()),
         None => into.remove(field),
     };
 }

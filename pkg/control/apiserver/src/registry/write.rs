@@ -1,5 +1,6 @@
 //! Creates and updates objects.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use super::{
     resize, runtime_class,
 };
 use crate::auth::{Attributes, User};
-use crate::object::{self, managed, scale};
+use crate::object::{self, managed, scale, size};
 
 /// Maximum attempts to generate an unused name.
 const GENERATE_TRIES: usize = 8;
@@ -72,6 +73,29 @@ pub(crate) enum Outcome {
     Deleted,
     /// Marked for deletion, but held by a finalizer or its grace period.
     Terminating,
+}
+
+/// A new object, for any number of attempts. Later ones decode it from text, which takes a fraction of the memory
+/// of a copy.
+struct Draft {
+    first: Option<Value>,
+    text: Vec<u8>,
+}
+
+impl Draft {
+    fn new(object: Value) -> Self {
+        Self {
+            text: serde_json::to_vec(&object).unwrap_or_default(),
+            first: Some(object),
+        }
+    }
+
+    fn take(&mut self) -> Result<Value, ApiError> {
+        match self.first.take() {
+            Some(object) => Ok(object),
+            None => serde_json::from_slice(&self.text).map_err(ApiError::internal),
+        }
+    }
 }
 
 impl WriteRequest {
@@ -134,7 +158,14 @@ impl WriteResult {
 }
 
 impl Registry {
-    pub(crate) async fn create(
+    pub(crate) async fn create(&self, request: WriteRequest, new: Value) -> Result<WriteResult, ApiError> {
+        let job = self.budget.job();
+        job.run(Box::pin(self.create_with_name(request, new)).as_mut())
+            .await
+    }
+
+    /// Creates an object with its own name, or with a generated one.
+    async fn create_with_name(
         &self,
         mut request: WriteRequest,
         mut new: Value,
@@ -152,13 +183,14 @@ impl Registry {
             given.clone_from(&request.name);
         }
         let generates = given.is_empty() && !prefix.is_empty();
+        let mut new = Draft::new(new);
         for _ in 0..GENERATE_TRIES {
             request.name = if generates {
                 object::generated_name(&prefix)
             } else {
                 given.clone()
             };
-            match self.create_named(&request, !generates, new.clone()).await {
+            match self.create_named(&request, !generates, &mut new).await {
                 Err(error) if error.reason == Reason::AlreadyExists && generates => {}
                 done => return done,
             }
@@ -170,19 +202,22 @@ impl Registry {
         &self,
         request: &WriteRequest,
         is_named: bool,
-        mut new: Value,
+        draft: &mut Draft,
     ) -> Result<WriteResult, ApiError> {
-        clear_server_fields(request, &mut new);
-        let metadata = object::metadata(&mut new);
-        metadata.insert("name".to_string(), request.name.as_str().into());
-        metadata.insert("uid".to_string(), uuid::Uuid::new_v4().to_string().into());
-        metadata.insert("creationTimestamp".to_string(), object::now().into());
-        if request.kind.generation {
-            metadata.insert("generation".to_string(), 1.into());
-        }
-
+        let uid = uuid::Uuid::new_v4().to_string();
+        let now = object::now();
         for _ in 0..GUARD_TRIES {
-            match self.create_once(request, is_named, new.clone()).await {
+            let mut new = draft.take()?;
+            clear_server_fields(request, &mut new);
+            let metadata = object::metadata(&mut new);
+            metadata.insert("name".to_string(), request.name.as_str().into());
+            metadata.insert("uid".to_string(), uid.as_str().into());
+            metadata.insert("creationTimestamp".to_string(), now.as_str().into());
+            if request.kind.generation {
+                metadata.insert("generation".to_string(), 1.into());
+            }
+
+            match self.create_once(request, is_named, new).await {
                 Err(Stop::Conflict) => self.catch_up().await?,
                 done => return done.map_err(Stop::into_error),
             }
@@ -222,20 +257,20 @@ impl Registry {
             }
             None => Ok(()),
         };
-        let vacancy = vacant(&attempt, &request.name);
-        if vacancy.is_err() && (attempt.custom.is_some() || has_revision(request, &new)) {
+        if let Err(duplicate) = vacant(&attempt, &request.name) {
+            if attempt.custom.is_none() && !has_revision(request, &new) {
+                return Err(duplicate.into());
+            }
             // As in Kubernetes, the other errors of a duplicate take precedence.
-            let new = self
-                .mutate(request, &attempt, None, is_named, new.clone())
-                .await?;
+            let new = self.mutate(request, &attempt, None, is_named, new).await?;
             self.check(request, &attempt, None, &new).await?;
             if has_revision(request, &new) {
                 self.review(request, &attempt, None, &new).await?;
                 self.within_quota(request, None, &new).await?;
                 return Err(revision_on_create().into());
             }
+            return Err(duplicate.into());
         }
-        vacancy?;
 
         let new = self.mutate(request, &attempt, None, is_named, new).await?;
         let name = object::meta_text(&new, "name");
@@ -256,21 +291,25 @@ impl Registry {
     pub(crate) async fn modify(
         &self,
         request: WriteRequest,
-        mut change: impl FnMut(&Value) -> Result<Value, ApiError>,
+        mut change: impl FnMut(&Value) -> Result<Value, ApiError> + Send,
     ) -> Result<WriteResult, ApiError> {
-        for _ in 0..GUARD_TRIES {
-            match self.modify_once(&request, &mut change).await {
-                Err(Stop::Conflict) => self.catch_up().await?,
-                done => return done.map_err(Stop::into_error),
+        let job = self.budget.job();
+        job.run(pin!(async {
+            for _ in 0..GUARD_TRIES {
+                match self.modify_once(&request, &mut change).await {
+                    Err(Stop::Conflict) => self.catch_up().await?,
+                    done => return done.map_err(Stop::into_error),
+                }
             }
-        }
-        Err(Stop::Conflict.into_error())
+            Err(Stop::Conflict.into_error())
+        }))
+        .await
     }
 
     async fn modify_once(
         &self,
         request: &WriteRequest,
-        change: &mut impl FnMut(&Value) -> Result<Value, ApiError>,
+        change: &mut (dyn FnMut(&Value) -> Result<Value, ApiError> + Send),
     ) -> Result<WriteResult, Stop> {
         let mut attempt = Attempt::begin(self, request, interception::Operation::Update).await?;
         let mut stored = attempt.read(request)?;
@@ -375,6 +414,7 @@ impl Registry {
             let unchanged = WriteResult::new(Outcome::Unchanged, stored.entry.value.clone());
             return Ok(WriteResult { before, ..unchanged });
         }
+        self.fit(request, old, &mut new)?;
         let object = if request.dry_run {
             new.to_string().into()
         } else {
@@ -392,6 +432,23 @@ impl Registry {
             object,
             before,
         })
+    }
+
+    /// Refuses an object that is too large. As in kube-apiserver, a write other than an apply rather loses the
+    /// managed fields.
+    fn fit(&self, request: &WriteRequest, old: Option<&Value>, new: &mut Value) -> Result<(), ApiError> {
+        let weight_max = self.budget.weight_max();
+        let Err(too_large) = size::check(request.kind, old, new, weight_max) else {
+            return Ok(());
+        };
+        if request.applies || object::metadata(new).remove("managedFields").is_none() {
+            return Err(too_large);
+        }
+
+        size::check(request.kind, old, new, weight_max)?;
+        let warning = "metadata.managedFields was dropped, because the object would be too large with it";
+        request.notes.warn(warning.to_string());
+        Ok(())
     }
 
     /// Validation, and the built-in validating admission.

@@ -12,6 +12,7 @@ mod admission;
 mod agents;
 mod aggregation;
 mod apply_every_kind;
+mod budget;
 mod built_in_definitions;
 mod certificates;
 mod client;

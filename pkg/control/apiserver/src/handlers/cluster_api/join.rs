@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use axum::Extension;
-use axum::body::Body;
+use axum::extract::Request;
 use axum::extract::State;
 use axum::response::Response;
 use rcgen::{CertificateSigningRequestParams, DnType, DnValue};
@@ -36,13 +36,13 @@ pub(super) async fn join(
     State(server): State<Arc<Server>>,
     Extension(caller): Extension<Caller>,
     Extension(trail): Extension<AuditTrail>,
-    body: Body,
+    request: Request,
 ) -> Result<Response, ErrorResponse> {
     note(&trail, "create", "nodes", "");
     let Role::Bootstrapper(only) = &caller.user.role else {
         return Err(wrong_token().into());
     };
-    let JoinRequest { node, csr, host } = read(body, "request to join").await?;
+    let JoinRequest { node, csr, host } = read(request, "request to join").await?;
     trail.set_name(&node);
     if let Some(problem) = names::dns_subdomain(&node).first() {
         let why = format!("node name {node:?}: {problem} (--node-name)");
@@ -78,14 +78,14 @@ pub(super) async fn join(
 pub(super) async fn renew(
     State(server): State<Arc<Server>>,
     Extension(caller): Extension<Caller>,
-    body: Body,
+    request: Request,
 ) -> Result<Response, ErrorResponse> {
     let node = match &caller.user.role {
         // An administrator who impersonates the node must not get its certificate.
         Role::Node(node) if caller.impersonator.is_none() => node,
         _ => return Err(forbidden(&caller, "post", "/svcnet/v1/renew").into()),
     };
-    let wanted: RenewRequest = read(body, "request for a certificate").await?;
+    let wanted: RenewRequest = read(request, "request for a certificate").await?;
     let certificate = sign(&server, &caller, node, &wanted.csr)?;
     tracing::info!(node, "renewed a node's certificate");
     Ok(response::json(200, &json!({"certificate": certificate})))

@@ -10,7 +10,6 @@ mod test_pod;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use axum::body::Body;
 use axum::extract::{Path, Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
@@ -24,6 +23,7 @@ use svcnet_store::Contents;
 use super::method_not_allowed;
 use super::proxy::agents;
 use crate::auth::{Caller, CertificateSubject, NewToken};
+use crate::budget::Allowance;
 use crate::http::response::{self, ChunkedBody};
 use crate::http::{AuditTrail, ErrorResponse, ObjectRef, request_body};
 use crate::server::Server;
@@ -89,8 +89,13 @@ fn note(trail: &AuditTrail, verb: &str, resource: &str, name: &str) {
 }
 
 /// Reads a JSON body. `what` describes the expected body in the error message.
-async fn read<T: DeserializeOwned>(body: Body, what: &str) -> Result<T, ApiError> {
-    let body = request_body::read(body).await?;
+async fn read<T: DeserializeOwned>(request: Request, what: &str) -> Result<T, ApiError> {
+    let (head, body) = request.into_parts();
+    let allowance = head
+        .extensions
+        .get()
+        .ok_or_else(|| ApiError::internal("the request has no allowance"))?;
+    let body = request_body::read(body, allowance).await?;
     serde_json::from_slice(&body).map_err(|e| ApiError::bad_request(format!("invalid {what}: {e}")))
 }
 
@@ -107,10 +112,10 @@ async fn create_token(
     State(server): State<Arc<Server>>,
     Extension(caller): Extension<Caller>,
     Extension(trail): Extension<AuditTrail>,
-    body: Body,
+    request: Request,
 ) -> Result<Response, ErrorResponse> {
     note(&trail, "create", "tokens", "");
-    let wanted: NewToken = read(body, "request for a token").await?;
+    let wanted: NewToken = read(request, "request for a token").await?;
     let token = server.tokens.create(wanted, &server.authority).await?;
     trail.set_name(token["id"].as_str().unwrap_or_default());
     tracing::info!(token = %token["id"], role = %token["role"], by = caller.user.name, "created a token");
@@ -185,11 +190,14 @@ async fn store_contents(State(server): State<Arc<Server>>) -> Response {
 
 /// Returns a snapshot of the store at one revision.
 async fn store_snapshot(
+    Extension(allowance): Extension<Allowance>,
     State(server): State<Arc<Server>>,
     Extension(trail): Extension<AuditTrail>,
 ) -> Result<Response, ErrorResponse> {
     note(&trail, "get", "store", "snapshot");
     let pieces = server.registry.store.snapshot().map_err(ApiError::internal)?;
     let body = ChunkedBody::body(VecDeque::from(pieces));
-    Ok(response::new(200, "application/octet-stream", body))
+    // The pieces are shared with the store, and only administrators get them.
+    let response = response::new(200, "application/octet-stream", body);
+    Ok(response::hold(response, allowance.download()))
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::Extension;
-use axum::body::Body;
+use axum::extract::Request;
 use axum::extract::State;
 use axum::response::Response;
 use serde::Deserialize;
@@ -30,11 +30,11 @@ pub(super) async fn ensure(
     State(server): State<Arc<Server>>,
     Extension(caller): Extension<Caller>,
     Extension(trail): Extension<AuditTrail>,
-    body: Body,
+    request: Request,
 ) -> Result<Response, ErrorResponse> {
     let node = node_of(&caller, "post")?;
     note(&trail, "create", "testpods", node);
-    let TestRequest { image } = read(body, "request for a test pod").await?;
+    let TestRequest { image } = read(request, "request for a test pod").await?;
     if image.len() > IMAGE_LEN_MAX {
         return Err(
             ApiError::bad_request(format!("image: must have at most {IMAGE_LEN_MAX} characters")).into(),

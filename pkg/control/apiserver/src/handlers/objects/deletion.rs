@@ -4,7 +4,10 @@ use axum::response::Response;
 use serde_json::{Value, json};
 use svcnet_api::{ApiError, Kind, Reason};
 
-use super::{Call, read, request_body};
+use super::{Call, request_body};
+use crate::handlers::list::{Lister, Window};
+use crate::handlers::list_body::ListForm;
+use crate::handlers::selection::Selection;
 use crate::http::{Query, response};
 use crate::object::{self, decode};
 use crate::registry::{DeleteOptions, Outcome, WriteRequest};
@@ -38,8 +41,24 @@ impl Call {
     pub(super) async fn delete_collection(&self, body: &[u8]) -> Result<Response, ApiError> {
         let (request, options) = self.deletion(body)?;
         let registry = &self.server.registry;
+        let selection = Selection::of(&self.info, &self.query)?;
+        let form = ListForm::plain(self.info.kind, &self.headers);
+        let lister = Lister {
+            registry,
+            info: &self.info,
+            custom: self.custom.as_ref(),
+            selection: &selection,
+            allowance: &self.allowance,
+            // Deleted objects are no longer shared with the store.
+            is_rendered: true,
+        };
+        let (mut page, download) = lister.page(&Window::of(registry, &self.query)?).await?;
+        lister.serve(&mut page).await?;
+
+        let job = registry.budget.job();
         let mut deleted = Vec::new();
-        for entry in read::matching(registry, &self.info, self.custom.as_ref(), &self.query).await? {
+        for entry in page.entries {
+            job.prepare_read(&entry.value).await?;
             let request = WriteRequest {
                 name: object::meta_text(&object::parse(&entry)?, "name").to_string(),
                 ..request.clone()
@@ -52,8 +71,10 @@ impl Call {
                 Err(error) => return Err(error),
             }
         }
-        let revision = registry.store.revision();
-        Ok(self.with_warnings(read::deleted_list(self.info.kind, deleted, revision), Vec::new()))
+
+        let metadata = json!({"resourceVersion": registry.store.revision().to_string()});
+        let response = form.render(&job, deleted, &metadata).await?;
+        Ok(self.with_warnings(response::hold(response, download), Vec::new()))
     }
 }
 

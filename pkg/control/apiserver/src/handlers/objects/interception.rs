@@ -1,6 +1,8 @@
 //! Webhooks and policies for subresources whose objects are not stored: bindings, evictions, token requests,
 //! and the options of connections.
 
+use std::pin::pin;
+
 use serde_json::{Value, json};
 use svcnet_api::ApiError;
 
@@ -26,6 +28,7 @@ impl Call {
             .map_or_else(|| "v1".to_string(), |kind| kind.api_version());
         object["apiVersion"] = version.into();
         object["kind"] = verbs::kind_of(request.kind, &request.subresource).into();
+        registry.budget.job().offload().await;
         chain.mutate(registry, request, None, Some(object)).await?;
         chain.validate(registry, request, None, Some(object)).await
     }
@@ -45,7 +48,8 @@ impl Call {
         };
         let options = self.connect_options(path);
         let mut admitted = options.clone();
-        self.intercept(&request, Operation::Connect, &mut admitted)
+        let job = self.allowance.job();
+        job.run(pin!(self.intercept(&request, Operation::Connect, &mut admitted)))
             .await?;
 
         // The request is forwarded with its own query, so a patch must not be ignored silently.

@@ -18,8 +18,10 @@ type Change = Box<dyn Fn(&Value) -> Result<Value, ApiError> + Send + Sync>;
 
 impl Call {
     pub(super) async fn scale(&self) -> Result<Response, ApiError> {
-        let workload =
-            object::parse(&read::one(&self.server.registry, &self.info, self.custom.as_ref()).await?)?;
+        let registry = &self.server.registry;
+        let entry = read::one(registry, &self.info, self.custom.as_ref()).await?;
+        registry.budget.job().prepare_read(&entry.value).await?;
+        let workload = object::parse(&entry)?;
         scale::check_types(&workload, self.scale_paths())?;
         scale::check_present(&workload, self.scale_paths())?;
         self.scale_of(&workload)

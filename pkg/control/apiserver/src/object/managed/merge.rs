@@ -136,16 +136,9 @@ fn merge_at(live: Option<&Value>, applied: Option<&Value>, schema: Option<Shape>
 /// Merges the items of two lists, in the order of the applied one. Other items keep their place among them.
 fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<Value> {
     let below = schema.and_then(Shape::items);
-    let named = |list: &[Value]| -> Vec<(PathElement, Value)> {
-        // A live item without its key, such as `{}` in `imagePullSecrets`, matches no other and is kept.
-        let steps = list.iter().zip(0..).map(|(item, index)| {
-            let step = step_to(schema, item).unwrap_or(PathElement::Index(index));
-            (step, item.clone())
-        });
-        steps.collect()
-    };
-    let (live, applied) = (named(live), named(applied));
-    let wanted: BTreeMap<&PathElement, &Value> = applied.iter().map(|(s, v)| (s, v)).collect();
+    let live = with_steps(live, schema);
+    let applied = with_steps(applied, schema);
+    let wanted: BTreeSet<&PathElement> = applied.iter().map(|(step, _)| step).collect();
     let mut had: BTreeMap<&PathElement, Option<&Value>> = BTreeMap::new();
     for (step, item) in &live {
         // Live items with the same key are not merged.
@@ -170,13 +163,13 @@ fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<
                 next = shared.pop_front();
                 continue;
             }
-            if wanted.contains_key(mine) && next.is_some_and(|next| next != mine) {
+            if wanted.contains(mine) && next.is_some_and(|next| next != mine) {
                 l += 1;
                 continue;
             }
         }
         if let Some((mine, item)) = live.get(l) {
-            if !wanted.contains_key(mine) {
+            if !wanted.contains(mine) {
                 out.extend(merge_at(Some(item), None, below));
                 l += 1;
                 continue;
@@ -195,6 +188,15 @@ fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<
         }
     }
     out
+}
+
+/// An item without its key, such as `{}` in `imagePullSecrets`, matches no other.
+fn with_steps<'a>(list: &'a [Value], schema: Option<Shape>) -> Vec<(PathElement, &'a Value)> {
+    let steps = list.iter().zip(0..).map(|(item, index)| {
+        let step = step_to(schema, item).unwrap_or(PathElement::Index(index));
+        (step, item)
+    });
+    steps.collect()
 }
 
 /// The object without these fields. Containers that become empty are null, which the decoder drops.

@@ -13,6 +13,8 @@
 //! fill in (`Kind::filled_in`). An object without owners, because an older version wrote it or because they
 //! were reset, gets owners at its first apply.
 
+mod children;
+mod conflicts;
 mod last_applied;
 mod merge;
 mod mutation;
@@ -38,12 +40,12 @@ use svcnet_api::schema::{self, SchemaNode};
 use svcnet_api::{ApiError, Kind, Reason};
 use svcnet_crd::schema::Schema;
 
-use self::owners::{Conflict, ManagedFieldsEntry, Manager, Operation, Owners};
+use self::owners::{ManagedFieldsEntry, Manager, Operation, Owners};
 use self::path::Path;
 use self::set::Set;
 use self::shape::Shape;
 use self::updater::Updater;
-use super::{meta_text, metadata};
+use super::meta_text;
 
 /// Maximum number of named update managers per object; older ones are merged into [`ANCIENT`]
 /// (DefaultMaxUpdateManagers).
@@ -53,6 +55,8 @@ const ANCIENT: &str = "ancient-changes";
 const BEFORE_APPLY: &str = "before-first-apply";
 /// The manager whose applies also update the annotation of client-side apply.
 const KUBECTL: &str = "kubectl";
+/// The length at which an error stops listing fields, in bytes.
+const MESSAGE_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Writer<'a> {
@@ -105,18 +109,31 @@ pub(crate) fn empty(kind: &Kind) -> Value {
     object
 }
 
+/// What [`create`] needs to know about a new object as its client has sent it, without defaults.
+pub(crate) struct Given {
+    owners: Owners,
+    /// The fields that the server fills in.
+    unowned: Set,
+}
+
+impl Given {
+    pub(crate) fn of(kind: &Kind, given: &Value) -> Self {
+        let filled_in = kind.filled_in.iter().map(|path| Path::fields(path));
+        let owners = if owners::is_reset(given) {
+            Owners::default()
+        } else {
+            Owners::of(given).unwrap_or_default()
+        };
+        Self {
+            owners,
+            unowned: filled_in.filter(|path| !has_path(given, path)).collect(),
+        }
+    }
+}
+
 /// Sets the owners of a new object. Fields that the server fills in have no owner.
-pub(crate) fn create(writer: Writer<'_>, given: &Value, new: &mut Value) {
-    let unowned = writer.kind.filled_in.iter();
-    let unowned = unowned
-        .map(|path| Path::fields(path))
-        .filter(|path| !has_path(given, path))
-        .collect();
-    let owners = if owners::is_reset(given) {
-        Owners::default()
-    } else {
-        Owners::of(given).unwrap_or_default()
-    };
+pub(crate) fn create(writer: Writer<'_>, given: Given, new: &mut Value) {
+    let Given { owners, unowned } = given;
     let live = empty(writer.kind);
     let owners = writer.updated(&live, new, owners, writer.manager, &unowned);
     owners.write(new);
@@ -180,10 +197,13 @@ pub(crate) fn apply(
     let updater = writer.updater(&api_version, &owners);
     let done = updater.apply(live, applied, owners.clone(), &manager, force);
     let done = match done {
-        Err(conflicts) if writer.manager == KUBECTL => {
+        Err(mut others) if writer.manager == KUBECTL => {
             // Fields that client-side apply has set and that are unchanged belong to kubectl.
             let own = last_applied::fields(live, &api_version, schema);
-            let others: Vec<Conflict> = conflicts.into_iter().filter(|c| !own.has_path(&c.path)).collect();
+            for conflict in &mut others {
+                conflict.fields = conflict.fields.difference(&own);
+            }
+            others.retain(|conflict| !conflict.fields.is_empty());
             if others.is_empty() {
                 updater.apply(live, applied, owners, &manager, true)
             } else {
@@ -199,7 +219,7 @@ pub(crate) fn apply(
                 conflict.manager.api_version = "autoscaling/v1".to_string();
             }
         }
-        conflicting(&conflicts)
+        conflicts::error(&conflicts)
     })?;
     strip(&mut done.owners, &manager);
     let mut new = match done.object {
@@ -372,42 +392,20 @@ fn schema_error(kind: &Kind, applied: &Value, errors: &[String]) -> ApiError {
 
 /// Whether two objects are equal, apart from the revision and the times of managed fields.
 pub(crate) fn is_same(a: &Value, b: &Value) -> bool {
-    let content = |object: &Value| {
-        let mut object = object.clone();
-        let managed = metadata(&mut object).remove("managedFields");
-        metadata(&mut object).remove("resourceVersion");
-        (object, managed)
-    };
-    let ((a_content, a_managed), (b_content, b_managed)) = (content(a), content(b));
-    a_content == b_content && (a_managed == b_managed || owners::same_but_times(a, b))
+    equal_except(a, b, &["metadata"])
+        && equal_except(
+            &a["metadata"],
+            &b["metadata"],
+            &["managedFields", "resourceVersion"],
+        )
+        && (owners::managed_fields(a) == owners::managed_fields(b) || owners::same_but_times(a, b))
 }
 
-fn conflicting(conflicts: &[Conflict]) -> ApiError {
-    let message = match conflicts {
-        [one] => format!(
-            "Apply failed with 1 conflict: conflict with {}: {}",
-            one.manager, one.path
-        ),
-        many => {
-            let mut lines = Vec::new();
-            let mut last = None;
-            for conflict in many {
-                if last != Some(&conflict.manager) {
-                    lines.push(format!("conflicts with {}:", conflict.manager));
-                    last = Some(&conflict.manager);
-                }
-                lines.push(format!("- {}", conflict.path));
-            }
-            format!("Apply failed with {} conflicts: {}", many.len(), lines.join("\n"))
-        }
-    };
-    let causes = conflicts.iter().map(|conflict| {
-        json!({
-            "reason": "FieldManagerConflict", "message": format!("conflict with {}", conflict.manager),
-            "field": conflict.path.to_string(),
-        })
-    });
-    let mut error = ApiError::new(Reason::Conflict, message);
-    error.details = Some(json!({"causes": causes.collect::<Vec<Value>>()}));
-    error
+fn equal_except(a: &Value, b: &Value, ignored: &[&str]) -> bool {
+    entries_except(a, ignored).eq(entries_except(b, ignored))
+}
+
+fn entries_except<'a>(map: &'a Value, ignored: &'a [&str]) -> impl Iterator<Item = (&'a String, &'a Value)> {
+    let entries = map.as_object().into_iter().flatten();
+    entries.filter(|(name, _)| !ignored.contains(&name.as_str()))
 }

@@ -7,7 +7,6 @@ use std::fmt;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-use super::path::Path;
 use super::set::{Set, SetError};
 use super::shape::Shape;
 
@@ -53,11 +52,11 @@ pub(crate) enum OwnersError {
     Fields(usize, #[source] SetError),
 }
 
-/// A field of another manager that an apply would change.
+/// The fields of another manager that an apply would change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Conflict {
     pub(crate) manager: Manager,
-    pub(crate) path: Path,
+    pub(crate) fields: Set,
 }
 
 impl Operation {
@@ -167,14 +166,11 @@ impl Owners {
         fields: impl Fn(&ManagedFieldsEntry) -> Set,
     ) -> Vec<Conflict> {
         let others = self.0.iter().filter(|(other, _)| *other != manager);
-        let found = others.flat_map(|(other, owned)| {
-            let paths = owned.fields.intersection(&fields(owned)).paths().into_iter();
-            paths.map(|path| Conflict {
-                manager: other.clone(),
-                path,
-            })
+        let found = others.map(|(other, owned)| Conflict {
+            manager: other.clone(),
+            fields: owned.fields.intersection(&fields(owned)),
         });
-        found.collect()
+        found.filter(|conflict| !conflict.fields.is_empty()).collect()
     }
 }
 

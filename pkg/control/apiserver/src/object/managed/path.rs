@@ -6,6 +6,12 @@ use std::fmt;
 use serde_json::Value;
 
 use super::shape::Shape;
+use crate::object::weight;
+
+/// The weight that the JSON in a step may have beyond its length. Real steps consist of a few scalars.
+const STEP_WEIGHT_MAX: usize = 64 << 10;
+/// Shorter JSON cannot exceed that.
+const SHORT_STEP_BYTES: usize = 256;
 
 /// One step of a path. Values are held as canonical JSON, so that equal steps have equal text.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,6 +89,13 @@ impl PathElement {
     /// Parses the notation of `fieldsV1`.
     pub(crate) fn decode(text: &str) -> Option<Self> {
         let (prefix, rest) = text.split_once(':')?;
+        if matches!(prefix, "k" | "v") && rest.len() > SHORT_STEP_BYTES {
+            let weight_max = rest.len() + STEP_WEIGHT_MAX;
+            if weight::of_json(rest.as_bytes(), weight_max) > weight_max {
+                return None;
+            }
+        }
+
         match prefix {
             "f" => Some(Self::Field(rest.to_string())),
             "k" => {

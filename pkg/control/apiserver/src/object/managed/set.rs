@@ -1,15 +1,16 @@
 //! Sets of fields: what `fieldsV1` holds (structured-merge-diff, fieldpath/set.go, serialize.go).
 
-use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
+use super::children::Children;
 use super::path::{Path, PathElement};
 use super::shape::Shape;
 
 /// A set of paths, as a tree. A path does not include the paths below it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Set(BTreeMap<PathElement, Node>);
+pub(crate) struct Set(Children<PathElement, Node>);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Node {
@@ -41,7 +42,7 @@ impl Set {
         let Some((first, rest)) = steps.split_first() else {
             return;
         };
-        let node = self.0.entry(first.clone()).or_default();
+        let node = self.0.get_or_default(first);
         if rest.is_empty() {
             node.member = true;
         } else {
@@ -80,8 +81,8 @@ impl Set {
     }
 
     pub(crate) fn add_all(&mut self, other: &Self) {
-        for (step, theirs) in &other.0 {
-            let node = self.0.entry(step.clone()).or_default();
+        for (step, theirs) in other.0.iter() {
+            let node = self.0.get_or_default(step);
             node.member |= theirs.member;
             node.below.add_all(&theirs.below);
         }
@@ -169,22 +170,41 @@ impl Set {
         }
     }
 
+    /// The number of members.
+    pub(crate) fn len(&self) -> usize {
+        let counts = self
+            .0
+            .iter()
+            .map(|(_, node)| usize::from(node.member) + node.below.len());
+        counts.sum()
+    }
+
     /// All members, in order.
+    #[cfg(test)]
     pub(crate) fn paths(&self) -> Vec<Path> {
         let mut found = Vec::new();
-        self.collect(&mut Path::default(), &mut found);
+        _ = self.visit(&mut Path::default(), &mut |path| {
+            found.push(path.clone());
+            ControlFlow::Continue(())
+        });
         found
     }
 
-    fn collect(&self, at: &mut Path, found: &mut Vec<Path>) {
-        for (step, node) in &self.0 {
+    /// Calls `visit` for each member in order. `at` is the path of this set.
+    pub(crate) fn visit(
+        &self,
+        at: &mut Path,
+        visit: &mut dyn FnMut(&Path) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
+        for (step, node) in self.0.iter() {
             at.within(step.clone(), |at| {
                 if node.member {
-                    found.push(at.clone());
+                    visit(at)?;
                 }
-                node.below.collect(at, found);
-            });
+                node.below.visit(at, visit)
+            })?;
         }
+        ControlFlow::Continue(())
     }
 
     /// Writes `fieldsV1`.
@@ -201,24 +221,20 @@ impl Set {
 
     /// Reads `fieldsV1`.
     pub(crate) fn decode(fields: &Value) -> Result<Self, SetError> {
-        let object = |value: &Value| -> Result<Map<String, Value>, SetError> {
-            value
-                .as_object()
-                .cloned()
-                .ok_or_else(|| SetError(value.to_string()))
-        };
+        let entries = fields.as_object().ok_or_else(|| SetError(fields.to_string()))?;
         let mut set = Self::default();
-        for (name, value) in object(fields)? {
+        for (name, value) in entries {
             if name == "." {
                 continue;
             }
-            let step = PathElement::decode(&name).ok_or_else(|| SetError(name.clone()))?;
-            let inside = object(&value)?;
-            let node = Node {
-                member: inside.is_empty() || inside.contains_key("."),
-                below: Self::decode(&value)?,
-            };
-            set.0.extend(node.kept().map(|node| (step, node)));
+            let step = PathElement::decode(name).ok_or_else(|| SetError(name.clone()))?;
+            let below = Self::decode(value)?;
+            let member = value
+                .as_object()
+                .is_some_and(|inside| inside.is_empty() || inside.contains_key("."));
+            if let Some(node) = (Node { member, below }).kept() {
+                set.0.insert(step, node);
+            }
         }
         Ok(set)
     }

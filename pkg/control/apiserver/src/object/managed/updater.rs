@@ -104,7 +104,7 @@ impl Updater<'_> {
         };
         let last = owners.0.insert(manager.clone(), owned);
         let new = match last.filter(|last| !last.fields.is_empty()) {
-            Some(last) => self.prune(&merged, &owners, &last),
+            Some(last) => self.prune(merged, &owners, &last),
             None => merged,
         };
         let changes = self.changes(live, &new);
@@ -147,16 +147,20 @@ impl Updater<'_> {
     }
 
     /// Removes the fields that the manager applied last time and that have no owner now.
-    fn prune(&self, merged: &Value, owners: &Owners, last: &ManagedFieldsEntry) -> Value {
-        let named = |set: Set| set.with_named_members(self.schema);
-        let all = || named(fields_of(merged, self.schema));
+    fn prune(&self, merged: Value, owners: &Owners, last: &ManagedFieldsEntry) -> Value {
+        let merged = &merged;
+        let all = self.named_fields(merged);
         let last = last.named(self.schema);
-        let pruned = remove(merged, &last, self.schema);
         // Restore what others own or the manager still applies …
-        let kept = named(fields_of(&pruned, self.schema)).union(&named(owners.fields()));
-        let pruned = remove(merged, &all().difference(&kept), self.schema);
+        let mut kept = self.named_fields(&remove(merged, &last, self.schema));
+        kept.add_all(&owners.fields().with_named_members(self.schema));
         // … and what was removed along with it, but was not the manager's.
-        let left = named(fields_of(&pruned, self.schema));
-        remove(merged, &all().difference(&left).intersection(&last), self.schema)
+        let left = self.named_fields(&remove(merged, &all.difference(&kept), self.schema));
+        drop(kept);
+        remove(merged, &all.difference(&left).intersection(&last), self.schema)
+    }
+
+    fn named_fields(&self, object: &Value) -> Set {
+        fields_of(object, self.schema).with_named_members(self.schema)
     }
 }

@@ -50,7 +50,8 @@ fn conflicts(first: &Updater<'_>, second: &Updater<'_>) -> Vec<String> {
     let owners = applied.unwrap().owners;
     let conflicts = second.apply(&object("x"), &object("y"), owners, &b, false).err();
     let conflicts = conflicts.unwrap_or_default().into_iter();
-    conflicts.map(|conflict| conflict.path.to_string()).collect()
+    let paths = conflicts.flat_map(|conflict| conflict.fields.paths());
+    paths.map(|path| path.to_string()).collect()
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! a whole (structured-merge-diff, typed/tofieldset.go, validate.go).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use serde_json::{Map, Value};
 use svcnet_api::schema::Type;
@@ -107,11 +108,28 @@ fn gather(value: &Value, schema: Option<Shape>, at: &mut Path, found: &mut Set) 
     }
 }
 
+/// Messages up to a total length. Each repeats its path, which may be long.
+#[derive(Default)]
+struct Errors {
+    messages: Vec<String>,
+    bytes: usize,
+}
+
+impl Errors {
+    fn push(&mut self, message: fmt::Arguments<'_>) {
+        if self.bytes < super::MESSAGE_BYTES_MAX {
+            let message = message.to_string();
+            self.bytes += message.len();
+            self.messages.push(message);
+        }
+    }
+}
+
 /// The schema violations of a configuration, with structured-merge-diff's messages.
 pub(crate) fn validate(object: &Value, schema: Option<Shape>) -> Vec<String> {
-    let mut errors = Vec::new();
+    let mut errors = Errors::default();
     check(object, schema, &mut Path::default(), &mut errors);
-    errors
+    errors.messages
 }
 
 /// The results of [`validate`] as one message.
@@ -122,7 +140,7 @@ pub(crate) fn describe(errors: &[String]) -> String {
     }
 }
 
-fn check(value: &Value, schema: Option<Shape>, at: &mut Path, errors: &mut Vec<String>) {
+fn check(value: &Value, schema: Option<Shape>, at: &mut Path, errors: &mut Errors) {
     let Some(schema) = schema.filter(|s| s.type_() != Type::Any && !value.is_null()) else {
         return;
     };
@@ -131,24 +149,24 @@ fn check(value: &Value, schema: Option<Shape>, at: &mut Path, errors: &mut Vec<S
             for (name, value) in fields {
                 at.within(PathElement::Field(name.clone()), |at| match schema.child(name) {
                     Some(below) => check(value, Some(below), at, errors),
-                    None => errors.push(format!("{at}: field not declared in schema")),
+                    None => errors.push(format_args!("{at}: field not declared in schema")),
                 });
             }
         }
         (Type::List, Value::Array(items)) => check_list(items, schema, at, errors),
         (Type::Object | Type::Map, other) => {
-            errors.push(format!("{at}: expected map, got &{{{}}}", go_text(other)))
+            errors.push(format_args!("{at}: expected map, got &{{{}}}", go_text(other)))
         }
-        (Type::List, other) => errors.push(format!("{at}: expected list, got &{{{}}}", go_text(other))),
+        (Type::List, other) => errors.push(format_args!("{at}: expected list, got &{{{}}}", go_text(other))),
         (type_, value) => {
             if let Some(wrong) = wrong_scalar(type_, value) {
-                errors.push(format!("{at}: {wrong}"));
+                errors.push(format_args!("{at}: {wrong}"));
             }
         }
     }
 }
 
-fn check_list(items: &[Value], schema: Shape, at: &mut Path, errors: &mut Vec<String>) {
+fn check_list(items: &[Value], schema: Shape, at: &mut Path, errors: &mut Errors) {
     let associative = matches!(schema.list_type(), Some("set" | "map"));
     let mut seen = BTreeSet::new();
     for (index, item) in items.iter().enumerate() {
@@ -156,7 +174,7 @@ fn check_list(items: &[Value], schema: Shape, at: &mut Path, errors: &mut Vec<St
             match step_to(Some(schema), item) {
                 Ok(step) => step,
                 Err(error) => {
-                    errors.push(format!("{at}: element {index}: {error}"));
+                    errors.push(format_args!("{at}: element {index}: {error}"));
                     continue;
                 }
             }
@@ -164,7 +182,7 @@ fn check_list(items: &[Value], schema: Shape, at: &mut Path, errors: &mut Vec<St
             PathElement::Index(i64::try_from(index).unwrap_or_default())
         };
         if !seen.insert(step.clone()) {
-            errors.push(format!("{at}: duplicate entries for key {step}"));
+            errors.push(format_args!("{at}: duplicate entries for key {step}"));
             continue;
         }
         at.within(step, |at| check(item, schema.items(), at, errors));

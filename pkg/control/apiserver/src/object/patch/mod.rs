@@ -122,20 +122,12 @@ pub(crate) fn apply(kind: &Kind, how: PatchKind, patch: &Value, current: &Value)
 }
 
 fn json(patch: &Value, document: &mut Value) -> Result<(), ApiError> {
-    let mut patch = patch.clone();
-    for operation in patch
-        .as_array_mut()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_object_mut)
-    {
-        // kube-apiserver reads a missing value as null.
-        operation.entry("value").or_insert(Value::Null);
-    }
-    json_patch::Patch::deserialize(&patch)
-        .map_err(|e| ApiError::bad_request(format!("error decoding patch: {e}")))?;
-
     let all = patch.as_array().map(Vec::as_slice).unwrap_or_default();
+    for operation in all {
+        check_operation(operation)
+            .map_err(|e| ApiError::bad_request(format!("error decoding patch: {e}")))?;
+    }
+
     operations::apply(all, document).map_err(|failure| match failure {
         Failure::TooMany(_) => ApiError::new(Reason::RequestEntityTooLarge, failure.to_string()),
         // kube-apiserver does not say which operation failed either (errors.NewGenericServerResponse of 422).
@@ -144,4 +136,26 @@ fn json(patch: &Value, document: &mut Value) -> Result<(), ApiError> {
             "the server rejected our request due to an error in our request",
         ),
     })
+}
+
+/// Checks the members of an operation, without copying its value.
+fn check_operation(operation: &Value) -> Result<(), serde_json::Error> {
+    let Some(members) = operation.as_object() else {
+        return json_patch::PatchOperation::deserialize(operation).map(drop);
+    };
+
+    // kube-apiserver reads a missing value as null.
+    let mut shallow = serde_json::json!({"value": null});
+    for name in ["op", "path", "from"] {
+        if let Some(member) = members.get(name) {
+            shallow[name] = member.clone();
+        }
+    }
+    json_patch::PatchOperation::deserialize(shallow).map(drop)
+}
+
+/// The number of operations that copy a value. Each may double the object.
+pub(crate) fn copies(patch: &Value) -> usize {
+    let operations = patch.as_array().into_iter().flatten();
+    operations.filter(|operation| operation["op"] == "copy").count()
 }

@@ -5,7 +5,8 @@
 use serde_json::Value;
 use svcnet_api::Fields as _;
 
-use crate::object;
+use crate::config::OBJECT_MEMORY_MAX;
+use crate::object::{self, weight};
 
 /// Limit on the operations of a patch (kube-apiserver's).
 const OPERATIONS_MAX: usize = 10_000;
@@ -23,6 +24,14 @@ pub(crate) enum Failure {
     Operation(String),
 }
 
+/// What the operations of a patch have copied so far.
+#[derive(Default)]
+struct Copied {
+    /// The length of the JSON, including that of moved values.
+    bytes: usize,
+    weight: usize,
+}
+
 /// The last step of a path, and the object or list that it applies to. The member may not exist.
 struct Place<'a> {
     container: &'a mut Value,
@@ -35,7 +44,7 @@ pub(crate) fn apply(operations: &[Value], document: &mut Value) -> Result<(), Fa
         return Err(Failure::TooMany(operations.len()));
     }
 
-    let mut copied = 0;
+    let mut copied = Copied::default();
     for operation in operations {
         let path = operation.text("path");
         let value = &operation["value"];
@@ -89,7 +98,7 @@ fn transfer(
     verb: &str,
     from: &str,
     path: &str,
-    copied: &mut usize,
+    copied: &mut Copied,
 ) -> Result<(), String> {
     if from.is_empty() {
         return Err(format!(
@@ -101,14 +110,22 @@ fn transfer(
         let key = source.key.clone();
         source.remove().map_err(|why| failed(verb, &key, &why))?
     } else {
-        let value = source.get().cloned();
-        value.map_err(|why| format!("error in copy for from: '{from}': {why}"))?
+        let value = source.get();
+        let value = value.map_err(|why| format!("error in copy for from: '{from}': {why}"))?;
+        copied.weight += weight::of(value);
+        if copied.weight > OBJECT_MEMORY_MAX {
+            return Err(format!(
+                "Unable to complete the copy, the copies need more than {OBJECT_MEMORY_MAX} bytes of memory"
+            ));
+        }
+        value.clone()
     };
 
     // A few operations that copy or move an object into itself could exhaust stack and memory.
     check_depth(path, &value)?;
-    *copied += value.to_string().len();
-    if *copied > COPIED_MAX {
+    copied.bytes += value.to_string().len();
+    if copied.bytes > COPIED_MAX {
+        let copied = copied.bytes;
         return Err(format!(
             "Unable to complete the copy, the accumulated size increase of copy is {copied}, exceeding the limit \
              {COPIED_MAX}"

@@ -10,11 +10,14 @@ mod scalar;
 mod table;
 #[cfg(test)]
 mod tests;
+mod weight;
 
 use prost::encoding::{WireType, decode_key, decode_varint};
 use serde_json::{Map, Value};
 use svcnet_api::ApiError;
 use table::{Field, Type};
+
+pub(crate) use self::weight::weight;
 
 /// Start of every body.
 const MAGIC: &[u8] = b"k8s\0";
@@ -25,6 +28,22 @@ const DEPTH_MAX: usize = 100;
 /// Decodes a body into the object that its client would have sent as JSON. Fails with 400 for a malformed
 /// body, and with 415 for kinds that `messages.txt` lacks.
 pub(crate) fn decode(body: &[u8]) -> Result<Value, ApiError> {
+    let envelope = open_envelope(body)?;
+    let mut object = message_to_json(envelope.message, envelope.raw, 0)?;
+    object.insert("apiVersion".to_string(), envelope.api_version.into());
+    object.insert("kind".to_string(), envelope.kind.into());
+    Ok(Value::Object(object))
+}
+
+/// A `runtime.Unknown` of a known kind.
+struct Envelope<'a> {
+    api_version: String,
+    kind: String,
+    message: &'static [Field],
+    raw: &'a [u8],
+}
+
+fn open_envelope(body: &[u8]) -> Result<Envelope<'_>, ApiError> {
     let envelope = body
         .strip_prefix(MAGIC)
         .ok_or_else(|| malformed("it does not begin with k8s\\0"))?;
@@ -48,10 +67,12 @@ pub(crate) fn decode(body: &[u8]) -> Result<Value, ApiError> {
         let text = format!("{kind} of {api_version} is not supported in protobuf: send JSON");
         return Err(ApiError::new(svcnet_api::Reason::UnsupportedMediaType, text));
     };
-    let mut object = message_to_json(message, raw, 0)?;
-    object.insert("apiVersion".to_string(), api_version.into());
-    object.insert("kind".to_string(), kind.into());
-    Ok(Value::Object(object))
+    Ok(Envelope {
+        api_version,
+        kind,
+        message,
+        raw,
+    })
 }
 
 /// The content of a field.

@@ -36,6 +36,37 @@ fn body(api_version: &str, kind: &str, raw: Writer) -> Vec<u8> {
 }
 
 #[test]
+fn a_body_weighs_at_least_as_much_as_what_it_decodes_to() {
+    let label = |index: u32| Writer::default().bytes(1, index.to_string()).0;
+    let port = Writer::default().int(3, 80).0;
+    let owner = Writer::default()
+        .bytes(1, "a")
+        .bytes(7, Writer::default().bytes(1, r#"{"f:a":{"f:b":{}}}"#).0);
+    let mut metadata = Writer::default();
+    let mut spec = Writer::default();
+    for index in 0..1000 {
+        metadata = metadata.bytes(11, label(index));
+        spec = spec.bytes(1, &port).bytes(1, "");
+    }
+    for _ in 0..1000 {
+        metadata = metadata.bytes(17, &owner.0);
+    }
+
+    let body = body(
+        "v1",
+        "Service",
+        Writer::default().bytes(1, metadata.0).bytes(2, spec.0),
+    );
+    let decoded = crate::object::weight::of(&decode(&body).unwrap());
+    // The envelope's `apiVersion` and `kind` are not counted.
+    let weighed = weight(&body, usize::MAX) + 200;
+    assert!(
+        (decoded..2 * decoded).contains(&weighed),
+        "{weighed}, not {decoded}"
+    );
+}
+
+#[test]
 fn a_service_as_kubectl_sends_it() {
     let label = Writer::default().bytes(1, "app").bytes(2, "made");
     let meta = Writer::default()

@@ -74,14 +74,14 @@ impl Chain {
     }
 
     /// Applies the mutating policies, then calls the mutating webhooks. A second round follows for those that
-    /// ask to see later changes.
+    /// ask to see later changes. Returns whether the object has changed.
     pub(crate) async fn mutate(
         &self,
         registry: &Registry,
         request: &WriteRequest,
         old: Option<&Value>,
         mut new: Option<&mut Value>,
-    ) -> Result<(), ApiError> {
+    ) -> Result<bool, ApiError> {
         // Every request passes here first.
         if let Some(why) = self.configuration.unreadable_for(self.exemption) {
             let why = format!("not yet ready to handle request: {why}");
@@ -94,25 +94,28 @@ impl Chain {
             hooks = &[];
         }
         if hooks.is_empty() && configuration.mutating_policies.is_empty() {
-            return Ok(());
+            return Ok(false);
         }
 
         let name = context::name(request, new.as_deref());
         let context = Context::new(registry, request, self.operation, &name);
         let mut policies = mutating_policies::Mutator::new(&context, configuration, self.exemption);
         let mut webhooks = webhooks::Mutator::new(&context, hooks);
+        let mut is_changed = false;
         for round in 0..2 {
             // Boxed, so that the futures of writes without policies and webhooks stay small.
             if let Some(new) = new.as_deref_mut()
                 && Box::pin(policies.run(round, old, new)).await?
             {
                 webhooks.note_change();
+                is_changed = true;
             }
             if Box::pin(webhooks.run(round, old, new.as_deref_mut())).await? {
                 policies.note_change();
+                is_changed = true;
             }
         }
-        Ok(())
+        Ok(is_changed)
     }
 
     /// Evaluates the validating policies, then calls the validating webhooks concurrently.

@@ -3,15 +3,20 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use futures::future::join_all;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use svcnet_admission::Response;
 use svcnet_api::{ApiError, Kind};
 
 use super::configuration::Hook;
 use super::context::{Context, Versioned};
+use crate::budget::too_many_requests;
 use crate::object::patch::{self, PatchKind};
-use crate::registry::replaced;
+use crate::outbound::{CallError, reserve_for_response};
+use crate::registry::{Registry, replaced};
 
 /// The state of a mutating webhook with `reinvocationPolicy: IfNeeded`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,6 +25,17 @@ enum Reinvocation {
     /// It has been called, and the object has not changed since.
     IfChanged,
     Due,
+}
+
+/// The part of an AdmissionReview that contains further JSON.
+#[derive(Deserialize)]
+struct Reviewed {
+    response: Patched,
+}
+
+#[derive(Deserialize)]
+struct Patched {
+    patch: String,
 }
 
 /// The mutating webhooks of one request.
@@ -162,7 +178,12 @@ async fn call(
     key: &str,
 ) -> Result<Vec<Value>, ApiError> {
     let (registry, notes, name) = (context.registry, &context.write.notes, &hook.webhook.name);
-    let response = exchange(context, hook, versioned).await;
+    let response = match exchange(context, hook, versioned).await {
+        Ok(response) => Ok(response),
+        Err(CallError::Failed(why)) => Err(why),
+        // The failure policy must not apply: a client could overload the server to skip a webhook.
+        Err(CallError::Overloaded) => return Err(too_many_requests()),
+    };
     registry
         .outbound
         .record(&hook.caller, response.as_ref().err().map(String::as_str));
@@ -184,19 +205,28 @@ async fn call(
     }
 }
 
-async fn exchange(context: &Context<'_>, hook: &Hook, versioned: &Versioned<'_>) -> Result<Response, String> {
+async fn exchange(
+    context: &Context<'_>,
+    hook: &Hook,
+    versioned: &Versioned<'_>,
+) -> Result<Response, CallError> {
     let target = hook.target.as_ref();
-    let target = target.map_err(|why| format!("could not get REST client: {why}"))?;
+    let target = target.map_err(|why| CallError::Failed(format!("could not get REST client: {why}")))?;
     let uid = uuid::Uuid::new_v4().to_string();
     let review = hook.webhook.review(&uid, &context.request, versioned.objects());
 
-    let body = context
-        .registry
-        .outbound
-        .exchange(target, review, hook.webhook.timeout)
+    let Registry { outbound, budget, .. } = context.registry;
+    let body = outbound
+        .exchange(budget, target, review, hook.webhook.timeout)
         .await;
-    let body = body.map_err(|error| format!("failed to call webhook: {error}"))?;
-    hook.webhook.response(&uid, &body)
+    let body = body.map_err(|error| error.with_prefix("failed to call webhook: "))?;
+
+    // The response has been weighed, but its patch is in Base64. One that is malformed fails below.
+    if let Ok(reviewed) = serde_json::from_slice::<Reviewed>(&body) {
+        let patch = STANDARD.decode(reviewed.response.patch).unwrap_or_default();
+        reserve_for_response(budget, &patch).await?;
+    }
+    hook.webhook.response(&uid, &body).map_err(CallError::Failed)
 }
 
 /// Patches the object that the webhook has seen, and returns it decoded and defaulted, in the request's

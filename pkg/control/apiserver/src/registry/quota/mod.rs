@@ -11,8 +11,6 @@
 mod index;
 mod status;
 
-use std::hash::BuildHasher as _;
-
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use svcnet_api::quota::{concerns, counts, unstated, usage};
@@ -20,27 +18,25 @@ use svcnet_api::registry::by_resource;
 use svcnet_api::types::{Total, Usage};
 use svcnet_api::{ApiError, Fields as _, Kind};
 use svcnet_store::{Change, Write};
-use tokio::sync::{Mutex, MutexGuard};
 
 use self::index::UsageIndex;
 pub(crate) use self::status::run;
+use super::locks::{Guard, Locks};
 use super::{Registry, WriteRequest};
 use crate::auth::Role;
 use crate::object::{self, meta_text};
 
-/// Number of locks over which namespaces are distributed.
-const NAMESPACE_LOCKS: usize = 256;
-
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Quotas {
-    locks: Vec<Mutex<()>>,
+    /// By namespace.
+    locks: Locks<String>,
     index: UsageIndex,
 }
 
 /// A write that fits its quotas. It must be held until the write is committed.
 #[derive(Debug, Default)]
 pub(super) struct Charge<'a> {
-    _lock: Option<MutexGuard<'a, ()>>,
+    _lock: Option<Guard<'a, String>>,
     /// Updates of the charged quotas, for the same transaction. Empty unless the store is shared.
     pub(super) writes: Vec<Write>,
 }
@@ -50,15 +46,6 @@ struct Increase {
     quota: Value,
     revision: u64,
     requested: Usage,
-}
-
-impl Default for Quotas {
-    fn default() -> Self {
-        Self {
-            locks: (0..NAMESPACE_LOCKS).map(|_| Mutex::new(())).collect(),
-            index: UsageIndex::default(),
-        }
-    }
 }
 
 impl Registry {
@@ -80,10 +67,7 @@ impl Registry {
             return Ok(Charge::default());
         }
 
-        let slot = self.hasher.hash_one(&request.namespace) % NAMESPACE_LOCKS as u64;
-        let lock = self.quotas.locks[usize::try_from(slot).unwrap_or_default()]
-            .lock()
-            .await;
+        let lock = self.quotas.locks.lock(request.namespace.clone()).await;
 
         // Each quota is read again, and before its usage: the usage then includes every charge up to the
         // quota's revision.

@@ -1,5 +1,7 @@
 //! Webhooks that cannot be reached, hang, or respond with nonsense.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::mock::Mock;
@@ -43,8 +45,15 @@ async fn bad_responses_follow_the_failure_policy() {
         assert_fails(&server, mock.webhook("a", path), expected).await;
     }
 
+    let maps = vec![json!({"a": 0}); 50_000];
+    let heavy_patch = json!([{"op": "add", "path": "/x", "value": maps}]);
     for (reply, expected) in [
         (json!({"uid": "other"}), "expected response.uid="),
+        (json!({"x": maps}), "more than 24 MiB when decoded"),
+        (
+            json!({"patch": STANDARD.encode(heavy_patch.to_string()), "patchType": "JSONPatch"}),
+            "more than 24 MiB when decoded",
+        ),
         (json!({"allowed": "yes"}), "response.allowed has the wrong type"),
         (
             json!({"patch": "W10="}),

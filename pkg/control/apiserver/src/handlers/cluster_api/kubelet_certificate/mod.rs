@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Extension;
-use axum::body::Body;
+use axum::extract::Request;
 use axum::extract::State;
 use axum::response::Response;
 use rcgen::{CertificateSigningRequestParams, SanType};
@@ -52,14 +52,14 @@ pub(super) async fn issue(
     Extension(connection): Extension<Arc<Connection>>,
     Extension(caller): Extension<Caller>,
     Extension(trail): Extension<AuditTrail>,
-    body: Body,
+    request: Request,
 ) -> Result<Response, ErrorResponse> {
     let node = match &caller.user.role {
         Role::Node(node) if caller.impersonator.is_none() => node,
         _ => return Err(forbidden(&caller, "post", PATH).into()),
     };
     note(&trail, "create", "kubeletcertificates", node);
-    let CertificateRequest { csr, addresses } = read(body, "request for a certificate").await?;
+    let CertificateRequest { csr, addresses } = read(request, "request for a certificate").await?;
     // Parsing verifies the signature, which proves that the caller has the key.
     let request = CertificateSigningRequestParams::from_pem(&csr)
         .map_err(|error| ApiError::bad_request(format!("cannot parse the certificate request: {error}")))?;

@@ -1,0 +1,135 @@
+use std::pin::pin;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+
+use super::*;
+
+const MIB: usize = 1 << 20;
+const DEADLINE: Duration = Duration::from_secs(60);
+
+fn allowance(budget: &Budget, name: &str) -> Allowance {
+    let user = User::new(name, ["system:nodes".to_string()]);
+    budget.allowance(&user, None, CancellationToken::new())
+}
+
+#[test]
+fn the_service_accounts_of_a_namespace_are_one_client() {
+    let budget = Budget::new(Limits::default());
+    let held = ["a", "b"].map(|name| {
+        let allowance = allowance(&budget, &format!("system:serviceaccount:red:{name}"));
+        allowance.upload(3 * MIB).unwrap()
+    });
+
+    let refused = allowance(&budget, "system:serviceaccount:red:c").upload(3 * MIB);
+    assert_eq!(refused.unwrap_err().reason, Reason::TooManyRequests);
+    assert!(
+        allowance(&budget, "system:serviceaccount:blue:c")
+            .upload(3 * MIB)
+            .is_ok()
+    );
+    drop(held);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_get_through_when_other_clients_have_used_everything() {
+    let budget = Budget::new(Limits::default());
+    let mut held = Vec::new();
+    for index in 0..200 {
+        let allowance = allowance(&budget, &format!("user-{index}"));
+        for bytes in [MIB, MIB / 8, MIB / 64, 1024] {
+            let job = allowance.job();
+            let mut download = allowance.download();
+            job.try_reserve(bytes);
+            download.try_reserve(bytes);
+            held.push((allowance.upload(bytes), job, download));
+        }
+    }
+
+    let late = allowance(&budget, "late");
+    assert!(late.upload(MIB / 2).is_err());
+    let refused = late.job().reserve(MIB / 2).await.unwrap_err();
+    assert_eq!(refused.reason, Reason::TooManyRequests);
+
+    let node = allowance(&budget, "system:node:n1");
+    assert!(node.upload(3 * MIB).is_ok());
+    assert!(node.job().try_reserve(4 * MIB));
+    assert!(node.download().try_reserve(4 * MIB));
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_that_do_not_fit_run_one_at_a_time() {
+    let budget = Budget::new(Limits::default());
+    let first = allowance(&budget, "a").job();
+    first.reserve(100 * MIB).await.unwrap();
+    assert!(first.try_reserve(200 * MIB), "the holder never waits");
+
+    let second = allowance(&budget, "system:node:n1").job();
+    let mut waiting = pin!(second.reserve(100 * MIB));
+    assert!(waiting.as_mut().now_or_never().is_none());
+    assert!(allowance(&budget, "b").job().try_reserve(MIB));
+
+    drop(first);
+    waiting.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_download_is_disconnected_only_when_it_is_in_the_way() {
+    let limits = Limits::default();
+    let budget = Budget::new(limits);
+    let slow = allowance(&budget, "slow");
+    let mut download = slow.download();
+    download.reserve(100 * MIB).await.unwrap();
+    let unread = Arc::new(download).attach("events".into());
+
+    let mut other = allowance(&budget, "other").download();
+    assert!(other.reserve(100 * MIB).await.is_err());
+    tokio::time::sleep(limits.request_max).await;
+    other.reserve(MIB).await.unwrap();
+    assert!(!slow.abort.is_cancelled());
+
+    let disconnect = async {
+        slow.abort.cancelled().await;
+        drop(unread);
+    };
+    let (reserved, ()) = tokio::join!(other.reserve(100 * MIB), disconnect);
+    reserved.unwrap();
+}
+
+/// The runtime has one worker, and there are more blocked jobs than turns.
+#[test]
+fn offloaded_jobs_block_neither_the_runtime_nor_nodes() {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let runtime = builder.worker_threads(1).enable_time().build().unwrap();
+    let budget = Budget::new(Limits::default());
+    let (started, starts) = mpsc::channel();
+    let start = |name: &'static str| {
+        let job = allowance(&budget, name).job();
+        let started = started.clone();
+        let (release, released) = mpsc::channel::<()>();
+        runtime.spawn(async move {
+            let inner = job.clone();
+            job.run(pin!(async move {
+                inner.offload().await;
+                started.send(name).unwrap();
+                _ = released.recv();
+            }))
+            .await;
+        });
+        release
+    };
+
+    let mut running = Vec::new();
+    for _ in 0..TURNS {
+        running.push(start("busy"));
+        assert_eq!(starts.recv_timeout(DEADLINE), Ok("busy"));
+    }
+    let _queued = start("queued");
+    let _node = start("system:node:n1");
+    assert_eq!(starts.recv_timeout(DEADLINE), Ok("system:node:n1"));
+    assert!(starts.try_recv().is_err());
+
+    running.pop();
+    assert_eq!(starts.recv_timeout(DEADLINE), Ok("queued"));
+}

@@ -1,0 +1,111 @@
+//! The label and field selectors of a list or watch.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::Value;
+use svcnet_api::selector::{FieldSelector, LabelSelector};
+use svcnet_api::wellknown::ANNOTATION_NOT_FOR_KUBELETS;
+use svcnet_api::{ApiError, Kind};
+
+use crate::budget::Job;
+use crate::http::{Query, RequestInfo};
+use crate::object::required_text::RequiredText;
+
+/// The label and field selectors of a request.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Selection {
+    labels: LabelSelector,
+    fields: FieldSelector,
+    required_text: Option<RequiredText>,
+    /// The kind that the selectors refer to, if objects are stored as another one.
+    view: Option<&'static Kind>,
+    /// Whether to omit Pods that kubelets must not start.
+    for_kubelet: bool,
+}
+
+impl Selection {
+    pub(crate) fn of(info: &RequestInfo, query: &Query) -> Result<Self, ApiError> {
+        let kind = info.kind;
+        let labels = match query.get("labelSelector") {
+            Some(text) => text
+                .parse::<LabelSelector>()
+                .map_err(|e| ApiError::bad_request(e.to_string()))?,
+            None => LabelSelector::everything(),
+        };
+        let fields = match query.get("fieldSelector") {
+            Some(text) => {
+                FieldSelector::parse(text, kind).map_err(|e| ApiError::bad_request(e.to_string()))?
+            }
+            None => FieldSelector::everything(),
+        };
+        Ok(Self {
+            labels,
+            required_text: RequiredText::of(&fields, kind),
+            fields,
+            view: Some(kind).filter(|kind| kind.is_view()),
+            for_kubelet: info.is_by_kubelet && kind.graceful,
+        })
+    }
+
+    pub(crate) fn is_everything(&self) -> bool {
+        self.labels.is_everything() && self.fields.is_everything() && !self.for_kubelet
+    }
+
+    /// Whether the selection may depend on the version and the defaults of an object.
+    pub(crate) fn reads_content(&self) -> bool {
+        !self.fields.is_everything()
+    }
+
+    pub(crate) fn matches(&self, object: &Value) -> bool {
+        let annotations = &object["metadata"]["annotations"];
+        let is_hidden = self.for_kubelet && !annotations[ANNOTATION_NOT_FOR_KUBELETS].is_null();
+        self.labels.matches_object(object) && self.fields.matches(object) && !is_hidden
+    }
+
+    /// The name that the selection requires, if any.
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.fields.required("metadata.name")
+    }
+
+    /// False if a stored object certainly does not match. It is not parsed.
+    pub(crate) fn may_select(&self, stored: &[u8]) -> bool {
+        self.required_text.as_ref().is_none_or(|text| text.is_in(stored))
+    }
+
+    /// Whether a stored object matches.
+    pub(crate) async fn selects(&self, job: &Job, stored: &Bytes) -> Result<bool, ApiError> {
+        if self.is_everything() {
+            return Ok(true);
+        }
+        if !self.may_select(stored) {
+            return Ok(false);
+        }
+        job.prepare_read(stored).await?;
+        Ok(self.matches_bytes(stored))
+    }
+
+    /// For label selectors, which are the most frequent, only the labels are parsed.
+    fn matches_bytes(&self, bytes: &Bytes) -> bool {
+        if self.fields.is_everything() && !self.for_kubelet {
+            let labels = serde_json::from_slice::<Labelled>(bytes);
+            return labels.is_ok_and(|object| self.labels.matches_labels(object.metadata.labels.as_ref()));
+        }
+        serde_json::from_slice(bytes).is_ok_and(|object| match self.view {
+            Some(kind) => self.matches(&kind.to_served(object)),
+            None => self.matches(&object),
+        })
+    }
+}
+
+/// An object of which only the labels are parsed.
+#[derive(Debug, Deserialize)]
+struct Labelled {
+    metadata: Labels,
+}
+
+#[derive(Debug, Deserialize)]
+struct Labels {
+    labels: Option<BTreeMap<String, String>>,
+}

@@ -1,0 +1,222 @@
+//! The limits of objects, and the memory budget of requests and responses.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use http::Method;
+use serde_json::{Value, json};
+use svcnet_apiserver::ApiServer;
+use tokio::io::AsyncWriteExt as _;
+
+use crate::client::Client;
+use crate::harness::{Running, SOON, config};
+
+const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const MERGE: &str = "application/merge-patch+json";
+const JSON_PATCH: &str = "application/json-patch+json";
+const APPLY: &str = "application/apply-patch+yaml";
+const MIB: usize = 1 << 20;
+
+fn deployment(command: Value) -> Value {
+    let labels = json!({"app": "big"});
+    json!({
+        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "big"},
+        "spec": {"selector": {"matchLabels": labels}, "template": {
+            "metadata": {"labels": labels},
+            "spec": {"containers": [{"name": "a", "image": "a", "command": command}]},
+        }},
+    })
+}
+
+fn append(value: &str) -> String {
+    json!([{"op": "add", "path": "/spec/template/spec/containers/0/command/-", "value": value}]).to_string()
+}
+
+#[track_caller]
+fn assert_too_large((code, status): (u16, Value), remedy: &str) {
+    let message = status["message"].as_str().unwrap_or_default();
+    assert!(code == 413 && message.contains(remedy), "{code} {message:.300}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn patches_cannot_grow_an_object_beyond_the_limit() {
+    let server = Running::start().await;
+    assert_eq!(server.post(DEPLOYMENTS, &deployment(json!(["a"]))).await.0, 201);
+    let big = format!("{DEPLOYMENTS}/big");
+    let patch = append(&"x".repeat(MIB));
+
+    assert_eq!(
+        server
+            .http(Method::PATCH, &big, JSON_PATCH, patch.clone())
+            .await
+            .0,
+        200
+    );
+    assert_too_large(
+        server.http(Method::PATCH, &big, JSON_PATCH, patch).await,
+        "the limit is 1572864",
+    );
+    let (_, stored) = server.get(&big).await;
+    assert!(stored.to_string().len() < 2 * MIB);
+    assert!(stored["metadata"]["managedFields"].is_array());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn managed_fields_give_way_to_the_content_except_in_an_apply() {
+    let server = Running::start().await;
+    let data: serde_json::Map<_, _> = (0..4000)
+        .map(|index| (format!("{index:0>200}"), json!("")))
+        .collect();
+    let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "keys"}, "data": data});
+
+    let path = format!("{CONFIG_MAPS}/keys?fieldManager=a");
+    assert_too_large(
+        server.http(Method::PATCH, &path, APPLY, object.to_string()).await,
+        "split it",
+    );
+    let (code, created) = server.post(CONFIG_MAPS, &object).await;
+    assert_eq!(code, 201);
+    assert_eq!(created["data"], object["data"]);
+    assert!(created["metadata"]["managedFields"].is_null());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bodies_that_would_decode_to_too_much_are_refused_in_every_encoding() {
+    let server = Running::start().await;
+    assert_eq!(server.post(DEPLOYMENTS, &deployment(json!(["a"]))).await.0, 201);
+    let big = format!("{DEPLOYMENTS}/big?fieldManager=a");
+    let maps = json!({"x": vec![json!({"a": 0}); 50_000]}).to_string();
+    let aliases = format!("a: &a [{}]\nb: [{}]\n", "{a: 0},".repeat(1000), "*a,".repeat(50));
+    // A Pod whose spec has 50,000 empty containers.
+    let mut protobuf = b"k8s\0\x0a\x09\x0a\x02v1\x12\x03Pod\x12\xa4\x8d\x06\x12\xa0\x8d\x06".to_vec();
+    protobuf.extend(b"\x12\x00".repeat(50_000));
+
+    let pods = "/api/v1/namespaces/default/pods";
+    for (method, path, media, body) in [
+        (Method::POST, DEPLOYMENTS, "application/json", maps.as_bytes()),
+        (Method::PUT, &big, "application/json", maps.as_bytes()),
+        (Method::PATCH, &big, MERGE, maps.as_bytes()),
+        (Method::PATCH, &big, APPLY, maps.as_bytes()),
+        (Method::PATCH, &big, APPLY, aliases.as_bytes()),
+        (
+            Method::POST,
+            pods,
+            "application/vnd.kubernetes.protobuf",
+            &protobuf,
+        ),
+    ] {
+        assert_too_large(
+            server.http(method, path, media, body.to_vec()).await,
+            "--max-object-memory",
+        );
+    }
+
+    let few = json!({"x": vec![json!({"a": 0}); 5000]}).to_string();
+    let review = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+    for (method, path) in [(Method::POST, review), (Method::DELETE, &big)] {
+        let refused = server.http(method, path, "application/json", few.clone()).await;
+        assert_too_large(refused, "remove the unknown fields");
+    }
+
+    let mut copies = vec![json!({"op": "add", "path": "/x", "value": [{"a": 0}]})];
+    copies.extend(vec![json!({"op": "copy", "from": "/x", "path": "/x/-"}); 17]);
+    let (code, _) = server
+        .http(Method::PATCH, &big, JSON_PATCH, json!(copies).to_string())
+        .await;
+    assert_eq!(code, 422);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_object_beyond_the_limit_can_be_read_shrunk_and_deleted() {
+    let server = Running::start().await;
+    let mut object = deployment(json!(vec!["x"; 10_000]));
+    object["metadata"]["finalizers"] = json!(["example.com/held"]);
+    assert_eq!(server.post(DEPLOYMENTS, &object).await.0, 201);
+    let dir = server.stop().await;
+    let restarted = ApiServer::start(config(dir.path())).await.unwrap();
+    let server = Running::run(dir, restarted.with_object_memory_max(MIB));
+    let big = format!("{DEPLOYMENTS}/big");
+
+    let (_, mut stored) = server.get(&big).await;
+    let table = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
+    assert_eq!(
+        server.http_full(Method::GET, DEPLOYMENTS, &table, "").await.0,
+        200
+    );
+    assert_too_large(
+        server.http(Method::PATCH, &big, JSON_PATCH, append("x")).await,
+        "--max-object-memory",
+    );
+
+    stored["spec"]["template"]["spec"]["containers"][0]["command"] = json!(vec!["x"; 9000]);
+    assert_eq!(server.put(&big, &stored).await.0, 200);
+    assert_eq!(server.delete(&big).await.0, 200);
+    let (_, mut stored) = server.get(&big).await;
+    stored["metadata"]["finalizers"] = json!([]);
+    assert_eq!(server.put(&big, &stored).await.0, 200);
+    assert_eq!(server.get(&big).await.0, 404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_uploads_use_up_only_their_own_clients_allowance() {
+    let server = Running::start().await;
+    let admin = Client::of(&server, "etc/kubeconfig.yaml");
+    let client = Client::anonymous(&server);
+    let (_, alice) = admin.token(json!({"role": "admin", "user": "alice"})).await;
+    let (_, bob) = admin.token(json!({"role": "admin", "user": "bob"})).await;
+    let mut stalled = Vec::new();
+    for _ in 0..3 {
+        let mut stream = client.stream("127.0.0.1").await.unwrap();
+        let head = format!(
+            "POST {CONFIG_MAPS} HTTP/1.1\r\nauthorization: Bearer {alice}\r\nhost: x\r\ncontent-length: 1900000\r\n\r\n"
+        );
+        stream.write_all(head.as_bytes()).await.unwrap();
+        stalled.push(stream);
+    }
+
+    let path = format!("{CONFIG_MAPS}?dryRun=All");
+    let object = |length: usize| json!({"metadata": {"name": "a"}, "data": {"a": "x".repeat(length)}});
+    let large = object(700_000);
+    let until = async |expected: u16| {
+        let start = Instant::now();
+        while client.send(Method::POST, &path, &alice, &large).await.0 != expected {
+            assert!(start.elapsed() < SOON, "never {expected}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    until(429).await;
+    assert_eq!(client.send(Method::POST, &path, &alice, &object(10)).await.0, 201);
+    assert_eq!(client.send(Method::POST, &path, &bob, &large).await.0, 201);
+    drop(stalled);
+    until(201).await;
+}
+
+/// The watches hold more than the client's allowance, so they have to wait for each other.
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_that_wait_for_memory_miss_no_change() {
+    let server = Arc::new(Running::start().await);
+    let mut readers = Vec::new();
+    for _ in 0..16 {
+        let mut watch = server
+            .watch(&format!("{CONFIG_MAPS}?watch=1&labelSelector=large"))
+            .await;
+        readers.push(tokio::spawn(async move {
+            for index in 0..3 {
+                assert_eq!(
+                    watch.next_named().await,
+                    ("ADDED".to_string(), format!("large-{index}"))
+                );
+            }
+        }));
+    }
+
+    for index in 0..3 {
+        let metadata = json!({"name": format!("large-{index}"), "labels": {"large": ""}});
+        let object = json!({"metadata": metadata, "data": {"a": "x".repeat(900_000)}});
+        assert_eq!(server.post(CONFIG_MAPS, &object).await.0, 201);
+    }
+    for reader in readers {
+        reader.await.unwrap();
+    }
+}
