@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use serde_json::Value;
 use svcnet_api::{ApiError, Fields as _, Reason, names};
 
 use crate::criteria::Criteria;

@@ -59,9 +59,10 @@ async fn weigh(job: &Job, media: &str, body: &[u8], max: usize) -> Result<usize,
     if media == decode::PROTOBUF {
         return Ok(protobuf::weight(body, max));
     }
-    // Most clients apply JSON, which is also YAML.
-    if !decode::is_yaml(media) || serde_json::from_slice::<IgnoredAny>(body).is_ok() {
-        return Ok(weight::of_json(body, max));
+    // The decoder of YAML tries JSON first.
+    let as_json = weight::of_json(body, max);
+    if !decode::is_yaml(media) || as_json > max || serde_json::from_slice::<IgnoredAny>(body).is_ok() {
+        return Ok(as_json);
     }
 
     let may_have_aliases = body.contains(&b'&') && body.contains(&b'*');
@@ -71,5 +72,5 @@ async fn weigh(job: &Job, media: &str, body: &[u8], max: usize) -> Result<usize,
         body.len() * YAML_PARSER_FACTOR
     };
     job.reserve(parser_bytes).await?;
-    Ok(weight::of_yaml(body, max))
+    Ok(weight::of_yaml(body, max).max(as_json))
 }

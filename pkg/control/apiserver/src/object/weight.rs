@@ -20,15 +20,18 @@ const ALLOCATION_BYTES: usize = 24;
 const LIST_BYTES: usize = 80;
 /// A `Value`, in a `Vec` that may be half empty.
 const ITEM_BYTES: usize = 64;
-/// The minimum for each string or number. A write reserves a multiple of the weight, which then has room for
-/// validation errors about every value.
-const SCALAR_BYTES_MIN: usize = 256;
+/// The minimum for each key, string and number. A write reserves a multiple of the weight, which then has room
+/// for the managed fields of all of them, or for validation errors about all of them.
+const FIELD_BYTES_MIN: usize = 256;
+/// That minimum does not apply to the first ones, so that it does not limit the concurrency of ordinary writes.
+const FIELDS_EXEMPT: usize = 1000;
 
 /// Adds up the weight of a document, and stops once it exceeds a limit.
 #[derive(Debug)]
 pub(crate) struct Scale {
     bytes: usize,
-    scalars: usize,
+    /// Keys, strings and numbers.
+    fields: usize,
     max: usize,
 }
 
@@ -63,19 +66,21 @@ impl Scale {
     pub(crate) fn new(max: usize) -> Self {
         Self {
             bytes: 0,
-            scalars: 0,
+            fields: 0,
             max,
         }
     }
 
     pub(crate) fn weight(&self) -> usize {
-        self.bytes.max(self.scalars.saturating_mul(SCALAR_BYTES_MIN))
+        let fields = self.fields.saturating_sub(FIELDS_EXEMPT);
+        self.bytes.max(fields.saturating_mul(FIELD_BYTES_MIN))
     }
 
     /// Adds the entry with this index to a map.
     pub(crate) fn entry(&mut self, index: usize, key_length: usize) -> Result<(), TooHeavy> {
         let splits = index >= NODE_ENTRIES_MAX && (index - NODE_ENTRIES_MAX).is_multiple_of(NODE_ENTRIES_MIN);
         let node = if index == 0 || splits { MAP_BYTES } else { 0 };
+        self.fields += 1;
         self.add(node + ALLOCATION_BYTES + key_length)
     }
 
@@ -91,12 +96,12 @@ impl Scale {
     }
 
     pub(crate) fn number(&mut self) -> Result<(), TooHeavy> {
-        self.scalars += 1;
+        self.fields += 1;
         self.add(0)
     }
 
     pub(crate) fn string(&mut self, length: usize) -> Result<(), TooHeavy> {
-        self.scalars += 1;
+        self.fields += 1;
         self.add(ALLOCATION_BYTES + length)
     }
 

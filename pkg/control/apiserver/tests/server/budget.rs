@@ -139,13 +139,16 @@ async fn an_object_beyond_the_limit_can_be_read_shrunk_and_deleted() {
     let big = format!("{DEPLOYMENTS}/big");
 
     let (_, mut stored) = server.get(&big).await;
+    let grown = deployment(json!(vec!["x"; 11_000]));
     let table = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
     assert_eq!(
         server.http_full(Method::GET, DEPLOYMENTS, &table, "").await.0,
         200
     );
     assert_too_large(
-        server.http(Method::PATCH, &big, JSON_PATCH, append("x")).await,
+        server
+            .http(Method::PUT, &big, "application/json", grown.to_string())
+            .await,
         "--max-object-memory",
     );
 

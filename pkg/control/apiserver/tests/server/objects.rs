@@ -401,7 +401,7 @@ async fn tables_and_metadata_are_served_on_request() {
         .http_full(Method::GET, &format!("{SERVICES}?pretty=true"), &[], "")
         .await;
     assert_eq!(headers["content-type"], "application/json");
-    assert!(body.starts_with(b"{\n  \"apiVersion\""));
+    assert!(body.starts_with(b"{\n  \"kind\": \"ServiceList\",\n  \"apiVersion\""));
     server.stop().await;
 }
 
