@@ -19,6 +19,7 @@ use svcnet_api::types::{MacAddr, PodCidr};
 use svcnet_api::wellknown::BRIDGE_NAME;
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::link::{Change, Link, Port, VethEnd};
+use svcnet_netlink::neigh::Neighbour;
 use svcnet_netlink::netns::{self, NetNs};
 use svcnet_netlink::route::{Route, RouteFilter};
 use svcnet_netlink::{Rtnl, rt};
@@ -194,6 +195,7 @@ impl PodLink {
 pub fn add(rt: &mut Rtnl, netns: &NetNs, link: &PodLink) -> Result<CreatedLink, Error> {
     let mut pod = Rtnl::open_in(netns)?;
     let bridge = rt.link(BRIDGE_NAME)?.ok_or(Error::NoBridge)?;
+    drop_queued_packets(rt, link, &bridge)?;
     if let Err(error) = add_pair(rt, netns, link, &bridge) {
         if !error.is_exists() {
             return Err(error.into());
@@ -219,6 +221,19 @@ pub struct CreatedLink {
     pub bridge_mac: Option<MacAddr>,
     /// The MAC address of the host end.
     pub host_mac: MacAddr,
+}
+
+/// Deletes the bridge's neighbour entries for the pod's addresses. While an address does not resolve, its entry
+/// queues packets, which have passed the filter before the pod's policies applied.
+fn drop_queued_packets(rt: &mut Rtnl, link: &PodLink, bridge: &Link) -> Result<(), rt::Error> {
+    for (address, _) in &link.addresses {
+        rt.delete_neighbour(Neighbour {
+            link: bridge.index,
+            address: *address,
+            mac: link.mac.octets(),
+        })?;
+    }
+    Ok(())
 }
 
 /// Creates the veth pair, with both ends named, in their namespaces, and down.

@@ -11,7 +11,7 @@ mod talk;
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -461,4 +461,44 @@ fn created_pod_objects_have_labels_and_aliases_from_the_runtime() {
         json!({ "app": "web", "svcnet.io/created-by": "cni" })
     );
     assert_eq!(pod["metadata"]["annotations"]["svcnet.io/aliases"], "db,store");
+}
+
+#[test]
+fn datagrams_that_waited_for_a_free_address_do_not_reach_its_container() {
+    let node = Node::start_with(Api::default(), &["10.244.1.0/24", "fd00:10:244:1::/64"]);
+    let addresses = ["10.244.1.50", "fd00:10:244:1::50"];
+    let bind = |ns: &NetNs, port: u16| ns.run(|| UdpSocket::bind(("::", port))).unwrap().unwrap();
+    let sender = bind(node.ns(), 0);
+    let send = |text: &str| {
+        for address in ["::ffff:10.244.1.50", addresses[1]] {
+            sender.send_to(text.as_bytes(), (address, 7000)).unwrap();
+        }
+    };
+    // Queued packets wait for as long as the test may take.
+    for family in ["arp_cache", "ndisc_cache"] {
+        assert!(
+            node.run(&format!(
+                "ip ntable change name {family} dev svcnet0 mcast_probes 100"
+            ))
+            .0
+        );
+    }
+
+    for name in ["first", "second"] {
+        let container = Container::new(name);
+        let receiver = bind(container.ns(), 7000);
+        receiver.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        send("early");
+        add(&node, &container, json!({ "ips": addresses })).unwrap();
+        send("late");
+        for _ in addresses {
+            let mut buffer = [0; 8];
+            let length = receiver.recv(&mut buffer).unwrap();
+            assert_eq!(str::from_utf8(&buffer[..length]), Ok("late"), "{name}");
+        }
+
+        node.plugin("DEL", &container, &node.config("1.0.0")).unwrap();
+        // The entries expire within a minute.
+        assert!(node.run("ip neighbour flush dev svcnet0").0);
+    }
 }

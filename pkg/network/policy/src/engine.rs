@@ -8,6 +8,7 @@ use std::sync::RwLockReadGuard;
 
 use svcnet_api::types::PodCidr;
 use svcnet_netlink::nft::Family;
+use svcnet_runtime::ops::shrink::Shrink as _;
 
 use crate::desired::{Element, Entry, Members, Name, PodSet, PodSets, pod_entries, pod_sets, policy_entries};
 use crate::layout::RELAYS;
@@ -107,6 +108,10 @@ impl Engine {
     /// Takes the changes since the last call. If the kernel rejects them, call [`take_all`](Self::take_all)
     /// next.
     pub fn take_plan(&mut self) -> Plan {
+        self.of_pods.shrink_if_sparse();
+        self.of_policies.shrink_if_sparse();
+        self.of_nodes.shrink_if_sparse();
+
         let mut delta = Delta::default();
         for (entry, existed) in mem::take(&mut self.touched) {
             match (existed, self.entries.0.contains_key(&entry)) {
@@ -130,8 +135,8 @@ impl Engine {
 
     /// A plan for empty tables.
     pub fn take_all(&mut self) -> Plan {
-        self.touched.clear();
-        self.touched_places.clear();
+        self.touched = HashMap::new();
+        self.touched_places = HashMap::new();
         self.hooked = self.isolating();
         let places = self.isolated_places().into_iter();
         let delta = Delta {
@@ -165,6 +170,11 @@ impl Engine {
             (*found == direction && Family::of(*address) == family).then_some((family, direction))
         });
         isolating.collect()
+    }
+
+    pub(crate) fn is_isolated(&self, address: IpAddr) -> bool {
+        self.isolation((Direction::Ingress, address)).is_some()
+            || self.isolation((Direction::Egress, address)).is_some()
     }
 
     fn isolation(&self, (direction, address): IsolatedAddress) -> Option<Isolation> {

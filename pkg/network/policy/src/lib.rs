@@ -19,6 +19,7 @@ mod compat;
 pub mod desired;
 pub mod drops;
 pub mod engine;
+mod former_flows;
 pub mod layout;
 pub mod manifests;
 pub mod model;

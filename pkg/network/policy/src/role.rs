@@ -2,6 +2,7 @@
 //! with thousands of policies blocks for some time.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ use crate::pods::Pods;
 use crate::tables::Tables;
 use crate::userspace::Evaluator;
 use crate::view::Labels;
-use crate::{Config, relays};
+use crate::{Config, former_flows, relays};
 
 /// How long a pod's start may wait for its labels and for the kernel. kubelet retries.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,11 +64,15 @@ pub struct PolicyRole {
     attachments_changed: bool,
     reported_no_bridge_tables: bool,
     starting: Vec<PendingAttach>,
+    /// Whether a failure to delete connections was logged.
+    has_flow_failure: bool,
 }
 
 /// A pod that waits for its isolation.
 struct PendingAttach {
     link: String,
+    /// Empty if the pod is already running, and only its link is being repaired.
+    new_addresses: Vec<IpAddr>,
     deadline: Instant,
     result: oneshot::Sender<Result<(), AttachError>>,
 }
@@ -137,6 +142,7 @@ impl PolicyRole {
             attachments_changed: false,
             reported_no_bridge_tables: false,
             starting: Vec::new(),
+            has_flow_failure: false,
         })
     }
 
@@ -235,11 +241,7 @@ impl Reconciler for PolicyRole {
         }
         self.report();
         if self.is_restored {
-            let ready = |pod: &mut PendingAttach| self.pods.missing(&pod.link).is_none();
-            for pod in self.starting.extract_if(.., ready) {
-                // Sending fails if the CNI daemon has stopped waiting.
-                _ = pod.result.send(Ok(()));
-            }
+            self.release_starting();
         }
         Ok(())
     }
@@ -316,12 +318,40 @@ impl PolicyRole {
         }
     }
 
+    /// Lets the pods start whose policies the kernel enforces.
+    fn release_starting(&mut self) {
+        let is_ready = |pod: &mut PendingAttach| self.pods.missing(&pod.link).is_none();
+        let ready: Vec<PendingAttach> = self.starting.extract_if(.., is_ready).collect();
+
+        let addresses = ready.iter().flat_map(|pod| &pod.new_addresses).copied();
+        let isolated: Vec<IpAddr> = addresses
+            .filter(|address| self.engine.is_isolated(*address))
+            .collect();
+        // A kernel may lack the netlink interface of conntrack, which must not keep pods from starting.
+        if let Err(error) = former_flows::delete(&mut self.socket, &isolated)
+            && !std::mem::replace(&mut self.has_flow_failure, true)
+        {
+            tracing::warn!(%error, "cannot delete the former connections of an isolated pod's address");
+        }
+
+        for pod in ready {
+            // Sending fails if the CNI daemon has stopped waiting.
+            _ = pod.result.send(Ok(()));
+        }
+    }
+
     fn take_request(&mut self, request: Request) {
         self.attachments_changed = true;
         match request {
             Request::Attach(attachment, result) => {
+                let is_new = !self.pods.attached.contains_key(&attachment.link);
                 self.starting.push(PendingAttach {
                     link: attachment.link.clone(),
+                    new_addresses: if is_new {
+                        attachment.addresses.clone()
+                    } else {
+                        Vec::new()
+                    },
                     deadline: Instant::now() + ATTACH_TIMEOUT,
                     result,
                 });

@@ -6,6 +6,7 @@
     reason = "a test fails by panicking"
 )]
 
+use std::net::UdpSocket;
 use std::process::Command;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -16,8 +17,9 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use serde_json::{Value, json};
 use svcnet_api::connection_policy::{Client, ConnectionPolicy as _};
 use svcnet_api::types::{Pod, Protocol};
+use svcnet_netlink::conntrack;
 use svcnet_netlink::netns::{NetNs, OwnedNetNs};
-use svcnet_netlink::nft::Family;
+use svcnet_netlink::nft::{Family, Socket};
 use svcnet_policy::attach::{AttachError, Attacher, Attachment, PodId};
 use svcnet_policy::model::ObjectKey;
 use svcnet_policy::userspace::Evaluator;
@@ -508,4 +510,52 @@ fn a_pod_is_isolated_before_it_starts() {
         Err(AttachError::UnknownPod(ObjectKey::new("default", "nobody")))
     );
     until("nothing is left of it", || !list("ruleset").contains("10.0.0.30"));
+}
+
+#[test]
+fn an_isolated_pod_inherits_no_connection_of_its_address() {
+    let ns = namespace();
+    let [namespaces, _, policies] = cluster();
+    let pending = pod("web", &json!({"app": "web"}), &[], "n1");
+    let running = Running::start(&ns).all(&namespaces, &[pending], &policies);
+    running.attacher.restore(Vec::new());
+    running
+        .attacher
+        .attach(attachment("any", None, "10.0.0.7"))
+        .unwrap();
+    let setup = "ip link set lo up && ip address add 10.0.0.1/24 dev lo &&
+        ip address add fd00::1 dev lo nodad && ip address add fd00::2 dev lo nodad";
+    assert!(run(&ns, setup).0);
+
+    let send = || {
+        for (from, to) in [
+            ("10.0.0.1", "10.0.0.2"),
+            ("10.0.0.2", "10.0.0.1"),
+            ("10.0.0.2", "10.0.0.3"),
+            ("fd00::1", "fd00::2"),
+            ("fd00::2", "fd00::1"),
+        ] {
+            let socket = ns.run(|| UdpSocket::bind((from, 7000))).unwrap().unwrap();
+            socket.send_to(b"x", (to, 7001)).unwrap();
+        }
+    };
+    let flows = || {
+        let mut socket = ns.run(Socket::open).unwrap().unwrap();
+        [Family::Ip, Family::Ip6].map(|family| {
+            let listed = conntrack::list(&mut socket, family, conntrack::UDP, |_| true);
+            listed.unwrap().len()
+        })
+    };
+    let mut web = attachment("web", Some("uid-web"), "10.0.0.1");
+    web.addresses.push("fd00::1".parse().unwrap());
+
+    send();
+    assert_eq!(flows(), [3, 2]);
+    running.attacher.attach(web.clone()).unwrap();
+    assert_eq!(flows(), [1, 0]);
+
+    // The repair of its link attaches a running pod again.
+    send();
+    running.attacher.attach(web).unwrap();
+    assert_eq!(flows(), [3, 2]);
 }
