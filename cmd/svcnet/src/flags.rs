@@ -16,6 +16,7 @@ use svcnet_api::wellknown::{
 use svcnet_check::cluster_ranges::{NodeStart, api_address, refused_ranges};
 use svcnet_check::range_overlaps::Ranges;
 use svcnet_handover::Timeouts;
+use svcnet_runtime::cache::Layout;
 use svcnet_runtime::join::ClusterFacts;
 use svcnet_runtime::telemetry::LogFormat;
 
@@ -95,6 +96,12 @@ pub(crate) struct RestartFlags {
           default_missing_value = "true", hide_default_value = true, value_parser = str::parse::<bool>,
           action = clap::ArgAction::Set)]
     take_over: bool,
+    /// Cache the Secrets of Ingresses, Gateways and BGPPeers unencrypted in --data-dir instead of --run-dir, so
+    /// that they are available after a reboot without the API server
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value = "false",
+          default_missing_value = "true", hide_default_value = true, value_parser = str::parse::<bool>,
+          action = clap::ArgAction::Set)]
+    cache_secrets_on_disk: bool,
 }
 
 fn up_to_a_day(text: &str) -> Result<Duration, String> {
@@ -106,6 +113,16 @@ fn up_to_a_day(text: &str) -> Result<Duration, String> {
 }
 
 impl RestartFlags {
+    /// Where an agent or server caches the cluster's state.
+    pub(crate) fn cache(&self, dirs: &Directories) -> Layout {
+        Layout::new(&dirs.cache(), &dirs.run_dir).persisting_secrets(self.cache_secrets_on_disk)
+    }
+
+    /// Where a role that runs alone caches the cluster's state.
+    pub(crate) fn cache_of_role(&self, dirs: &Directories, role: &str) -> Layout {
+        Layout::of_role(&dirs.cache(), &dirs.run_dir, role).persisting_secrets(self.cache_secrets_on_disk)
+    }
+
     pub(crate) fn config(&self, dirs: &Directories) -> RestartConfig {
         RestartConfig {
             run_dir: dirs.run_dir.clone(),

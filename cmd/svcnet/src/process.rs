@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::pin::Pin;
 use std::process::Command;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use svcnet_cleanup::{HostRecord, running_processes};
 use svcnet_handover::{Handover, Part};
 use svcnet_node::host_address;
 use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::cache::{Cache, Layout, Owner};
 use svcnet_runtime::ops::OpsServer;
 use svcnet_runtime::telemetry;
 use svcnet_runtime::{Component, Context, Health, Informers, connect, memory};
@@ -33,7 +34,7 @@ const WORKERS: usize = 2;
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long roles may take to finish in-flight requests. systemd kills a service after 90 s.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(40);
-/// How long blocking tasks may delay the fork of the keeper.
+/// How long blocking tasks may delay the exit. The fork of a keeper waits longer.
 const BLOCKING_TIMEOUT: Duration = Duration::from_millis(500);
 /// The retry interval for binding the operations port while the previous process holds it.
 const OPS_RETRY: Duration = Duration::from_millis(100);
@@ -56,6 +57,8 @@ pub(crate) struct Process {
     start_again: CancellationToken,
     restart: Restart,
     draining: TaskTracker,
+    /// See [`Self::before_shutdown`].
+    last_steps: Vec<Pin<Box<dyn Future<Output = ()> + Send>>>,
     metrics: PrometheusHandle,
     roles: JoinSet<(&'static str, anyhow::Result<()>)>,
 }
@@ -93,7 +96,7 @@ pub(crate) fn run(
     });
     let result = runtime.block_on(work);
 
-    // Threads may block on reads from the kernel; they exit with the process.
+    // A blocking task may hang in a system call.
     runtime.shutdown_timeout(BLOCKING_TIMEOUT);
     let finished = restart.finish();
     if result? {
@@ -154,6 +157,7 @@ impl Process {
             start_again: CancellationToken::new(),
             restart,
             draining: TaskTracker::new(),
+            last_steps: Vec::new(),
             metrics,
             roles: JoinSet::new(),
         };
@@ -162,6 +166,7 @@ impl Process {
             tracing::warn!(%error, "`svcnet cleanup` will not detect this process");
         }
         svcnet_runtime::task::spawn(memory::give_back(process.shutdown.clone()));
+        svcnet_runtime::task::spawn(telemetry::drain_histograms(process.metrics.clone()));
         Ok(process)
     }
 
@@ -176,6 +181,9 @@ impl Process {
         }
         self.stopping.cancel();
         self.drain().await;
+        for step in self.last_steps.drain(..) {
+            step.await;
+        }
         self.shutdown.cancel();
         self.stop_roles().await;
         outcome
@@ -184,6 +192,10 @@ impl Process {
     /// Returns the handle with which a role takes over from the previous process and hands over to the next.
     pub(crate) fn handover(&self, part: Part) -> Handover {
         self.restart.keeper.handover(part)
+    }
+
+    pub(crate) fn lan_zone_handover(&self) -> Handover {
+        self.restart.keeper.lan_zone_handover()
     }
 
     /// Stops the parts of the previous process whose roles are now disabled. Call this after all roles have
@@ -227,14 +239,14 @@ impl Process {
         Ok(())
     }
 
-    /// Creates the context of the roles. With a journal directory, they start from the last known objects
+    /// Creates the context of the roles. With a cache, they start from the last known objects
     /// while the API server is unreachable.
     pub(crate) async fn context(
         &self,
         kubeconfig: &Path,
         node: &str,
         dirs: &Directories,
-        journal: Option<PathBuf>,
+        cache: Option<Layout>,
     ) -> anyhow::Result<Context> {
         let record = HostRecord {
             data_dirs: [dirs.data_dir.clone()].into(),
@@ -243,14 +255,18 @@ impl Process {
         };
         record.save(&dirs.data_dir);
         let client = connect::client(kubeconfig).await?;
-        if let Some(dir) = &journal {
-            svcnet_files::private_directory(dir)
+        let mut informers = Informers::new(client.clone(), None, self.shutdown.clone());
+        if let Some(layout) = cache {
+            let dir = dirs.cache();
+            svcnet_files::private_directory(&dir)
                 .with_context(|| format!("create {}, readable by root only", dir.display()))?;
+            let owner =
+                Owner::of(kubeconfig, node).with_context(|| format!("read {}", kubeconfig.display()))?;
+            informers = informers.with_cache(Cache::open(layout, owner, &self.health));
         }
         Ok(Context {
             node_name: node.to_string(),
-            informers: Informers::new(client.clone(), journal, self.shutdown.clone())
-                .reporting_to(&self.health),
+            informers: informers.reporting_to(&self.health),
             client,
             health: self.health.clone(),
             shutdown: self.shutdown.clone(),
@@ -295,6 +311,11 @@ impl Process {
     {
         let role = self.draining.track_future(role);
         self.spawn(name, role);
+    }
+
+    /// Runs `step` at a stop, after the draining roles and while the others still run. It must bound its time.
+    pub(crate) fn before_shutdown(&mut self, step: impl Future<Output = ()> + Send + 'static) {
+        self.last_steps.push(Box::pin(step));
     }
 
     async fn drain(&self) {

@@ -124,7 +124,7 @@ pub(crate) struct AnnouncerArgs {
 pub(crate) fn run(args: &AnnouncerArgs, given: &GivenSettings) -> anyhow::Result<()> {
     let node_ips = args.single_role.node.node_ip;
     args.single_role
-        .run(OPS_PORT, Problems::new(given), |process, ctx| {
+        .run("announcer", OPS_PORT, Problems::new(given), |process, ctx| {
             start(process, ctx, &args.announcer, node_ips).map(drop)
         })
 }

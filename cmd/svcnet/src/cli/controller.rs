@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use svcnet_api::wellknown::DEFAULT_KUBECONFIG;
 use svcnet_controller::{Config, Controllers, Options, Selection, Timing};
+use svcnet_runtime::cache::Layout;
 use svcnet_runtime::{Context, foreign};
 
 use super::lan::ControllerFlags;
@@ -62,8 +63,9 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     process::run(&args.process.logging, RestartConfig::none(), async |process| {
         super::build::warn(ignored);
         process.serve_ops(args.ops.address(OPS_PORT)).await?;
+        let cache = Layout::of_role(&dirs.cache(), &dirs.run_dir, "controller");
         let ctx = process
-            .context(&args.kubeconfig, &name, dirs, Some(dirs.cache()))
+            .context(&args.kubeconfig, &name, dirs, Some(cache))
             .await?;
         let is_foreign = foreign::until_known(&ctx.client, &process.start).await;
         let mut problems = Problems::new(given);

@@ -85,7 +85,7 @@ pub(crate) struct DnsArgs {
 pub(crate) fn run(args: &DnsArgs, given: &GivenSettings) -> anyhow::Result<()> {
     let mut problems = Problems::new(given);
     args.cluster.check(&mut problems);
-    args.single_role.run(OPS_PORT, problems, |process, ctx| {
+    args.single_role.run("dns", OPS_PORT, problems, |process, ctx| {
         start(process, ctx, &args.cluster, &args.dns)
     })
 }

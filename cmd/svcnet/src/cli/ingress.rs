@@ -22,6 +22,7 @@ use svcnet_policy::userspace::Evaluator;
 use svcnet_ports::{Arbiter, Role};
 use svcnet_runtime::{Context, connect, ops};
 use svcnet_sort::CompactSort as _;
+use svcnet_text::terminal;
 use svcnet_why::gather::ask;
 
 use super::ingress_flags::IngressFlags;
@@ -146,23 +147,24 @@ pub(crate) fn run(args: &IngressArgs, given: &GivenSettings) -> anyhow::Result<E
     }
     let mut problems = Problems::new(given);
     args.cluster.check(&mut problems);
-    args.single_role.run(OPS_PORT, problems, |process, ctx| {
-        process.spawn(
-            "ingress-status",
-            Publisher::new(ctx, false, args.ingress.publish_service.clone()).run(),
-        );
-        let config = svcnet_ports::Config::new(Role::IngressProcess, &[Role::Ingress]);
-        let arbiter = ports::start_arbiter(process, ctx, &args.cluster, config);
-        start(
-            process,
-            ctx,
-            &args.cluster,
-            &args.ingress,
-            (args.single_role.node.node_ip, &args.single_role.kubeconfig()),
-            None,
-            arbiter,
-        )
-    })?;
+    args.single_role
+        .run("ingress", OPS_PORT, problems, |process, ctx| {
+            process.spawn(
+                "ingress-status",
+                Publisher::new(ctx, false, args.ingress.publish_service.clone()).run(),
+            );
+            let config = svcnet_ports::Config::new(Role::IngressProcess, &[Role::Ingress]);
+            let arbiter = ports::start_arbiter(process, ctx, &args.cluster, config);
+            start(
+                process,
+                ctx,
+                &args.cluster,
+                &args.ingress,
+                (args.single_role.node.node_ip, &args.single_role.kubeconfig()),
+                None,
+                arbiter,
+            )
+        })?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -240,7 +242,7 @@ fn follow(args: &LogArgs) -> anyhow::Result<ExitCode> {
         {
             continue;
         }
-        let mut out = std::io::stdout().lock();
+        let mut out = terminal::stdout();
         if args.json || args.output == Output::Json {
             writeln!(out, "{line}")?
         } else {

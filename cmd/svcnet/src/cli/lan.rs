@@ -91,7 +91,11 @@ impl NameFlags {
         if self.mdns || self.lan_zone.is_some() {
             let mut config = svcnet_lan_names::Config::default();
             (config.mdns, config.zone, config.announced) = (self.mdns, self.lan_zone.clone(), announced);
-            process.spawn("lan-names", LanNames::new(config, ctx).run());
+            let mut role = LanNames::new(config, ctx);
+            if self.lan_zone.is_some() {
+                role = role.with_handover(process.lan_zone_handover());
+            }
+            process.spawn("lan-names", role.run());
         }
     }
 }

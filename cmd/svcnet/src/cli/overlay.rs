@@ -153,11 +153,12 @@ pub(crate) struct OverlayArgs {
 pub(crate) fn run(args: &OverlayArgs, given: &GivenSettings) -> anyhow::Result<()> {
     let mut problems = Problems::new(given);
     args.cluster.check(&mut problems);
-    args.single_role.run(OPS_PORT, problems, |process, ctx| {
-        let underlay = args.network.underlay(args.single_role.node.node_ip);
-        let wireguard = args
-            .network
-            .wireguard(&args.cluster, &args.single_role.kubeconfig(), false);
-        start(process, ctx, &args.cluster, &args.network, &underlay, wireguard)
-    })
+    args.single_role
+        .run("overlay", OPS_PORT, problems, |process, ctx| {
+            let underlay = args.network.underlay(args.single_role.node.node_ip);
+            let wireguard = args
+                .network
+                .wireguard(&args.cluster, &args.single_role.kubeconfig(), false);
+            start(process, ctx, &args.cluster, &args.network, &underlay, wireguard)
+        })
 }

@@ -142,30 +142,31 @@ pub(crate) fn run(args: &ProxyArgs, given: &GivenSettings) -> anyhow::Result<Exi
     }
     let mut problems = Problems::new(given);
     args.cluster.check(&mut problems);
-    args.single_role.run(OPS_PORT, problems, |process, ctx| {
-        let mut config = svcnet_ports::Config::new(Role::ProxyProcess, &[Role::Services]);
-        config.listeners.extend(args.proxy.listener());
-        let arbiter = ports::start_arbiter(process, ctx, &args.cluster, config);
-        let node_ports = LoadBalancerPorts::new(ctx, false).without_load_balancers();
-        process.spawn("node-ports", node_ports.with_arbiter(arbiter.clone()).run());
+    args.single_role
+        .run("proxy", OPS_PORT, problems, |process, ctx| {
+            let mut config = svcnet_ports::Config::new(Role::ProxyProcess, &[Role::Services]);
+            config.listeners.extend(args.proxy.listener());
+            let arbiter = ports::start_arbiter(process, ctx, &args.cluster, config);
+            let node_ports = LoadBalancerPorts::new(ctx, false).without_load_balancers();
+            process.spawn("node-ports", node_ports.with_arbiter(arbiter.clone()).run());
 
-        let proxy = start(
-            process,
-            ctx,
-            args.proxy.config(&args.cluster, Vec::new()),
-            None,
-            arbiter.clone(),
-        );
-        agent_routes::serve(
-            process,
-            ctx,
-            args.cluster.cluster_cidr.iter().collect(),
-            Some(proxy),
-            arbiter,
-        );
-        process.spawn("roles", RolesNote::new(ctx, &["proxy"]).unless_noted().run());
-        Ok(())
-    })?;
+            let proxy = start(
+                process,
+                ctx,
+                args.proxy.config(&args.cluster, Vec::new()),
+                None,
+                arbiter.clone(),
+            );
+            agent_routes::serve(
+                process,
+                ctx,
+                args.cluster.cluster_cidr.iter().collect(),
+                Some(proxy),
+                arbiter,
+            );
+            process.spawn("roles", RolesNote::new(ctx, &["proxy"]).unless_noted().run());
+            Ok(())
+        })?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -1,10 +1,8 @@
 //! `svcnet server`: API server, controllers and an agent in one process.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use svcnet_agent_api::NoParameters;
-use svcnet_api_address::ApiAddress;
 use svcnet_auto_deploy::AutoDeploy;
 use svcnet_check::cluster_ranges::{NodeStart, RangesOf};
 use svcnet_controller::alloc::ServiceAllocator;
@@ -13,14 +11,13 @@ use svcnet_netlink::Rtnl;
 use svcnet_node::{NodeName, ServerLabel, host_address};
 use svcnet_overlay::Mode;
 use svcnet_runtime::{Context, Health, node_of, output};
-use svcnet_why::gather::API_ADDRESS;
 
 use super::agent::{self, Agent, AgentFlags};
 use super::apiserver::{self, ApiFlags, ApiServerOptions};
 use super::datastore::Datastore;
 use super::lan::{self, ControllerFlags};
 use super::snapshots::SnapshotFlags;
-use super::{build, controller};
+use super::{api_address, build, controller};
 use crate::flags::{Cluster, KubeconfigFlags, NodeFlags, OpsFlags, ProcessFlags, RestartFlags, host_name};
 use crate::process::{self, Process};
 use crate::settings::{GivenSettings, Problems};
@@ -151,6 +148,7 @@ async fn start(
     let admin_config = server.admin_kubeconfig().to_path_buf();
     let snapshots = Box::new(server.snapshots());
     let detected = args.node.node_ip.is_none().then(|| underlay.clone());
+    let virtual_address = server.virtual_address()?;
     apiserver::serve(process, server, detected)?;
     // Controllers and agent have credentials of their own. The controllers need no journal: the server is in
     // this process.
@@ -158,10 +156,10 @@ async fn start(
     start_controllers(process, args, &ctx, allocator, features)?;
     args.snapshots.start(process, &ctx, snapshots);
     process.spawn("manifests", AutoDeploy::new(admin_config.clone(), &ctx).run());
-    if let Some(address) = args.api_address {
+    if let Some((address, server)) = args.api_address.zip(virtual_address) {
         // A separate connection, on which no watch can delay its health checks.
         let ctx = process.context(&controller_config, &name, dirs, None).await?;
-        start_api_address(process, address, &ctx);
+        api_address::start(process, address, server, &ctx);
     }
     if !args.disable_agent {
         let mut cluster = args.cluster.clone();
@@ -177,7 +175,7 @@ async fn start(
             follows: None,
         };
         let ctx = process
-            .context(&agent_config, &name, dirs, Some(dirs.cache()))
+            .context(&agent_config, &name, dirs, Some(args.restart.cache(dirs)))
             .await?;
         process
             .listeners
@@ -185,6 +183,11 @@ async fn start(
         agent.wait_for_other_host(process, &ctx).await;
         agent.start(process, &ctx)?;
     }
+    greet_when_ready(process, args, address, admin_config);
+    Ok(())
+}
+
+fn greet_when_ready(process: &Process, args: &Args, address: IpAddr, admin_config: PathBuf) {
     let health = process.health.clone();
     let url = args.api.url(args.api_address.unwrap_or(address));
     let overlay = args.agent.network.overlay;
@@ -192,14 +195,6 @@ async fn start(
         until_ready(&health).await;
         print_next_steps(&url, &admin_config, overlay);
     });
-    Ok(())
-}
-
-fn start_api_address(process: &mut Process, address: IpAddr, ctx: &Context) {
-    process.spawn("api-address", ApiAddress::new(address, ctx).run());
-    process
-        .routes
-        .add(API_ADDRESS, move |NoParameters {}| Ok(address));
 }
 
 fn start_controllers(

@@ -31,6 +31,7 @@ impl SingleRole {
 
     pub(super) fn run(
         &self,
+        role: &str,
         default_ops_port: u16,
         mut problems: Problems<'_>,
         start_role: impl FnOnce(&mut Process, &Context) -> anyhow::Result<()>,
@@ -44,9 +45,8 @@ impl SingleRole {
             async |process| {
                 process.serve_ops(self.ops.address(default_ops_port)).await?;
                 let kubeconfig = self.kubeconfig();
-                let ctx = process
-                    .context(&kubeconfig, &name, dirs, Some(dirs.cache()))
-                    .await?;
+                let cache = self.restart.cache_of_role(dirs, role);
+                let ctx = process.context(&kubeconfig, &name, dirs, Some(cache)).await?;
                 start_role(process, &ctx)?;
                 ctx.informers.start();
                 Ok(())

@@ -18,6 +18,7 @@ use svcnet_netlink::sysctls::Sysctls;
 use svcnet_netlink::{Rtnl, bridge_filter};
 use svcnet_overlay::wireguard;
 use svcnet_proxy::{ipvs, uplinks};
+use svcnet_runtime::cache::{self, SecretKind};
 use svcnet_sort::CompactSort as _;
 
 use crate::host_record::HostRecord;
@@ -302,7 +303,7 @@ fn forwards_ipv4(name: &str) -> bool {
     name == "net/ipv4/ip_forward" || name.starts_with("net/ipv4/conf/") && name.ends_with("/forwarding")
 }
 
-/// Plans the removal of recorded parameters, sockets, cached Ingress Secrets, and CNI files.
+/// Plans the removal of recorded parameters, sockets, cached Secrets, and CNI files.
 fn file_removals(scope: &CleanupScope, records: &[Sysctls]) -> Vec<Operation> {
     let record = &scope.record;
     let mut operations: Vec<Operation> = records.iter().cloned().map(Operation::Record).collect();
@@ -317,7 +318,7 @@ fn file_removals(scope: &CleanupScope, records: &[Sysctls]) -> Vec<Operation> {
         .run_dirs
         .iter()
         .map(|dir| svcnet_announcer::holdings_file(dir));
-    let ingress = record.run_dirs.iter().flat_map(|dir| ingress_files(dir));
+    let ingress = record.run_dirs.iter().flat_map(|dir| role_files(dir));
     let left: Vec<PathBuf> = sockets
         .chain(holdings)
         .chain(record.run_dirs.iter().map(|dir| svcnet_ports::fallback_file(dir)))
@@ -327,7 +328,13 @@ fn file_removals(scope: &CleanupScope, records: &[Sysctls]) -> Vec<Operation> {
     let written = records.iter().map(|record| record.path().to_path_buf());
     let handovers = record.run_dirs.iter().map(|dir| svcnet_handover::directory(dir));
     let handovers: Vec<PathBuf> = handovers.filter(|dir| dir.exists()).collect();
-    let in_run_dirs: Vec<PathBuf> = written.chain(left.iter().chain(&handovers).cloned()).collect();
+    let mut in_run_dirs: Vec<PathBuf> = written.chain(left.iter().chain(&handovers).cloned()).collect();
+    for directory in record.run_dirs.iter().map(|dir| cache::state_directory(dir)) {
+        if directory.is_dir() {
+            remove_tree(&directory, &mut operations);
+            in_run_dirs.push(directory);
+        }
+    }
     for directory in handovers {
         let sockets = std::fs::read_dir(&directory).into_iter().flatten().flatten();
         operations.extend(sockets.map(|socket| Operation::File(socket.path())));
@@ -352,6 +359,18 @@ fn file_removals(scope: &CleanupScope, records: &[Sysctls]) -> Vec<Operation> {
         .filter(|dir| becomes_empty(dir, &in_run_dirs));
     operations.extend(emptied.cloned().map(Operation::EmptyDirectory));
     operations
+}
+
+/// Plans the removal of a directory and its contents, without following symbolic links.
+fn remove_tree(directory: &Path, operations: &mut Vec<Operation>) {
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            remove_tree(&entry.path(), operations);
+        } else {
+            operations.push(Operation::File(entry.path()));
+        }
+    }
+    operations.push(Operation::EmptyDirectory(directory.to_path_buf()));
 }
 
 /// Plans the removal of persistent state. The default data directory is last: its record lists the others.
@@ -414,10 +433,13 @@ pub(crate) fn existing_tables() -> anyhow::Result<Vec<Table>> {
     Ok(found)
 }
 
-/// Lists the files of the ingress in a run directory. The core build also removes those that the full build
-/// left.
-fn ingress_files(run_dir: &Path) -> Vec<PathBuf> {
+/// Lists the cached Secrets and the files of the ingress in a run directory. The core build also removes those
+/// that the full build left.
+fn role_files(run_dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(run_dir).into_iter().flatten().flatten();
-    let own = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(FILE_PREFIX));
+    let own = entries.filter(|entry| {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        name.starts_with(FILE_PREFIX) || SecretKind::is_file_name(&name)
+    });
     own.map(|entry| entry.path()).collect()
 }

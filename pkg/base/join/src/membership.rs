@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use svcnet_files::PRIVATE;
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::join::{self, ClusterFacts, JoinToken, TokenReach, join_as};
-use svcnet_runtime::{Component, HostId, reason, renew};
+use svcnet_runtime::{Component, HostId, reason, renew, servers};
 
 /// The first retry delay. It is short, because the server may be starting at the same time.
 const RETRY_FIRST: Duration = Duration::from_millis(20);
@@ -158,6 +158,10 @@ impl Membership {
         got.write_kubeconfig(&self.kubeconfig, server)?;
         let ca_hash = token.ca_hash();
         let former = load(&self.facts).and_then(Result::ok);
+        if former.as_ref().is_some_and(|former| former.ca_hash != ca_hash) {
+            servers::forget_discovered(&self.kubeconfig)
+                .context("forget the servers of the former cluster")?;
+        }
         let joined = Joined {
             server: server.to_string(),
             beside: former

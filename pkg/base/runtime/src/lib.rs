@@ -7,6 +7,7 @@
 //! The folders group the code by topic. Their public modules are exported at the root of the crate.
 
 pub mod backoff;
+pub mod cache;
 mod client;
 mod compat;
 mod membership;
@@ -57,6 +58,16 @@ pub struct Context {
     pub data_dir: PathBuf,
     /// Sockets and state that need not survive a reboot (`--run-dir`).
     pub run_dir: PathBuf,
+}
+
+impl Context {
+    /// The files from which roles restore their state while the API server is down.
+    pub fn cache(&self) -> cache::Cache {
+        match self.informers.managed_cache() {
+            Some(cache) => cache.clone(),
+            None => cache::Cache::unmanaged(self.data_dir.join("cache"), self.run_dir.clone()),
+        }
+    }
 }
 
 /// Awaits `future`, or stays pending forever if it is `None`. For optional branches of `tokio::select!`.

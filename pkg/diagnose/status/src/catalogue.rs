@@ -201,6 +201,8 @@ catalogue! {
 
     VersionSkew: Warning, Node, "Node runs another svcnet than the server", "run `svcnet upgrade` on the node";
     KubeletVersionUnsupported: Warning, Node, "Kubelet version is not supported", "install a supported kubelet";
+
+    CacheUnavailable: Warning, Feature, "Node cannot restart without the API", "free space in the data directory's file system";
 }
 
 impl FindingId {

@@ -9,25 +9,43 @@ use kube::api::DynamicObject;
 use svcnet_api::metallb::CONFIG_MAP_NAME;
 use svcnet_api::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::controller::changes;
-use svcnet_runtime::{Change, Informers, Scope};
+use svcnet_runtime::{Change, Context, Scope, if_any};
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 
 use crate::desired::Desired;
-use crate::view::{Event, View};
+use crate::view::{Changes, Event, View};
 use crate::{bgp, publish};
 
 /// How long to wait for MetalLB's kinds, which a cluster may not have.
 const CONFIGURATION_TIMEOUT: Duration = Duration::from_secs(3);
+/// Layer 2 recomputes all addresses at once. Those that only BGP advertises matter to it just for metrics and
+/// `svcnet why`, so after a computation their changes wait this long for each address.
+const PAUSE_PER_ADDRESS: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 enum Input {
     Cluster(Event),
     Bgp(bgp::Kind, Change<DynamicObject>),
 }
 
-pub(crate) struct Watches(SelectAll<BoxStream<'static, Input>>);
+pub(crate) struct Watches {
+    inputs: SelectAll<BoxStream<'static, Input>>,
+    /// Whether pools and advertisements are unknown, rather than absent, until they are listed.
+    requires_pools: bool,
+}
+
+/// Publishes the desired state of layer 2.
+struct Layer2<'a> {
+    sender: &'a watch::Sender<Option<Arc<Desired>>>,
+    paused_until: Instant,
+    /// Whether changes are waiting for the end of the pause.
+    is_pending: bool,
+}
 
 impl Watches {
-    pub(crate) fn subscribe(informers: &Informers) -> Self {
+    pub(crate) fn subscribe(context: &Context) -> Self {
+        let informers = &context.informers;
         let legacy = Scope {
             namespace: Some(NAMESPACE_METALLB.to_string()),
             fields: Some(format!("metadata.name={CONFIG_MAP_NAME}")),
@@ -48,7 +66,10 @@ impl Watches {
         ];
         let bgp = bgp::Kind::ALL
             .map(|kind| changes(informers, kind.scope(), move |change| Input::Bgp(kind, change)));
-        Self(cluster.into_iter().chain(bgp).collect())
+        Self {
+            inputs: cluster.into_iter().chain(bgp).collect(),
+            requires_pools: context.cache().is_exhaustive(),
+        }
     }
 
     /// `class` is the `loadBalancerClass` of the Services to announce.
@@ -56,41 +77,80 @@ impl Watches {
         mut self,
         (node, class): (&str, Option<&str>),
         layer2: &watch::Sender<Option<Arc<Desired>>>,
-        routes: &watch::Sender<bgp::Desired>,
+        routes: &bgp::Shared<bgp::DesiredTable>,
     ) {
         let (mut view, mut configuration) = (View::new(node), bgp::Configuration::default());
-        let mut is_dirty = true;
+        let mut layer2 = Layer2 {
+            sender: layer2,
+            paused_until: Instant::now(),
+            is_pending: false,
+        };
+        let mut is_bgp_stale = true;
         let timeout = tokio::time::sleep(CONFIGURATION_TIMEOUT);
         tokio::pin!(timeout);
         loop {
             let mut next = tokio::select! {
-                Some(input) = self.0.next() => Some(input),
+                Some(input) = self.inputs.next() => Some(input),
                 () = &mut timeout, if !timeout.is_elapsed() => None,
-                else => std::future::pending().await,
+                () = if_any(layer2.deadline().map(sleep_until)) => None,
             };
             // In a burst of events, an intermediate state would be outdated immediately.
             while let Some(input) = next {
-                let was_listed = view.is_synced() && view.pools.is_synced();
-                is_dirty |= match input {
+                match input {
                     Input::Cluster(Event::Node(change)) => {
-                        configuration.observe_node(&change, node) | view.observe(Event::Node(change))
+                        is_bgp_stale |= configuration.observe_node(&change, node);
+                        view.observe(Event::Node(change));
                     }
-                    Input::Cluster(event) => view.observe(event),
-                    Input::Bgp(kind, change) => configuration.observe(kind, change),
-                };
-                is_dirty |= !was_listed;
-                next = self.0.next().now_or_never().flatten();
+                    Input::Cluster(event) => _ = view.observe(event),
+                    Input::Bgp(kind, change) => is_bgp_stale |= configuration.observe(kind, change),
+                }
+                next = self.inputs.next().now_or_never().flatten();
             }
 
-            // If one of the kinds were still missing, addresses would be released briefly.
-            let is_synced = view.is_synced() && (view.is_configured() || timeout.is_elapsed());
-            if is_dirty && is_synced {
-                is_dirty = false;
-                publish(layer2, Some(Arc::new(Desired::new(&view, class))));
-                if configuration.is_synced() && view.pools.is_synced() {
-                    publish(routes, bgp::Desired::new(&view, &configuration, class));
-                }
+            // If one of the kinds were still missing, addresses would be released briefly. The first
+            // computation of each protocol is a complete one, so earlier changes can be dropped.
+            let changes = view.take_changes();
+            let has_pools = view.pools.is_synced() && view.advertisements.is_synced();
+            let may_skip_rest = timeout.is_elapsed() && (has_pools || !self.requires_pools);
+            if !view.is_synced() || !(view.is_configured() || may_skip_rest) {
+                continue;
+            }
+            layer2.update(&view, class, &changes);
+
+            if !configuration.is_synced() || !view.pools.is_synced() {
+                continue;
+            }
+            if std::mem::take(&mut is_bgp_stale) || changes.is_bgp_stale {
+                routes.write(|table| table.rebuild(&view, &configuration, class));
+            } else if !changes.addresses.is_empty() {
+                routes.write(|table| table.update(&view, class, &changes.addresses));
             }
         }
+    }
+}
+
+impl Layer2<'_> {
+    fn deadline(&self) -> Option<Instant> {
+        self.is_pending.then_some(self.paused_until)
+    }
+
+    fn update(&mut self, view: &View, class: Option<&str>, changes: &Changes) {
+        self.is_pending |= !changes.addresses.is_empty();
+        let is_urgent = match &*self.sender.borrow() {
+            None => true,
+            Some(_) if changes.is_layer2_stale => true,
+            Some(_) if changes.addresses.is_empty() => false,
+            Some(published) => published.concerns(view, &changes.addresses),
+        };
+        let is_due = self.is_pending && self.paused_until <= Instant::now();
+        if !is_urgent && !is_due {
+            return;
+        }
+
+        let desired = Desired::new(view, class);
+        let count = u32::try_from(desired.addresses.len()).unwrap_or(u32::MAX);
+        self.paused_until = Instant::now() + (PAUSE_PER_ADDRESS * count).min(PAUSE_MAX);
+        self.is_pending = false;
+        publish(self.sender, Some(Arc::new(desired)));
     }
 }

@@ -64,6 +64,7 @@ pub use rules::TABLE as NFT_TABLE;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail};
 use k8s_openapi::api::core::v1::Node;
@@ -112,7 +113,7 @@ impl Announcer {
         Ok(Self {
             config,
             context: context.clone(),
-            watches: Watches::subscribe(informers),
+            watches: Watches::subscribe(context),
             nodes: informers.subscribe(Scope::default()),
             moved: watch::Sender::default(),
             handover: Handover::none(Part::Announcer),
@@ -194,9 +195,9 @@ impl Announcer {
             self.announced,
         );
         let rules = svcnet_runtime::task::spawn(rules::follow(rules_receiver, observed_rules));
-        let (routes, routes_receiver) = watch::channel(bgp::Desired::default());
-        let speaker =
-            svcnet_runtime::task::spawn(Speaker::new(&context, routes_receiver, self.advertised).run());
+        let routes = Arc::default();
+        let speaker = Speaker::new(&context, Arc::clone(&routes), self.advertised);
+        let speaker = svcnet_runtime::task::spawn(speaker.run());
         let following = self
             .watches
             .follow((&context.node_name, class.as_deref()), &desired, &routes);

@@ -62,6 +62,10 @@ impl HoldingsFile {
             let path = self.path.display();
             tracing::warn!(%path, %error, "cannot store the held addresses: they may move when this agent restarts");
         }
+        if result.is_err() {
+            // The next announcer must not claim addresses that have moved since the last write.
+            _ = svcnet_files::remove(&self.path);
+        }
         self.has_failed = result.is_err();
         self.written = result.is_ok().then_some(holdings);
     }

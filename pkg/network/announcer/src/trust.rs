@@ -9,8 +9,6 @@
 //! signing, but has lost its key, does not start without one, because the others would ignore it.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
@@ -20,8 +18,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::ANNOTATION_HEARTBEATS;
-use svcnet_files::PRIVATE;
 use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::cache::CacheFile;
 use svcnet_runtime::{Change, Context, Index, foreign, reason};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -160,7 +158,9 @@ pub(crate) async fn follow(
     let mut client = KeyClient {
         client: context.client.clone(),
         node,
-        file: context.data_dir.join("agent/heartbeat-key.json"),
+        file: context
+            .cache()
+            .file_at(context.data_dir.join("agent/heartbeat-key.json")),
         own: own_receiver,
         trust,
         stored: None,
@@ -209,7 +209,7 @@ async fn follow_nodes(
 struct KeyClient<'a> {
     client: kube::Client,
     node: &'a str,
-    file: PathBuf,
+    file: CacheFile,
     own: watch::Receiver<OwnNode>,
     trust: &'a watch::Sender<TrustedKeys>,
     stored: Option<Keys>,
@@ -220,7 +220,7 @@ struct KeyClient<'a> {
 
 impl KeyClient<'_> {
     fn read(&mut self) {
-        let text = std::fs::read(&self.file).ok();
+        let text = self.file.read();
         self.stored = text.and_then(|text| serde_json::from_slice(&text).ok());
         if let Some(keys) = &self.stored {
             self.trust.send_modify(|trust| trust.set_keys(keys));
@@ -285,11 +285,8 @@ impl KeyClient<'_> {
     }
 
     fn write(&self, keys: &Keys) {
-        let text = serde_json::to_vec(keys).map_err(io::Error::from);
-        if let Err(error) = text.and_then(|text| svcnet_files::replace(&self.file, &text, PRIVATE)) {
-            let path = self.file.display();
-            tracing::warn!(%path, %error, "cannot store the heartbeat key: after a restart, this node must \
-                get it from the server again");
+        if let Ok(json) = serde_json::to_vec(keys) {
+            self.file.store(json);
         }
     }
 

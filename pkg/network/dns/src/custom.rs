@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::{CONFIG_MAP_CUSTOM_DNS, NAMESPACE_SYSTEM};
+use svcnet_runtime::cache::CacheFile;
 use svcnet_runtime::events::{Recorder, reference};
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 use svcnet_runtime::{Change, Context, Index, Scope};
@@ -35,6 +35,7 @@ struct Source {
 
 pub(crate) struct CustomEntries {
     context: Context,
+    saved: CacheFile,
     changes: Receiver<Change<ConfigMap>>,
     apex: Name,
     own_addresses: Vec<SocketAddr>,
@@ -55,6 +56,7 @@ impl CustomEntries {
         };
         Self {
             context: context.clone(),
+            saved: context.cache().file("dns-entries.json"),
             changes: context.informers.subscribe(scope),
             apex: config.cluster_domain.clone(),
             own_addresses: config.listen(),
@@ -68,7 +70,7 @@ impl CustomEntries {
 
     /// Applies the saved entries of the previous process.
     pub(crate) async fn restore(&mut self) {
-        let saved = std::fs::read(self.path()).ok();
+        let saved = self.saved.read();
         if let Some(files) = saved.and_then(|bytes| serde_json::from_slice(&bytes).ok())
             && let Err(reason) = self.apply(files).await
         {
@@ -118,10 +120,6 @@ impl CustomEntries {
         }
     }
 
-    fn path(&self) -> PathBuf {
-        self.context.data_dir.join("cache").join("dns-entries.json")
-    }
-
     async fn apply(&mut self, files: Files) -> Result<(), String> {
         let (apex, own) = (self.apex.clone(), self.own_addresses.clone());
         // Compiling many regular expressions takes a while.
@@ -145,14 +143,11 @@ impl CustomEntries {
         }
         self.apply(files).await?;
 
-        let saved = if self.in_effect.is_empty() {
-            svcnet_files::remove(&self.path())
+        if self.in_effect.is_empty() {
+            self.saved.remove();
         } else {
-            let json = serde_json::to_vec(&self.in_effect).unwrap_or_default();
-            svcnet_files::replace(&self.path(), &json, svcnet_files::PRIVATE)
-        };
-        if let Err(error) = saved {
-            tracing::warn!(%error, "cannot save the custom DNS entries for the next start");
+            self.saved
+                .store(serde_json::to_vec(&self.in_effect).unwrap_or_default());
         }
         Ok(())
     }

@@ -16,6 +16,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures::{FutureExt as _, StreamExt as _};
+use svcnet_handover::{Handover, Part};
 use svcnet_runtime::controller::Events;
 use svcnet_runtime::events::Recorder;
 use svcnet_runtime::{Context, if_any};
@@ -37,6 +38,7 @@ pub struct LanNames {
     config: Config,
     context: Context,
     events: Events<Event>,
+    handover: Handover,
 }
 
 impl LanNames {
@@ -46,7 +48,14 @@ impl LanNames {
             config,
             context: context.clone(),
             events: view::subscribe(&context.informers),
+            handover: Handover::none(Part::Dns),
         }
+    }
+
+    /// After shutdown the keeper answers queries for the zone, until the next process takes its sockets.
+    #[must_use]
+    pub fn with_handover(self, handover: Handover) -> Self {
+        Self { handover, ..self }
     }
 
     /// Runs until shutdown. Names are not withdrawn then, because their addresses keep working.
@@ -55,7 +64,9 @@ impl LanNames {
             config,
             context,
             events,
+            handover,
         } = self;
+        let mut server = zone::Server::new(handover);
         let names = watch::Sender::new(None);
         let (recorder, notices) = Recorder::new("svcnet-lan-names");
         let mdns = config
@@ -64,7 +75,7 @@ impl LanNames {
         let zone = config
             .zone
             .clone()
-            .map(|zone| zone::run(&context, zone, names.subscribe()));
+            .map(|zone| zone::run(&context, &mut server, zone, names.subscribe()));
         let all = async {
             tokio::join!(
                 follow(events, &config, &context.node_name, &recorder, &names),
@@ -74,6 +85,7 @@ impl LanNames {
             )
         };
         context.shutdown.run_until_cancelled(all).await;
+        server.hand_over();
         Ok(())
     }
 }

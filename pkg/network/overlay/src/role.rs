@@ -130,7 +130,7 @@ impl Overlay {
             status: OverlayStatus::default(),
             checked_generation: None,
             unlisted_checks: 0,
-            service_cidr_wait: restart::Wait::new()?,
+            service_cidr_wait: restart::Wait::new(&ctx.cache())?,
         })
     }
 

@@ -43,7 +43,7 @@ use crate::userspace::Restart;
 const QUEUE_LENGTH: usize = 4096;
 /// The interval at which to check for clients that exceed the session affinity map.
 const AFFINITY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// How long startup waits for the ConfigMap, if no earlier version is known.
+/// How long startup waits for the ConfigMap after an upgrade from a release that did not cache its absence.
 const FIRST_CONFIG_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The proxy of a node.
@@ -61,8 +61,9 @@ pub struct Proxy {
     inspections: mpsc::Receiver<Reply>,
 }
 
-/// How long shutdown waits for the worker thread, which may be in the backoff after a failed sync.
-const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long shutdown waits for the worker thread. A takeover, or the backoff after a failed sync, can block it
+/// for 5 s, and it offers the relays' sockets only afterwards.
+const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 const THREAD_EXITED: &str = "the proxy thread exited unexpectedly";
 
 impl Proxy {
@@ -126,7 +127,10 @@ impl Proxy {
         let mut tasks = JoinSet::new();
         let (recorder, notices) = Recorder::new("svcnet-proxy");
         let client = self.ctx.client.clone();
-        let mut configs = follow_config_map(&self.ctx, &mut tasks, &recorder).await;
+        let Some(mut configs) = follow_config_map(&self.ctx, &self.health, &mut tasks, &recorder).await
+        else {
+            return Ok(());
+        };
         let first = configs.borrow_and_update().clone().unwrap_or_default();
         let (choice, desired) = watch::channel(None);
         let [relayed, ingress] = uplinks::start(&mut tasks, &self.ctx.run_dir);
@@ -171,10 +175,7 @@ impl Proxy {
                 }
                 Some(change) = self.node.recv() => {
                     let node = current(&change);
-                    if let Some(node) = node {
-                        proxy_health.set_node(node);
-                        uplinks::publish(&ingress, uplinks::ingress_ports(node));
-                    }
+                    publish_node(node, &proxy_health, &ingress);
                     condition.send_replace(node.map(|node| NodeCondition::of(node, CONDITION)));
                     Message::Update(Update::Node(change))
                 }
@@ -275,6 +276,13 @@ async fn follow_arbiter(arbiter: Option<&Arbiter>, tasks: &mut JoinSet<()>, send
     });
 }
 
+fn publish_node(node: Option<&Arc<Node>>, health: &ProxyHealth, ingress: &watch::Sender<uplinks::Served>) {
+    if let Some(node) = node {
+        health.set_node(node);
+        uplinks::publish(ingress, uplinks::ingress_ports(node));
+    }
+}
+
 /// This node's Node object after a change, if it exists.
 fn current(change: &Change<Node>) -> Option<&Arc<Node>> {
     match change {
@@ -284,14 +292,25 @@ fn current(change: &Change<Node>) -> Option<&Arc<Node>> {
     }
 }
 
-/// Starts the watch, and waits briefly for the first version. Without an API server, only flags apply.
+/// Starts the watch, and waits for the first version: a start in another mode would replace the kernel's
+/// rules. Returns `None` at shutdown.
 async fn follow_config_map(
     ctx: &Context,
+    health: &svcnet_runtime::Component,
     tasks: &mut JoinSet<()>,
     recorder: &Recorder,
-) -> watch::Receiver<Option<KubeProxyConfig>> {
-    let (config_map, mut configs) = ConfigMapWatch::new(ctx.client.clone(), &ctx.data_dir, recorder.clone());
+) -> Option<watch::Receiver<Option<KubeProxyConfig>>> {
+    let cache = ctx.cache();
+    let (config_map, mut configs) = ConfigMapWatch::new(ctx.client.clone(), &cache, recorder.clone());
     tasks.spawn(config_map.follow());
+
     _ = timeout(FIRST_CONFIG_TIMEOUT, configs.wait_for(Option::is_some)).await;
-    configs
+    if configs.borrow().is_none() && cache.is_exhaustive() {
+        health.not_ready("waiting for the ConfigMap kube-system/kube-proxy: it is not cached on this node");
+        _ = ctx
+            .shutdown
+            .run_until_cancelled(configs.wait_for(Option::is_some))
+            .await?;
+    }
+    Some(configs)
 }

@@ -3,6 +3,7 @@
 
 mod claims;
 mod lived_in;
+mod without_api;
 
 use svcnet_e2e::{Lab, Ran, binary};
 

@@ -113,7 +113,12 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
         };
         cluster.check_on_host(given, start)?;
         let ctx = process
-            .context(&membership.kubeconfig, &name, dirs, Some(dirs.cache()))
+            .context(
+                &membership.kubeconfig,
+                &name,
+                dirs,
+                Some(args.restart.cache(dirs)),
+            )
             .await?;
         if is_own && (member.is_some() || membership.facts.exists()) {
             let kubeconfig = membership.kubeconfig.clone();

@@ -118,6 +118,11 @@ pub(crate) fn discovered_path(kubeconfig: &Path) -> PathBuf {
     kubeconfig.with_extension("servers")
 }
 
+/// Forgets the servers that were discovered for a kubeconfig, which now belongs to another cluster.
+pub fn forget_discovered(kubeconfig: &Path) -> io::Result<()> {
+    svcnet_files::remove(&discovered_path(kubeconfig))
+}
+
 pub(crate) fn read_discovered(path: &Path) -> Vec<Uri> {
     let text = fs::read_to_string(path).unwrap_or_default();
     let urls = text.lines().filter(|line| line.starts_with("https://"));

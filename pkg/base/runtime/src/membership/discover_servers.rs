@@ -9,10 +9,11 @@ use std::path::Path;
 
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use svcnet_api::read::endpoint_slice;
+use tokio::time::{Instant, sleep_until};
 
 use crate::backoff::Backoff;
 use crate::client::servers;
-use crate::{Change, Context, Scope};
+use crate::{Change, Context, Scope, if_any};
 
 /// Subscribes to EndpointSlices, and returns the task that stores the servers for a node's kubeconfig until
 /// shutdown.
@@ -26,33 +27,46 @@ pub fn discover_servers(
 
     async move {
         let mut failures = Backoff::default();
-        while let Some(Some(change)) = shutdown.run_until_cancelled(changes.recv()).await {
-            let found = match &change {
-                Change::Reset(slices) => slices.iter().find_map(|slice| api_servers(slice)),
-                Change::Apply(slice) => api_servers(slice),
-                Change::Delete(_) => None,
-            };
-            // With a single endpoint, either there is no other server, or the others are down and must stay
-            // in the file.
-            let Some(found) = found.filter(|found| found.len() > 1) else {
-                continue;
-            };
+        let mut unwritten = None;
+        let mut retry_at = None;
+        loop {
+            tokio::select! {
+                () = shutdown.cancelled() => break,
+                () = if_any(retry_at.map(sleep_until)) => {}
+                change = changes.recv() => {
+                    let Some(change) = change else { break };
+                    let Some(found) = changed_servers(&change) else { continue };
+                    unwritten = Some(found);
+                }
+            }
+            let Some(found) = unwritten.clone() else { continue };
 
+            // After a failure the previous list stays: clients verify each server that they try.
             let path = path.clone();
             let written = crate::task::spawn_blocking(move || servers::write_discovered(&path, &found));
-            match written.await {
-                Ok(Err(error)) => {
-                    failures.failed(
-                        "cannot store the addresses of the API servers",
-                        &error.to_string(),
-                    );
-                }
-                _ => _ = failures.reset(),
+            if let Ok(Err(error)) = written.await {
+                let what = "cannot store the addresses of the API servers, retrying";
+                retry_at = Some(Instant::now() + failures.failed(what, &error.to_string()));
+            } else {
+                failures.reset();
+                unwritten = None;
+                retry_at = None;
             }
         }
         shutdown.cancelled().await;
         Ok(())
     }
+}
+
+fn changed_servers(change: &Change<EndpointSlice>) -> Option<BTreeSet<SocketAddr>> {
+    let found = match change {
+        Change::Reset(slices) => slices.iter().find_map(|slice| api_servers(slice)),
+        Change::Apply(slice) => api_servers(slice),
+        Change::Delete(_) => None,
+    };
+    // With a single endpoint, either there is no other server, or the others are down and must stay in the
+    // file.
+    found.filter(|found| found.len() > 1)
 }
 
 /// Returns the URLs of the API servers, or `None` for any other slice.

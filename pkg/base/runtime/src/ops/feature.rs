@@ -52,6 +52,7 @@ pub enum ProblemId {
     ManifestFailed = 20,
     ManifestWarning = 21,
     SnapshotFailed = 22,
+    CacheUnavailable = 23,
     /// A problem that a later release reports.
     #[serde(other)]
     Unknown = 10,

@@ -3,7 +3,7 @@
 //! A watch delivers single changes and, after each reconnect, the whole list. An index compares both with its
 //! entries, so that a role sees only actual differences, one object at a time.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use kube::Resource;
@@ -43,7 +43,7 @@ impl<K: Resource> Change<K> {
 pub struct Index<V> {
     entries: BTreeMap<ObjectKey, V>,
     /// Objects that were undecodable in the last list.
-    undecodable: HashSet<ObjectKey>,
+    undecodable: BTreeSet<ObjectKey>,
     synced: bool,
 }
 
@@ -59,7 +59,7 @@ impl<V> Default for Index<V> {
     fn default() -> Self {
         Self {
             entries: BTreeMap::new(),
-            undecodable: HashSet::new(),
+            undecodable: BTreeSet::new(),
             synced: false,
         }
     }

@@ -14,7 +14,7 @@ use svcnet_api::types::{Pod, PodWithRequests};
 
 use crate::WholeObject;
 use crate::watch::informer::{Informers, Scope, Watched};
-use crate::watch::journal::Journal;
+use crate::watch::journal::replay;
 use crate::watch::trim;
 
 macro_rules! watched {
@@ -37,7 +37,7 @@ macro_rules! watched {
             }
 
             fn replay(journal: &Path) -> std::io::Result<Option<Vec<Self>>> {
-                Journal::new(journal.to_path_buf()).replay()
+                replay(journal)
             }
         })*
     };
@@ -103,7 +103,7 @@ impl Watched for DynamicObject {
     }
 
     fn replay(journal: &Path) -> std::io::Result<Option<Vec<Self>>> {
-        Journal::new(journal.to_path_buf()).replay()
+        replay(journal)
     }
 }
 
@@ -123,6 +123,6 @@ impl Watched for WholeObject {
     }
 
     fn replay(journal: &Path) -> std::io::Result<Option<Vec<Self>>> {
-        Journal::new(journal.to_path_buf()).replay()
+        replay(journal)
     }
 }

@@ -32,6 +32,7 @@ fn id(problem: ProblemId) -> Id {
         ProblemId::ManifestFailed => Id::ManifestFailed,
         ProblemId::ManifestWarning => Id::ManifestWarning,
         ProblemId::SnapshotFailed => Id::SnapshotFailed,
+        ProblemId::CacheUnavailable => Id::CacheUnavailable,
         _ => Id::SettingWithoutEffect,
     }
 }

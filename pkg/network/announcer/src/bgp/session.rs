@@ -2,7 +2,7 @@
 //!
 //! Nodes never listen on port 179, so there are no connection collisions, and a BGP daemon can run beside them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -11,16 +11,19 @@ use std::time::Duration;
 use ipnet::IpNet;
 use kube::Api;
 use kube::api::{ApiResource, DynamicObject};
-use svcnet_api::metallb::bgp::{Attributes, Password, Peer, RemoteAsn};
+use svcnet_api::metallb::bgp::{Password, Peer, RemoteAsn};
 use svcnet_api::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::cache::{CacheFile, SecretKind};
+use svcnet_runtime::ops::series::Counter;
 use svcnet_runtime::{Context, ResourceName, if_any};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::connection::{Connection, Failure};
 use super::message::{self, Afi, Message, Notification, Open, Restart, Sender};
+use super::stale::Stale;
+use super::tables::{Routes, Shared, State, Status};
 
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(10);
@@ -39,28 +42,13 @@ const SECRETS: ResourceName = ResourceName {
     plural: "secrets",
 };
 
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Routes {
-    pub(super) prefixes: BTreeMap<IpNet, Attributes>,
-    /// This node's addresses: the next hop for the family that the session's own address lacks.
-    pub(super) own: Vec<IpAddr>,
-}
-
-#[derive(Debug, Clone, PartialEq)]
-pub(super) enum State {
-    Connecting,
-    /// The prefixes that the router has received.
-    Established(Vec<IpNet>),
-    Down(String),
-}
-
 pub(super) struct Session {
     pub(super) context: Context,
     pub(super) peer: Peer,
-    pub(super) routes: watch::Receiver<Routes>,
-    pub(super) state: watch::Sender<State>,
-    /// Notified after each change of `state`.
-    pub(super) changed: Arc<tokio::sync::Notify>,
+    pub(super) routes: Arc<Shared<Routes>>,
+    pub(super) status: Arc<Shared<Status>>,
+    /// Counts the UPDATE messages.
+    pub(super) updates: Counter,
     /// Cancelled when the peer is removed or changed, and at shutdown.
     pub(super) stop: CancellationToken,
 }
@@ -77,11 +65,16 @@ impl Session {
     pub(super) async fn run(mut self) {
         let retry_max = self.peer.connect_interval.unwrap_or(RETRY_MAX);
         let mut backoff = Backoff::new(RETRY_MIN, retry_max);
-        let (stop, mut password, mut is_first) = (self.stop.clone(), None, true);
+        let stop = self.stop.clone();
+        let cached = self.cached_password();
+        let mut password = cached
+            .as_ref()
+            .and_then(|file| String::from_utf8(file.read()?).ok());
+        let mut is_first = true;
         loop {
             let (mut connection, mut since) = (None, None);
             let attempt = async {
-                self.update_password(&mut password).await?;
+                self.update_password(&mut password, cached.as_ref()).await?;
                 let connection = connection.insert(Connection::open(&self.peer, password.as_deref()).await?);
                 let negotiating = timeout(HANDSHAKE_TIMEOUT, self.negotiate(connection, is_first));
                 let negotiated = negotiating
@@ -112,7 +105,7 @@ impl Session {
             if backoff.should_log(&reason) {
                 tracing::warn!(dst.addr = %self.peer.address, reason, "BGP session is down, retrying");
             }
-            self.report(State::Down(reason));
+            self.status.write(|status| status.set_state(State::Down(reason)));
             let delay = tokio::time::sleep(backoff.next_jittered_delay());
             if stop.run_until_cancelled(delay).await.is_none() {
                 return;
@@ -120,13 +113,21 @@ impl Session {
         }
     }
 
-    fn report(&self, state: State) {
-        self.state.send_replace(state);
-        self.changed.notify_one();
+    /// The file that keeps the password of a Secret for a start without the API server.
+    fn cached_password(&self) -> Option<CacheFile> {
+        let Some(Password::Secret(name)) = &self.peer.password else {
+            return None;
+        };
+        let cache = self.context.cache();
+        Some(cache.secret_file(SecretKind::BgpPassword, NAMESPACE_METALLB, name))
     }
 
     /// Reads a Secret before each attempt. While the API server is down, the last password is used.
-    async fn update_password(&self, password: &mut Option<String>) -> Result<(), Failure> {
+    async fn update_password(
+        &self,
+        password: &mut Option<String>,
+        cached: Option<&CacheFile>,
+    ) -> Result<(), Failure> {
         let name = match &self.peer.password {
             None => return Ok(()),
             Some(Password::Inline(inline)) => {
@@ -152,7 +153,12 @@ impl Session {
             Err(_) => Err("the API server does not respond".to_string()),
         };
         match read {
-            Ok(new) => *password = Some(new),
+            Ok(new) => {
+                if let Some(file) = cached {
+                    file.store(new.clone().into_bytes());
+                }
+                *password = Some(new);
+            }
             Err(_) if password.is_some() => {}
             Err(why) => {
                 return Err(Failure(
@@ -165,7 +171,7 @@ impl Session {
     }
 
     fn router_id(&self, local: IpAddr) -> Ipv4Addr {
-        let own = self.routes.borrow().own.clone();
+        let own = self.routes.lock().own.clone();
         let ipv4 = std::iter::once(local)
             .chain(own)
             .find_map(|address| match address {
@@ -256,6 +262,7 @@ impl Session {
     ) -> Result<Infallible, Failure> {
         tracing::info!(dst.addr = %self.peer.address, "BGP session established");
         let mut sent = BTreeMap::new();
+        self.routes.lock().stale = Stale::All;
         self.update(connection, negotiated, &mut sent).await?;
         for family in &negotiated.families {
             connection.send(&message::end_of_rib(*family)).await?;
@@ -276,7 +283,7 @@ impl Session {
                     }
                     expires_at = after(hold_time);
                 }
-                Ok(()) = self.routes.changed() => self.update(connection, negotiated, &mut sent).await?,
+                () = self.routes.changed() => self.update(connection, negotiated, &mut sent).await?,
                 () = if_any(refresh_at.map(sleep_until)) => {
                     refresh_at = None;
                     connection.send(&sent.values().flatten().copied().collect::<Vec<u8>>()).await?;
@@ -297,35 +304,67 @@ impl Session {
         negotiated: &Negotiated,
         sent: &mut BTreeMap<IpNet, Vec<u8>>,
     ) -> Result<(), Failure> {
-        let Routes { prefixes, own } = self.routes.borrow_and_update().clone();
-        let desired = prefixes.iter().filter_map(|(prefix, attributes)| {
-            let family =
-                Some(Afi::of(prefix.addr())).filter(|family| negotiated.families.contains(family))?;
-            let mut addresses = std::iter::once(&connection.local).chain(&own);
-            let next_hop = addresses.find(|address| Afi::of(**address) == family)?;
-            Some((
-                *prefix,
-                message::advertise(*prefix, *next_hop, attributes, negotiated.sender),
-            ))
+        let changes = plan(&mut self.routes.lock(), sent, connection.local, negotiated);
+        let mut messages = Vec::new();
+        // Withdrawals come last, so that an address whose prefix changes always has a route.
+        for update in changes.iter().filter_map(|(_, update)| update.as_ref()) {
+            messages.extend_from_slice(update);
+        }
+        for (prefix, _) in changes.iter().filter(|(_, update)| update.is_none()) {
+            messages.extend(message::withdraw(*prefix));
+        }
+        connection.send(&messages).await?;
+
+        self.updates.increment(changes.len() as u64);
+        self.status.write(|status| {
+            status.set_state(State::Established);
+            for (prefix, update) in changes {
+                status.set_sent(prefix, update.is_some());
+                match update {
+                    Some(update) => sent.insert(prefix, update),
+                    None => sent.remove(&prefix),
+                };
+            }
         });
-        let desired: BTreeMap<IpNet, Vec<u8>> = desired.collect();
-
-        let changed = desired
-            .iter()
-            .filter(|(prefix, update)| sent.get(prefix) != Some(update));
-        let withdrawn = sent.keys().filter(|prefix| !desired.contains_key(prefix));
-        let updates = changed
-            .map(|(_, update)| update.clone())
-            .chain(withdrawn.map(|prefix| message::withdraw(*prefix)));
-        let updates: Vec<Vec<u8>> = updates.collect();
-        connection.send(&updates.concat()).await?;
-
-        metrics::counter!("metallb_bgp_updates_total", "peer" => self.peer.address.to_string())
-            .increment(updates.len() as u64);
-        *sent = desired;
-        self.report(State::Established(sent.keys().copied().collect()));
         Ok(())
     }
+}
+
+/// Takes the stale prefixes. Returns those that differ from `sent`, each with its UPDATE message, or with `None`
+/// if it must be withdrawn.
+fn plan(
+    routes: &mut Routes,
+    sent: &BTreeMap<IpNet, Vec<u8>>,
+    local: IpAddr,
+    negotiated: &Negotiated,
+) -> Vec<(IpNet, Option<Vec<u8>>)> {
+    let stale: BTreeSet<IpNet> = match routes.stale.take() {
+        Stale::All => routes.prefixes.keys().chain(sent.keys()).copied().collect(),
+        Stale::Only(prefixes) => prefixes,
+    };
+    let changes = stale
+        .into_iter()
+        .map(|prefix| (prefix, advertisement(routes, prefix, local, negotiated)));
+    changes
+        .filter(|(prefix, update)| sent.get(prefix) != update.as_ref())
+        .collect()
+}
+
+/// The UPDATE message for a prefix, if it has a route that the session can carry.
+fn advertisement(routes: &Routes, prefix: IpNet, local: IpAddr, negotiated: &Negotiated) -> Option<Vec<u8>> {
+    let attributes = routes.prefixes.get(&prefix)?;
+    let family = Afi::of(prefix.addr());
+    if !negotiated.families.contains(&family) {
+        return None;
+    }
+    let mut addresses = std::iter::once(&local).chain(&routes.own);
+    let next_hop = addresses.find(|address| Afi::of(**address) == family)?;
+    Some(message::advertise(
+        prefix,
+        *next_hop,
+        attributes,
+        negotiated.sender,
+    ))
 }
 
 fn expired(reason: &str) -> Failure {

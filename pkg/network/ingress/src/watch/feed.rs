@@ -15,6 +15,7 @@ use svcnet_runtime::{Change, Context, Index, Scope, if_any};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{Instant, sleep_until};
 
+use crate::converted::ConvertedWatch;
 use crate::desired::Changes;
 use crate::gateway;
 use crate::gateway::forwards::CONFIG_MAPS;
@@ -24,7 +25,7 @@ use crate::view::{self, View};
 use crate::watch::referenced_objects::{Name, ReferencedObjects};
 use crate::{CONTROLLER, NAMESPACE};
 
-/// How long a node waits for the claims to hosts. After an upgrade it has no journal of them, and must serve
+/// How long a node waits for the claims to hosts after an upgrade. It has no journal of them, and must serve
 /// although the API is down. The status publisher waits without a limit, because a wrong status has lasting effects.
 const CLAIMS_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -52,11 +53,11 @@ pub(crate) struct Feed {
     claims_deadline: Option<Instant>,
     /// Unsupported options of the ConfigMap that were already logged. Only one process of a node logs them.
     logged: Option<Vec<Finding>>,
-    ingresses: Receiver<Change<Ingress>>,
+    ingresses: ConvertedWatch<Ingress, view::Ingress>,
     classes: Receiver<Change<IngressClass>>,
     services: Receiver<Change<Service>>,
     slices: Option<Receiver<Change<EndpointSlice>>>,
-    config_maps: Receiver<Change<ConfigMap>>,
+    config_maps: ConvertedWatch<ConfigMap, Config>,
     claims: Receiver<Change<DynamicObject>>,
     gateway: gateway::feed::Feed,
 }
@@ -70,23 +71,23 @@ impl Feed {
             namespace: Some(NAMESPACE.to_string()),
             ..Scope::default()
         };
+        let may_lack_claims = with_endpoints && !context.cache().is_exhaustive();
         Self {
             view: View::default(),
             changes: Changes::all(),
-            named: ReferencedObjects::new(
-                context.client.clone(),
-                with_endpoints.then(|| context.run_dir.clone()),
-            ),
+            named: ReferencedObjects::new(context.client.clone(), with_endpoints.then(|| context.cache())),
             configs: Index::default(),
             orders: Index::default(),
             awaits_claims: true,
-            claims_deadline: with_endpoints.then(|| Instant::now() + CLAIMS_TIMEOUT),
+            claims_deadline: may_lack_claims.then(|| Instant::now() + CLAIMS_TIMEOUT),
             logged: with_endpoints.then(Vec::new),
-            ingresses: informers.subscribe(Scope::default()),
+            ingresses: ConvertedWatch::new(informers.subscribe(Scope::default()), |object| {
+                Some(view::Ingress::of(object))
+            }),
             classes: informers.subscribe(Scope::default()),
             services: informers.subscribe(Scope::default()),
             slices: with_endpoints.then(|| informers.subscribe(Scope::default())),
-            config_maps: informers.subscribe(namespace),
+            config_maps: ConvertedWatch::new(informers.subscribe(namespace), Config::of),
             claims: informers.subscribe(ClaimOrder::scope()),
             gateway: gateway::feed::Feed::subscribe(informers, !with_endpoints),
         }
@@ -104,7 +105,7 @@ impl Feed {
         };
         let changes = tokio::select! {
             Some(change) = self.ingresses.recv() => {
-                Changes::of_ingresses(view.ingresses.take(change, |object| Some(view::Ingress::of(object))))
+                Changes::of_ingresses(change.apply_to(&mut view.ingresses))
             }
             Some(change) = self.classes.recv() => {
                 shared(!view.classes.take(change, |object| Some(view::Class::of(object))).is_empty())
@@ -120,7 +121,7 @@ impl Feed {
                 Changes::of_services(slices.map(|slice| slice.service.clone()))
             }
             Some(change) = self.config_maps.recv() => {
-                let changed = !self.configs.take(change, Config::of).is_empty();
+                let changed = !change.apply_to(&mut self.configs).is_empty();
                 let config = self.configs.get(&ObjectKey::new(NAMESPACE, CONTROLLER));
                 let Config { uid, defaults, .. } = config.cloned().unwrap_or_default();
                 (view.config_uid, view.defaults) = (uid, defaults);

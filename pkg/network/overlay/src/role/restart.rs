@@ -5,6 +5,7 @@ use std::time::Duration;
 use svcnet_netlink::route::{PROTOCOL_SVCNET, RouteFilter};
 use svcnet_netlink::underlay::vxlan_overhead;
 use svcnet_netlink::{Rtnl, rt};
+use svcnet_runtime::cache::Cache;
 use svcnet_runtime::if_any;
 use tokio::time::{Instant, sleep_until};
 
@@ -12,7 +13,7 @@ use super::Overlay;
 use crate::desired::Facts;
 use crate::observe::Links;
 
-/// How long to wait for ServiceCIDRs. APIs before Kubernetes 1.33 lack them, so the list may never arrive.
+/// How long to wait for ServiceCIDRs after an upgrade from a release that may not have cached them.
 const SERVICE_CIDR_TIMEOUT: Duration = Duration::from_secs(2);
 const OURS: RouteFilter = RouteFilter {
     protocol: Some(PROTOCOL_SVCNET),
@@ -23,6 +24,8 @@ const OURS: RouteFilter = RouteFilter {
 /// masquerade their traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wait {
+    /// An API without ServiceCIDRs counts as an empty list.
+    ForList,
     ForNodes,
     Until(Instant),
     Over,
@@ -30,9 +33,15 @@ pub(super) enum Wait {
 
 impl Wait {
     /// A host without svcnet routes does not need to wait.
-    pub(super) fn new() -> Result<Self, rt::Error> {
+    pub(super) fn new(cache: &Cache) -> Result<Self, rt::Error> {
         let is_new = Rtnl::open()?.routes(OURS)?.is_empty();
-        Ok(if is_new { Self::Over } else { Self::ForNodes })
+        if is_new {
+            Ok(Self::Over)
+        } else if cache.is_exhaustive() {
+            Ok(Self::ForList)
+        } else {
+            Ok(Self::ForNodes)
+        }
     }
 
     /// Starts the timeout. Call when the Nodes arrive: the other lists should follow soon.

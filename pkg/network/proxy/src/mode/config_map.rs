@@ -1,6 +1,5 @@
 //! Watches the ConfigMap, or polls it if watching is forbidden.
 
-use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -10,8 +9,8 @@ use kube::Api;
 use kube::runtime::watcher;
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::NAMESPACE_SYSTEM;
-use svcnet_files::PRIVATE;
 use svcnet_runtime::backoff::Backoff;
+use svcnet_runtime::cache::{Cache, CacheFile};
 use svcnet_runtime::events::{Recorder, reference};
 use tokio::sync::watch;
 
@@ -24,9 +23,8 @@ const FORBIDDEN_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) struct ConfigMapWatch {
     client: kube::Client,
-    /// Stores the last valid text, for a start without the API server.
-    file: PathBuf,
-    known: Option<String>,
+    /// Stores the last valid text, for a start without the API server. It is empty if only flags apply.
+    file: CacheFile,
     /// The last error, which is reported once.
     error: Option<String>,
     configs: watch::Sender<Option<KubeProxyConfig>>,
@@ -37,11 +35,11 @@ impl ConfigMapWatch {
     /// The receiver starts with the last known configuration, if any.
     pub(crate) fn new(
         client: kube::Client,
-        data_dir: &Path,
+        cache: &Cache,
         recorder: Recorder,
     ) -> (Self, watch::Receiver<Option<KubeProxyConfig>>) {
-        let file = data_dir.join("cache/kube-proxy.conf");
-        let known = std::fs::read_to_string(&file).ok();
+        let file = cache.file("kube-proxy.conf");
+        let known = file.read().and_then(|bytes| String::from_utf8(bytes).ok());
         let config = known
             .as_deref()
             .and_then(|text| KubeProxyConfig::parse(text).ok());
@@ -49,7 +47,6 @@ impl ConfigMapWatch {
         let source = Self {
             client,
             file,
-            known,
             error: None,
             configs,
             recorder,
@@ -70,7 +67,9 @@ impl ConfigMapWatch {
                     READ_INTERVAL
                 }
                 Err(error) => {
-                    self.stop_waiting();
+                    if matches!(error, kube::Error::Api(_)) {
+                        self.stop_waiting();
+                    }
                     if !std::mem::replace(&mut reported, true) {
                         tracing::info!(
                             reason = %error,
@@ -114,25 +113,24 @@ impl ConfigMapWatch {
 
     /// Unblocks callers that wait for the first configuration.
     fn stop_waiting(&self) {
-        self.configs.send_if_modified(|config| {
-            let first = config.is_none();
-            config.get_or_insert_default();
-            first
-        });
+        if self.configs.borrow().is_none() {
+            self.file.store(Vec::new());
+            self.configs.send_replace(Some(KubeProxyConfig::default()));
+        }
     }
 
     fn receive(&mut self, found: Option<ConfigMap>) {
         let parsed = match &found {
-            None => Ok((None, KubeProxyConfig::default())),
+            None => Ok((String::new(), KubeProxyConfig::default())),
             Some(object) => KubeProxyConfig::text(object)
-                .and_then(|text| Ok((Some(text.to_string()), KubeProxyConfig::parse(text)?)))
+                .and_then(|text| Ok((text.to_string(), KubeProxyConfig::parse(text)?)))
                 .map_err(|error| error.to_string()),
         };
         match parsed {
             Ok((text, config)) => {
                 let iptables = config.iptables;
                 self.error = None;
-                self.keep(text);
+                self.file.store(text.into_bytes());
                 let changed = self.configs.send_if_modified(|now| {
                     let changed = now.as_ref() != Some(&config);
                     *now = Some(config);
@@ -168,20 +166,6 @@ impl ConfigMapWatch {
             }
         }
     }
-
-    fn keep(&mut self, text: Option<String>) {
-        if text == self.known {
-            return;
-        }
-        let written = match &text {
-            Some(text) => svcnet_files::replace(&self.file, text.as_bytes(), PRIVATE),
-            None => svcnet_files::remove(&self.file),
-        };
-        if let Err(error) = written {
-            tracing::warn!(path = %self.file.display(), %error, "cannot save the proxy configuration for a restart");
-        }
-        self.known = text;
-    }
 }
 
 fn is_forbidden(error: &watcher::Error) -> bool {
@@ -196,6 +180,7 @@ fn is_forbidden(error: &watcher::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
     use std::sync::{Arc, Mutex};
 
     use http::{Request, Response};
@@ -281,13 +266,17 @@ mod tests {
             .unwrap();
         runtime.block_on(async {
             let (recorder, mut told) = Recorder::new("test");
-            let (source, mut configs) = ConfigMapWatch::new(server.client(), dir, recorder);
+            let (source, mut configs) = ConfigMapWatch::new(server.client(), &cache(dir), recorder);
             let following = tokio::spawn(source.follow());
             let config = tokio::time::timeout(Duration::from_secs(30), configs.wait_for(Option::is_some));
             let config = config.await.unwrap().unwrap().clone().unwrap();
             following.abort();
             (config, told.try_next())
         })
+    }
+
+    fn cache(dir: &Path) -> Cache {
+        Cache::unmanaged(dir.join("cache"), dir.into())
     }
 
     fn dir() -> tempfile::TempDir {
@@ -345,7 +334,7 @@ mod tests {
         );
         let (mut source, configs) = ConfigMapWatch::new(
             server.client_outside_a_runtime(),
-            dir.path(),
+            &cache(dir.path()),
             Recorder::new("test").0,
         );
         source.receive(Some(config_map("what")));
@@ -357,11 +346,11 @@ mod tests {
         source.receive(None);
         assert_eq!(*configs.borrow(), Some(KubeProxyConfig::default()));
         assert_eq!(
-            ConfigMapWatch::new(source.client.clone(), dir.path(), Recorder::new("test").0)
+            ConfigMapWatch::new(source.client.clone(), &cache(dir.path()), Recorder::new("test").0)
                 .1
                 .borrow()
                 .as_ref(),
-            None
+            Some(&KubeProxyConfig::default())
         );
     }
 

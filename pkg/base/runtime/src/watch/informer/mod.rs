@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::settling::LeaseRenewals;
 use self::settling::Settling;
+use crate::cache::Cache;
 use crate::watch::encoded::{self, Encoded};
 use crate::watch::failures::{Failure, Report, Shared, WatchFailures, WatchedKind, until_recovered};
 use crate::watch::journal::Journal;
@@ -108,7 +109,9 @@ type Subscription = (Box<dyn Any + Send>, fn(Box<dyn Any + Send>, Scope, &Inform
 #[derive(Clone)]
 pub struct Informers {
     client: kube::Client,
-    journal_dir: Option<PathBuf>,
+    cache: Option<Cache>,
+    /// Whether roles may keep their own files in `cache`.
+    is_cache_managed: bool,
     shutdown: CancellationToken,
     subscriptions: Arc<Mutex<HashMap<(TypeId, Scope), Subscription>>>,
     failures: Arc<Shared>,
@@ -122,13 +125,32 @@ impl Informers {
     pub fn new(client: kube::Client, journal_dir: Option<PathBuf>, shutdown: CancellationToken) -> Self {
         Self {
             client,
-            journal_dir,
+            cache: journal_dir.map(|dir| Cache::unmanaged(dir.clone(), dir)),
+            is_cache_managed: false,
             shutdown,
             subscriptions: Arc::default(),
             failures: Arc::default(),
             refusals: Arc::default(),
             undecodable: Arc::default(),
             renewals: LeaseRenewals::default(),
+        }
+    }
+
+    /// Stores the last known objects in the cache of the process.
+    #[must_use]
+    pub fn with_cache(self, cache: Cache) -> Self {
+        Self {
+            cache: Some(cache),
+            is_cache_managed: true,
+            ..self
+        }
+    }
+
+    pub(crate) fn managed_cache(&self) -> Option<&Cache> {
+        if self.is_cache_managed {
+            self.cache.as_ref()
+        } else {
+            None
         }
     }
 
@@ -224,10 +246,7 @@ impl Informers {
             plural: subject.plural.clone(),
             skipped: Skipped::new(subject.plural.clone(), self.undecodable.clone()),
             senders,
-            journal: self
-                .journal_dir
-                .as_ref()
-                .map(|dir| Journal::new(dir.join(journal))),
+            journal: self.cache.as_ref().map(|cache| Journal::new(cache.file(journal))),
             watching: WatchFailures::new(subject, self.failures.clone()),
             settling: Settling::new(self.renewals.clone()),
             known: Delivered::Nothing,
@@ -295,6 +314,12 @@ enum Delivered {
     NoKind,
 }
 
+enum Next<E> {
+    Event(E),
+    /// The journal needs a new list.
+    Relist,
+}
+
 /// An object that cannot be decoded.
 struct Rejected<K> {
     placeholder: Arc<K>,
@@ -305,9 +330,17 @@ impl<K: Watched> Task<K> {
     async fn run(mut self, config: watcher::Config) {
         self.replay().await;
 
-        let mut events = encoded::watch(self.api.clone(), config);
+        let mut events = encoded::watch(self.api.clone(), config.clone());
         let mut listed = Vec::new();
-        while let Some(event) = self.next(&mut events).await {
+        while let Some(next) = self.next(&mut events).await {
+            let Next::Event(event) = next else {
+                events = encoded::watch(self.api.clone(), config.clone());
+                // The next refusal stores the empty list again.
+                if self.known == Delivered::NoKind {
+                    self.known = Delivered::Nothing;
+                }
+                continue;
+            };
             match event {
                 Err(error) => {
                     self.failed(Failure::of(&error)).await;
@@ -315,7 +348,7 @@ impl<K: Watched> Task<K> {
                 }
                 // The list has not started or is incomplete, so this does not count as success yet.
                 Ok(Event::Init) => {
-                    listed.clear();
+                    listed = Vec::new();
                     continue;
                 }
                 Ok(Event::InitApply(object)) => {
@@ -343,13 +376,15 @@ impl<K: Watched> Task<K> {
         }
     }
 
-    /// Waits for the next event, and meanwhile delivers the held objects that are due.
-    async fn next<E>(&mut self, events: &mut BoxStream<'static, E>) -> Option<E> {
+    /// Waits for the next event, and meanwhile maintains the journal and delivers the held objects that are
+    /// due.
+    async fn next<E>(&mut self, events: &mut BoxStream<'static, E>) -> Option<Next<E>> {
         loop {
             tokio::select! {
                 biased;
                 () = if_any(self.settling.deadline().map(tokio::time::sleep_until)) => {}
-                event = events.next() => return event,
+                () = if_any(self.journal.as_mut().map(Journal::maintain)) => return Some(Next::Relist),
+                event = events.next() => return event.map(Next::Event),
             }
             for object in self.settling.release() {
                 self.apply(object).await;
@@ -358,7 +393,7 @@ impl<K: Watched> Task<K> {
     }
 
     async fn changed(&mut self, object: Arc<K>) {
-        if self.settling.hold(&object, self.journal.as_mut()).is_none() {
+        if self.settling.hold(&object, self.journal.as_ref()).is_none() {
             self.apply(object).await;
         }
     }
@@ -383,22 +418,28 @@ impl<K: Watched> Task<K> {
     /// Delivers a complete list.
     async fn listed(&mut self, items: Vec<Result<Arc<K>, Rejected<K>>>) {
         let (mut objects, mut errors) = (Vec::with_capacity(items.len()), BTreeMap::new());
+        let has_last_states = self
+            .journal
+            .as_ref()
+            .is_some_and(|journal| !journal.is_discarded());
         self.settling.relisted();
         for item in items {
             match item {
                 Ok(object) => {
-                    let kept = self.settling.hold(&object, self.journal.as_mut());
+                    let kept = self.settling.hold(&object, self.journal.as_ref());
                     objects.push(kept.unwrap_or(object));
                 }
                 Err(Rejected { placeholder, error }) => {
                     errors.insert(key(&*placeholder), error);
-                    objects.extend(self.journal.is_none().then_some(placeholder));
+                    if !has_last_states {
+                        objects.push(placeholder);
+                    }
                 }
             }
         }
 
         if !errors.is_empty()
-            && let Some(journal) = &mut self.journal
+            && let Some(journal) = &self.journal
         {
             let known = journal.replay::<K>().ok().flatten().into_iter().flatten();
             objects.extend(
@@ -417,6 +458,12 @@ impl<K: Watched> Task<K> {
         let not_served = failure == Failure::NotServed;
         let forbidden = matches!(failure, Failure::Forbidden(_));
         let refused = not_served || forbidden;
+        if let Some(journal) = &self.journal
+            && self.known == Delivered::Nothing
+            && matches!(failure, Failure::Unreachable(_))
+        {
+            journal.file().set_awaited(true);
+        }
         let next = self.watching.failed(if forbidden && K::MAY_BE_REFUSED {
             Failure::NotServed
         } else {
@@ -453,7 +500,7 @@ impl<K: Watched> Task<K> {
     }
 
     async fn replay(&mut self) {
-        let Some(journal) = &mut self.journal else { return };
+        let Some(journal) = &self.journal else { return };
         match journal.replay::<K>() {
             Ok(None) => {}
             Ok(Some(known)) => {
@@ -466,45 +513,67 @@ impl<K: Watched> Task<K> {
                 self.send(Change::Reset(known.into_iter().map(trimmed).collect()))
                     .await;
             }
-            Err(error) => tracing::warn!(kind = self.plural, %error, "cannot read the last known objects"),
+            Err(error) => tracing::warn!(kind = self.plural, %error, "cannot use the last known objects"),
         }
     }
 
-    // Notify the roles before writing the journal, which is only needed while the server is down.
     async fn reset(&mut self, objects: Vec<Arc<K>>) {
-        self.known = Delivered::Objects;
-        self.send(Change::Reset(objects.clone())).await;
-        let entries = objects.iter().map(|object| (key(&**object), &**object));
-        self.journalled(|journal| journal.reset(entries));
+        // Roles that have no objects yet do not wait for the disk: there is no journal that could be outdated.
+        let is_first = std::mem::replace(&mut self.known, Delivered::Objects) == Delivered::Nothing;
+        if is_first {
+            self.send(Change::Reset(objects.clone())).await;
+        }
+
+        if let Some(journal) = &mut self.journal {
+            journal.file().set_awaited(false);
+            let cache = journal.file().cache().clone();
+            if cache.needs_sweep() {
+                _ = crate::task::spawn_blocking(move || cache.sweep()).await;
+            }
+            let decoded = objects
+                .iter()
+                .filter(|object| !undecodable::is_placeholder(object.meta()));
+            journal
+                .reset(decoded.map(|object| (key(&**object), object.clone())).collect())
+                .await;
+        }
+
+        if !is_first {
+            self.send(Change::Reset(objects)).await;
+        }
     }
 
     async fn apply(&mut self, object: Arc<K>) {
         let key = key(&*object);
         self.skipped.remove(&key);
-        self.send(Change::Apply(object.clone())).await;
-        self.journalled(|journal| journal.apply(&key, &*object));
+        if let Some(journal) = &mut self.journal {
+            journal.apply(&key, &*object);
+        }
+        self.send(Change::Apply(object)).await;
+        self.compact().await;
     }
 
     async fn delete(&mut self, object: Arc<K>) {
         let key = key(&*object);
         self.skipped.remove(&key);
         self.settling.deleted(&key);
+        if let Some(journal) = &mut self.journal {
+            journal.delete(&key);
+        }
         self.send(Change::Delete(object)).await;
-        self.journalled(|journal| journal.delete(&key));
+        self.compact().await;
+    }
+
+    async fn compact(&mut self) {
+        if let Some(journal) = &mut self.journal {
+            journal.compact().await;
+        }
     }
 
     async fn send(&self, change: Change<K>) {
         for sender in &self.senders {
             // Fails if the role has stopped.
             _ = sender.send(change.clone()).await;
-        }
-    }
-
-    fn journalled(&mut self, write: impl FnOnce(&mut Journal) -> std::io::Result<()>) {
-        let Some(journal) = &mut self.journal else { return };
-        if let Err(error) = write(journal) {
-            tracing::warn!(kind = self.plural, %error, "cannot store the last known objects; the next start needs the server");
-            self.journal = None;
         }
     }
 }

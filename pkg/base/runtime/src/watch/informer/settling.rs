@@ -99,7 +99,7 @@ impl<K: Watched> Settling<K> {
 
     /// Holds an object back if necessary, and then returns the version that the subscribers keep. Watches
     /// without a journal hold nothing back: controllers need the present state.
-    pub(super) fn hold(&mut self, object: &Arc<K>, journal: Option<&mut Journal>) -> Option<Arc<K>> {
+    pub(super) fn hold(&mut self, object: &Arc<K>, journal: Option<&Journal>) -> Option<Arc<K>> {
         if self.period.is_none() && is_degraded(&**object) && self.renewals.was_partitioned() {
             let known = journal?.replay::<K>().ok().flatten().into_iter().flatten();
             self.period = Some(Period {

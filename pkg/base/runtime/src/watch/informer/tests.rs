@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use svcnet_api::types::ObjectKey;
 
 use super::*;
+use crate::cache::tests::Host;
 use crate::watch::undecodable::{COMPONENT, Undecodable};
 use crate::{Index, reported};
 
@@ -44,8 +45,14 @@ struct Subscriber {
 impl Subscriber {
     fn start(responses: Vec<String>, journal_dir: Option<PathBuf>) -> Self {
         let mut responses = responses.into_iter();
-        let server = tower::service_fn(move |_: http::Request<Body>| {
-            let response = responses.next();
+        let cache = journal_dir.map(|dir| Cache::unmanaged(dir.clone(), dir));
+        Self::with(cache, move |_| responses.next())
+    }
+
+    /// `respond` learns whether the request is a watch.
+    fn with(cache: Option<Cache>, mut respond: impl FnMut(bool) -> Option<String> + Send + 'static) -> Self {
+        let server = tower::service_fn(move |request: http::Request<Body>| {
+            let response = respond(request.uri().to_string().contains("watch=true"));
             async move {
                 match response {
                     Some(text) => Ok::<_, Infallible>(http::Response::new(Body::from(text.into_bytes()))),
@@ -55,7 +62,10 @@ impl Subscriber {
         });
         let health = Health::default();
         let client = kube::Client::new(server, "ns");
-        let informers = Informers::new(client, journal_dir, CancellationToken::new()).reporting_to(&health);
+        let mut informers = Informers::new(client, None, CancellationToken::new()).reporting_to(&health);
+        if let Some(cache) = cache {
+            informers = informers.with_cache(cache);
+        }
         let changes = informers.subscribe(Scope::default());
         informers.start();
         Self {
@@ -122,4 +132,48 @@ async fn an_undecodable_object_can_be_deleted_or_corrected() {
     assert_eq!(subscriber.next().await, ["b:81"]);
     assert_eq!(subscriber.reported(), [""; 0]);
     assert!(!subscriber.ports.is_unknown(&ObjectKey::new("ns", "b")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_journal_that_missed_a_change_is_not_replayed_and_is_written_again() {
+    let host = Host::new();
+    let mut large = service("b", json!(81));
+    large["metadata"]["labels"] = json!({"filler": "x".repeat(20_000)});
+    let mut lists = [
+        vec![service("a", json!(80))],
+        vec![service("a", json!(80)), large.clone()],
+    ]
+    .into_iter();
+    // The first watch fails, so that the change arrives after a delay.
+    let failure = event(
+        "ERROR",
+        json!({"kind": "Status", "status": "Failure", "code": 500}),
+    );
+    let mut events = [failure, event("ADDED", large)].into_iter();
+    let mut agent = Subscriber::with(Some(host.start()), move |is_watch| {
+        if is_watch {
+            events.next()
+        } else {
+            lists.next().map(|items| list(&items))
+        }
+    });
+    assert_eq!(agent.next().await, ["a:80"]);
+    tokio::time::sleep(Duration::from_millis(1)).await;
+
+    host.set_full(true);
+    assert_eq!(agent.next().await, ["a:80", "b:81"]);
+    assert!(host.problems().contains("No space left"), "{}", host.problems());
+    let mut restarted = Subscriber::with(Some(host.start()), |_| Some("not JSON".to_string()));
+    let replayed = tokio::time::timeout(Duration::from_secs(60), restarted.changes.recv()).await;
+    assert!(replayed.is_err());
+    assert!(
+        host.problems().contains("the cache lacks services"),
+        "{}",
+        host.problems()
+    );
+
+    host.set_full(false);
+    assert_eq!(agent.next().await, ["a:80", "b:81"]);
+    let mut restarted = Subscriber::with(Some(host.start()), |_| None);
+    assert_eq!(restarted.next().await, ["a:80", "b:81"]);
 }

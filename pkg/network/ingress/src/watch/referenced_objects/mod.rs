@@ -1,7 +1,6 @@
 //! Watches the Secrets and ConfigMaps that Ingresses refer to. A node may not read other Secrets, and needs
-//! no other ConfigMaps, so each object has its own watch. The objects are cached in the run directory,
-//! readable only by root, so that an agent can start while the server is down. They are never written to the
-//! data directory.
+//! no other ConfigMaps, so each object has its own watch. The objects are cached as secrets, so that an agent
+//! can start while the server is down.
 //!
 //! An object is *missing* if the server has reported that, *forbidden* if this node may not read it, and
 //! *unknown* until the server has responded. The view lacks all three, but only a missing object is missing
@@ -9,7 +8,6 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
-use std::path::{Path, PathBuf};
 
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1 as core;
@@ -19,11 +17,11 @@ use kube::runtime::WatchStreamExt as _;
 use kube::runtime::watcher::{self, Event};
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::CAUSE_SECRET_NOT_REFERENCED;
-use svcnet_files::PRIVATE;
+use svcnet_runtime::cache::{Cache, CacheFile, SecretKind};
+use svcnet_runtime::ops::shrink::Shrink as _;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::FILE_PREFIX;
 use crate::view::{self, View};
 
 const QUEUE_LENGTH: usize = 64;
@@ -52,8 +50,7 @@ enum Unavailable {
 
 pub(crate) struct ReferencedObjects {
     client: kube::Client,
-    /// The cache directory; `None` disables the cache.
-    directory: Option<PathBuf>,
+    cache: Option<Cache>,
     sender: mpsc::Sender<Found>,
     receiver: mpsc::Receiver<Found>,
     watches: HashMap<Name, AbortOnDropHandle<()>>,
@@ -64,11 +61,11 @@ pub(crate) struct ReferencedObjects {
 }
 
 impl ReferencedObjects {
-    pub(crate) fn new(client: kube::Client, directory: Option<PathBuf>) -> Self {
+    pub(crate) fn new(client: kube::Client, cache: Option<Cache>) -> Self {
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         Self {
             client,
-            directory,
+            cache,
             sender,
             receiver,
             watches: HashMap::new(),
@@ -85,7 +82,7 @@ impl ReferencedObjects {
             .collect();
         for name in &needed {
             if !self.watches.contains_key(name) {
-                let file = self.directory.as_ref().map(|directory| name.file(directory));
+                let file = self.cache.as_ref().map(|cache| name.file(cache));
                 let watch = follow(self.client.clone(), name.clone(), file, self.sender.clone());
                 self.watches.insert(
                     name.clone(),
@@ -99,14 +96,19 @@ impl ReferencedObjects {
         let unknown = self.unknown_since_start.get_or_insert_with(|| needed.clone());
         unknown.retain(|name| needed.contains(name));
         for (name, _) in self.watches.extract_if(|name, _| !needed.contains(name)) {
-            if let Some(directory) = self.directory.as_ref().filter(|_| name.is_valid()) {
-                _ = std::fs::remove_file(name.file(directory));
+            if let Some(cache) = &self.cache
+                && name.is_valid()
+            {
+                name.file(cache).remove();
             }
             match name {
                 Name::Secret(key) => _ = view.secrets.set(key, None),
                 Name::ConfigMap(key) => _ = view.config_maps.set(key, None),
             }
         }
+        unknown.shrink_if_sparse();
+        self.watches.shrink_if_sparse();
+        self.unavailable.shrink_if_sparse();
     }
 
     /// An object whose first request has not completed yet.
@@ -210,14 +212,13 @@ impl Name {
             .all(|part| part.starts_with(char::is_alphanumeric) && part.bytes().all(is_allowed))
     }
 
-    /// Neither part of the name can contain an underscore.
-    fn file(&self, directory: &Path) -> PathBuf {
+    fn file(&self, cache: &Cache) -> CacheFile {
         let kind = match self {
-            Self::Secret(_) => "secret",
-            Self::ConfigMap(_) => "configmap",
+            Self::Secret(_) => SecretKind::IngressSecret,
+            Self::ConfigMap(_) => SecretKind::IngressConfigMap,
         };
         let ObjectKey { namespace, name } = self.key();
-        directory.join(format!("{FILE_PREFIX}{kind}_{namespace}_{name}.json"))
+        cache.secret_file(kind, namespace, name)
     }
 
     /// Applies a state of the object to the view. An unreadable object counts as missing.
@@ -246,7 +247,7 @@ impl fmt::Display for Name {
 }
 
 /// Sends each state of an object.
-async fn follow(client: kube::Client, name: Name, file: Option<PathBuf>, sender: mpsc::Sender<Found>) {
+async fn follow(client: kube::Client, name: Name, file: Option<CacheFile>, sender: mpsc::Sender<Found>) {
     if !name.is_valid() {
         _ = sender.send((name, Ok(None))).await;
         return;
@@ -254,7 +255,7 @@ async fn follow(client: kube::Client, name: Name, file: Option<PathBuf>, sender:
 
     let saved: Option<Option<DynamicObject>> = file
         .as_ref()
-        .and_then(|file| serde_json::from_slice(&std::fs::read(file).ok()?).ok());
+        .and_then(|file| serde_json::from_slice(&file.read()?).ok());
     let mut unavailable = saved.is_none().then_some(Unavailable::Awaited);
     if let Some(saved) = saved
         && sender.send((name.clone(), Ok(saved))).await.is_err()
@@ -330,14 +331,10 @@ fn denial(name: &Name, error: &watcher::Error) -> Option<Unavailable> {
 }
 
 /// Stores a known state, in which a missing object is `null`, or removes the file.
-fn save(file: &Path, known: Option<&Option<DynamicObject>>) {
-    let saved = match known.map(serde_json::to_vec) {
-        Some(Ok(object)) => svcnet_files::replace(file, &object, PRIVATE),
-        Some(Err(error)) => Err(error.into()),
-        None => svcnet_files::remove(file),
-    };
-    if let Err(error) = saved {
-        tracing::warn!(%error, file = %file.display(), "cannot cache an object that an Ingress refers to: the next start requires the API server");
+fn save(file: &CacheFile, known: Option<&Option<DynamicObject>>) {
+    match known.and_then(|known| serde_json::to_vec(known).ok()) {
+        Some(json) => file.store(json),
+        None => file.remove(),
     }
 }
 

@@ -7,6 +7,10 @@ use tokio::sync::mpsc::unbounded_channel;
 use super::*;
 use crate::view::Ingress;
 
+fn cache_in(directory: &tempfile::TempDir) -> Cache {
+    Cache::unmanaged(directory.path().into(), directory.path().into())
+}
+
 /// A ConfigMap that changes after it was listed.
 fn respond(uri: &http::Uri) -> serde_json::Value {
     // Objects in lists have neither apiVersion nor kind.
@@ -33,7 +37,7 @@ async fn only_named_objects_are_followed() {
         async { Ok::<_, Infallible>(http::Response::new(Body::from(body.into_bytes()))) }
     });
     let directory = tempfile::tempdir().unwrap();
-    let kept = Some(directory.path().to_path_buf());
+    let kept = Some(cache_in(&directory));
     let mut named = ReferencedObjects::new(kube::Client::new(service, "d"), kept);
     let mut view = View::default();
     let ingress = json!({"metadata": {"name": "w", "namespace": "d", "annotations": {
@@ -104,7 +108,7 @@ async fn settle(named: &mut ReferencedObjects, secrets: &[&str]) {
 #[tokio::test]
 async fn a_secret_is_unknown_without_a_server_unless_its_absence_was_stored() {
     let directory = tempfile::tempdir().unwrap();
-    let start = |code| ReferencedObjects::new(server(code, ""), Some(directory.path().to_path_buf()));
+    let start = |code| ReferencedObjects::new(server(code, ""), Some(cache_in(&directory)));
     let secret = |name| Name::Secret(ObjectKey::new("d", name));
 
     let mut rebooted = start(503);

@@ -1,0 +1,242 @@
+//! Where the files of a cache are, and whose they are.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::client::kubeconfig;
+
+const OWNER_FILE: &str = "owner.json";
+/// File systems allow 255 bytes, and the names of drafts and markers are longer than that of their file.
+const NAME_BYTES_MAX: usize = 240;
+
+/// The directory of markers, and of the Secrets of roles that run alone.
+pub fn state_directory(run_dir: &Path) -> PathBuf {
+    run_dir.join("cache-state")
+}
+
+/// The objects that roles cache apart from the others, because they may be confidential.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SecretKind {
+    IngressSecret,
+    IngressConfigMap,
+    BgpPassword,
+}
+
+impl SecretKind {
+    const ALL: [Self; 3] = [Self::IngressSecret, Self::IngressConfigMap, Self::BgpPassword];
+
+    fn prefix(self) -> &'static str {
+        match self {
+            Self::IngressSecret => "ingress-secret_",
+            Self::IngressConfigMap => "ingress-configmap_",
+            Self::BgpPassword => "bgp-password_",
+        }
+    }
+
+    /// Whether this is the name of a file that caches such an object.
+    pub fn is_file_name(name: &str) -> bool {
+        Self::ALL.iter().any(|kind| name.starts_with(kind.prefix()))
+    }
+}
+
+/// The directories of a cache.
+#[derive(Debug, Clone)]
+pub struct Layout {
+    objects: PathBuf,
+    /// May hold unrelated files too.
+    secrets: PathBuf,
+    markers: Option<PathBuf>,
+    persists_secrets: bool,
+    /// Where earlier releases kept the files of a role that runs alone.
+    former: Option<Box<Layout>>,
+}
+
+impl Layout {
+    /// The layout of an agent or server.
+    pub fn new(cache_dir: &Path, run_dir: &Path) -> Self {
+        Self {
+            markers: Some(state_directory(run_dir)),
+            ..Self::unmanaged(cache_dir.into(), run_dir.into())
+        }
+    }
+
+    /// The layout of a role that runs alone, possibly next to other processes with the same directories.
+    pub fn of_role(cache_dir: &Path, run_dir: &Path, role: &str) -> Self {
+        let volatile = state_directory(run_dir).join(role);
+        Self {
+            markers: Some(volatile.join("markers")),
+            former: Some(Box::new(Self::new(cache_dir, run_dir))),
+            ..Self::unmanaged(cache_dir.join(role), volatile)
+        }
+    }
+
+    pub(super) fn unmanaged(objects: PathBuf, secrets: PathBuf) -> Self {
+        Self {
+            objects,
+            secrets,
+            markers: None,
+            persists_secrets: false,
+            former: None,
+        }
+    }
+
+    /// Whether to keep Secrets on disk with the other objects, so that they survive a reboot.
+    #[must_use]
+    pub fn persisting_secrets(mut self, persists_secrets: bool) -> Self {
+        self.persists_secrets = persists_secrets;
+        self
+    }
+
+    pub(super) fn objects(&self) -> &Path {
+        &self.objects
+    }
+
+    pub(super) fn markers(&self) -> Option<&Path> {
+        self.markers.as_deref()
+    }
+
+    pub(super) fn owner_file(&self) -> PathBuf {
+        self.objects.join(OWNER_FILE)
+    }
+
+    pub(super) fn object_file(&self, name: &str) -> PathBuf {
+        self.objects.join(shortened(name))
+    }
+
+    /// Neither a namespace nor a name can contain an underscore.
+    pub(super) fn secret_file(&self, kind: SecretKind, namespace: &str, name: &str) -> PathBuf {
+        let name = format!("{}{namespace}_{name}.json", kind.prefix());
+        let name = shortened(&name.replace('/', "%"));
+        if self.persists_secrets {
+            self.objects.join(name)
+        } else {
+            self.secrets.join(name)
+        }
+    }
+
+    /// The file whose existence says that `path` is outdated.
+    pub(super) fn marker(&self, path: &Path) -> Option<PathBuf> {
+        let mut name = path.file_name()?.to_os_string();
+        name.push(".outdated");
+        Some(self.markers.as_ref()?.join(name))
+    }
+
+    /// All cached files.
+    pub(super) fn files(&self) -> Vec<PathBuf> {
+        let mut files = self.object_files();
+        files.extend(self.volatile_files());
+        files
+    }
+
+    fn object_files(&self) -> Vec<PathBuf> {
+        files_in(&self.objects, |name| !name.contains(OWNER_FILE))
+    }
+
+    fn volatile_files(&self) -> Vec<PathBuf> {
+        files_in(&self.secrets, SecretKind::is_file_name)
+    }
+
+    /// Failures show when a file is written.
+    pub(super) fn create_directories(&self) {
+        let is_new = !self.objects.exists();
+        _ = svcnet_files::private_directory(&self.objects);
+        if let Some(markers) = &self.markers {
+            _ = fs::create_dir_all(markers);
+        }
+
+        // Only earlier releases record no owner.
+        if let Some(former) = &self.former
+            && is_new
+            && !former.owner_file().exists()
+        {
+            copy_into(&self.objects, former.object_files());
+            copy_into(&self.secrets, former.volatile_files());
+        }
+    }
+}
+
+/// The cluster and the node whose state a cache holds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Owner {
+    /// A hash of the cluster's CA certificates, or of its URL if the kubeconfig has none.
+    cluster: String,
+    node: String,
+}
+
+impl Owner {
+    /// The node in the current cluster of a kubeconfig.
+    pub fn of(kubeconfig: &Path, node: &str) -> Result<Self, kubeconfig::Error> {
+        let config = kubeconfig::read(kubeconfig)?;
+        let cluster = kubeconfig::current_cluster(&config);
+        let authority = cluster.and_then(|cluster| cluster.certificate_authority_data.as_deref());
+        let server = cluster.and_then(|cluster| cluster.server.as_deref());
+        Ok(Self::new(authority.or(server).unwrap_or_default(), node))
+    }
+
+    pub(super) fn new(cluster: &str, node: &str) -> Self {
+        Self {
+            cluster: hash(cluster),
+            node: node.to_string(),
+        }
+    }
+
+    /// `None` for a new cache, and for that of an earlier release. An unreadable record matches no owner.
+    pub(super) fn read(layout: &Layout) -> Option<Self> {
+        match fs::read(layout.owner_file()) {
+            Ok(json) => Some(serde_json::from_slice(&json).unwrap_or_default()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(_) => Some(Self::default()),
+        }
+    }
+
+    pub(super) fn to_json(&self) -> io::Result<Vec<u8>> {
+        Ok(serde_json::to_vec(self)?)
+    }
+
+    pub(super) fn node(&self) -> &str {
+        &self.node
+    }
+}
+
+fn files_in(directory: &Path, is_cached: fn(&str) -> bool) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries
+        .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()))
+        .filter(|entry| is_cached(&entry.file_name().to_string_lossy()))
+        .map(|entry| entry.path())
+        .collect()
+}
+
+/// Skips the files that cannot be copied.
+fn copy_into(directory: &Path, files: Vec<PathBuf>) {
+    for file in files {
+        if let Some(name) = file.file_name()
+            && let Ok(content) = fs::read(&file)
+        {
+            _ = svcnet_files::replace(&directory.join(name), &content, svcnet_files::PRIVATE);
+        }
+    }
+}
+
+/// Replaces the end of a long name with a hash.
+fn shortened(name: &str) -> String {
+    if name.len() <= NAME_BYTES_MAX {
+        return name.to_string();
+    }
+    let start: String = name
+        .chars()
+        .filter(char::is_ascii)
+        .take(NAME_BYTES_MAX / 2)
+        .collect();
+    format!("{start}-{}", hash(name))
+}
+
+fn hash(text: &str) -> String {
+    let digest = Sha256::digest(text);
+    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+}
