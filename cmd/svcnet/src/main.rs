@@ -1,5 +1,9 @@
 //! The svcnet binary: command line and wiring, no logic of its own.
 
+// The macros must precede their uses.
+#[macro_use]
+mod output;
+
 mod cli;
 mod duration;
 mod flags;
@@ -32,6 +36,11 @@ fn main() -> ExitCode {
     {
         return svcnet_wireguard::userspace::main(rest);
     }
+    if let [_, command, rest @ ..] = &args[..]
+        && command == svcnet_handover::holder::COMMAND
+    {
+        return svcnet_handover::holder::main(rest);
+    }
     if let Some(code) = cli::build::run_helper(&args) {
         return code;
     }
@@ -51,7 +60,7 @@ fn main() -> ExitCode {
             Err(error) => {
                 let text = chain(&error);
                 // Ignore a closed standard error, so that the exit status is preserved.
-                _ = writeln!(std::io::stderr(), "svcnet: {text}{}", remedy(&text));
+                _ = writeln!(svcnet_text::terminal::stderr(), "svcnet: {text}{}", remedy(&text));
                 ExitCode::from(if error.is::<ConfigError>() {
                     USAGE_ERROR
                 } else {

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use svcnet_handover::replace::{self, Listener, Predecessor, Successor};
@@ -10,6 +10,9 @@ use svcnet_handover::{Forked, Keeper, Part, Timeouts};
 use svcnet_runtime::output;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
+
+/// How long threads may delay the fork of the keeper: half of the default grace period, which runs meanwhile.
+const THREADS_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Clone)]
 pub(crate) struct RestartConfig {
@@ -118,9 +121,9 @@ impl Restart {
             return Ok(());
         }
 
-        match self.keeper.fork(output::suspend) {
-            Ok(Forked::Parent) => Ok(()),
-            Ok(Forked::Keeper) => {
+        match self.fork() {
+            Ok(None | Some(Forked::Parent)) => Ok(()),
+            Ok(Some(Forked::Keeper)) => {
                 let (pid, grace) = (std::process::id(), self.config.timeouts.grace);
                 tracing::info!(
                     pid,
@@ -132,11 +135,29 @@ impl Restart {
                 std::process::exit(i32::from(served.is_err()))
             }
             Err(error) => {
-                tracing::warn!(%error, "cannot start the keeper: the restart may lose requests");
-                self.keeper.terminate();
-                Ok(self.keeper.serve()?)
+                tracing::warn!(
+                    %error,
+                    "cannot start the keeper: closing open connections; new ones wait for the next process"
+                );
+                self.hold_sockets()
             }
         }
+    }
+
+    fn fork(&self) -> std::io::Result<Option<Forked>> {
+        let deadline = Instant::now() + THREADS_TIMEOUT;
+        svcnet_store::stop_io_threads(&self.config.run_dir, deadline)?;
+        self.keeper
+            .fork_before(deadline, &[output::THREAD], output::suspend)
+    }
+
+    fn hold_sockets(&self) -> anyhow::Result<()> {
+        if let Err(error) = self.keeper.pass_sockets_to_holder() {
+            tracing::warn!(%error, "cannot keep the sockets open: clients are refused until the next start");
+            self.keeper.terminate();
+            self.keeper.serve()?;
+        }
+        Ok(())
     }
 
     /// Drains after a takeover. Exiting before SIGTERM would make the kubelet start this container again, and

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use nix::sys::socket::{getsockopt, sockopt};
 use nix::unistd::geteuid;
 
-use crate::part::Part;
+use crate::part::{Part, PartId};
 
 /// Longest name of an abstract socket (`sun_path` without its first byte).
 const ABSTRACT_NAME_MAX: usize = 107;
@@ -31,8 +31,8 @@ impl Address {
         Self::File(directory(run_dir).join(name))
     }
 
-    pub(crate) fn of(run_dir: &Path, part: Part) -> Self {
-        if part != Part::Dns {
+    pub(crate) fn of(run_dir: &Path, part: PartId) -> Self {
+        if part != PartId::Basic(Part::Dns) {
             return Self::named(run_dir, part.name());
         }
 

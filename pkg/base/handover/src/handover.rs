@@ -14,10 +14,13 @@ use svcnet_sort::CompactSort as _;
 use tokio::runtime::Handle;
 
 use crate::address::{self, Address};
-use crate::part::{FINAL_DRAIN_MAX, Part, Release, State};
+use crate::part::{FINAL_DRAIN_MAX, Part, PartId, Release, State};
 use crate::shared::{Shared, Timeouts};
 use crate::terminate::kill_keepers;
 use crate::transfer;
+
+/// How often sockets are requested if the previous process stops waiting for the acknowledgement.
+const ATTEMPTS_MAX: usize = 3;
 
 /// The handover of one part. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -34,7 +37,7 @@ pub struct Inherited {
 }
 
 impl Handover {
-    pub(crate) fn new(keeper: Arc<Shared>, part: Part) -> Self {
+    pub(crate) fn new(keeper: Arc<Shared>, part: PartId) -> Self {
         let state = Arc::new(State::new(part));
         keeper.register(state.clone());
         Self { keeper, state }
@@ -47,7 +50,7 @@ impl Handover {
             grace: Duration::ZERO,
             drain: FINAL_DRAIN_MAX,
         };
-        Self::new(Shared::new(None, timeouts), part)
+        Self::new(Shared::new(None, timeouts), PartId::Basic(part))
     }
 
     fn address(&self) -> Option<Address> {
@@ -61,7 +64,7 @@ impl Handover {
         name: &'static str,
         future: impl Future<Output = ()> + Send + 'static,
     ) -> io::Result<Handle> {
-        let is_urgent = self.state.part == Part::Announcer;
+        let is_urgent = self.state.part == PartId::Basic(Part::Announcer);
         let tracked = Some(self.state.threads.token());
         self.keeper.spawn(name, is_urgent, Box::pin(future), tracked)
     }
@@ -74,18 +77,29 @@ impl Handover {
     /// Takes over from the previous process, if there is one. Blocks for a few seconds if that hangs, and
     /// then kills it, because its ports would stay in use.
     pub fn take(&self) -> Option<Inherited> {
-        let stream = self.address()?.connect()?;
-        let part = self.state.part.name();
-        match transfer::receive(&stream) {
-            Ok(sockets) => {
-                tracing::debug!(
-                    part,
-                    sockets = sockets.len(),
-                    "took over from the previous process"
-                );
-                Some(Inherited::new(sockets, stream))
+        self.acknowledge(self.request()?)
+    }
+
+    /// Like [`take`](Self::take), without blocking. If the future is dropped, the previous process keeps its
+    /// sockets and continues to serve.
+    pub async fn take_over(&self) -> Option<Inherited> {
+        for _ in 0..ATTEMPTS_MAX {
+            let this = self.clone();
+            let received = tokio::task::spawn_blocking(move || this.request()).await;
+            if let Some(inherited) = self.acknowledge(received.ok()??) {
+                return Some(inherited);
             }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+        }
+        None
+    }
+
+    /// Receives copies of the sockets. The previous process serves until they are acknowledged.
+    fn request(&self) -> Option<Inherited> {
+        let stream = self.address()?.connect()?;
+        match transfer::receive(&stream) {
+            Ok(sockets) => Some(Inherited::new(sockets, stream)),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock && !self.has_stopped() => {
+                let part = self.state.part.name();
                 tracing::warn!(part, "killing the previous process, which does not respond");
                 kill_keepers(self.keeper.run_dir.as_ref()?);
                 None
@@ -95,16 +109,42 @@ impl Handover {
         }
     }
 
+    fn acknowledge(&self, received: Inherited) -> Option<Inherited> {
+        if self.has_stopped() {
+            return None;
+        }
+        transfer::acknowledge(received.predecessor.as_ref()?).ok()?;
+
+        tracing::debug!(
+            part = self.state.part.name(),
+            sockets = received.sockets.len(),
+            "took over from the previous process"
+        );
+        Some(received)
+    }
+
+    /// Whether the role has stopped. Nothing would serve the sockets that a late thread takes, and they might
+    /// be this process's own offer.
+    fn has_stopped(&self) -> bool {
+        self.state.is_offered.load(Ordering::SeqCst) || self.state.abandoned.is_cancelled()
+    }
+
     /// Whether the part should continue to serve after shutdown.
     pub fn has_grace_period(&self) -> bool {
         self.keeper.has_grace_period()
     }
 
-    /// Offers sockets to the next process, until that takes them or the grace period expires.
+    /// Offers sockets to the next process, until that takes them or the grace period expires. If this process
+    /// has nothing to replace its predecessor with, that continues to serve.
     pub fn offer(&self, sockets: &[BorrowedFd<'_>]) {
-        if !self.has_grace_period() {
+        let is_released = self.state.release.borrow().is_some();
+        if is_released || !self.has_grace_period() {
             return self.state.release(Release::Expired);
         }
+        if self.state.part.has_sockets() && sockets.is_empty() && self.has_predecessor() {
+            return self.state.release(Release::Taken);
+        }
+
         let offered = self.listen().and_then(|listener| {
             let sockets: io::Result<Vec<OwnedFd>> =
                 sockets.iter().map(BorrowedFd::try_clone_to_owned).collect();
@@ -131,9 +171,12 @@ impl Handover {
         self.keeper
             .retain(sockets.iter().map(AsFd::as_fd).chain([listener.as_fd()]));
         let offering = Box::pin(self.clone().await_successor(listener, sockets));
-        self.keeper.spawn("handover", false, offering, None)?;
+
+        // Set before the thread can answer a late request of this process.
         self.state.is_offered.store(true, Ordering::SeqCst);
-        Ok(())
+        let spawned = self.keeper.spawn("handover", false, offering, None);
+        self.state.is_offered.store(spawned.is_ok(), Ordering::SeqCst);
+        spawned.map(drop)
     }
 
     async fn await_successor(self, listener: UnixListener, sockets: Vec<OwnedFd>) {
@@ -206,6 +249,10 @@ impl Inherited {
         self.sockets.iter().map(|(_, address, _)| *address)
     }
 
+    pub(crate) fn sockets(&self) -> impl Iterator<Item = &OwnedFd> {
+        self.sockets.iter().map(|(.., socket)| socket)
+    }
+
     /// Removes the sockets of a type that are bound to an address. There are several with `SO_REUSEPORT`.
     pub fn claim(&mut self, kind: Type, address: SocketAddr) -> Vec<OwnedFd> {
         let start = self.sockets.partition_point(|(_, bound, _)| *bound < address);
@@ -276,6 +323,56 @@ mod tests {
             assert!(TcpStream::connect(address).is_err());
             assert!(old.take().is_none());
         }
+    }
+
+    #[tokio::test]
+    async fn a_process_that_stops_during_its_takeover_leaves_the_sockets_to_its_predecessor() {
+        let dir = tempfile::tempdir().unwrap();
+        let grace = Duration::from_secs(600);
+        let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = tcp.local_addr().unwrap();
+        let old = keeper(dir.path(), grace).handover(Part::Relays);
+        old.offer(&[tcp.as_fd()]);
+        drop(tcp);
+
+        // The takeover is cancelled after the sockets have arrived.
+        let cancelled = keeper(dir.path(), grace).handover(Part::Relays);
+        assert_eq!(cancelled.request().unwrap().sockets.len(), 1);
+
+        // The role stops before it has taken anything.
+        let early = keeper(dir.path(), grace);
+        early.handover(Part::Relays).offer(&[]);
+        assert!(!early.has_offers());
+
+        // A thread takes over after the process has given up waiting for it.
+        let stopped = keeper(dir.path(), grace);
+        let late = stopped.handover(Part::Relays);
+        assert!(!stopped.has_offers());
+        assert!(late.take().is_none());
+
+        // A late thread of the offering process itself.
+        assert!(old.take().is_none());
+
+        assert_eq!(*old.state.release.borrow(), None);
+        let next = keeper(dir.path(), grace).handover(Part::Relays);
+        let inherited = next.take_over().await.unwrap();
+        assert_eq!(inherited.addresses().collect::<Vec<_>>(), [address]);
+        assert_eq!(old.released().await, Release::Taken);
+    }
+
+    #[test]
+    fn a_failed_start_leaves_the_lease_to_its_predecessor() {
+        let dir = tempfile::tempdir().unwrap();
+        let grace = Duration::from_secs(600);
+        let old = keeper(dir.path(), grace).handover(Part::Lease);
+        old.offer(&[]);
+
+        let failed = keeper(dir.path(), grace);
+        let lease = failed.handover(Part::Lease);
+        failed.expire(Part::Lease);
+        lease.offer(&[]);
+        assert!(!failed.has_offers());
+        assert_eq!(*old.state.release.borrow(), None);
     }
 
     #[test]

@@ -23,23 +23,37 @@ pub enum Part {
     Lease,
 }
 
-impl Part {
-    pub(crate) const ALL: [Self; 5] = [
-        Self::Dns,
-        Self::Ingress,
-        Self::Relays,
-        Self::Announcer,
-        Self::Lease,
+/// Any part. [`Part`] is public and exhaustive, so it cannot list further ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PartId {
+    Basic(Part),
+    LanZone,
+}
+
+impl PartId {
+    pub(crate) const ALL: [Self; 6] = [
+        Self::Basic(Part::Dns),
+        Self::Basic(Part::Ingress),
+        Self::Basic(Part::Relays),
+        Self::Basic(Part::Announcer),
+        Self::Basic(Part::Lease),
+        Self::LanZone,
     ];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Dns => "dns",
-            Self::Ingress => "ingress",
-            Self::Relays => "relays",
-            Self::Announcer => "announcer",
-            Self::Lease => "lease",
+            Self::Basic(Part::Dns) => "dns",
+            Self::Basic(Part::Ingress) => "ingress",
+            Self::Basic(Part::Relays) => "relays",
+            Self::Basic(Part::Announcer) => "announcer",
+            Self::Basic(Part::Lease) => "lease",
+            Self::LanZone => "lan-zone",
         }
+    }
+
+    /// Whether the part passes sockets to its successor.
+    pub(crate) fn has_sockets(self) -> bool {
+        !matches!(self, Self::Basic(Part::Announcer | Part::Lease))
     }
 }
 
@@ -54,7 +68,7 @@ pub enum Release {
 
 #[derive(Debug)]
 pub(crate) struct State {
-    pub(crate) part: Part,
+    pub(crate) part: PartId,
     pub(crate) is_offered: AtomicBool,
     pub(crate) abandoned: CancellationToken,
     pub(crate) release: watch::Sender<Option<Release>>,
@@ -62,7 +76,7 @@ pub(crate) struct State {
 }
 
 impl State {
-    pub(crate) fn new(part: Part) -> Self {
+    pub(crate) fn new(part: PartId) -> Self {
         Self {
             part,
             is_offered: AtomicBool::new(false),

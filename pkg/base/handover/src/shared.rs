@@ -5,7 +5,7 @@ use std::os::fd::BorrowedFd;
 use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -14,12 +14,13 @@ use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::address::Address;
-use crate::part::{Part, State};
-use crate::threads::{Paused, Running};
+use crate::lock::lock;
+use crate::part::{Part, PartId, State};
+use crate::threads::Thread;
 
 /// How long pods are still served after the last renewal of the Lease: until it has expired and they have
 /// left their Services.
-pub(crate) const AFTER_LEASE: Duration = Duration::from_secs(10);
+const AFTER_LEASE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timeouts {
@@ -35,7 +36,7 @@ pub(crate) struct Shared {
     /// Cancelled when no next process is expected.
     pub(crate) terminating: CancellationToken,
     pub(crate) parts: Mutex<Vec<Arc<State>>>,
-    pub(crate) threads: Mutex<Vec<Running>>,
+    pub(crate) threads: Mutex<Vec<Arc<Thread>>>,
     pub(crate) all_threads: TaskTracker,
     /// The inodes of the listening sockets that the keeper needs.
     pub(crate) retained: Mutex<Vec<u64>>,
@@ -48,10 +49,6 @@ impl std::fmt::Debug for Shared {
         let mut fields = f.debug_struct("Keeper");
         fields.field("run_dir", &self.run_dir).finish_non_exhaustive()
     }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Shared {
@@ -76,10 +73,10 @@ impl Shared {
         !self.timeouts.grace.is_zero() && !self.terminating.is_cancelled()
     }
 
-    pub(crate) fn grace_period_of(&self, part: Part) -> Duration {
+    pub(crate) fn grace_period_of(&self, part: PartId) -> Duration {
         match part {
-            Part::Dns | Part::Relays => self.timeouts.grace + AFTER_LEASE,
-            Part::Ingress | Part::Announcer | Part::Lease => self.timeouts.grace,
+            PartId::Basic(Part::Dns | Part::Relays) | PartId::LanZone => self.timeouts.grace + AFTER_LEASE,
+            PartId::Basic(Part::Ingress | Part::Announcer | Part::Lease) => self.timeouts.grace,
         }
     }
 
@@ -96,9 +93,8 @@ impl Shared {
         tracked: Option<TaskTrackerToken>,
     ) -> io::Result<Handle> {
         let tracked = tracked.into_iter().chain([self.all_threads.token()]).collect();
-        let thread = Paused::new(name, is_urgent, future, tracked)?;
-        let handle = thread.handle();
-        lock(&self.threads).push(thread.resume()?);
+        let (thread, handle) = Thread::spawn(name, is_urgent, future, tracked)?;
+        lock(&self.threads).push(thread);
         Ok(handle)
     }
 }

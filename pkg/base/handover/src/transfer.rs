@@ -28,8 +28,8 @@ pub(crate) fn send(mut stream: &UnixStream, all: &[BorrowedFd<'_>]) -> io::Resul
     stream.read_exact(&mut [0])
 }
 
-/// Receives and acknowledges the descriptors of one [`send`].
-pub(crate) fn receive(mut stream: &UnixStream) -> io::Result<Vec<OwnedFd>> {
+/// Receives the descriptors of one [`send`].
+pub(crate) fn receive(stream: &UnixStream) -> io::Result<Vec<OwnedFd>> {
     stream.set_read_timeout(Some(TIMEOUT))?;
     let mut all = Vec::new();
     loop {
@@ -37,10 +37,14 @@ pub(crate) fn receive(mut stream: &UnixStream) -> io::Result<Vec<OwnedFd>> {
         let is_last = message.len() < MAX;
         all.extend(message);
         if is_last {
-            stream.write_all(&[0])?;
             return Ok(all);
         }
     }
+}
+
+/// Accepts the responsibility for the received descriptors. Fails if the sender no longer waits.
+pub(crate) fn acknowledge(mut stream: &UnixStream) -> io::Result<()> {
+    stream.write_all(&[0])
 }
 
 /// Waits until the peer closes the connection.
@@ -63,7 +67,11 @@ mod tests {
         let file = tempfile::tempfile().unwrap();
         for count in [0, 1, MAX - 1, MAX, MAX + 1, 3 * MAX] {
             let (here, there) = UnixStream::pair().unwrap();
-            let receiving = std::thread::spawn(move || receive(&there).unwrap().len());
+            let receiving = std::thread::spawn(move || {
+                let received = receive(&there).unwrap();
+                acknowledge(&there).unwrap();
+                received.len()
+            });
             send(&here, &vec![file.as_fd(); count]).unwrap();
             assert_eq!(receiving.join().unwrap(), count);
         }

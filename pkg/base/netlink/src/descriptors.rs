@@ -72,9 +72,10 @@ pub fn register_for_reading(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>>
 /// Replaces the descriptors of locked files and listening sockets with /dev/null, except those with the
 /// `retained` inodes.
 ///
-/// For use in a forked, single-threaded child. It inherits descriptors that belong to the parent's other
-/// threads, and they would prevent the next process from opening a store or binding a port.
+/// In a forked child, descriptors that the parent never closed would prevent the next process from opening a
+/// store or binding a port. Fails if the process is multithreaded.
 pub fn release_locks_and_listeners(retained: &[u64]) -> io::Result<()> {
+    crate::process::ensure_single_threaded()?;
     let null = std::fs::File::open("/dev/null")?;
     let retained: BTreeSet<&u64> = retained.iter().collect();
     let mut directory = std::fs::read_dir("/proc/self/fd")?;

@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 
 use nix::sys::signal::{SigHandler, SigSet, Signal, signal};
-use nix::unistd::ForkResult;
+use nix::unistd::{ForkResult, Pid};
 
 /// Capabilities, one bit each, as `/proc/PID/status` prints them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,23 +17,46 @@ impl Capabilities {
     }
 }
 
-/// Forks this process. Fails if it is multithreaded: the child would have only one thread, but inherit the
-/// locks of all.
-pub fn fork() -> io::Result<ForkResult> {
-    if fs::read_dir("/proc/self/task")?.count() != 1 {
-        return Err(io::Error::other("cannot fork a multithreaded process"));
+/// Fails unless the calling thread is the only one of the process. The result stays true until this thread
+/// starts another.
+pub(crate) fn ensure_single_threaded() -> io::Result<()> {
+    // Unlike a listing of /proc/self/task, this count is atomic.
+    let status = fs::read_to_string("/proc/self/status")?;
+    let threads = status.lines().find_map(|line| line.strip_prefix("Threads:"));
+    if threads.map(str::trim) == Some("1") {
+        return Ok(());
     }
-    // SAFETY: there is no other thread whose state the child could observe mid-update.
-    Ok(unsafe { nix::unistd::fork() }?)
+    Err(io::Error::new(
+        io::ErrorKind::ResourceBusy,
+        "the process is multithreaded",
+    ))
 }
 
-/// Forks a process that may have other threads. Locks that they hold stay locked in the child, so the caller
-/// must stop the threads that it can, and limit the child's lifetime.
+unsafe extern "C" {
+    /// POSIX.1-2024, glibc 2.34.
+    fn _Fork() -> libc::pid_t;
+}
+
+/// Forks this process. Fails with [`io::ErrorKind::ResourceBusy`] if it is multithreaded: the child would
+/// have only one thread, but inherit the locks of all.
+pub fn fork() -> io::Result<ForkResult> {
+    ensure_single_threaded()?;
+
+    // glibc's `fork` would free the descriptors of threads that have exited but were not joined, although the
+    // child may still join them. Each tokio runtime keeps such a handle. `_Fork` leaves them in place.
+    // SAFETY: there is no other thread, so no lock is held and no update is incomplete, except by the caller.
+    match unsafe { _Fork() } {
+        -1 => Err(io::Error::last_os_error()),
+        0 => Ok(ForkResult::Child),
+        child => Ok(ForkResult::Parent {
+            child: Pid::from_raw(child),
+        }),
+    }
+}
+
+#[deprecated = "use `fork`: this function also fails if the process has other threads"]
 pub fn fork_abandoning_threads() -> io::Result<ForkResult> {
-    // SAFETY: glibc restores its allocator and its list of threads in the child (`__libc_fork`). Data that
-    // another thread was changing is either exclusive to that thread or behind a lock that is never released:
-    // the child can block, but not see it.
-    Ok(unsafe { nix::unistd::fork() }?)
+    fork()
 }
 
 /// Drops capabilities from the bounding set of this process and of every program that it starts. Needs

@@ -22,6 +22,7 @@ use crate::commit_marker::CommitMarker;
 use crate::compaction::{self, Compaction};
 use crate::directory::{self, Access, Format, io};
 use crate::error::OpenError;
+use crate::io_threads::PoolUse;
 use crate::key::CollectionSpec;
 use crate::keyring::Keyring;
 pub(crate) use crate::layout::place;
@@ -82,6 +83,8 @@ struct OpenLog {
     blobs: Blobs,
     /// The size of the log and its blobs.
     bytes: u64,
+    /// Dropped after the database.
+    _pool: PoolUse,
 }
 
 impl Batch {
@@ -293,6 +296,7 @@ impl Disk {
 impl OpenLog {
     /// Opens a verified log, whose blobs are on the disk. `head` is the record that sled must find.
     fn open(dir: &Path, head: Option<&Record>) -> io::Result<Self> {
+        let pool = PoolUse::new()?;
         let mut blobs = Blobs::open(dir)?;
         let db = without_panic(|| {
             let db = open_sled(dir)?;
@@ -314,6 +318,7 @@ impl OpenLog {
             db,
             file,
             blobs,
+            _pool: pool,
         })
     }
 

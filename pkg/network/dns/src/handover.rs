@@ -143,7 +143,13 @@ impl Inherited {
         if let Some(taken) = self.handover.as_ref().and_then(|handover| handover.part.take()) {
             *held = taken;
         }
+        drop(held);
+        self.claim_taken(fits)
+    }
 
+    /// Like [`claim`](Self::claim), but only among the sockets that have already been taken.
+    pub(crate) fn claim_taken(&self, fits: impl Fn(&SocketAddr) -> bool) -> Option<Sockets> {
+        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         let address = held.addresses().find(fits)?;
         let udp = held.claim(Type::DGRAM, address);
         let tcp = held.claim(Type::STREAM, address).pop()?;

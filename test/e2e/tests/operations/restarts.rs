@@ -2,16 +2,20 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::fd::AsFd;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use svcnet_e2e::{Lab, binary, until};
+use svcnet_netlink::descriptors;
 use svcnet_netlink::netns::NetNs;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const INGRESS: &str = "172.30.0.12:10080";
+const SERVER_INGRESS: &str = "172.30.0.11:10080";
 const NODE_PORT: &str = "172.30.0.12:30080";
 /// Reaches the pod only while it is an endpoint, and without the agent of its node.
 const OTHER_NODE_PORT: &str = "172.30.0.11:30080";
@@ -116,10 +120,55 @@ fn keepers(lab: &Lab) -> Vec<Pid> {
             .strip_prefix("keeper-")?
             .parse()
             .ok()?;
-        std::os::unix::net::UnixStream::connect(entry.path()).ok()?;
+        UnixStream::connect(entry.path()).ok()?;
         Some(Pid::from_raw(pid))
     });
     running.collect()
+}
+
+/// The agent of n2, until its roles stop.
+fn agent(lab: &Lab) -> Option<Pid> {
+    let listeners = lab.exec("n2", &["ss", "-Hltnp", "sport = 10249"]);
+    let (_, pid) = listeners.text().split_once("pid=")?;
+    Some(Pid::from_raw(pid.split(',').next()?.parse().ok()?))
+}
+
+/// Starts the agent of n2, and stops it while it waits for the keeper's sockets of the ingress.
+fn stop_during_takeover(lab: &Lab) {
+    // This function stands between both processes, to delay the reply.
+    let path = run_dir(lab).join("handover/ingress");
+    let moved = path.with_extension("keeper");
+    std::fs::rename(&path, &moved).unwrap();
+    let listener = UnixListener::bind(&path).unwrap();
+    listener.set_nonblocking(true).unwrap();
+    lab.lab(&["node", "start"], &["n2", "--no-wait"]).text();
+
+    let mut successor = until("the agent requests the sockets", || {
+        // A connection that only checks for a keeper is closed at once.
+        for mut stream in listener.incoming().map_while(Result::ok) {
+            stream.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+            if stream.read(&mut [0]).is_err() {
+                return Some(stream);
+            }
+        }
+        None
+    });
+    std::fs::rename(&moved, &path).unwrap();
+    let pid = agent(lab).unwrap();
+    kill(pid, Signal::SIGTERM).unwrap();
+    until("the roles stop", || agent(lab).is_none().then_some(()));
+
+    let mut keeper = UnixStream::connect(&path).unwrap();
+    let sockets = descriptors::receive(&keeper).unwrap();
+    let sockets: Vec<_> = sockets.iter().map(AsFd::as_fd).collect();
+    successor.set_read_timeout(Some(TIMEOUT)).unwrap();
+    if descriptors::send(&successor, &sockets).is_ok() && successor.read_exact(&mut [0]).is_ok() {
+        keeper.write_all(&[0]).unwrap();
+    }
+    until("the agent exits", || {
+        let command = std::fs::read(format!("/proc/{pid}/cmdline"));
+        command.unwrap_or_default().is_empty().then_some(())
+    });
 }
 
 fn stop(lab: &Lab) {
@@ -170,6 +219,18 @@ fn a_stopped_agent_serves_until_the_next_one_takes_over() {
     drop(tunnels);
     until("the keepers exit", || keepers(&lab).is_empty().then_some(()));
     assert_serves(&lab, "after the drain");
+
+    stop(&lab);
+    stop_during_takeover(&lab);
+    assert_serves(&lab, "after a stop during the takeover");
+
+    // A server also has the threads of its store to end before it can fork.
+    let mut tunnel = until("the server's ingress answers", || {
+        Tunnel::open(&lab, SERVER_INGRESS)
+    });
+    lab.lab(&["node", "stop"], &["n1", "--keep-pods"]).text();
+    assert!(tunnel.echoes());
+    assert!(Tunnel::open(&lab, SERVER_INGRESS).is_some());
 }
 
 #[test]
@@ -220,9 +281,7 @@ fn a_keeper_does_not_stay_forever() {
 fn a_second_process_replaces_the_running_one() {
     let lab = lab_with("nftables", &["--take-over"]);
     let mut tunnels = assert_serves(&lab, "at first");
-    let pids = lab.exec("n2", &["ss", "-Hltnp", "sport = 10249"]);
-    let (_, pid) = pids.text().split_once("pid=").unwrap();
-    let old = Pid::from_raw(pid.split(',').next().unwrap().parse().unwrap());
+    let old = agent(&lab).unwrap();
     let command = std::fs::read_to_string(format!("/proc/{old}/cmdline")).unwrap();
     let command: Vec<&str> = command.split_terminator('\0').collect();
 

@@ -5,15 +5,23 @@
 //! are queued.
 
 use std::io::{self, Write};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, UNIX_EPOCH};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use svcnet_text::terminal::Escaping;
+
+/// The name of the thread that writes the lines.
+pub const THREAD: &str = "output";
 
 /// The maximum number of queued lines.
 const QUEUE_LENGTH: usize = 1024;
 /// How long the process waits for its last lines at exit.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+const INTERRUPT_INTERVAL: Duration = Duration::from_micros(200);
 
 enum Message {
     Log(Vec<u8>),
@@ -21,36 +29,94 @@ enum Message {
     Flush(SyncSender<()>),
 }
 
-/// The queue of the writer thread. `None` until the first line, and again after a fork.
-static WRITER: Mutex<Option<SyncSender<Message>>> = Mutex::new(None);
+struct Writer {
+    queue: SyncSender<Message>,
+    /// `None` if the thread could not start. All lines are then lost.
+    thread: Option<JoinHandle<()>>,
+    is_stopping: Arc<AtomicBool>,
+}
+
+/// Standard output or standard error, with writes that fail once the thread has to stop.
+struct Stream<'a, F> {
+    descriptor: F,
+    is_stopping: &'a AtomicBool,
+}
+
+/// `None` until the first line, and again after [`suspend`].
+static WRITER: Mutex<Option<Writer>> = Mutex::new(None);
 
 /// When the write in progress began, as Unix time in seconds. Zero between writes.
 static WRITING_SINCE: AtomicU64 = AtomicU64::new(0);
 
-fn lock() -> MutexGuard<'static, Option<SyncSender<Message>>> {
+fn lock() -> MutexGuard<'static, Option<Writer>> {
     WRITER.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn send(message: Message) {
-    let mut writer = lock();
-    let writer = writer.get_or_insert_with(|| {
-        let (sender, receiver) = sync_channel(QUEUE_LENGTH);
-        // If the thread cannot start, the receiver is dropped and all lines are lost.
-        _ = std::thread::Builder::new()
-            .name("output".to_string())
-            .spawn(move || write(&receiver));
-        sender
-    });
-    _ = writer.try_send(message);
+    _ = lock().get_or_insert_with(Writer::start).queue.try_send(message);
 }
 
-fn write(messages: &Receiver<Message>) {
+impl Writer {
+    fn start() -> Self {
+        let (queue, messages) = sync_channel(QUEUE_LENGTH);
+        let is_stopping = Arc::new(AtomicBool::new(false));
+        let flag = is_stopping.clone();
+        let thread = std::thread::Builder::new()
+            .name(THREAD.to_string())
+            .spawn(move || write(&messages, &flag));
+        Self {
+            queue,
+            thread: thread.ok(),
+            is_stopping,
+        }
+    }
+
+    /// Writes the queued lines if the reader accepts them, and ends the thread.
+    fn stop(self) {
+        if blocked_for() <= FLUSH_TIMEOUT {
+            flush_queue(&self.queue);
+        }
+        self.is_stopping.store(true, Ordering::SeqCst);
+        drop(self.queue);
+
+        let Some(thread) = self.thread else { return };
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
+        while !thread.is_finished() && Instant::now() < deadline {
+            svcnet_netlink::signal::interrupt(&thread);
+            std::thread::sleep(INTERRUPT_INTERVAL);
+        }
+    }
+}
+
+impl<F: AsFd> Write for Stream<'_, F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.is_stopping.load(Ordering::SeqCst) {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        Ok(nix::unistd::write(&self.descriptor, bytes)?)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn write(messages: &Receiver<Message>, is_stopping: &AtomicBool) {
+    let mut stderr = Stream {
+        descriptor: io::stderr(),
+        is_stopping,
+    };
+    let mut stdout = Escaping::new(Stream {
+        descriptor: io::stdout(),
+        is_stopping,
+    });
+
     for message in messages {
         WRITING_SINCE.store(unix_seconds(), Ordering::Relaxed);
         // Fails if the pipe is closed.
         _ = match message {
-            Message::Log(line) => io::stderr().write_all(&line),
-            Message::Say(text) => writeln!(io::stdout(), "{text}"),
+            Message::Log(line) => stderr.write_all(&line),
+            Message::Say(text) => stdout.write_all((text + "\n").as_bytes()),
             Message::Flush(done) => done.try_send(()).map_err(io::Error::other),
         };
         WRITING_SINCE.store(0, Ordering::Relaxed);
@@ -76,17 +142,17 @@ pub fn say(text: impl Into<String>) {
 
 /// Waits until all queued lines are written, for a second at most.
 pub fn flush() {
-    let writer = lock().clone();
-    if let Some(writer) = writer {
-        flush_queue(&writer);
+    let queue = lock().as_ref().map(|writer| writer.queue.clone());
+    if let Some(queue) = queue {
+        flush_queue(&queue);
     }
 }
 
-/// Stops the thread while `fork` runs, because a child would not have it. The next line starts another one.
+/// Ends the thread, even if a full pipe blocks it, and then runs `fork`. The next line starts another thread.
 pub fn suspend<T>(fork: impl FnOnce() -> T) -> T {
-    let mut writer = lock();
-    if let Some(writer) = writer.take() {
-        flush_queue(&writer);
+    let writer = lock().take();
+    if let Some(writer) = writer {
+        writer.stop();
     }
     fork()
 }

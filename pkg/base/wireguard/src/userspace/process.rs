@@ -5,7 +5,8 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Child, Command, ExitCode, Stdio};
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context as _, bail};
 use svcnet_netlink::listening_process::listening_processes;
@@ -76,12 +77,22 @@ fn spawn(name: &str, port: u16, socket: &Path, more: &[&str]) -> anyhow::Result<
         .stdout
         .take()
         .and_then(|out| BufReader::new(out).lines().next());
-    std::thread::spawn(move || child.wait());
+    reap_later(child);
     match line.transpose()?.as_deref() {
         Some(READY) => Ok(()),
         Some(error) => bail!("{error}"),
         None => bail!("the process of {name} exited immediately"),
     }
+}
+
+/// Reaps the earlier processes that have exited, and keeps this one for the next call. A thread that waited
+/// for it would prevent the fork of the keeper.
+fn reap_later(child: Child) {
+    static CHILDREN: Mutex<Vec<Child>> = Mutex::new(Vec::new());
+
+    let mut children = CHILDREN.lock().unwrap_or_else(PoisonError::into_inner);
+    children.push(child);
+    children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
 }
 
 pub(crate) fn port_in_use(port: u16) -> String {

@@ -46,6 +46,13 @@ impl Binder {
         }
     }
 
+    /// The sockets of an address that were taken over together with those of another one.
+    pub(super) fn unclaimed(&self, address: SocketAddr) -> Option<Sockets> {
+        let exact = self.inherited.claim_taken(|held| *held == address);
+        // The port may be redirected.
+        exact.or_else(|| self.inherited.claim_taken(|held| held.ip() == address.ip()))
+    }
+
     /// Maintains the redirect until shutdown, if the sockets are bound to a different port than the address
     /// has.
     fn keep_redirect(&self, address: SocketAddr, sockets: &Sockets) {

@@ -130,7 +130,15 @@ impl Server {
                 Some(serve(handler, sockets, address, &binder.shutdown).await)
             });
         }
-        let stopped: Vec<ReleasedSockets> = servers.join_all().await.into_iter().flatten().collect();
+        let mut stopped: Vec<ReleasedSockets> = servers.join_all().await.into_iter().flatten().collect();
+
+        // The first address takes the sockets of all. After a stop in between, the others are passed on too.
+        for address in self.config.listen() {
+            let is_served = stopped.iter().any(|sockets| sockets.address == address);
+            if !is_served && let Some(sockets) = binder.unclaimed(address) {
+                stopped.push(serve(self.handler.clone(), sockets, address, &shutdown).await);
+            }
+        }
         stopped::finish(&self.config, &self.handler, stopped).await;
         background.join_all().await;
     }
@@ -188,5 +196,52 @@ async fn serve(
         address,
         udp: threads.stop().await,
         tcp,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsFd as _;
+    use std::time::Duration;
+
+    use svcnet_handover::{Keeper, Part, Timeouts};
+
+    use super::*;
+    use crate::sockets::bind;
+
+    #[tokio::test]
+    async fn a_stop_between_two_addresses_passes_on_the_sockets_of_both() {
+        let dir = tempfile::tempdir().unwrap();
+        let timeouts = Timeouts {
+            grace: Duration::from_secs(600),
+            drain: Duration::ZERO,
+        };
+        let [old, current, next] = [(); 3].map(|()| Keeper::new(dir.path(), timeouts).handover(Part::Dns));
+        let [cluster, extra] = ["127.0.0.1:0", "127.0.0.2:0"].map(|at| bind(at.parse().unwrap(), 1).unwrap());
+        let addresses = [&cluster, &extra].map(|sockets| sockets.tcp.local_addr().unwrap());
+        let descriptors = [&cluster, &extra].map(|sockets| [sockets.tcp.as_fd(), sockets.udp[0].as_fd()]);
+        old.offer(descriptors.as_flattened());
+
+        let server = Server::new(Config {
+            addresses: vec![addresses[0].ip()],
+            port: addresses[0].port(),
+            // The cluster address waits for this link, and only the other one takes over.
+            bind_interface: "svcnet-missing".parse().ok(),
+            extra_listen: vec![addresses[1]],
+            upstreams: Some(Vec::new()),
+            handover: Some(current.into()),
+            ..Config::default()
+        });
+        server.handler.synced.send_replace(true);
+        let shutdown = CancellationToken::new();
+        let stop = async {
+            old.released().await;
+            shutdown.cancel();
+        };
+        tokio::join!(server.serve(shutdown.clone()), stop);
+
+        let mut inherited: Vec<SocketAddr> = next.take().unwrap().addresses().collect();
+        inherited.dedup();
+        assert_eq!(inherited, addresses);
     }
 }

@@ -46,7 +46,7 @@ pub(super) fn spawn(
     Threads { threads, sockets }
 }
 
-/// Serves in a task instead of a thread, which would not survive the fork of the keeper.
+/// Serves in a task instead of a thread, which would prevent the fork of the keeper.
 pub(super) async fn serve_in_task(
     handler: Arc<Handler>,
     socket: Arc<UdpSocket>,

@@ -199,10 +199,14 @@ impl Inner {
         Ok(())
     }
 
-    fn converge(&mut self) -> Result<Report, Error> {
+    fn plan(&mut self) -> Result<plan::Plan, Error> {
         self.update_addresses()?;
         let observed = self.held.observe()?;
-        let plan = plan::all(&self.desired, &observed);
+        Ok(plan::all(&self.desired, &observed))
+    }
+
+    fn converge(&mut self) -> Result<Report, Error> {
+        let plan = self.plan()?;
         Ok(self.apply(&plan))
     }
 
@@ -239,10 +243,13 @@ impl Backend for Userspace {
             for frontend in frontends {
                 inner.set(frontend.key, Some(&frontend), pods);
             }
+            let plan = inner.plan()?;
+
+            // Nothing can fail from here on, so the previous process's sockets are not lost.
             inner.held.inherit(self.relays.restart.handover.take());
-            let converged = inner.converge();
+            let report = inner.apply(&plan);
             inner.held.inherit(None);
-            Ok(converged?)
+            Ok(report)
         })
     }
 

@@ -29,7 +29,7 @@ pub(crate) struct Audit {
 #[derive(Debug)]
 enum Request {
     Line(String),
-    Flush(oneshot::Sender<()>),
+    Close(oneshot::Sender<()>),
 }
 
 impl Audit {
@@ -51,10 +51,10 @@ impl Audit {
         _ = self.requests.send(Request::Line(line)).await;
     }
 
-    /// Returns once all queued lines are written.
-    pub(crate) async fn flush(&self) {
+    /// Returns once all queued lines are written, and ends the thread.
+    pub(crate) async fn close(&self) {
         let (done, written) = oneshot::channel();
-        if self.requests.send(Request::Flush(done)).await.is_ok() {
+        if self.requests.send(Request::Close(done)).await.is_ok() {
             _ = written.await;
         }
     }
@@ -71,7 +71,10 @@ fn write_all(mut log: file::LogFile, mut queue: mpsc::Receiver<Request>) {
                     text.push_str(&line);
                     text.push('\n');
                 }
-                Request::Flush(done) => flushed.push(done),
+                Request::Close(done) => {
+                    queue.close();
+                    flushed.push(done);
+                }
             }
             next = if text.len() < 1 << 20 {
                 queue.try_recv().ok()
@@ -81,8 +84,8 @@ fn write_all(mut log: file::LogFile, mut queue: mpsc::Receiver<Request>) {
         }
         log.append(&text);
         text.clear();
-        for done in flushed.drain(..) {
-            _ = done.send(());
-        }
+    }
+    for done in flushed {
+        _ = done.send(());
     }
 }

@@ -1,0 +1,135 @@
+//! Ends sled's I/O threads, so that a stopping server can become single-threaded and fork its keeper.
+//!
+//! sled 0.34 starts a global pool with the first database, and has no function that stops it. But a thread of
+//! the pool exits when its task unwinds, and the task of `flush_async` calls the waker of its future. So
+//! [`stop_io_threads`] flushes an empty database with a waker that unwinds, until no thread is left. The pool
+//! cannot start again, so no store can be opened afterwards.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Wake, Waker};
+use std::time::{Duration, Instant};
+
+const THREAD_PREFIX: &str = "sled-io-";
+const POLL_INTERVAL: Duration = Duration::from_micros(200);
+
+static POOL: Mutex<Pool> = Mutex::new(Pool::Unused);
+
+enum Pool {
+    Unused,
+    Running { databases: usize },
+    Stopped,
+}
+
+/// Keeps the threads running while a database is open.
+#[derive(Debug)]
+pub(crate) struct PoolUse(());
+
+/// A waker that ends the thread that calls it.
+#[derive(Default)]
+struct Exit {
+    was_called: AtomicBool,
+}
+
+/// Waits until all stores of this process are closed, and ends the threads that sled has started for them.
+/// Opening a store fails from then on. A temporary directory is created in `scratch_dir`.
+pub fn stop_io_threads(scratch_dir: &Path, deadline: Instant) -> io::Result<()> {
+    loop {
+        let mut pool = lock();
+        match *pool {
+            Pool::Unused | Pool::Stopped => return Ok(()),
+            Pool::Running { databases: 0 } => {
+                *pool = Pool::Stopped;
+                break;
+            }
+            Pool::Running { .. } => drop(pool),
+        }
+        pause(deadline, "a store is still open")?;
+    }
+
+    let dir = scratch_dir.join(format!("sled-{}", std::process::id()));
+    let stopped = unwind_threads(&dir, deadline);
+    _ = fs::remove_dir_all(&dir);
+    stopped
+}
+
+fn unwind_threads(dir: &Path, deadline: Instant) -> io::Result<()> {
+    let config = sled::Config::new().path(dir).temporary(true).flush_every_ms(None);
+    // Closing it might wait for the threads.
+    let db = std::mem::ManuallyDrop::new(config.open()?);
+    // Later flushes have nothing to write, and so need only one thread.
+    db.flush()?;
+
+    while has_threads()? {
+        let exit = Arc::new(Exit::default());
+        start_flush(&db, &Waker::from(exit.clone()));
+        while !exit.was_called.load(Ordering::SeqCst) && has_threads()? {
+            pause(deadline, "sled's threads are still running")?;
+        }
+    }
+    Ok(())
+}
+
+/// Queues a task that calls `waker` when it completes.
+fn start_flush(db: &sled::Db, waker: &Waker) {
+    // A transaction blocks flushes, so the task cannot complete before the waker is registered.
+    _ = db.transaction(|_| {
+        _ = pin!(db.flush_async()).poll(&mut Context::from_waker(waker));
+        sled::transaction::abort::<(), ()>(())
+    });
+}
+
+fn has_threads() -> io::Result<bool> {
+    for task in fs::read_dir("/proc/self/task")? {
+        // Fails if the thread has just exited.
+        let name = fs::read_to_string(task?.path().join("comm")).unwrap_or_default();
+        if name.starts_with(THREAD_PREFIX) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn pause(deadline: Instant, reason: &str) -> io::Result<()> {
+    if Instant::now() >= deadline {
+        return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
+    }
+    std::thread::sleep(POLL_INTERVAL);
+    Ok(())
+}
+
+fn lock() -> MutexGuard<'static, Pool> {
+    POOL.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl PoolUse {
+    pub(crate) fn new() -> io::Result<Self> {
+        let mut pool = lock();
+        match &mut *pool {
+            Pool::Unused => *pool = Pool::Running { databases: 1 },
+            Pool::Running { databases } => *databases += 1,
+            Pool::Stopped => return Err(io::Error::other("the process is stopping")),
+        }
+        Ok(Self(()))
+    }
+}
+
+impl Drop for PoolUse {
+    fn drop(&mut self) {
+        if let Pool::Running { databases } = &mut *lock() {
+            *databases -= 1;
+        }
+    }
+}
+
+impl Wake for Exit {
+    fn wake(self: Arc<Self>) {
+        self.was_called.store(true, Ordering::SeqCst);
+        // Unlike `panic!`, this prints nothing.
+        std::panic::resume_unwind(Box::new(()));
+    }
+}
