@@ -4,7 +4,7 @@
 //! The node of a server keeps the address, because agents reach the server there. Otherwise, the node that
 //! registered first does. All nodes evaluate the same Nodes, so they agree.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
@@ -58,7 +58,7 @@ type Rank = (bool, Timestamp);
 #[derive(Debug, Clone, Default)]
 pub struct AddressHolders {
     nodes: BTreeMap<String, (Rank, Vec<IpAddr>)>,
-    holders: HashMap<IpAddr, BTreeSet<(Rank, String)>>,
+    holders: BTreeMap<IpAddr, BTreeSet<(Rank, String)>>,
 }
 
 impl AddressHolders {

@@ -4,55 +4,42 @@
 //! plain numbers ([`Pending`]) and adds them to the shared histogram in batches. There is one histogram for
 //! each name and set of labels.
 
-use std::collections::BTreeMap;
-use std::fmt::Write as _;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-/// All histograms, by name and labels.
-static ALL: Mutex<BTreeMap<(&'static str, String), Arc<Buckets>>> = Mutex::new(BTreeMap::new());
-
-#[derive(Debug)]
-struct Buckets {
-    bounds: &'static [f64],
-    /// One counter for each bound, and one for larger values.
-    counts: Box<[AtomicU64]>,
-    /// The sum of all values, as the bits of an `f64`.
-    sum: AtomicU64,
-}
+use crate::ops::series::{Kind, Labels, Series};
 
 /// A handle to a shared histogram. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Histogram(Arc<Buckets>);
+pub struct Histogram(Arc<Series>);
 
 impl Histogram {
-    /// Returns the histogram with this name and these labels. `bounds` are the ascending upper bounds of the
-    /// buckets.
+    /// Returns the histogram with this name and these labels, which is never removed. `bounds` are the
+    /// ascending upper bounds of the buckets.
     pub fn new(name: &'static str, labels: &[(&str, &str)], bounds: &'static [f64]) -> Self {
-        let labels: Vec<String> = labels
-            .iter()
-            .map(|(label, value)| format!("{label}=\"{}\"", escaped(value)))
-            .collect();
-        let mut all = ALL.lock().unwrap_or_else(PoisonError::into_inner);
-        let cells = all.entry((name, labels.join(","))).or_insert_with(|| {
-            Arc::new(Buckets {
-                bounds,
-                counts: (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect(),
-                sum: AtomicU64::new(0_f64.to_bits()),
-            })
-        });
-        Self(cells.clone())
+        let histogram = Self::open(name, &Labels::new(labels), bounds);
+        std::mem::forget(histogram.clone());
+        histogram
+    }
+
+    /// Like [`new`](Self::new), but the histogram is removed with its last handle, like any
+    /// [series](crate::ops::series).
+    pub fn open(name: &'static str, labels: &Labels, bounds: &'static [f64]) -> Self {
+        Self(Series::open(name, labels, Kind::Histogram(bounds)))
     }
 
     pub fn record(&self, value: f64) {
-        self.0.counts[bucket(self.0.bounds, value)].fetch_add(1, Ordering::Relaxed);
+        self.0.buckets[bucket(self.0.bounds(), value)].fetch_add(1, Ordering::Relaxed);
         self.add_to_sum(value);
     }
 
     fn add_to_sum(&self, value: f64) {
         let add = |sum: u64| Some((f64::from_bits(sum) + value).to_bits());
         // Never fails: the closure always has a new value.
-        _ = self.0.sum.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        _ = self
+            .0
+            .value
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 }
 
@@ -99,7 +86,7 @@ impl Pending {
             return;
         }
         let histogram = self.histogram.get_or_insert_with(|| open(self.bounds));
-        for (count, cell) in self.counts.iter_mut().zip(&histogram.0.counts) {
+        for (count, cell) in self.counts.iter_mut().zip(&histogram.0.buckets) {
             if *count > 0 {
                 cell.fetch_add(std::mem::take(count), Ordering::Relaxed);
             }
@@ -107,37 +94,6 @@ impl Pending {
         histogram.add_to_sum(std::mem::take(&mut self.sum));
         self.is_empty = true;
     }
-}
-
-/// All histograms in Prometheus' text format.
-pub(crate) fn render(out: &mut String) {
-    let all = ALL.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut last = "";
-    for ((name, labels), cells) in &*all {
-        if *name != last {
-            _ = writeln!(out, "# TYPE {name} histogram");
-            last = name;
-        }
-        let comma = if labels.is_empty() { "" } else { "," };
-        let mut total = 0;
-        for (at, count) in cells.counts.iter().enumerate() {
-            total += count.load(Ordering::Relaxed);
-            let bound = cells.bounds.get(at).map_or("+Inf".to_string(), f64::to_string);
-            _ = writeln!(out, "{name}_bucket{{{labels}{comma}le=\"{bound}\"}} {total}");
-        }
-        let sum = f64::from_bits(cells.sum.load(Ordering::Relaxed));
-        _ = writeln!(
-            out,
-            "{name}_sum{{{labels}}} {sum}\n{name}_count{{{labels}}} {total}"
-        );
-    }
-}
-
-fn escaped(value: &str) -> String {
-    value
-        .replace('\\', "\\\\")
-        .replace('"', "\\\"")
-        .replace('\n', "\\n")
 }
 
 #[cfg(test)]
@@ -156,8 +112,8 @@ mod tests {
         pending.flush(|bounds| Histogram::new(NAME, &labels, bounds));
         pending.flush(|_| panic!("nothing to add"));
         Histogram::new(NAME, &labels, BOUNDS).record(0.5);
-        let mut text = String::new();
-        render(&mut text);
+        drop(pending);
+        let text = crate::ops::series::render();
         let ours: Vec<&str> = text.lines().filter(|line| line.contains(NAME)).collect();
         let golden = r#"# TYPE test_histogram_seconds histogram
 test_histogram_seconds_bucket{to="a\"b",le="0.25"} 3

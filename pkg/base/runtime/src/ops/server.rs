@@ -1,10 +1,12 @@
 //! The HTTP server for `/healthz`, `/livez`, `/readyz`, `/status` and `/metrics`.
 
+use std::convert::Infallible;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
@@ -15,6 +17,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::ops::health::{Health, Status};
+use crate::ops::series::Chunks;
 use crate::ops::serve::serve;
 
 /// The timeout of requests to another process on this host.
@@ -128,7 +131,10 @@ fn router(health: Health, metrics: PrometheusHandle) -> Router {
     let status = async |State(health): State<Health>| text(StatusCode::OK, health.status());
     let metrics = async move || {
         metrics.run_upkeep();
-        text(StatusCode::OK, crate::ops::telemetry::render(&metrics))
+        // Streamed: the series of one Ingress take 25 KB of text.
+        let chunks = std::iter::once(metrics.render()).chain(Chunks::default());
+        let body = Body::from_stream(futures::stream::iter(chunks.map(Ok::<_, Infallible>)));
+        text(StatusCode::OK, body)
     };
     let other = "try /healthz, /livez, /readyz, /status or /metrics\n";
     Router::new()
@@ -141,9 +147,9 @@ fn router(health: Health, metrics: PrometheusHandle) -> Router {
         .with_state(health)
 }
 
-fn text(status: StatusCode, text: String) -> Response {
+fn text(status: StatusCode, text: impl Into<Body>) -> Response {
     let content_type = [(header::CONTENT_TYPE, "text/plain; version=0.0.4")];
-    (status, content_type, text).into_response()
+    (status, content_type, text.into()).into_response()
 }
 
 #[cfg(test)]
