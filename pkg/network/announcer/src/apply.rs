@@ -15,7 +15,6 @@ use tokio::task::JoinSet;
 
 use crate::core::{FrameKind, ReceivedFrame};
 use crate::links::AnnouncingLink;
-use crate::metrics;
 use crate::plan::{Operation, Slot};
 
 /// Capacity of the frame queue. Further frames are dropped.
@@ -130,10 +129,7 @@ impl Ports {
                 self.send(slot.link, |port| port.probe(slot.address, Some(mac)))
             }
             Operation::Check(link, mac, address) => self.send(link, |port| port.probe_v4(address, mac)),
-            Operation::Announce(slot) => {
-                self.send(slot.link, |port| port.announce(slot.address));
-                metrics::gratuitous(slot.address);
-            }
+            Operation::Announce(slot) => self.send(slot.link, |port| port.announce(slot.address)),
             Operation::Claim(Slot {
                 address: IpAddr::V6(address),
                 link,

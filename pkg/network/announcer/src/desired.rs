@@ -97,18 +97,10 @@ pub enum NotAnnounced {
 impl Desired {
     /// Computes the desired state. `class` is the `loadBalancerClass` of the Services to announce.
     pub(crate) fn new(view: &View, class: Option<&str>) -> Self {
-        let pools: Vec<&Pool> = view.pools.iter().map(|(_, pool)| pool).collect();
-        let advertisements: Vec<&Advertisement> = view.advertisements.iter().map(|(_, a)| a).collect();
-        let mut coverage = Coverage::default();
-        coverage.add(pools, advertisements.iter().copied());
-        let mut all = advertisements;
-        for (_, legacy) in view.legacy.iter() {
-            coverage.add(&legacy.pools, &legacy.advertisements);
-            all.extend(&legacy.advertisements);
-        }
-        let reach = view.reach();
+        let coverage = coverage(view);
+        let legacy = view.legacy.iter().flat_map(|(_, legacy)| &legacy.advertisements);
+        let all = view.advertisements.iter().map(|(_, a)| a).chain(legacy);
         let preferences: Vec<(&Advertisement, Scores)> = all
-            .into_iter()
             .filter(|advertisement| advertisement.has_preferences())
             .map(|advertisement| (advertisement, scores(view, advertisement)))
             .collect();
@@ -117,8 +109,7 @@ impl Desired {
             for &address in &service.addresses {
                 let advertisements = coverage.of(address, &service.labels);
                 let scores = sum(&preferences, advertisements.as_deref().unwrap_or_default());
-                let family = (key.namespace.as_str(), key.name.as_str(), address.is_ipv6());
-                let reach = reach.get(&family).copied().unwrap_or_default();
+                let reach = view.reach(key, address);
                 let has_alternative = advertisements
                     .as_ref()
                     .is_ok_and(|advertisements| has_alternative(view, advertisements, service, reach));
@@ -163,6 +154,33 @@ impl Desired {
                 .collect(),
         }
     }
+
+    /// Whether an L2Advertisement selects one of these addresses, in this state or in the newer `view`.
+    pub(crate) fn concerns(&self, view: &View, addresses: &BTreeSet<IpAddr>) -> bool {
+        let coverage = coverage(view);
+        addresses.iter().any(|address| {
+            let verdict = self.addresses.get(address).map(|before| &before.verdict);
+            let was_unselected = matches!(
+                verdict,
+                None | Some(Err(NotAnnounced::NoPool
+                    | NotAnnounced::NoAdvertisement
+                    | NotAnnounced::ServiceSelector))
+            );
+            let mut services = view.services_of(*address);
+            !was_unselected || services.any(|(_, service)| coverage.of(*address, &service.labels).is_ok())
+        })
+    }
+}
+
+fn coverage(view: &View) -> Coverage<'_> {
+    let pools: Vec<&Pool> = view.pools.iter().map(|(_, pool)| pool).collect();
+    let advertisements: Vec<&Advertisement> = view.advertisements.iter().map(|(_, a)| a).collect();
+    let mut coverage = Coverage::default();
+    coverage.add(pools, advertisements.iter().copied());
+    for (_, legacy) in view.legacy.iter() {
+        coverage.add(&legacy.pools, &legacy.advertisements);
+    }
+    coverage
 }
 
 fn verdict(

@@ -8,6 +8,7 @@ use svcnet_api::metallb::{IPAddressPool, L2Advertisement};
 use svcnet_runtime::Change;
 
 use super::*;
+use crate::metrics::{AddressMetrics, Counted};
 use crate::view::Event;
 
 fn object<K: DeserializeOwned>(value: Value) -> Change<K> {
@@ -323,4 +324,51 @@ fn a_node_that_is_not_ready_knows_whether_another_one_could_announce_an_address(
     assert!(!has_alternative("False", "Unknown", json!({}), json!({})));
     assert!(!has_alternative("False", "True", excluded, json!({})));
     assert!(!has_alternative("False", "True", json!({}), local));
+}
+
+#[test]
+fn addresses_that_no_advertisement_selects_do_not_concern_layer_2() {
+    let mut view = view();
+    let before = Desired::new(&view, None);
+    view.take_changes();
+
+    for (name, address, is_concerned) in [
+        ("routed", "10.1.0.1", false),
+        ("new", "172.30.0.241", true),
+        ("web", "10.1.0.2", true),
+    ] {
+        view.observe(Event::Service(service(name, address, json!({}))));
+        let changes = view.take_changes();
+        assert_eq!(before.concerns(&view, &changes.addresses), is_concerned, "{name}");
+    }
+}
+
+#[test]
+fn the_series_of_an_address_go_with_its_services() {
+    let series = || {
+        let text = svcnet_runtime::ops::series::render();
+        let lines = text.lines().filter(|line| line.contains("172.30.0.249"));
+        lines.map(str::to_string).collect::<Vec<_>>()
+    };
+    let address = "172.30.0.249".parse().unwrap();
+    let mut view = view();
+    view.observe(Event::Service(service("web", "172.30.0.249", json!({}))));
+    view.observe(Event::Service(service("api", "172.30.0.249", json!({}))));
+    let mut metrics = AddressMetrics::new("n1");
+    metrics.announce(address, &Desired::new(&view, None).addresses[&address].services);
+    metrics.count(address, Counted::Request);
+    assert_eq!(series().len(), 3);
+
+    view.observe(Event::Service(service("api", "172.30.0.241", json!({}))));
+    metrics.release(address);
+    metrics.retain(&Desired::new(&view, None));
+    let expected = [
+        r#"metallb_layer2_requests_received{ip="172.30.0.249"} 1"#,
+        r#"metallb_speaker_announced{service="default/web",protocol="layer2",node="n1",ip="172.30.0.249"} 0"#,
+    ];
+    assert_eq!(series(), expected);
+
+    view.observe(Event::Service(Change::Reset(Vec::new())));
+    metrics.retain(&Desired::new(&view, None));
+    assert!(series().is_empty());
 }

@@ -26,7 +26,7 @@ use crate::inspect::{Inspections, Request};
 use crate::links;
 use crate::membership::Timing;
 use crate::message::{DATAGRAM_LENGTH_MAX, Message};
-use crate::metrics;
+use crate::metrics::{self, AddressMetrics, Counted};
 use crate::plan::Operation;
 use crate::publish;
 use crate::resume::HoldingsFile;
@@ -76,8 +76,9 @@ struct Running {
     retry_at: Option<Instant>,
     alive: BTreeSet<Box<str>>,
     roles: Roles,
-    /// The announced addresses and their Services, which may be deleted before an address is released.
-    measured: BTreeMap<IpAddr, Vec<Target>>,
+    /// The addresses that were reported as announced.
+    reported: BTreeSet<IpAddr>,
+    metrics: AddressMetrics,
     /// Nodes that sent unsigned heartbeats. Each is logged once.
     unsigned: BTreeSet<Box<str>>,
     inspections: Inspections,
@@ -112,6 +113,7 @@ impl Engine {
             .inspect_err(|error| tracing::warn!(%error, "cannot watch links, polling instead"))
             .ok();
         let mut running = Running {
+            metrics: AddressMetrics::new(&self.node),
             engine: self,
             core,
             ports,
@@ -120,7 +122,7 @@ impl Engine {
             retry_at: Some(Instant::now()),
             alive: BTreeSet::new(),
             roles: Roles::STARTING,
-            measured: BTreeMap::new(),
+            reported: BTreeSet::new(),
             unsigned: BTreeSet::new(),
             inspections: Inspections::default(),
         };
@@ -211,6 +213,7 @@ impl Running {
         if step.is_changed {
             self.log_peers();
             self.publish();
+            self.metrics.retain(self.core.desired());
             metrics::states(&self.core);
         }
     }
@@ -294,8 +297,8 @@ impl Running {
         if let FrameKind::Request(address, _) | FrameKind::Probe(address) | FrameKind::Challenge(address) =
             heard.kind
         {
-            metrics::request(address);
-            metrics::response(address);
+            self.metrics.count(address, Counted::Request);
+            self.metrics.count(address, Counted::Response);
         }
     }
 
@@ -333,6 +336,12 @@ impl Running {
         let v6 = address.is_some_and(|a| a.is_ipv6());
         self.core.set_desired((*desired).clone(), v6);
         self.inspections.forget_expired(Instant::now());
+        self.unsigned.retain(|node| desired.peers.contains_key(node));
+        self.engine.moved.send_if_modified(|moved| {
+            let before = moved.len();
+            moved.retain(|node, _| desired.peers.contains_key(node));
+            moved.len() != before
+        });
         // An address that returns with its Node needs no new socket, but a new health status.
         if previous != address || self.socket.as_ref().map(HeartbeatSocket::address) != address {
             self.retry_at = Some(Instant::now());
@@ -406,7 +415,10 @@ impl Running {
     }
 
     /// Reports an operation in logs, metrics and Events.
-    fn report(&self, operation: &Operation) {
+    fn report(&mut self, operation: &Operation) {
+        if let Operation::Announce(slot) = operation {
+            self.metrics.count(slot.address, Counted::Gratuitous);
+        }
         let Operation::Report(slot, conflict) = operation else {
             return tracing::debug!(%operation, "applied");
         };
@@ -414,33 +426,33 @@ impl Running {
         let link = self.core.links().iter().find(|link| link.index == slot.link);
         let link = link.map(|link| link.name.as_str());
         tracing::warn!(%address, link, reason = %conflict, "address in use");
-        metrics::conflict(address);
+        self.metrics.count(address, Counted::Conflict);
         self.notify(address, true, "AddressInUse", &format!("{address} is {conflict}"));
     }
 
     /// Reports the addresses that this node has started or stopped to announce.
     fn report_changes(&mut self, announced: &BTreeMap<IpAddr, String>) {
         let node = &self.engine.node;
-        self.measured.retain(|address, services| {
+        self.reported.retain(|address| {
             let is_announced = announced.contains_key(address);
             if !is_announced {
                 let reason = self.core.status(*address).err().map(|r| r.to_string());
                 tracing::info!(%address, reason, "no longer announcing");
-                metrics::announced(node, *address, services, false);
+                self.metrics.release(*address);
             }
             is_announced
         });
 
         for &address in announced.keys() {
-            if self.measured.contains_key(&address) {
+            if let Some(desired) = self.core.desired().addresses.get(&address) {
+                self.metrics.announce(address, &desired.services);
+            }
+            if !self.reported.insert(address) {
                 continue;
             }
             let links = self.core.status(address).ok().map(ToString::to_string);
             tracing::info!(%address, links, "announcing");
             metrics::takeover();
-            let services = self.services(address).to_vec();
-            metrics::announced(node, address, &services, true);
-            self.measured.insert(address, services);
             // Use MetalLB's message.
             let message = format!("announcing from node {node:?} with protocol \"layer2\"");
             self.notify(address, false, "nodeAssigned", &message);

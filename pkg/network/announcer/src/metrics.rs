@@ -4,34 +4,104 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use metrics::{counter, gauge};
+use svcnet_api::types::ObjectKey;
+use svcnet_runtime::ops::series::{Counter, Gauge, Labels};
 
 use crate::core::Core;
-use crate::desired::{NotAnnounced, Target};
+use crate::desired::{Desired, NotAnnounced, Target};
 
-pub(crate) fn announced(node: &str, address: IpAddr, services: &[Target], is_announced: bool) {
-    for service in services {
-        gauge!("metallb_speaker_announced",
-            "service" => service.key.to_string(), "protocol" => "layer2", "node" => node.to_string(),
-            "ip" => address.to_string())
-        .set(if is_announced { 1.0 } else { 0.0 });
+/// Something that is counted for each address.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Counted {
+    Request,
+    Response,
+    Gratuitous,
+    /// Another host answered for an address of this node.
+    Conflict,
+}
+
+/// The series of the addresses that this node announces or has announced.
+pub(crate) struct AddressMetrics {
+    node: String,
+    addresses: BTreeMap<IpAddr, Series>,
+}
+
+#[derive(Default)]
+struct Series {
+    /// By [`Counted`].
+    counters: [Option<Counter>; 4],
+    /// By Service.
+    announced: Vec<(ObjectKey, Gauge)>,
+}
+
+impl Counted {
+    fn metric(self) -> &'static str {
+        match self {
+            Self::Request => "metallb_layer2_requests_received",
+            Self::Response => "metallb_layer2_responses_sent",
+            Self::Gratuitous => "metallb_layer2_gratuitous_sent",
+            Self::Conflict => "svcnet_announcer_contests_total",
+        }
     }
 }
 
-pub(crate) fn request(address: IpAddr) {
-    counter!("metallb_layer2_requests_received", "ip" => address.to_string()).increment(1);
-}
+impl AddressMetrics {
+    pub(crate) fn new(node: &str) -> Self {
+        Self {
+            node: node.to_string(),
+            addresses: BTreeMap::new(),
+        }
+    }
 
-pub(crate) fn response(address: IpAddr) {
-    counter!("metallb_layer2_responses_sent", "ip" => address.to_string()).increment(1);
-}
+    pub(crate) fn count(&mut self, address: IpAddr, what: Counted) {
+        let counter = &mut self.addresses.entry(address).or_default().counters[what as usize];
+        let open = || Counter::open(what.metric(), &Labels::new(&[("ip", &address.to_string())]));
+        counter.get_or_insert_with(open).increment(1);
+    }
 
-pub(crate) fn gratuitous(address: IpAddr) {
-    counter!("metallb_layer2_gratuitous_sent", "ip" => address.to_string()).increment(1);
-}
+    pub(crate) fn announce(&mut self, address: IpAddr, services: &[Target]) {
+        let announced = &mut self.addresses.entry(address).or_default().announced;
+        for service in services {
+            if let Some((_, gauge)) = announced.iter().find(|(key, _)| *key == service.key) {
+                gauge.set(1.0);
+                continue;
+            }
+            let labels = Labels::new(&[
+                ("service", &service.key.to_string()),
+                ("protocol", "layer2"),
+                ("node", &self.node),
+                ("ip", &address.to_string()),
+            ]);
+            announced.push((
+                service.key.clone(),
+                Gauge::open("metallb_speaker_announced", &labels, 1.0),
+            ));
+        }
+    }
 
-/// Counts a conflict: another host answered for an address of this node.
-pub(crate) fn conflict(address: IpAddr) {
-    counter!("svcnet_announcer_contests_total", "ip" => address.to_string()).increment(1);
+    pub(crate) fn release(&self, address: IpAddr) {
+        for (_, gauge) in self
+            .addresses
+            .get(&address)
+            .iter()
+            .flat_map(|series| &series.announced)
+        {
+            gauge.set(0.0);
+        }
+    }
+
+    /// Removes the series of addresses and Services that no longer exist.
+    pub(crate) fn retain(&mut self, desired: &Desired) {
+        self.addresses.retain(|address, series| {
+            let Some(desired) = desired.addresses.get(address) else {
+                return false;
+            };
+            series
+                .announced
+                .retain(|(key, _)| desired.services.iter().any(|service| service.key == *key));
+            true
+        });
+    }
 }
 
 pub(crate) fn takeover() {

@@ -1,9 +1,10 @@
 //! The objects of the API that matter for announcements, reduced to a few fields: a cluster may have 100,000
 //! Services, and few of them have LoadBalancer addresses.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -46,6 +47,28 @@ pub(crate) struct View {
     pub(crate) legacy: Index<Legacy>,
     /// Slices of all Services, because any Service may get an address later.
     slices: Index<Slice>,
+    /// The slices of each Service, by its `NAMESPACE/NAME` and whether they are IPv6.
+    slice_counts: BTreeMap<(Arc<str>, bool), SliceCounts>,
+    /// The Services of each address.
+    users: BTreeSet<(IpAddr, ObjectKey)>,
+    changes: Changes,
+}
+
+/// What the events since the last [`View::take_changes`] affect.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    /// The addresses whose Services or endpoints have changed.
+    pub(crate) addresses: BTreeSet<IpAddr>,
+    /// Whether any address may be announced differently on layer 2.
+    pub(crate) is_layer2_stale: bool,
+    /// Whether any address may have different routes.
+    pub(crate) is_bgp_stale: bool,
+}
+
+#[derive(Debug, Default)]
+struct SliceCounts {
+    local: u32,
+    remote: u32,
 }
 
 /// A Service with LoadBalancer addresses.
@@ -93,9 +116,10 @@ pub(crate) struct Legacy {
 }
 
 /// An EndpointSlice with usable endpoints.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 struct Slice {
-    service: Box<str>,
+    /// `NAMESPACE/NAME`.
+    service: Arc<str>,
     is_ipv6: bool,
     /// Whether an endpoint is on this node.
     is_local: bool,
@@ -121,6 +145,9 @@ impl View {
             advertisements: Index::default(),
             legacy: Index::default(),
             slices: Index::default(),
+            slice_counts: BTreeMap::new(),
+            users: BTreeSet::new(),
+            changes: Changes::default(),
         }
     }
 
@@ -136,18 +163,21 @@ impl View {
 
     /// Returns whether the event may change what is announced.
     pub(crate) fn observe(&mut self, event: Event) -> bool {
-        match event {
-            Event::Service(change) => !self.services.take(change, Service::read).is_empty(),
+        let is_changed = match event {
+            Event::Service(change) => return self.observe_service(change),
+            Event::Slice(change) => return self.observe_slice(change),
             Event::Node(change) => {
                 let updates = self
                     .nodes
                     .take_with(change, |node, last| Some(Node::read(node, last)));
+                self.changes.is_bgp_stale |= updates.iter().any(|update| update.key == self.node);
                 !updates.is_empty()
             }
             Event::Pool(change) => {
                 let updates = self
                     .pools
                     .take_with(change, |pool, last| valid(pool, Pool::read(pool), last));
+                self.changes.is_bgp_stale |= !updates.is_empty();
                 !updates.is_empty()
             }
             Event::Advertisement(change) => {
@@ -163,39 +193,93 @@ impl View {
                 });
                 !updates.is_empty()
             }
-            Event::Slice(change) => {
-                let node = &self.node.name;
-                let updates = self.slices.take(change, |slice| Slice::read(slice, node));
-                updates.iter().any(|Update { key, old }| {
-                    let slice = old.as_ref().or_else(|| self.slices.get(key));
-                    let service = slice.map(|slice| ObjectKey::new(key.namespace.as_str(), &*slice.service));
-                    service.is_some_and(|service| self.services.get(&service).is_some())
-                })
+        };
+        self.changes.is_layer2_stale |= is_changed;
+        is_changed
+    }
+
+    pub(crate) fn take_changes(&mut self) -> Changes {
+        std::mem::take(&mut self.changes)
+    }
+
+    fn observe_service(&mut self, change: Change<core::Service>) -> bool {
+        let updates = self.services.take(change, Service::read);
+        for Update { key, old } in &updates {
+            for &address in old.iter().flat_map(|old| &old.addresses) {
+                self.users.remove(&(address, key.clone()));
+                self.changes.addresses.insert(address);
+            }
+            for &address in self.services.get(key).iter().flat_map(|new| &new.addresses) {
+                self.users.insert((address, key.clone()));
+                self.changes.addresses.insert(address);
             }
         }
+        !updates.is_empty()
+    }
+
+    fn observe_slice(&mut self, change: Change<EndpointSlice>) -> bool {
+        let node = &self.node.name;
+        let mut is_relevant = false;
+        for Update { key, old } in self.slices.take(change, |slice| Slice::read(slice, node)) {
+            if let Some(old) = old {
+                is_relevant |= self.count_slice(&old, -1);
+            }
+            if let Some(new) = self.slices.get(&key).cloned() {
+                is_relevant |= self.count_slice(&new, 1);
+            }
+        }
+        is_relevant
+    }
+
+    /// Adds or subtracts a slice. Returns whether its Service has addresses.
+    fn count_slice(&mut self, slice: &Slice, step: i32) -> bool {
+        let key = (slice.service.clone(), slice.is_ipv6);
+        let counts = self.slice_counts.entry(key.clone()).or_default();
+        if slice.is_local {
+            counts.local = counts.local.saturating_add_signed(step);
+        }
+        if slice.is_remote {
+            counts.remote = counts.remote.saturating_add_signed(step);
+        }
+        if counts.local == 0 && counts.remote == 0 {
+            self.slice_counts.remove(&key);
+        }
+
+        let (namespace, name) = slice.service.split_once('/').unwrap_or_default();
+        let Some(service) = self.services.get(&ObjectKey::new(namespace, name)) else {
+            return false;
+        };
+        self.changes.addresses.extend(&service.addresses);
+        true
     }
 
     pub(crate) fn own_node(&self) -> Option<&Node> {
         self.nodes.get(&self.node)
     }
 
-    /// Where the Services with LoadBalancer addresses have endpoints: by namespace, name and whether it is
-    /// IPv6.
-    pub(crate) fn reach(&self) -> HashMap<(&str, &str, bool), ServingEndpoints> {
-        let services = self.services.iter().flat_map(|(key, _)| {
-            [false, true].map(|is_ipv6| (key.namespace.as_str(), key.name.as_str(), is_ipv6))
-        });
-        let mut reach: HashMap<_, ServingEndpoints> =
-            services.map(|key| (key, ServingEndpoints::default())).collect();
-        for (key, slice) in self.slices.iter() {
-            if let Some(reach) = reach.get_mut(&(key.namespace.as_str(), &*slice.service, slice.is_ipv6)) {
-                reach.anywhere = true;
-                reach.here |= slice.is_local;
-                reach.elsewhere |= slice.is_remote;
-            }
-        }
-        reach
+    /// The Services that have an address, ordered by key.
+    pub(crate) fn services_of(&self, address: IpAddr) -> impl Iterator<Item = (&ObjectKey, &Service)> {
+        let users = self.users.range((address, ObjectKey::new("", ""))..);
+        let users = users.take_while(move |(other, _)| *other == address);
+        users.filter_map(|(_, key)| Some((key, self.services.get(key)?)))
     }
+
+    /// Where a Service has endpoints in the family of `address`.
+    pub(crate) fn reach(&self, service: &ObjectKey, address: IpAddr) -> ServingEndpoints {
+        let key = (qualified(&service.namespace, &service.name), address.is_ipv6());
+        match self.slice_counts.get(&key) {
+            Some(counts) => ServingEndpoints {
+                anywhere: true,
+                here: counts.local > 0,
+                elsewhere: counts.remote > 0,
+            },
+            None => ServingEndpoints::default(),
+        }
+    }
+}
+
+fn qualified(namespace: &str, name: &str) -> Arc<str> {
+    [namespace, name].join("/").into()
 }
 
 impl Service {
@@ -290,7 +374,7 @@ impl Slice {
         let is_local: Vec<bool> = usable.map(|endpoint| endpoint.node == Some(node)).collect();
         let service = endpoint_slice::service(slice)?;
         (!is_local.is_empty()).then(|| Self {
-            service: service.into(),
+            service: qualified(slice.metadata.namespace.as_deref().unwrap_or_default(), service),
             is_ipv6,
             is_local: is_local.contains(&true),
             is_remote: is_local.contains(&false),

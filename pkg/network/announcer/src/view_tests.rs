@@ -32,7 +32,7 @@ fn web() -> ObjectKey {
 }
 
 fn reach(view: &View, address: IpAddr) -> ServingEndpoints {
-    view.reach()[&("default", "web", address.is_ipv6())]
+    view.reach(&web(), address)
 }
 
 fn v4() -> IpAddr {

@@ -17,39 +17,63 @@ use super::view::{Configuration, Configured, Kind};
 use crate::view::{Node, NodeFault, Service, ServingEndpoints, View};
 
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Desired {
+pub(super) struct Desired {
     /// By name of the BGPPeer.
     pub(super) sessions: BTreeMap<String, Session>,
-    /// For each address that a BGPAdvertisement selects: the peers that get it from this node, or why none does.
-    pub(super) addresses: BTreeMap<IpAddr, Result<BTreeSet<String>, &'static str>>,
+    /// The addresses that a BGPAdvertisement selects.
+    pub(super) addresses: BTreeMap<IpAddr, Address>,
     /// The addresses of this node.
     pub(super) own: Vec<IpAddr>,
-    pub(super) problems: Vec<Problem>,
+    advertisements: Vec<Usable>,
+    /// How many addresses each source stands for. An aggregate is advertised while it has any.
+    sources: BTreeMap<Source, usize>,
+    /// How many addresses have each aggregate that exceeds its pool, by the index of its advertisement.
+    oversized: BTreeMap<(usize, IpNet), usize>,
+    /// The problems that do not depend on Services.
+    invalid: Vec<Problem>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Session {
     pub(super) peer: Peer,
-    pub(super) routes: BTreeMap<IpNet, Route>,
+    pod_cidrs: Vec<IpNet>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
+pub(super) struct Address {
+    /// The peers that get the address from this node, or why none does.
+    pub(super) peers: Result<BTreeSet<String>, &'static str>,
+    sources: BTreeSet<Source>,
+    oversized: BTreeSet<(usize, IpNet)>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Route {
     pub(super) attributes: Attributes,
     /// Whether only the ingress serves the prefix.
     pub(super) needs_ingress: bool,
 }
 
+/// A reason to advertise a prefix.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Source {
+    prefix: IpNet,
+    /// An index into [`Desired::advertisements`].
+    advertisement: usize,
+    needs_ingress: bool,
+}
+
 /// A valid advertisement whose communities are known.
-struct Usable<'a> {
-    key: &'a ObjectKey,
-    advertisement: &'a Advertisement,
+#[derive(Debug, Clone, PartialEq)]
+struct Usable {
+    key: ObjectKey,
+    advertisement: Advertisement,
     attributes: Attributes,
 }
 
 impl Desired {
     /// `class` is the `loadBalancerClass` of the Services to advertise.
-    pub(crate) fn new(view: &View, bgp: &Configuration, class: Option<&str>) -> Self {
+    pub(super) fn new(view: &View, bgp: &Configuration, class: Option<&str>) -> Self {
         let mut desired = Self::default();
         let is_used = !bgp.peers.is_empty() || !bgp.advertisements.is_empty();
         let Some(node) = view.own_node().filter(|_| is_used) else {
@@ -60,59 +84,177 @@ impl Desired {
         desired.add_errors(Kind::Advertisement, &bgp.advertisements);
         desired.add_errors(Kind::Community, &bgp.communities);
         desired.add_sessions(bgp, node);
+        desired.advertisements = desired.usable(bgp);
 
-        let advertisements = desired.usable(bgp);
-        let reach = view.reach();
-        for (key, service) in view
-            .services
-            .iter()
-            .filter(|(_, service)| service.class.as_deref() == class)
-        {
-            for &address in &service.addresses {
-                let Some(pool) = Pool::of(view.pools.iter().map(|(_, pool)| pool), address) else {
-                    continue;
-                };
-                let selecting = advertisements
-                    .iter()
-                    .filter(|one| one.advertisement.selects(pool, &service.labels));
-                let mut selecting: Vec<&Usable<'_>> = selecting.collect();
-                if selecting.is_empty() {
-                    continue;
-                }
-
-                let reach = reach.get(&(key.namespace.as_str(), key.name.as_str(), address.is_ipv6()));
-                selecting.retain(|one| one.advertisement.selects_node(&node.labels));
-                let outcome = match obstacle(node, service, reach.copied().unwrap_or_default()) {
-                    Some(obstacle) => Err(obstacle),
-                    None if selecting.is_empty() => Err("its BGPAdvertisements select other nodes"),
-                    None => desired.add_routes((address, pool), &selecting, service.is_ingress),
-                };
-                // One of the Services that share an address is enough.
-                if !matches!(desired.addresses.get(&address), Some(Ok(_))) {
-                    desired.addresses.insert(address, outcome);
-                }
-            }
+        let services = view.services.iter();
+        let addresses: BTreeSet<IpAddr> = services
+            .flat_map(|(_, service)| &service.addresses)
+            .copied()
+            .collect();
+        for address in addresses {
+            desired.update(view, class, address);
         }
         desired
     }
 
+    /// Recomputes one address. Returns the prefixes whose routes may differ, or `None` if nothing has changed.
+    pub(super) fn update(&mut self, view: &View, class: Option<&str>, address: IpAddr) -> Option<Vec<IpNet>> {
+        let new = self.address(view, class, address);
+        if self.addresses.get(&address) == new.as_ref() {
+            return None;
+        }
+
+        let mut prefixes = Vec::new();
+        if let Some(old) = self.addresses.remove(&address) {
+            prefixes.extend(old.sources.iter().map(|source| source.prefix));
+            subtract(&mut self.sources, &old.sources);
+            subtract(&mut self.oversized, &old.oversized);
+        }
+        if let Some(new) = new {
+            prefixes.extend(new.sources.iter().map(|source| source.prefix));
+            add(&mut self.sources, &new.sources);
+            add(&mut self.oversized, &new.oversized);
+            self.addresses.insert(address, new);
+        }
+        Some(prefixes)
+    }
+
+    pub(super) fn source_count(&self) -> usize {
+        self.sources.len()
+    }
+
+    /// The prefixes for which the session `name` may have a [route](Self::route), some of them repeatedly.
+    pub(super) fn prefixes(&self, name: &str) -> impl Iterator<Item = IpNet> {
+        let pod_cidrs = self
+            .sessions
+            .get(name)
+            .into_iter()
+            .flat_map(|session| &session.pod_cidrs);
+        pod_cidrs
+            .copied()
+            .chain(self.sources.keys().map(|source| source.prefix))
+    }
+
+    /// The route of the session `name` to a prefix, which combines the attributes of all its advertisements.
+    pub(super) fn route(&self, name: &str, prefix: IpNet) -> Option<Route> {
+        let session = self.sessions.get(name)?;
+        let mut combined = session.pod_cidrs.contains(&prefix).then(Route::default);
+
+        let first = Source {
+            prefix,
+            advertisement: 0,
+            needs_ingress: false,
+        };
+        let sources = self.sources.range(first..).map(|(source, _)| source);
+        for source in sources.take_while(|source| source.prefix == prefix) {
+            let usable = &self.advertisements[source.advertisement];
+            if !usable.reaches(name, session, prefix.addr()) {
+                continue;
+            }
+            let route = combined.get_or_insert_with(|| Route {
+                attributes: Attributes::default(),
+                needs_ingress: true,
+            });
+            route.needs_ingress &= source.needs_ingress;
+            route
+                .attributes
+                .communities
+                .extend(&usable.attributes.communities);
+            route.attributes.local_preference = route
+                .attributes
+                .local_preference
+                .max(usable.attributes.local_preference);
+        }
+        combined
+    }
+
+    pub(super) fn problems(&self) -> Vec<Problem> {
+        let mut problems = self.invalid.clone();
+        for (advertisement, aggregate) in self.oversized.keys() {
+            let text = format!(
+                "the aggregate {aggregate} exceeds the pool, so its addresses are advertised one by one"
+            );
+            problems.push(problem(
+                Kind::Advertisement,
+                &self.advertisements[*advertisement].key,
+                &text,
+            ));
+        }
+        problems
+    }
+
+    /// Returns `None` if no advertisement selects the address.
+    fn address(&self, view: &View, class: Option<&str>, address: IpAddr) -> Option<Address> {
+        if self.advertisements.is_empty() {
+            return None;
+        }
+        let node = view.own_node()?;
+        let pool = Pool::of(view.pools.iter().map(|(_, pool)| pool), address)?;
+
+        let mut peers = None;
+        let mut sources = BTreeSet::new();
+        let mut oversized = BTreeSet::new();
+        for (key, service) in view.services_of(address) {
+            let mut selecting: Vec<(usize, &Usable)> = self.advertisements.iter().enumerate().collect();
+            selecting.retain(|(_, one)| one.advertisement.selects(pool, &service.labels));
+            if service.class.as_deref() != class || selecting.is_empty() {
+                continue;
+            }
+
+            selecting.retain(|(_, one)| one.advertisement.selects_node(&node.labels));
+            let outcome = match obstacle(node, service, view.reach(key, address)) {
+                Some(obstacle) => Err(obstacle),
+                None if selecting.is_empty() => Err("its BGPAdvertisements select other nodes"),
+                None => {
+                    for &(index, usable) in &selecting {
+                        let prefix = usable.advertisement.prefix(address, pool);
+                        oversized.extend(prefix.err().map(|aggregate| (index, aggregate)));
+                        sources.insert(Source {
+                            prefix: prefix.unwrap_or(address.into()),
+                            advertisement: index,
+                            needs_ingress: service.is_ingress,
+                        });
+                    }
+                    self.peers(address, &selecting)
+                }
+            };
+            // One of the Services that share an address is enough.
+            if !matches!(peers, Some(Ok(_))) {
+                peers = Some(outcome);
+            }
+        }
+        Some(Address {
+            peers: peers?,
+            sources,
+            oversized,
+        })
+    }
+
+    /// The peers to which these advertisements send an address.
+    fn peers(
+        &self,
+        address: IpAddr,
+        advertisements: &[(usize, &Usable)],
+    ) -> Result<BTreeSet<String>, &'static str> {
+        let mut peers = BTreeSet::new();
+        for (name, session) in &self.sessions {
+            if advertisements
+                .iter()
+                .any(|(_, usable)| usable.reaches(name, session, address))
+            {
+                peers.insert(name.clone());
+            }
+        }
+        if peers.is_empty() {
+            return Err("no BGPPeer of its advertisements selects this node and carries its address family");
+        }
+        Ok(peers)
+    }
+
     fn add_problem(&mut self, kind: Kind, key: &ObjectKey, text: &str) {
-        let kind = kind.resource().kind;
-        let remedy = format!(
-            "kubectl -n {} edit {} {}",
-            key.namespace,
-            kind.to_lowercase(),
-            key.name
-        );
-        let cause = format!("{kind} {key}: {text}");
-        let problem = Problem::new(
-            ProblemId::BgpMisconfigured,
-            (kind, &key.to_string()),
-            cause,
-            &remedy,
-        );
-        if !self.problems.contains(&problem) {
-            self.problems.push(problem);
+        let problem = problem(kind, key, text);
+        if !self.invalid.contains(&problem) {
+            self.invalid.push(problem);
         }
     }
 
@@ -146,20 +288,16 @@ impl Desired {
                 .pod_cidrs
                 .iter()
                 .filter(|cidr| peer.advertises_pod_network && peer.carries(cidr.addr()));
-            let route = Route {
-                attributes: Attributes::default(),
-                needs_ingress: false,
-            };
             let session = Session {
                 peer: peer.session_settings(),
-                routes: cidrs.map(|cidr| (*cidr, route.clone())).collect(),
+                pod_cidrs: cidrs.copied().collect(),
             };
             self.sessions.insert(key.name.clone(), session);
         }
     }
 
     /// An advertisement with an unknown community is not used: the community may restrict propagation.
-    fn usable<'a>(&mut self, bgp: &'a Configuration) -> Vec<Usable<'a>> {
+    fn usable(&mut self, bgp: &Configuration) -> Vec<Usable> {
         let mut usable = Vec::new();
         for (key, advertisement) in bgp.advertisements.iter() {
             let Some(advertisement) = &advertisement.valid else {
@@ -185,8 +323,8 @@ impl Desired {
                     (attributes.local_preference, attributes.communities) =
                         (advertisement.local_preference, communities);
                     usable.push(Usable {
-                        key,
-                        advertisement,
+                        key: key.clone(),
+                        advertisement: advertisement.clone(),
                         attributes,
                     });
                 }
@@ -198,50 +336,47 @@ impl Desired {
         }
         usable
     }
+}
 
-    /// Returns the peers that get a route.
-    fn add_routes(
-        &mut self,
-        (address, pool): (IpAddr, &Pool),
-        advertisements: &[&Usable<'_>],
-        needs_ingress: bool,
-    ) -> Result<BTreeSet<String>, &'static str> {
-        let mut peers = BTreeSet::new();
-        for Usable {
-            key,
-            advertisement,
-            attributes,
-        } in advertisements
-        {
-            let prefix = advertisement.prefix(address, pool).unwrap_or_else(|aggregate| {
-                let text = format!(
-                    "the aggregate {aggregate} exceeds the pool, so its addresses are advertised one by one"
-                );
-                self.add_problem(Kind::Advertisement, key, &text);
-                address.into()
-            });
-
-            for (name, session) in &mut self.sessions {
-                let is_listed = advertisement.peers().is_empty() || advertisement.peers().contains(name);
-                if !is_listed || !session.peer.carries(address) {
-                    continue;
-                }
-                let route = session.routes.entry(prefix).or_insert_with(|| Route {
-                    attributes: Attributes::default(),
-                    needs_ingress,
-                });
-                route.needs_ingress &= needs_ingress;
-                route.attributes.communities.extend(&attributes.communities);
-                route.attributes.local_preference =
-                    route.attributes.local_preference.max(attributes.local_preference);
-                peers.insert(name.clone());
-            }
-        }
-        if peers.is_empty() {
-            return Err("no BGPPeer of its advertisements selects this node and carries its address family");
-        }
-        Ok(peers)
+impl Usable {
+    /// Whether the advertisement sends an address to the session `name`.
+    fn reaches(&self, name: &str, session: &Session, address: IpAddr) -> bool {
+        let peers = self.advertisement.peers();
+        let is_listed = peers.is_empty() || peers.iter().any(|peer| peer == name);
+        is_listed && session.peer.carries(address)
     }
+}
+
+fn add<K: Ord + Copy>(counts: &mut BTreeMap<K, usize>, keys: &BTreeSet<K>) {
+    for key in keys {
+        *counts.entry(*key).or_default() += 1;
+    }
+}
+
+fn subtract<K: Ord>(counts: &mut BTreeMap<K, usize>, keys: &BTreeSet<K>) {
+    for key in keys {
+        match counts.get_mut(key) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => _ = counts.remove(key),
+        }
+    }
+}
+
+fn problem(kind: Kind, key: &ObjectKey, text: &str) -> Problem {
+    let kind = kind.resource().kind;
+    let remedy = format!(
+        "kubectl -n {} edit {} {}",
+        key.namespace,
+        kind.to_lowercase(),
+        key.name
+    );
+    let cause = format!("{kind} {key}: {text}");
+    Problem::new(
+        ProblemId::BgpMisconfigured,
+        (kind, &key.to_string()),
+        cause,
+        &remedy,
+    )
 }
 
 /// Why clients should not use this node. As in MetalLB, only a failed pod network counts among the Node's

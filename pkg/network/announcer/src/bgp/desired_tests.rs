@@ -53,10 +53,14 @@ fn configuration(peers: &[Value], advertisements: &[Value]) -> Configuration {
 }
 
 fn routes(desired: &Desired) -> Vec<String> {
-    let of_session = |(name, session): (&String, &Session)| {
-        Vec::from_iter(session.routes.keys().map(|prefix| format!("{name} {prefix}")))
-    };
-    desired.sessions.iter().flat_map(of_session).collect()
+    let mut routes = BTreeSet::new();
+    for name in desired.sessions.keys() {
+        let prefixes = desired
+            .prefixes(name)
+            .filter(|prefix| desired.route(name, *prefix).is_some());
+        routes.extend(prefixes.map(|prefix| format!("{name} {prefix}")));
+    }
+    routes.into_iter().collect()
 }
 
 #[test]
@@ -73,7 +77,7 @@ fn routes_follow_the_peers_the_family_and_the_traffic_policy() {
         routes(&desired),
         ["a 10.1.0.9/32", "b 10.1.0.0/24", "b 10.1.0.9/32"]
     );
-    assert_eq!(desired.problems, []);
+    assert_eq!(desired.problems(), []);
 
     let local = Desired::new(&view("Local"), &bgp, None);
     assert_eq!((local.sessions.len(), routes(&local).len()), (3, 0));
@@ -81,7 +85,7 @@ fn routes_follow_the_peers_the_family_and_the_traffic_policy() {
         local
             .addresses
             .values()
-            .all(|outcome| outcome.as_ref().is_err_and(|why| why.contains("Local")))
+            .all(|address| address.peers.as_ref().is_err_and(|why| why.contains("Local")))
     );
     assert_eq!(
         routes(&Desired::new(&view("Cluster"), &bgp, Some("other"))),
@@ -102,7 +106,7 @@ fn invalid_changes_are_reported_and_keep_the_routes() {
         "the unknown community may be no-export"
     );
     assert!(
-        desired(&bgp).problems[0]
+        desired(&bgp).problems()[0]
             .cause
             .contains("no Community defines \"vpn\"")
     );
@@ -114,14 +118,16 @@ fn invalid_changes_are_reported_and_keep_the_routes() {
             json!({"communities": [{"name": "vpn", "value": "1:2"}]}),
         )]),
     );
-    let valid = desired(&bgp).sessions;
-    let route = valid["a"].routes.values().next().unwrap();
+    let valid = desired(&bgp);
+    let prefix = "10.1.0.9/32".parse().unwrap();
+    let route = valid.route("a", prefix).unwrap();
     assert_eq!(route.attributes.communities, [Community::Standard([1, 2])].into());
 
     bgp.observe(Kind::Community, list(&[]));
     bgp.observe(Kind::Peer, list(&[peer("a", "10.0.0.256")]));
-    assert_eq!(desired(&bgp).sessions, valid);
-    assert!(desired(&bgp).problems[0].cause.contains("spec.peerAddress"));
+    assert_eq!(desired(&bgp).sessions, valid.sessions);
+    assert_eq!(desired(&bgp).route("a", prefix), Some(route));
+    assert!(desired(&bgp).problems()[0].cause.contains("spec.peerAddress"));
 }
 
 #[test]
@@ -132,5 +138,9 @@ fn an_aggregate_never_attracts_addresses_outside_the_pool() {
     );
     let desired = Desired::new(&view("Cluster"), &bgp, None);
     assert_eq!(routes(&desired), ["a 10.1.0.9/32"]);
-    assert!(desired.problems[0].cause.contains("10.0.0.0/8 exceeds the pool"));
+    assert!(
+        desired.problems()[0]
+            .cause
+            .contains("10.0.0.0/8 exceeds the pool")
+    );
 }

@@ -1,16 +1,21 @@
 //! Advertises LoadBalancer addresses and pod CIDRs to routers. Routes that they send are ignored.
 //!
 //! `view` holds the configuration, `desired` computes the routes, and one `session` for each router sends them.
+//! They exchange changes through `tables`.
 
 mod connection;
 mod desired;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
+#[cfg(test)]
+mod incremental_tests;
 mod message;
 mod session;
+mod stale;
+mod tables;
 mod view;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,14 +23,19 @@ use std::time::Duration;
 use svcnet_api::metallb::bgp::Peer;
 use svcnet_api::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
+use svcnet_runtime::ops::series::{Counter, Gauge, Labels};
 use svcnet_runtime::{Context, Health};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::desired::Desired;
-use self::session::{Routes, Session, State};
+use self::desired::{Address, Desired};
+use self::session::Session;
+use self::stale::Stale;
+pub(crate) use self::tables::{DesiredTable, Shared};
+use self::tables::{Routes, State, Status};
 pub(crate) use self::view::{Configuration, Kind};
+use crate::publish;
 
 /// How long the first sessions wait for the ingress. The end of their first routes makes routers drop the
 /// others, which they keep for twice as long.
@@ -37,17 +47,21 @@ pub(crate) type Advertised = BTreeMap<IpAddr, Result<Vec<IpAddr>, String>>;
 
 struct Running {
     peer: Peer,
-    routes: watch::Sender<Routes>,
-    state: watch::Receiver<State>,
+    routes: Arc<Shared<Routes>>,
+    status: Arc<Shared<Status>>,
+    /// MetalLB's metrics.
+    up_gauge: Gauge,
+    prefixes_gauge: Gauge,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
 
 pub(crate) struct Speaker {
     context: Context,
-    desired: watch::Receiver<Desired>,
+    desired: Arc<Shared<DesiredTable>>,
     advertised: watch::Sender<Advertised>,
     sessions: BTreeMap<String, Running>,
+    /// Notified after each change of a session's status.
     changed: Arc<Notify>,
     /// The problems that were logged.
     problems: Vec<Problem>,
@@ -56,7 +70,7 @@ pub(crate) struct Speaker {
 impl Speaker {
     pub(crate) fn new(
         context: &Context,
-        desired: watch::Receiver<Desired>,
+        desired: Arc<Shared<DesiredTable>>,
         advertised: watch::Sender<Advertised>,
     ) -> Self {
         Self {
@@ -82,9 +96,7 @@ impl Speaker {
     }
 
     async fn follow(&mut self) {
-        if self.desired.changed().await.is_err() {
-            return;
-        }
+        self.desired.changed().await;
         let health = self.context.health.clone();
         until_ready(&health, "proxy").await;
         let mut has_ingress = tokio::time::timeout(INGRESS_WAIT, until_ready(&health, "ingress"))
@@ -92,104 +104,127 @@ impl Speaker {
             .is_ok();
 
         loop {
-            let desired = self.desired.borrow_and_update().clone();
-            self.apply(&desired, has_ingress).await;
-            self.report(&desired);
+            self.stop_outdated().await;
+            self.apply(has_ingress);
             tokio::select! {
-                Ok(()) = self.desired.changed() => {}
+                () = self.desired.changed() => {}
                 () = self.changed.notified() => {}
-                () = until_ready(&health, "ingress"), if !has_ingress => has_ingress = true,
+                () = until_ready(&health, "ingress"), if !has_ingress => {
+                    has_ingress = true;
+                    self.desired.lock().stale_prefixes = Stale::All;
+                }
             }
         }
     }
 
-    async fn apply(&mut self, desired: &Desired, has_ingress: bool) {
-        let is_current = |name: &String, running: &Running| {
-            desired
-                .sessions
-                .get(name)
-                .is_some_and(|new| new.peer == running.peer)
-        };
-        let (current, outdated): (BTreeMap<_, _>, BTreeMap<_, _>) = std::mem::take(&mut self.sessions)
-            .into_iter()
-            .partition(|(name, running)| is_current(name, running));
-        self.sessions = current;
-        for running in outdated.values() {
-            running.stop.cancel();
-            set_metrics(&running.peer, &State::Connecting);
+    /// Stops the sessions whose peers were changed or removed, and waits for them: routers refuse a second
+    /// connection from the same address.
+    async fn stop_outdated(&mut self) {
+        let mut stopped = Vec::new();
+        for (name, running) in std::mem::take(&mut self.sessions) {
+            if running.is_current(&name, &self.desired.lock().desired) {
+                self.sessions.insert(name, running);
+            } else {
+                running.stop.cancel();
+                stopped.push(running.task);
+            }
         }
-        // Routers refuse a second connection from the same address.
-        for running in outdated.into_values() {
-            _ = running.task.await;
+        for task in stopped {
+            _ = task.await;
+        }
+    }
+
+    /// Passes the changes of the desired state to the sessions, and reports theirs.
+    fn apply(&mut self, has_ingress: bool) {
+        let shared = self.desired.clone();
+        let mut table = shared.lock();
+        // A peer has changed while sessions were stopping, and that change starts another pass.
+        if !self
+            .sessions
+            .iter()
+            .all(|(name, running)| running.is_current(name, &table.desired))
+        {
+            return;
         }
 
+        let stale_prefixes = table.stale_prefixes.take();
+        let stale_addresses = table.stale_addresses.take();
+        let desired = &table.desired;
+        let has_stale_prefixes = stale_prefixes != Stale::Only(BTreeSet::new());
         for (name, session) in &desired.sessions {
-            let usable = session
-                .routes
-                .iter()
-                .filter(|(_, route)| has_ingress || !route.needs_ingress);
-            let routes = Routes {
-                prefixes: usable
-                    .map(|(prefix, route)| (*prefix, route.attributes.clone()))
-                    .collect(),
-                own: desired.own.clone(),
-            };
             match self.sessions.get(name) {
-                Some(running) => {
-                    _ = running
+                Some(running) if has_stale_prefixes => {
+                    running
                         .routes
-                        .send_if_modified(|old| std::mem::replace(old, routes) != *old)
+                        .write(|routes| routes.update(desired, name, &stale_prefixes, has_ingress));
                 }
+                Some(_) => {}
                 None => {
-                    _ = self
-                        .sessions
-                        .insert(name.clone(), self.start(&session.peer, routes))
+                    let mut routes = Routes::default();
+                    routes.update(desired, name, &Stale::All, has_ingress);
+                    self.sessions
+                        .insert(name.clone(), self.start(&session.peer, routes));
                 }
             }
         }
+
+        self.report_sessions(desired.problems());
+        self.report_addresses(desired, stale_addresses);
     }
 
     fn start(&self, peer: &Peer, routes: Routes) -> Running {
-        let (routes, (state_sender, state)) = (watch::Sender::new(routes), watch::channel(State::Connecting));
+        let labels = Labels::new(&[("peer", &peer.address.to_string())]);
         let session = Session {
             context: self.context.clone(),
             peer: peer.clone(),
-            routes: routes.subscribe(),
-            state: state_sender,
-            changed: self.changed.clone(),
+            routes: Arc::new(Shared::new(routes, Arc::default())),
+            status: Arc::new(Shared::new(Status::default(), self.changed.clone())),
+            updates: Counter::open("metallb_bgp_updates_total", &labels),
             stop: self.context.shutdown.child_token(),
         };
         Running {
             peer: peer.clone(),
-            routes,
-            state,
+            routes: session.routes.clone(),
+            status: session.status.clone(),
+            up_gauge: Gauge::open("metallb_bgp_session_up", &labels, 0.0),
+            prefixes_gauge: Gauge::open("metallb_bgp_announced_prefixes_total", &labels, 0.0),
             stop: session.stop.clone(),
             task: svcnet_runtime::task::spawn(session.run()),
         }
     }
 
-    fn report(&mut self, desired: &Desired) {
-        for problem in desired
-            .problems
-            .iter()
-            .filter(|problem| !self.problems.contains(problem))
-        {
-            tracing::warn!(reason = problem.cause, "invalid BGP configuration");
+    fn report_sessions(&mut self, problems: Vec<Problem>) {
+        if problems != self.problems {
+            let logged: BTreeSet<&str> = self
+                .problems
+                .iter()
+                .map(|problem| problem.cause.as_str())
+                .collect();
+            for problem in problems
+                .iter()
+                .filter(|problem| !logged.contains(problem.cause.as_str()))
+            {
+                tracing::warn!(reason = problem.cause, "invalid BGP configuration");
+            }
+            self.problems.clone_from(&problems);
         }
-        self.problems.clone_from(&desired.problems);
 
-        let mut feature = Feature::new(Vec::new(), desired.problems.clone());
+        let mut feature = Feature::new(Vec::new(), problems);
         for (name, running) in &self.sessions {
             let session = format!(
                 "{}: BGP session with {name} ({})",
                 self.context.node_name,
                 running.peer.address.ip()
             );
-            let state = running.state.borrow();
-            set_metrics(&running.peer, &state);
-            match &*state {
+            let status = running.status.lock();
+            let routes = status.sent.len();
+            running
+                .up_gauge
+                .set(f64::from(status.state == State::Established));
+            running.prefixes_gauge.set(routes as f64);
+            match &status.state {
                 State::Connecting => feature.states.push(format!("{session} is connecting")),
-                State::Established(prefixes) => feature.states.push(format!("{session} is established, routes: {}", prefixes.len())),
+                State::Established => feature.states.push(format!("{session} is established, routes: {routes}")),
                 State::Down(reason) => feature.problems.push(Problem::new(
                     ProblemId::BgpSessionDown,
                     ("BGPPeer", &format!("{NAMESPACE_METALLB}/{name}")),
@@ -199,29 +234,53 @@ impl Speaker {
             }
         }
         feature.report(&self.context.health, "bgp");
-
-        let addresses = desired.addresses.iter().map(|(address, peers)| match peers {
-            Ok(peers) => (*address, self.routers_of(*address, peers.iter())),
-            Err(why) => (*address, Err(why.to_string())),
-        });
-        let advertised: Advertised = addresses.collect();
-        self.advertised
-            .send_if_modified(|old| std::mem::replace(old, advertised) != *old);
     }
 
-    fn routers_of<'a>(
-        &self,
-        address: IpAddr,
-        peers: impl Iterator<Item = &'a String>,
-    ) -> Result<Vec<IpAddr>, String> {
-        let (mut routers, mut why) = (Vec::new(), String::new());
-        for running in peers.filter_map(|name| self.sessions.get(name)) {
-            let router = running.peer.address.ip();
-            match &*running.state.borrow() {
-                State::Established(prefixes) if prefixes.iter().any(|prefix| prefix.contains(&address)) => {
-                    routers.push(router)
+    /// Updates the addresses whose desired state has changed, or whose prefixes a session has sent.
+    fn report_addresses(&self, desired: &Desired, mut stale: Stale<IpAddr>) {
+        for running in self.sessions.values() {
+            let Stale::Only(prefixes) = running.status.lock().stale.take() else {
+                stale = Stale::All;
+                continue;
+            };
+            for prefix in prefixes {
+                for (address, _) in desired.addresses.range(prefix.network()..=prefix.broadcast()) {
+                    stale.insert(*address, desired.addresses.len());
                 }
-                State::Established(_) => {
+            }
+        }
+
+        let Stale::Only(addresses) = stale else {
+            let all = desired.addresses.iter();
+            let advertised = all.map(|(address, state)| (*address, self.routers_of(*address, state)));
+            return publish(&self.advertised, advertised.collect());
+        };
+        for address in addresses {
+            let routers = desired
+                .addresses
+                .get(&address)
+                .map(|state| self.routers_of(address, state));
+            self.advertised.send_if_modified(|advertised| {
+                let is_changed = advertised.get(&address) != routers.as_ref();
+                match routers {
+                    Some(routers) => advertised.insert(address, routers),
+                    None => advertised.remove(&address),
+                };
+                is_changed
+            });
+        }
+    }
+
+    fn routers_of(&self, address: IpAddr, desired: &Address) -> Result<Vec<IpAddr>, String> {
+        let peers = desired.peers.as_ref().map_err(ToString::to_string)?;
+        let mut routers = Vec::new();
+        let mut why = String::new();
+        for running in peers.iter().filter_map(|name| self.sessions.get(name)) {
+            let router = running.peer.address.ip();
+            let status = running.status.lock();
+            match &status.state {
+                State::Established if status.covers(address) => routers.push(router),
+                State::Established => {
                     why = format!(
                         "the BGP session with {router} lacks the address family, or this node's ingress is not ready"
                     );
@@ -234,19 +293,18 @@ impl Speaker {
     }
 }
 
+impl Running {
+    fn is_current(&self, name: &str, desired: &Desired) -> bool {
+        desired
+            .sessions
+            .get(name)
+            .is_some_and(|session| session.peer == self.peer)
+    }
+}
+
 /// A role that this process does not run counts as ready.
 async fn until_ready(health: &Health, role: &str) {
     if health.reason(role).is_some() {
         health.until_ready(&[role]).await;
     }
-}
-
-/// MetalLB's metrics.
-fn set_metrics(peer: &Peer, state: &State) {
-    let (is_up, prefixes) = match state {
-        State::Established(prefixes) => (1.0, prefixes.len() as f64),
-        State::Connecting | State::Down(_) => (0.0, 0.0),
-    };
-    metrics::gauge!("metallb_bgp_session_up", "peer" => peer.address.to_string()).set(is_up);
-    metrics::gauge!("metallb_bgp_announced_prefixes_total", "peer" => peer.address.to_string()).set(prefixes);
 }

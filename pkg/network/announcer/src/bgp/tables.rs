@@ -1,0 +1,160 @@
+//! The tables that the tasks of BGP share. Each is updated in place and marks its changed entries, so that a
+//! change costs the same however many routes there are.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use ipnet::IpNet;
+use svcnet_api::metallb::bgp::Attributes;
+use tokio::sync::Notify;
+
+use super::desired::Desired;
+use super::stale::Stale;
+use super::view::Configuration;
+use crate::view::View;
+
+/// A table with one writer and one reader.
+#[derive(Debug, Default)]
+pub(crate) struct Shared<T> {
+    table: Mutex<T>,
+    changed: Arc<Notify>,
+}
+
+/// The desired state, from the watches to the speaker.
+#[derive(Debug, Default)]
+pub(crate) struct DesiredTable {
+    pub(super) desired: Desired,
+    pub(super) stale_addresses: Stale<IpAddr>,
+    pub(super) stale_prefixes: Stale<IpNet>,
+}
+
+/// The routes for one router, from the speaker to its session.
+#[derive(Debug, Default)]
+pub(super) struct Routes {
+    pub(super) prefixes: BTreeMap<IpNet, Attributes>,
+    /// This node's addresses: the next hop for the family that the session's own address lacks.
+    pub(super) own: Vec<IpAddr>,
+    pub(super) stale: Stale<IpNet>,
+}
+
+/// What a router has received, from its session to the speaker.
+#[derive(Debug, Default)]
+pub(super) struct Status {
+    pub(super) state: State,
+    /// Empty unless the session is established.
+    pub(super) sent: BTreeSet<IpNet>,
+    pub(super) stale: Stale<IpNet>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) enum State {
+    #[default]
+    Connecting,
+    Established,
+    Down(String),
+}
+
+impl<T> Shared<T> {
+    /// Creates a table that notifies `changed`, so that one reader can wait for several.
+    pub(super) fn new(table: T, changed: Arc<Notify>) -> Self {
+        Self {
+            table: Mutex::new(table),
+            changed,
+        }
+    }
+
+    /// Changes the table, and wakes its reader.
+    pub(crate) fn write(&self, change: impl FnOnce(&mut T)) {
+        change(&mut self.lock());
+        self.changed.notify_one();
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, T> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Completes once the table has been written since the last completion.
+    pub(super) async fn changed(&self) {
+        self.changed.notified().await;
+    }
+}
+
+impl DesiredTable {
+    /// Recomputes everything, after a change of the configuration or of this node.
+    pub(crate) fn rebuild(&mut self, view: &View, bgp: &Configuration, class: Option<&str>) {
+        let desired = Desired::new(view, bgp, class);
+        if desired != self.desired {
+            *self = Self {
+                desired,
+                ..Self::default()
+            };
+        }
+    }
+
+    /// Recomputes the addresses whose Services or endpoints have changed.
+    pub(crate) fn update(&mut self, view: &View, class: Option<&str>, addresses: &BTreeSet<IpAddr>) {
+        for &address in addresses {
+            let Some(prefixes) = self.desired.update(view, class, address) else {
+                continue;
+            };
+            self.stale_addresses.insert(address, self.desired.addresses.len());
+            for prefix in prefixes {
+                self.stale_prefixes.insert(prefix, self.desired.source_count());
+            }
+        }
+    }
+}
+
+impl Routes {
+    /// Copies the stale routes of the session `name`.
+    pub(super) fn update(&mut self, desired: &Desired, name: &str, stale: &Stale<IpNet>, has_ingress: bool) {
+        let attributes_of = |prefix: IpNet| {
+            let route = desired.route(name, prefix)?;
+            (has_ingress || !route.needs_ingress).then_some(route.attributes)
+        };
+        let Stale::Only(prefixes) = stale else {
+            let all = desired.prefixes(name);
+            self.prefixes = all
+                .filter_map(|prefix| Some((prefix, attributes_of(prefix)?)))
+                .collect();
+            self.own.clone_from(&desired.own);
+            self.stale = Stale::All;
+            return;
+        };
+
+        for &prefix in prefixes {
+            match attributes_of(prefix) {
+                Some(attributes) => self.prefixes.insert(prefix, attributes),
+                None => self.prefixes.remove(&prefix),
+            };
+            self.stale.insert(prefix, self.prefixes.len());
+        }
+    }
+}
+
+impl Status {
+    pub(super) fn set_state(&mut self, state: State) {
+        if state != self.state {
+            *self = Self {
+                state,
+                ..Self::default()
+            };
+        }
+    }
+
+    pub(super) fn set_sent(&mut self, prefix: IpNet, is_sent: bool) {
+        if is_sent {
+            self.sent.insert(prefix);
+        } else {
+            self.sent.remove(&prefix);
+        }
+        self.stale.insert(prefix, self.sent.len());
+    }
+
+    /// Whether the router has received a prefix that contains the address.
+    pub(super) fn covers(&self, address: IpAddr) -> bool {
+        let mut containing = std::iter::successors(Some(IpNet::from(address)), IpNet::supernet);
+        containing.any(|prefix| self.sent.contains(&prefix))
+    }
+}
