@@ -10,7 +10,9 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::response::Parts;
 use ring::digest::{SHA256, digest};
 use svcnet_api::types::ObjectKey;
+use svcnet_runtime::ops::shrink::Shrink as _;
 
+use super::live_routes::LiveRoutes;
 use crate::routing::RouteMatch;
 use crate::routing::request::Request;
 use crate::routing::settings::ExternalAuth;
@@ -109,6 +111,13 @@ impl AuthCache {
             all.retain(|_, cached| cached.expires > now);
             !all.is_empty()
         });
+    }
+
+    /// Forgets the responses for deleted Ingresses, which may have been cached for days.
+    pub(super) fn retain(&self, live: &LiveRoutes<'_>) {
+        let mut all = self.lock();
+        all.retain(|ingress, _| live.has_object(ingress));
+        all.shrink_if_sparse();
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<ObjectKey, HashMap<Key, CachedResponse>>> {

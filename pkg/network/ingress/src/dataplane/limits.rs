@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use svcnet_api::types::ObjectKey;
+use svcnet_runtime::ops::shrink::Shrink as _;
 
+use super::live_routes::LiveRoutes;
 use crate::routing::settings;
 
 /// Maximum number of tracked clients. Inactive clients are evicted beyond it.
@@ -42,6 +44,16 @@ pub(super) enum LimitExceeded {
 }
 
 impl Limits {
+    /// Forgets the rates of deleted Ingresses, and of clients that are within their limit.
+    pub(super) fn retain(&self, live: &LiveRoutes<'_>, now: Instant) {
+        let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        clients
+            .rates
+            .retain(|((ingress, _), _), paid_until| *paid_until > now && live.has_object(ingress));
+        clients.rates.shrink_if_sparse();
+        clients.open.shrink_if_sparse();
+    }
+
     pub(super) fn admit(
         &self,
         limits: &settings::Limits,

@@ -1,7 +1,7 @@
 //! Request mirroring (`mirror-target` and the RequestMirror filter). Copies are sent in the background, and
 //! their responses are discarded.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -10,12 +10,14 @@ use http::{HeaderValue, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
 use svcnet_api::types::ObjectKey;
+use svcnet_runtime::ops::series::{Counter, Labels};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::balance::Order;
 use super::body::{Source, Upload};
 use super::forward::{Head, Route};
+use super::live_routes::LiveRoutes;
 use super::target::Target;
 use super::{Worker, tee};
 use crate::routing::RouteMatch;
@@ -42,6 +44,8 @@ pub(super) struct Mirrors {
     /// The number of copies in flight, by Ingress or route.
     open: Arc<Mutex<HashMap<ObjectKey, u32>>>,
     free: Arc<Semaphore>,
+    /// The failed copies, by Ingress or route and by reason.
+    failures: Arc<Mutex<BTreeMap<(ObjectKey, &'static str), Counter>>>,
 }
 
 /// A copy in flight.
@@ -64,12 +68,33 @@ impl Default for Mirrors {
     fn default() -> Self {
         Self {
             open: Arc::default(),
+            failures: Arc::default(),
             free: Arc::new(Semaphore::new(BYTES_MAX)),
         }
     }
 }
 
 impl Mirrors {
+    /// Drops the series of deleted routes.
+    pub(super) fn retain(&self, live: &LiveRoutes<'_>) {
+        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        failures.retain(|(key, _), _| live.has_object(key));
+    }
+
+    /// Counts a request that a mirror did not receive, or only in part.
+    fn missed(&self, key: &ObjectKey, reason: &'static str) {
+        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let counter = failures.entry((key.clone(), reason)).or_insert_with(|| {
+            let labels = [
+                ("exported_namespace", key.namespace.as_str()),
+                ("ingress", &key.name),
+                ("reason", reason),
+            ];
+            Counter::open("svcnet_ingress_mirror_failures_total", &Labels::new(&labels))
+        });
+        counter.increment(1);
+    }
+
     fn admit(&self, key: &ObjectKey) -> Option<Permit> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let total: u32 = open.values().sum();
@@ -117,11 +142,11 @@ impl Worker {
                 continue;
             }
             let Some(permit) = self.shared.mirrors.admit(key) else {
-                missed(key, "busy");
+                self.shared.mirrors.missed(key, "busy");
                 continue;
             };
             let Some(copy) = MirroredRequest::new(mirror, found, request, head) else {
-                missed(key, "unavailable");
+                self.shared.mirrors.missed(key, "unavailable");
                 continue;
             };
             let body = if mirror.without_body || upload.is_end_stream() {
@@ -158,20 +183,10 @@ impl Worker {
             }
             Err(answer) => {
                 tracing::debug!(object.name = %permit.key, reason = %answer.reason, "cannot mirror a request");
-                missed(&permit.key, "failed");
+                self.shared.mirrors.missed(&permit.key, "failed");
             }
         }
     }
-}
-
-/// Counts a request that a mirror did not receive, or only in part.
-fn missed(key: &ObjectKey, reason: &'static str) {
-    let (namespace, name) = (key.namespace.clone(), key.name.clone());
-    metrics::counter!(
-        "svcnet_ingress_mirror_failures_total",
-        "exported_namespace" => namespace, "ingress" => name, "reason" => reason
-    )
-    .increment(1);
 }
 
 impl MirroredRequest {

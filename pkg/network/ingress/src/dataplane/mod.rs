@@ -17,6 +17,7 @@ mod head;
 mod http1;
 mod limits;
 mod listen;
+mod live_routes;
 mod mirror;
 mod names;
 mod outbound;
@@ -63,6 +64,7 @@ pub use tls::self_signed;
 
 pub use crate::routing::log_format::Entry;
 
+use self::live_routes::LiveRoutes;
 use crate::routing::certificate::Certificate;
 use crate::routing::table::Table;
 
@@ -188,8 +190,21 @@ impl Server {
     pub fn publish(&self, table: impl Into<Arc<Table>>) {
         let table = table.into();
         telemetry::reloaded(&self.shared.pod.key.name, &table.defaults);
-        self.shared.table.store(table);
+        self.shared.table.store(table.clone());
         self.shared.changes.send_replace(());
+        self.forget_deleted(&table);
+    }
+
+    /// Frees the metrics and caches of routes that the table lacks. A request in flight may add some again,
+    /// until the role's next periodic sync.
+    fn forget_deleted(&self, table: &Table) {
+        let live = LiveRoutes::of(table);
+        for (_, worker) in &self.workers {
+            worker.metrics.retain(&live);
+        }
+        self.shared.mirrors.retain(&live);
+        self.shared.auth_cache.retain(&live);
+        self.shared.limits.retain(&live, Instant::now());
     }
 
     /// Updates the metrics about this process.

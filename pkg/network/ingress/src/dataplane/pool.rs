@@ -10,6 +10,7 @@ use foldhash::fast::RandomState;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls_pki_types::ServerName;
+use svcnet_runtime::ops::shrink::Shrink as _;
 use tokio_rustls::TlsConnector;
 
 use super::body::Upload;
@@ -91,7 +92,8 @@ impl Pool {
 
     /// Closes connections that were idle for too long or whose endpoint was removed.
     pub(super) fn clean(&self, endpoints: &HashSet<SocketAddr>, before: &HashSet<SocketAddr>) {
-        self.peers().retain(|peer, idle| {
+        let mut peers = self.peers();
+        peers.retain(|peer, idle| {
             let gone = before.contains(&peer.address) && !endpoints.contains(&peer.address);
             idle.retain_mut(|idle| {
                 !gone && idle.since.elapsed() < IDLE_TIMEOUT && idle.sender.is_open(false)
@@ -99,6 +101,7 @@ impl Pool {
             idle.iter_mut().for_each(|idle| idle.sender.release_buffers());
             !idle.is_empty()
         });
+        peers.shrink_if_sparse();
     }
 
     fn peers(&self) -> MutexGuard<'_, Peers> {

@@ -9,14 +9,17 @@ use std::time::{Duration, Instant};
 use foldhash::fast::RandomState;
 use http::{Method, StatusCode, Version};
 use jiff::Timestamp;
-use metrics::{Counter, Gauge};
+use metrics::Gauge;
 use svcnet_runtime::histogram::Histogram;
+use svcnet_runtime::ops::series::{Counter, Labels};
+use svcnet_runtime::ops::shrink::Shrink as _;
 use tokio::sync::broadcast;
 
 use super::balance;
 use super::body::Progress;
 use super::forward::ConnectTime;
 use super::limits::Permit;
+use super::live_routes::{LiveRoutes, RouteKey};
 use super::recent::{Compact, RecentLines, Stored};
 use super::response_window::{Window, route_id};
 use crate::dataplane::responses::Origin;
@@ -47,7 +50,8 @@ pub(super) struct Series {
     sent_bytes: Histogram,
 }
 
-/// A per-worker cache of series, because looking up a series by its labels is slower than updating it.
+/// The series that a worker has used. It holds them until their route is deleted, because looking up a series
+/// by its labels is slower than updating it.
 pub(super) struct Metrics {
     controller_pod: String,
     /// Keyed by the hash of the label values and the response's origin.
@@ -57,6 +61,8 @@ pub(super) struct Metrics {
 }
 
 struct Counters {
+    /// `None` for requests that match no route.
+    route: Option<RouteKey>,
     series: Arc<Series>,
     recent: Window,
 }
@@ -358,6 +364,19 @@ impl Metrics {
         known.values().for_each(|counters| visit(&counters.recent));
     }
 
+    /// Drops the series of deleted routes.
+    pub(super) fn retain(&self, live: &LiveRoutes<'_>) {
+        let mut known = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        let deleted: Vec<_> = known
+            .extract_if(|_, counters| counters.route.is_some_and(|route| !live.has_route(route)))
+            .collect();
+        known.shrink_if_sparse();
+
+        // Requests must not wait while the series are removed.
+        drop(known);
+        drop(deleted);
+    }
+
     /// Counts a response among the recent ones, and returns the series in which to record the request when it
     /// completes.
     pub(super) fn count(
@@ -367,7 +386,8 @@ impl Metrics {
         method: &Method,
         responded: &Responded<'_>,
     ) -> Arc<Series> {
-        let (status, origin) = (responded.status, Origin::of(responded.reason));
+        let status = status_label(responded.status);
+        let origin = Origin::of(responded.reason);
         // Client input must not become a label value: unbounded cardinality could exhaust memory.
         let method = match *method {
             Method::GET
@@ -394,6 +414,7 @@ impl Metrics {
         let counters = known.entry(hasher.finish()).or_insert_with(|| {
             let id = route.map(|route| route_id(route, trace.backend.map(Arc::as_ref)));
             Box::new(Counters {
+                route: route.map(|route| RouteKey::of(route, trace.backend)),
                 series: Arc::new(Series::open(&self.controller_pod, route, trace, method, status)),
                 recent: Window::new(id, status, origin),
             })
@@ -404,6 +425,17 @@ impl Metrics {
     }
 }
 
+/// A backend can respond with any number up to 999. Unregistered ones count for their class, except those that
+/// nginx, proxies and frameworks commonly send.
+fn status_label(status: StatusCode) -> StatusCode {
+    let is_common =
+        matches!(status.as_u16(), 419 | 420 | 440 | 444 | 449 | 494..=499 | 509 | 520..=530 | 598 | 599);
+    if is_common || status.canonical_reason().is_some() {
+        return status;
+    }
+    StatusCode::from_u16(status.as_u16() / 100 * 100).unwrap_or(status)
+}
+
 impl Series {
     fn open(pod: &str, route: Option<&Route>, trace: &Trace<'_>, method: &str, status: StatusCode) -> Self {
         let of_route = |text: fn(&Route) -> &str| route.map_or("", text);
@@ -411,7 +443,7 @@ impl Series {
             .backend
             .filter(|_| trace.is_canary)
             .map_or_else(String::new, |backend| name(backend));
-        let labels = [
+        let labels = Labels::new(&[
             ("controller_class", NGINX_CONTROLLER),
             ("controller_namespace", NAMESPACE),
             ("controller_pod", pod),
@@ -429,36 +461,32 @@ impl Series {
                 of_route(|route| if route.path.is_empty() { "/" } else { &route.path }),
             ),
             ("canary", canary.as_str()),
-        ];
-        let owned: Vec<_> = labels
-            .iter()
-            .map(|(label, value)| metrics::Label::new(*label, value.to_string()))
-            .collect();
+        ]);
         Self {
-            requests: metrics::counter!("nginx_ingress_controller_requests", owned),
-            request_seconds: Histogram::new(
+            requests: Counter::open("nginx_ingress_controller_requests", &labels),
+            request_seconds: Histogram::open(
                 "nginx_ingress_controller_request_duration_seconds",
                 &labels,
                 SECONDS,
             ),
-            response_seconds: Histogram::new(
+            response_seconds: Histogram::open(
                 "nginx_ingress_controller_response_duration_seconds",
                 &labels,
                 SECONDS,
             ),
-            header_seconds: Histogram::new(
+            header_seconds: Histogram::open(
                 "nginx_ingress_controller_header_duration_seconds",
                 &labels,
                 SECONDS,
             ),
-            connect_seconds: Histogram::new(
+            connect_seconds: Histogram::open(
                 "nginx_ingress_controller_connect_duration_seconds",
                 &labels,
                 SECONDS,
             ),
-            request_bytes: Histogram::new("nginx_ingress_controller_request_size", &labels, BYTES),
-            response_bytes: Histogram::new("nginx_ingress_controller_response_size", &labels, BYTES),
-            sent_bytes: Histogram::new("nginx_ingress_controller_bytes_sent", &labels, BYTES),
+            request_bytes: Histogram::open("nginx_ingress_controller_request_size", &labels, BYTES),
+            response_bytes: Histogram::open("nginx_ingress_controller_response_size", &labels, BYTES),
+            sent_bytes: Histogram::open("nginx_ingress_controller_bytes_sent", &labels, BYTES),
         }
     }
 }

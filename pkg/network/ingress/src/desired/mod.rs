@@ -36,6 +36,8 @@ pub struct Desired {
     pub problems: BTreeMap<ObjectKey, Vec<Problem>>,
     /// The number of [`Desired::update`] calls since everything was last computed.
     updates: usize,
+    /// The most Ingresses that were served at once since then.
+    served_max: usize,
     /// The Gateways that hold ports of this node.
     port_holders: Vec<ForwardedPort>,
     /// The order of the claims to hosts, for the next update.
@@ -91,6 +93,7 @@ fn desired_on_node(view: &View, port_holders: Vec<ForwardedPort>, order: Arc<Cla
         table: Arc::new(builder.table),
         problems: builder.problems,
         updates: 0,
+        served_max: 0,
         port_holders,
         order,
     }

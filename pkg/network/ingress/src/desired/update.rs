@@ -180,7 +180,13 @@ impl Changes {
 impl Desired {
     /// Applies changes incrementally. The result equals that of [`super::desired`] for the changed view.
     pub fn update(&mut self, view: &View, changes: &Changes) {
-        match changes.affected(view).filter(|_| self.updates < UPDATES_MAX) {
+        // After many deletions, a rebuild also frees the capacity of the table.
+        self.served_max = self.served_max.max(self.problems.len());
+        let has_shrunk = self.served_max > CHANGES_MAX && self.problems.len() < self.served_max / 2;
+        match changes
+            .affected(view)
+            .filter(|_| self.updates < UPDATES_MAX && !has_shrunk)
+        {
             Some(affected) => self.replace(view, changes, affected),
             None => *self = desired_on_node(view, std::mem::take(&mut self.port_holders), self.order.clone()),
         }

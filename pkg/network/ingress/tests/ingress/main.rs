@@ -14,6 +14,7 @@ mod headers;
 mod http1;
 mod logs;
 mod manifests;
+mod metrics;
 mod mirroring;
 mod options;
 mod protocols;

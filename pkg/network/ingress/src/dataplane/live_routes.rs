@@ -1,0 +1,71 @@
+//! The routes of a table, against which the data plane checks what it keeps for each of them.
+
+use std::collections::HashSet;
+use std::hash::BuildHasher as _;
+use std::sync::Arc;
+
+use foldhash::fast::{FixedState, RandomState};
+use svcnet_api::types::ObjectKey;
+
+use crate::routing::table::{Backend, Name, Route, Table};
+
+/// Identifies a route and the backend that a request was sent to, across tables.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct RouteKey(u64);
+
+#[derive(Default)]
+pub(super) struct LiveRoutes<'t> {
+    objects: HashSet<&'t ObjectKey, RandomState>,
+    routes: HashSet<RouteKey, RandomState>,
+}
+
+impl RouteKey {
+    /// `backend` is `None` if the request was answered before one had been chosen.
+    pub(super) fn of(route: &Route, backend: Option<&Arc<Backend>>) -> Self {
+        let kind = route.gateway.as_ref().map(|entry| entry.kind);
+        let backend = backend.map(|backend| (&backend.service, &backend.port));
+        Self(FixedState::default().hash_one((kind, &route.ingress, &route.host, &route.path, backend)))
+    }
+}
+
+impl<'t> LiveRoutes<'t> {
+    pub(super) fn of(table: &'t Table) -> Self {
+        let mut live = Self::default();
+        for (_, name) in table.names.iter() {
+            if let Name::Serves(host) = name {
+                host.routes.iter().for_each(|route| live.add(route));
+            }
+        }
+        if let Some(fallback) = &table.fallback {
+            live.add(fallback);
+        }
+
+        let of_ports = table.ports.values().map(|port| &port.routes);
+        for routes in of_ports.chain([&*table.gateway, &table.shared.routes]) {
+            routes.0.values().flatten().for_each(|route| live.add(route));
+        }
+        live
+    }
+
+    /// Whether an Ingress or a route of the Gateway API with this key is served.
+    pub(super) fn has_object(&self, key: &ObjectKey) -> bool {
+        self.objects.contains(key)
+    }
+
+    pub(super) fn has_route(&self, key: RouteKey) -> bool {
+        self.routes.contains(&key)
+    }
+
+    fn add(&mut self, route: &'t Route) {
+        self.objects.insert(&route.ingress);
+        self.routes.insert(RouteKey::of(route, None));
+
+        let canaries = route.canaries.iter().map(|canary| &canary.backend);
+        let weighted = route.gateway.iter().flat_map(|entry| entry.backends());
+        let weighted = weighted.filter_map(|weighted| weighted.backend.as_ref().ok());
+        let own = route.default_backend.iter().chain([&route.backend]);
+        for backend in own.chain(canaries).chain(weighted) {
+            self.routes.insert(RouteKey::of(route, Some(backend)));
+        }
+    }
+}

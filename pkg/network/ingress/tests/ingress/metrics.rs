@@ -1,0 +1,107 @@
+//! The series of requests exist as long as their route, and their labels are bounded.
+
+use std::time::{Duration, Instant};
+
+use svcnet_api::types::ObjectKey;
+use svcnet_runtime::ops::series::render;
+
+use crate::world::{C, World, pod, world};
+
+fn get(w: &World, host: &str, path: &str) {
+    w.raw(&format!(
+        "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
+    ));
+}
+
+/// A request is recorded after its response has been sent.
+#[track_caller]
+fn until(is_so: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while !is_so() {
+        assert!(Instant::now() < deadline, "{}", render());
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+fn series(ingress: &str) -> Vec<String> {
+    let label = format!("ingress=\"{ingress}\"");
+    let text = render();
+    text.lines()
+        .filter(|line| line.contains(&label))
+        .map(str::to_string)
+        .collect()
+}
+
+/// The path, status and value of each request counter.
+fn requests(ingress: &str) -> Vec<String> {
+    let mut counters = Vec::new();
+    for line in series(ingress) {
+        if line.starts_with("nginx_ingress_controller_requests{") {
+            let value = line.rsplit(' ').next().unwrap();
+            counters.push(format!(
+                "{} {} {value}",
+                label(&line, "path"),
+                label(&line, "status")
+            ));
+        }
+    }
+    counters.sort();
+    counters
+}
+
+fn label<'a>(line: &'a str, name: &str) -> &'a str {
+    let (_, rest) = line.split_once(&format!(",{name}=\"")).unwrap();
+    rest.split('"').next().unwrap()
+}
+
+#[test]
+fn series_go_with_their_route_and_stay_while_it_is_idle() {
+    world(|w| {
+        w.serve(&[]);
+        let mirror = [("mirror-target", "http://missing.default.svc/")];
+        w.cluster
+            .ingress("preview", &mirror, &["preview.test Prefix / a"]);
+        w.cluster.ingress(
+            "idle",
+            &[],
+            &["idle.test Prefix /kept a", "idle.test Prefix /removed a"],
+        );
+        w.apply();
+        get(w, "preview.test", "/");
+        get(w, "idle.test", "/kept");
+        get(w, "idle.test", "/removed");
+        until(|| requests("idle") == ["/kept 200 1", "/removed 200 1"]);
+        until(|| {
+            series("preview")
+                .iter()
+                .any(|line| line.contains("mirror_failures"))
+        });
+
+        w.cluster
+            .view
+            .ingresses
+            .set(ObjectKey::new("default", "preview"), None);
+        w.cluster.ingress("idle", &[], &["idle.test Prefix /kept a"]);
+        w.apply();
+        until(|| series("preview").is_empty());
+        assert_eq!(requests("idle"), ["/kept 200 1"]);
+    });
+}
+
+#[test]
+fn arbitrary_status_codes_share_a_series() {
+    world(|w| {
+        w.serve(&[]);
+        w.cluster.endpoints("a", "http", &[("10.244.0.3", true, true)]);
+        w.cluster.ingress("codes", &[], &["codes.test Prefix / a"]);
+        w.apply();
+        let codes = std::sync::Mutex::new([418, 499, 701, 799].into_iter());
+        pod(C, move |_| {
+            let code = codes.lock().unwrap().next().unwrap();
+            format!("HTTP/1.1 {code} X\r\nContent-Length: 0\r\n\r\n")
+        });
+
+        (0..4).for_each(|_| get(w, "codes.test", "/"));
+        until(|| requests("codes") == ["/ 418 1", "/ 499 1", "/ 700 2"]);
+    });
+}
