@@ -39,7 +39,7 @@ const TYPES: [RecordType; 11] = [
     RecordType::ANY,
 ];
 /// CoreDNS's buckets for durations, in seconds.
-const TIMES: &[f64] = &[
+pub(crate) const TIMES: &[f64] = &[
     0.00025, 0.0005, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048,
     4.096, 8.192,
 ];
@@ -47,8 +47,6 @@ const TIMES: &[f64] = &[
 const SIZES: &[f64] = &[
     0.0, 100.0, 200.0, 300.0, 400.0, 511.0, 1023.0, 2047.0, 4095.0, 8291.0, 16e3, 32e3, 48e3, 64e3,
 ];
-/// CoreDNS's plugin for upstreams.
-const PROXY_NAME: &str = "forward";
 const RCODES: [Rcode; 7] = [
     Rcode::NoError,
     Rcode::FormErr,
@@ -225,22 +223,6 @@ fn zone(domain: usize, cluster: &str) -> String {
     }
 }
 
-/// Records a query to an upstream. `rcode` is the response code or the reason for a failure.
-pub(crate) fn forwarded(to: SocketAddr, rcode: &'static str, time: Duration) {
-    let to = to.to_string();
-    let labels = [("proxy_name", PROXY_NAME), ("to", &*to), ("rcode", rcode)];
-    Histogram::new("coredns_proxy_request_duration_seconds", &labels, TIMES).record(time.as_secs_f64());
-    counter!("coredns_forward_requests_total", "to" => to.clone()).increment(1);
-    counter!("coredns_forward_responses_total", "to" => to, "rcode" => rcode).increment(1);
-}
-
-/// Records a connection to an upstream. Connections are never reused, hence always a cache miss.
-pub(crate) fn connected(to: SocketAddr, protocol: Protocol) {
-    counter!("coredns_proxy_conn_cache_misses_total", "proxy_name" => PROXY_NAME, "to" => to.to_string(),
-        "proto" => protocol.as_str())
-    .increment(1);
-}
-
 pub(crate) fn cache_entries(positive: usize, negative: usize) {
     for (kind, count) in [("success", positive), ("denial", negative)] {
         metrics::gauge!("coredns_cache_entries", "type" => kind, "zones" => ".").set(count as f64);
@@ -254,11 +236,4 @@ pub(crate) fn rejected() {
 
 pub(crate) fn all_down() {
     counter!("coredns_forward_healthcheck_broken_total").increment(1);
-}
-
-pub(crate) fn probe_failed(to: SocketAddr) {
-    let to = to.to_string();
-    counter!("coredns_proxy_healthcheck_failures_total", "proxy_name" => PROXY_NAME, "to" => to.clone())
-        .increment(1);
-    counter!("coredns_forward_healthcheck_failures_total", "to" => to).increment(1);
 }

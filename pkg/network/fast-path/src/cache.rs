@@ -13,6 +13,7 @@ use svcnet_netlink::conntrack::{Entry, Tuple};
 use svcnet_netlink::ip_protocol::TCP;
 use svcnet_netlink::nft::Socket;
 use svcnet_netlink::underlay::Choice;
+use svcnet_runtime::ops::shrink::Shrink as _;
 use tokio::sync::Notify;
 
 use crate::Config;
@@ -345,6 +346,8 @@ impl Cache {
         };
         cached.count(self.usage(tuple));
         self.exits.remove(&cached.flow.observed.tuple);
+        self.exits.shrink_if_sparse();
+        self.flows.shrink_if_sparse();
         self.programs.remove(&cached.flow);
         if self.flows.is_empty() {
             self.epoch.expire();

@@ -10,6 +10,7 @@ use svcnet_api::read::node;
 use svcnet_api::types::{MacAddr, PodCidr};
 use svcnet_api::wellknown::{ANNOTATION_ROLES, CONDITION_PROXY_MODE};
 use svcnet_runtime::Index;
+use svcnet_runtime::ops::shrink::Shrink as _;
 
 use crate::tunnels::Tunnels;
 
@@ -161,6 +162,7 @@ impl View {
                 claimants.remove(name);
                 if claimants.is_empty() {
                     self.claims.remove(&claim);
+                    self.claims.shrink_if_sparse();
                 }
             }
         }

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
 use svcnet_netlink::nft::{Error, Family, Fields, ObservedElement, Socket};
+use svcnet_runtime::ops::shrink::Shrink as _;
 
 use crate::layout::{self, DROPS_MAX, RETENTION};
 use crate::model::{Direction, Protocol};
@@ -78,6 +79,7 @@ impl DenialLog {
             .is_none_or(|at| now.duration_since(at) > Duration::from_secs(1))
         {
             denials.latest.retain(|_, at| now.duration_since(*at) < RETENTION);
+            denials.latest.shrink_if_sparse();
             denials.pruned = Some(now);
         }
         if denials.latest.len() < DROPS_MAX as usize || denials.latest.contains_key(&denial) {

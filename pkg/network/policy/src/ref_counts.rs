@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 
+use svcnet_runtime::ops::shrink::Shrink as _;
+
 #[derive(Debug, Clone)]
 pub(crate) struct RefCounts<K>(pub(crate) HashMap<K, usize>);
 
@@ -27,7 +29,11 @@ impl<K: Eq + Hash> RefCounts<K> {
                 *count -= 1;
                 false
             }
-            Some(_) => self.0.remove(key).is_some(),
+            Some(_) => {
+                self.0.remove(key);
+                self.0.shrink_if_sparse();
+                true
+            }
             None => false,
         }
     }

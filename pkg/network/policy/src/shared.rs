@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use svcnet_runtime::ops::shrink::Shrink as _;
+
 use crate::model::{ObjectKey, Policy};
 use crate::ref_counts::RefCounts;
 use crate::verdict::ConnectionEnd;
@@ -54,6 +56,7 @@ impl IndexedView {
                 keys.remove(key);
                 if keys.is_empty() {
                     self.pods_at.remove(address);
+                    self.pods_at.shrink_if_sparse();
                 }
             }
         }

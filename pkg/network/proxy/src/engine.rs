@@ -21,6 +21,7 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::jiff::Timestamp;
 use svcnet_runtime::Change;
+use svcnet_runtime::ops::shrink::Shrink as _;
 
 use crate::backend::{Backend, HostSettings, Report};
 use crate::desired::{Settings, frontends};
@@ -356,6 +357,7 @@ impl Engine {
                 self.warnings.forget(&name);
             }
         }
+        self.owners.shrink();
         changes.into_iter().collect()
     }
 
@@ -416,6 +418,12 @@ struct FrontendOwners {
 }
 
 impl FrontendOwners {
+    fn shrink(&mut self) {
+        self.owners.shrink_if_sparse();
+        self.waiting.shrink_if_sparse();
+        self.by_service.shrink_if_sparse();
+    }
+
     fn is_owner(&self, key: &FrontendKey, name: &Name) -> bool {
         self.owners.get(key) == Some(name)
     }

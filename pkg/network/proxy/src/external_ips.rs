@@ -11,6 +11,7 @@ use svcnet_api::read::service;
 use svcnet_api::types::ObjectKey;
 use svcnet_runtime::Change;
 use svcnet_runtime::events::{Recorder, reference};
+use svcnet_runtime::ops::shrink::Shrink as _;
 
 use crate::view;
 
@@ -38,6 +39,7 @@ impl RefusedExternalIps {
 
     /// Records an Event for each Service whose refused addresses have changed.
     pub(crate) fn update(&mut self, change: &Change<Service>) {
+        self.reported.shrink_if_sparse();
         match change {
             Change::Apply(service) => {
                 let before = self.reported.remove(uid(service));

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 
 use svcnet_netlink::nft::Family;
+use svcnet_runtime::ops::shrink::Shrink as _;
 
 use crate::health::Check;
 use crate::model::{Action, Frontend};
@@ -48,6 +49,7 @@ impl LocalEndpoints {
             } => self.lacking.remove(name),
             ports => self.lacking.insert(name.clone(), ports),
         };
+        self.lacking.shrink_if_sparse();
         let before = before.unwrap_or_default();
         self.total.internal = self.total.internal + ports.internal - before.internal;
         self.total.external = self.total.external + ports.external - before.external;

@@ -12,6 +12,7 @@ use k8s_openapi::api::discovery::v1 as discovery;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use svcnet_api::node_addresses::{self, Grants};
 use svcnet_runtime::Change;
+use svcnet_runtime::ops::shrink::Shrink as _;
 
 use self::ports::Decided;
 use crate::node_ports::NodePortAddresses;
@@ -200,6 +201,7 @@ impl View {
     fn remove_service(&mut self, name: &Name, dirty: &mut BTreeSet<Name>) {
         let had_host_address = self.has_host_address(name);
         if self.services.remove(name).is_some() {
+            self.services.shrink_if_sparse();
             dirty.insert(name.clone());
         }
         if had_host_address {
@@ -229,7 +231,9 @@ impl View {
             Ok(at) if slices[at].slice == slice => {}
             Ok(at) => {
                 dirty.insert(slice.service.clone());
-                slices[at].slice = slice;
+                self.names
+                    .release(&std::mem::replace(&mut slices[at].slice, slice));
+                self.names.forget_unused_if_due();
             }
             Err(at) => {
                 dirty.insert(slice.service.clone());
@@ -245,11 +249,16 @@ impl View {
             return;
         };
         if let Some(slices) = self.slices.get_mut(&service) {
-            slices.retain(|named| named.name != *name);
+            for removed in slices.extract_if(.., |named| named.name == *name) {
+                self.names.release(&removed.slice);
+            }
             if slices.is_empty() {
                 self.slices.remove(&service);
             }
         }
+        self.slices.shrink_if_sparse();
+        self.slice_owner.shrink_if_sparse();
+        self.names.forget_unused_if_due();
         dirty.insert(service);
     }
 }
@@ -267,4 +276,39 @@ fn missing<V>(known: &HashMap<Name, V>, listed: impl Iterator<Item = Name>) -> V
 fn name_of(metadata: &ObjectMeta) -> Name {
     let namespace = metadata.namespace.as_deref().unwrap_or_default();
     format!("{namespace}/{}", metadata.name.as_deref().unwrap_or_default()).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn slice(number: usize) -> Arc<discovery::EndpointSlice> {
+        let name = format!("s{number}");
+        let slice = json!({
+            "metadata": {"namespace": "a", "name": name, "labels": {"kubernetes.io/service-name": name}},
+            "addressType": "IPv4",
+            "ports": [{"name": name, "port": 80}],
+            "endpoints": [{"addresses": ["10.244.0.2"], "nodeName": name}],
+        });
+        Arc::new(serde_json::from_value(slice).unwrap())
+    }
+
+    #[test]
+    fn deleted_slices_leave_neither_names_nor_capacity() {
+        let mut view = View::new("n1");
+        let mut dirty = BTreeSet::new();
+        for number in 0..500 {
+            view.change_slices(Change::Apply(slice(number)), &mut dirty);
+        }
+        let last = view.slices("a/s499").next().unwrap();
+        let node = Arc::downgrade(last.endpoints[0].node.as_ref().unwrap());
+
+        for number in 0..500 {
+            view.change_slices(Change::Delete(slice(number)), &mut dirty);
+        }
+        assert!(node.upgrade().is_none());
+        assert!(view.slices.capacity() < 100 && view.slice_owner.capacity() < 100);
+    }
 }

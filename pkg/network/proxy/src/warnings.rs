@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use svcnet_runtime::ops::shrink::Shrink as _;
+
 use crate::scheduler::Scheduler;
 use crate::view::Name;
 
@@ -30,6 +32,7 @@ impl Warnings {
     /// Forgets a deleted Service.
     pub(crate) fn forget(&mut self, name: &Name) {
         self.by_service.remove(name);
+        self.by_service.shrink_if_sparse();
     }
 
     /// Logs if the default scheduler is replaced by another one.

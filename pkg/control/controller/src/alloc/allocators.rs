@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use serde_json::json;
 use svcnet_api::types::legacy;
 use svcnet_api::{ApiError, FieldError, FieldPath, Kind};
+use svcnet_runtime::ops::series::{Gauge, Labels};
 
 use super::fields::ServiceFields;
 use super::networks::{Networks, Owner};
@@ -18,6 +19,8 @@ use super::service::RestoreWarning;
 pub(super) struct Allocators {
     pub(super) addresses: Networks,
     pub(super) ports: NodePortAllocator,
+    /// The metric of each network.
+    pub(super) gauges: Vec<Gauge>,
 }
 
 /// The addresses and node ports of a Service.
@@ -344,11 +347,12 @@ impl Allocators {
         }
     }
 
-    fn publish(&self) {
-        for (net, taken) in self.addresses.usage() {
-            metrics::gauge!("svcnet_controller_clusterips_allocated", "cidr" => net.to_string())
-                .set(count(taken));
-        }
+    pub(super) fn publish(&mut self) {
+        let gauges = self.addresses.usage().map(|(net, taken)| {
+            let labels = Labels::new(&[("cidr", &net.to_string())]);
+            Gauge::open("svcnet_controller_clusterips_allocated", &labels, count(taken))
+        });
+        self.gauges = gauges.collect();
         metrics::gauge!("svcnet_controller_nodeports_allocated").set(count(self.ports.taken()));
     }
 }

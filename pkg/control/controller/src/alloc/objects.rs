@@ -328,7 +328,10 @@ impl Drop for Pending {
             (AllocationChange::Terminate(owner), true) => {
                 addresses.set_terminating(owner, true);
             }
-            (AllocationChange::Close { owner, .. }, true) => addresses.close(owner),
+            (AllocationChange::Close { owner, .. }, true) => {
+                addresses.close(owner);
+                allocators.publish();
+            }
             (AllocationChange::Close { owner, was_open }, false) => {
                 if *was_open {
                     addresses.set_terminating(owner, false);

@@ -112,6 +112,7 @@ impl ServiceAllocator {
         let allocators = Allocators {
             addresses: Networks::new(service_cidrs.iter(), reserved)?,
             ports: NodePortAllocator::new(node_ports),
+            gauges: Vec::new(),
         };
         Ok(Self {
             allocators: Arc::new(Mutex::new(allocators)),

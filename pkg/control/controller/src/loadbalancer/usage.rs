@@ -1,7 +1,7 @@
 //! Counts the addresses in use of each pool, for the status of IPAddressPools and for MetalLB's metrics, on
 //! which alerts for full pools are based.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use serde_json::json;
 use svcnet_api::metallb::{IPAddressPool, IPAddressPoolStatus};
 use svcnet_api::types::ObjectKey;
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
+use svcnet_runtime::ops::series::{Gauge, Labels};
 use svcnet_runtime::{Index, Informers, Scope};
 use tokio::time::Instant;
 
@@ -50,8 +51,8 @@ pub(crate) struct UsageController {
     services: Index<Vec<IpAddr>>,
     is_current: bool,
     usage: HashMap<ObjectKey, IPAddressPoolStatus>,
-    /// Pools with metrics.
-    measured: BTreeSet<String>,
+    /// The metrics of the pools, by name.
+    gauges: BTreeMap<String, [Gauge; 2]>,
 }
 
 impl UsageController {
@@ -66,21 +67,18 @@ impl UsageController {
     fn count(&mut self) {
         let pools = self.configuration.pool_set();
         let addresses: BTreeSet<IpAddr> = self.services.iter().flat_map(|(_, all)| all).copied().collect();
-        let mut names = BTreeSet::new();
+        let mut gauges = BTreeMap::new();
         self.usage.clear();
         for (member, status) in usage(&pools, &addresses) {
             let (rank, name) = (&member.pool.rank, member.pool.name().to_string());
             self.usage
                 .insert(ObjectKey::new(rank.namespace(), rank.name()), status);
             // If two pools have the same name, the addresses count for the first.
-            if names.insert(name.clone()) {
-                measure(name, &status);
-            }
+            gauges
+                .entry(name)
+                .or_insert_with_key(|name| measure(name, &status));
         }
-        for deleted in self.measured.difference(&names) {
-            measure(deleted.clone(), &IPAddressPoolStatus::default());
-        }
-        self.measured = names;
+        self.gauges = gauges;
     }
 }
 
@@ -117,12 +115,19 @@ fn usage<'a>(pools: &'a PoolSet, addresses: &BTreeSet<IpAddr>) -> Vec<(&'a Membe
     pools.iter().map(|member| (member, status(member))).collect()
 }
 
-fn measure(pool: String, status: &IPAddressPoolStatus) {
+fn measure(pool: &str, status: &IPAddressPoolStatus) -> [Gauge; 2] {
     let assigned = status.assigned_ipv4.saturating_add(status.assigned_ipv6);
     let available = status.available_ipv4.saturating_add(status.available_ipv6);
-    metrics::gauge!("metallb_allocator_addresses_in_use_total", "pool" => pool.clone()).set(float(assigned));
-    metrics::gauge!("metallb_allocator_addresses_total", "pool" => pool)
-        .set(float(assigned.saturating_add(available)));
+    let total = assigned.saturating_add(available);
+    let labels = Labels::new(&[("pool", pool)]);
+    [
+        Gauge::open(
+            "metallb_allocator_addresses_in_use_total",
+            &labels,
+            float(assigned),
+        ),
+        Gauge::open("metallb_allocator_addresses_total", &labels, float(total)),
+    ]
 }
 
 #[expect(

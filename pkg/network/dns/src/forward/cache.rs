@@ -4,6 +4,8 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use svcnet_runtime::ops::shrink::Shrink as _;
+
 use super::lookup::Lookup;
 use super::response::Response;
 
@@ -67,6 +69,20 @@ impl Cache {
         (entries.by_lookup.len() - negative, negative)
     }
 
+    /// Frees the expired responses once they are a quarter of the cache, because queries wait meanwhile.
+    pub(crate) fn remove_expired(&self, now: Instant) {
+        let Entries { by_lookup, order } = &mut *self.entries();
+        let expired = by_lookup.values().filter(|entry| entry.until <= now).count();
+        if expired <= by_lookup.len() / 4 {
+            return;
+        }
+
+        by_lookup.retain(|_, entry| entry.until > now);
+        by_lookup.shrink_if_sparse();
+        order.retain(|lookup| by_lookup.contains_key(lookup));
+        order.shrink_to_fit();
+    }
+
     fn entries(&self) -> MutexGuard<'_, Entries> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -116,5 +132,11 @@ mod tests {
             cache.get(&used, now + Duration::from_secs(60)).is_none(),
             "expired"
         );
+
+        cache.remove_expired(now + Duration::from_secs(59));
+        assert_eq!(cache.count(), (ENTRIES_MAX, 0));
+        cache.remove_expired(now + Duration::from_secs(60));
+        let entries = cache.entries();
+        assert_eq!((entries.by_lookup.capacity(), entries.order.capacity()), (0, 0));
     }
 }

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 
 use super::lookup::Lookup;
-use crate::stats;
+use super::upstream::Upstream;
 use crate::wire::{HEADER, TC, u16_at};
 
 /// The timeout of one attempt over one transport.
@@ -39,7 +39,7 @@ impl ExchangeError {
 }
 
 /// Queries an upstream and returns its response.
-pub(crate) async fn exchange(upstream: SocketAddr, lookup: &Lookup) -> Result<Vec<u8>, ExchangeError> {
+pub(crate) async fn exchange(upstream: &Upstream, lookup: &Lookup) -> Result<Vec<u8>, ExchangeError> {
     let answer = ask(upstream, lookup, true).await?;
     // A server that predates EDNS answers FORMERR or NOTIMP without an OPT record (RFC 6891, 7).
     if matches!(answer.get(3).map(|flags| flags & 0xf), Some(1 | 4)) && u16_at(&answer, 10) == Some(0) {
@@ -48,7 +48,7 @@ pub(crate) async fn exchange(upstream: SocketAddr, lookup: &Lookup) -> Result<Ve
     Ok(answer)
 }
 
-async fn ask(upstream: SocketAddr, lookup: &Lookup, edns: bool) -> Result<Vec<u8>, ExchangeError> {
+async fn ask(upstream: &Upstream, lookup: &Lookup, edns: bool) -> Result<Vec<u8>, ExchangeError> {
     // A random ID and source port make responses hard to forge.
     let message = lookup.message(rand::random(), edns);
     let question = HEADER + lookup.question().len();
@@ -70,14 +70,14 @@ async fn with_timeout<T>(work: impl Future<Output = Result<T, ExchangeError>>) -
 
 /// Sends a query over UDP. Each query has its own socket, and so a random port. The socket is connected, so
 /// the kernel drops datagrams from other hosts, and reports a closed port immediately.
-async fn over_udp(upstream: SocketAddr, message: &[u8], question: usize) -> Result<Vec<u8>, ExchangeError> {
-    let any: IpAddr = match upstream {
+async fn over_udp(upstream: &Upstream, message: &[u8], question: usize) -> Result<Vec<u8>, ExchangeError> {
+    let any: IpAddr = match upstream.address {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    stats::connected(upstream, Protocol::Udp);
+    upstream.metrics.connected(Protocol::Udp);
     let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect(upstream).await?;
+    socket.connect(upstream.address).await?;
     socket.send(message).await?;
     let mut answer = vec![0; DATAGRAM_MAX];
     loop {
@@ -90,9 +90,9 @@ async fn over_udp(upstream: SocketAddr, message: &[u8], question: usize) -> Resu
     }
 }
 
-async fn over_tcp(upstream: SocketAddr, message: &[u8], question: usize) -> Result<Vec<u8>, ExchangeError> {
-    stats::connected(upstream, Protocol::Tcp);
-    let mut stream = TcpStream::connect(upstream).await?;
+async fn over_tcp(upstream: &Upstream, message: &[u8], question: usize) -> Result<Vec<u8>, ExchangeError> {
+    upstream.metrics.connected(Protocol::Tcp);
+    let mut stream = TcpStream::connect(upstream.address).await?;
     let framed = [&(message.len() as u16).to_be_bytes(), message].concat();
     stream.write_all(&framed).await?;
     let mut answer = vec![0; usize::from(stream.read_u16().await?)];

@@ -64,6 +64,7 @@ impl Forwarder {
                 }
             }
             if self.0.id == 0 {
+                self.0.cache.remove_expired(std::time::Instant::now());
                 let (positive, negative) = self.0.cache.count();
                 stats::cache_entries(positive, negative);
             }
@@ -129,9 +130,9 @@ impl Forwarder {
 
     /// Probes an upstream. Any response shows that it has recovered.
     async fn probe_health(self, upstream: Arc<Upstream>) {
-        match exchange(upstream.address, &Lookup::plain(&[0], RecordType::NS)).await {
+        match exchange(&upstream, &Lookup::plain(&[0], RecordType::NS)).await {
             Ok(_) => upstream.answered(),
-            Err(_) => stats::probe_failed(upstream.address),
+            Err(_) => upstream.metrics.probe_failed(),
         }
     }
 
@@ -139,7 +140,7 @@ impl Forwarder {
     async fn probe_loop(self, upstream: Arc<Upstream>) {
         let was_looping = upstream.forget_loop();
         let lookup = Lookup::plain(upstream.probe_name().wire(), RecordType::HINFO);
-        let answer = exchange(upstream.address, &lookup).await;
+        let answer = exchange(&upstream, &lookup).await;
         if !was_looping || upstream.is_looping() {
             return;
         }

@@ -13,6 +13,7 @@ mod request_handler;
 mod resolv_conf;
 mod response;
 mod upstream;
+mod upstream_metrics;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -243,7 +244,7 @@ impl Forwarder {
 
     async fn ask(&self, upstream: &Upstream, lookup: &Lookup) -> Option<Arc<Response>> {
         let started = Instant::now();
-        let answer = exchange(upstream.address, lookup).await;
+        let answer = exchange(upstream, lookup).await;
         let elapsed = started.elapsed();
         match answer {
             Ok(bytes) => {
@@ -252,11 +253,11 @@ impl Forwarder {
                 let rcode = response
                     .as_ref()
                     .map_or("malformed", |response| response.rcode.as_str());
-                stats::forwarded(upstream.address, rcode, elapsed);
+                upstream.metrics.forwarded(rcode, elapsed);
                 response.map(Arc::new)
             }
             Err(error) => {
-                stats::forwarded(upstream.address, error.as_str(), elapsed);
+                upstream.metrics.forwarded(error.as_str(), elapsed);
                 tracing::debug!(dst.addr = %upstream.address, %error, "no response from an upstream resolver");
                 if upstream.failed() {
                     tracing::warn!(

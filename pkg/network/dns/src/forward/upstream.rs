@@ -8,8 +8,10 @@
 //! stop arriving.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
+use super::upstream_metrics::UpstreamMetrics;
 use crate::name::Name;
 
 /// Consecutive failures that mark an upstream as down.
@@ -20,6 +22,7 @@ const LOOP_PROBE: &[u8] = b"\x11svcnet-loop-probe\x00";
 #[derive(Debug)]
 pub(crate) struct Upstream {
     pub(crate) address: SocketAddr,
+    pub(super) metrics: Arc<UpstreamMetrics>,
     failures: AtomicU32,
     looping: AtomicBool,
     trying: AtomicBool,
@@ -32,6 +35,7 @@ impl Upstream {
         let random: [u8; 16] = rand::random();
         Self {
             address,
+            metrics: UpstreamMetrics::of(address),
             failures: AtomicU32::new(0),
             looping: AtomicBool::new(false),
             trying: AtomicBool::new(false),

@@ -12,6 +12,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use svcnet_api::read::pod;
 use svcnet_api::types::Pod;
+use svcnet_runtime::ops::shrink::Shrink as _;
 
 use super::facts::{Key, ServiceFacts, SliceFacts, pod_aliases};
 use super::plan::{self, Plan};
@@ -231,6 +232,7 @@ impl View {
 
     /// The changes to `zone` since the last plan, which must have been applied to it.
     pub fn plan(&mut self, zone: &Zone) -> Plan {
+        self.shrink();
         let dirty = std::mem::take(&mut self.dirty);
         let services = dirty.services.into_iter().filter_map(|key| {
             let desired = self.service(&key);
@@ -251,6 +253,18 @@ impl View {
             namespaces,
             pods: pods.collect(),
         }
+    }
+
+    fn shrink(&mut self) {
+        self.services.shrink_if_sparse();
+        self.slices.shrink_if_sparse();
+        self.slice_owner.shrink_if_sparse();
+        self.namespaces.shrink_if_sparse();
+        self.services_in.shrink_if_sparse();
+        self.pods.shrink_if_sparse();
+        self.pods_at.shrink_if_sparse();
+        self.aliases.shrink_if_sparse();
+        self.aliases_of.shrink_if_sparse();
     }
 
     fn service(&self, key: &Key) -> Option<ServiceEntry> {

@@ -28,6 +28,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use echo::{Encapsulated, ProbePath};
 use search::{Outcome, Search, SearchProgress};
+use svcnet_runtime::ops::shrink::Shrink as _;
 
 use crate::desired::Facts;
 use crate::status::Checksums;
@@ -213,6 +214,7 @@ impl Task {
             });
         }
         self.rounds.retain(|_, name| self.peers.contains_key(name));
+        self.rounds.shrink_if_sparse();
     }
 
     fn take(&mut self, answer: io::Result<[u8; TOKEN_LENGTH]>) {

@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use svcnet_netlink::ipvs::{Connections, Destination, Identity, Operation, Service, Virtual};
 use svcnet_netlink::nft::{Family, comment_kept};
+use svcnet_runtime::ops::shrink::Shrink as _;
 
 use super::desired::{self, DesiredService, ElementKey, Host};
 use super::schedule::Lacking;
@@ -370,6 +371,7 @@ impl State {
                 None => drop(self.frontends.remove(&key)),
             }
         }
+        self.frontends.shrink_if_sparse();
         let (mut plan, mut stale) = (Plan::default(), StaleConnections::default());
         let (mut deletes, mut adds) = (Vec::new(), Vec::new());
         let mut shared = BTreeMap::new();

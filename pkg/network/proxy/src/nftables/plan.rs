@@ -15,6 +15,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use svcnet_netlink::nft::{Family, comment_kept};
+use svcnet_runtime::ops::shrink::Shrink as _;
 
 use super::affinity::{self, KnownClient};
 use super::choice::{self, Choice};
@@ -230,6 +231,7 @@ pub(crate) fn change(
             None => drop(state.held.remove(&key)),
         }
     }
+    state.held.shrink_if_sparse();
     for (shared, was_used) in was_used {
         match (was_used, state.uses.contains(&shared)) {
             (false, true) if !state.unused.cancel(&shared) => plan.create(shared),

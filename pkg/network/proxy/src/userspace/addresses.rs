@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use svcnet_netlink::local::LocalFor;
 use svcnet_netlink::{Rtnl, rt};
+use svcnet_runtime::ops::shrink::Shrink as _;
 
 use super::SYSCTLS;
 use crate::proxy_mode::Mode;
@@ -34,6 +35,7 @@ impl Inner {
     fn remove(&mut self, ip: IpAddr) -> Result<(), rt::Error> {
         self.rtnl.delete_local_address(LocalFor::Relays, ip)?;
         self.local.remove(&ip);
+        self.local.shrink_if_sparse();
         if self.local.is_empty()
             && let Err(error) = self
                 .sysctls

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use nix::libc;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg};
 use socket2::{Domain, SockRef, Socket, Type};
+use svcnet_runtime::ops::shrink::Shrink as _;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -261,7 +262,9 @@ impl UdpRelay {
                 }
             }
         }
-        self.clients().remove(&peer);
+        let mut clients = self.clients();
+        clients.remove(&peer);
+        clients.shrink_if_sparse();
     }
 
     /// Relays pending replies to the client. Fails if the endpoint is gone.

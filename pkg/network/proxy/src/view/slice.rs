@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 use svcnet_api::forwarded_port::ForwardedPort;
 use svcnet_api::read::{endpoint_slice, node};
+use svcnet_runtime::ops::shrink::Shrink as _;
 
 use super::Name;
 use crate::model::Protocol;
@@ -121,20 +122,38 @@ fn slice_endpoint(
 
 /// Interned names, which many endpoints share.
 #[derive(Debug, Default)]
-pub struct Names(HashSet<Name>);
+pub struct Names {
+    known: HashSet<Name>,
+    /// The number of ports and endpoints that were dropped since the last search for unused names.
+    released: usize,
+}
 
 impl Names {
     fn shared(&mut self, name: &str) -> Name {
-        if let Some(known) = self.0.get(name) {
+        if let Some(known) = self.known.get(name) {
             return known.clone();
         }
         let name: Name = name.into();
-        self.0.insert(name.clone());
+        self.known.insert(name.clone());
         name
     }
 
     /// Drops names that no endpoint has any more.
     pub(super) fn forget_unused(&mut self) {
-        self.0.retain(|name| Name::strong_count(name) > 1);
+        self.known.retain(|name| Name::strong_count(name) > 1);
+        self.known.shrink_if_sparse();
+        self.released = 0;
+    }
+
+    /// Notes that a slice is being dropped.
+    pub(super) fn release(&mut self, slice: &Slice) {
+        self.released += slice.ports.len() + slice.endpoints.len();
+    }
+
+    /// Like [`forget_unused`](Self::forget_unused), but so rarely that the cost is proportional to the changes.
+    pub(super) fn forget_unused_if_due(&mut self) {
+        if self.released > self.known.len() / 16 {
+            self.forget_unused();
+        }
     }
 }
