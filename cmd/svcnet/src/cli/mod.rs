@@ -3,6 +3,7 @@
 mod agent;
 mod agent_routes;
 mod announcer;
+mod api_address;
 mod apiserver;
 mod backup;
 pub(crate) mod build;

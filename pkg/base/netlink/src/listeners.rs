@@ -1,7 +1,8 @@
-//! The listening ports of this host: listening TCP sockets and unconnected UDP sockets. Constants are from
-//! `include/uapi/linux/sock_diag.h`, `inet_diag.h` and `include/net/tcp_states.h`.
+//! The listening ports of this host (listening TCP sockets and unconnected UDP sockets), and their clients.
+//! Constants are from `include/uapi/linux/sock_diag.h`, `inet_diag.h` and `include/net/tcp_states.h`.
 
 use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 
@@ -13,6 +14,8 @@ const NLM_F_DUMP: u16 = 0x300;
 const TCP_LISTEN: u32 = 10;
 /// The state of an unconnected UDP socket.
 const TCP_CLOSE: u32 = 7;
+/// ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT, LAST_ACK and CLOSING: the peer has not acknowledged a FIN.
+const UNFINISHED_STATES: u32 = (1 << 1) | (1 << 3) | (1 << 4) | (1 << 8) | (1 << 9) | (1 << 11);
 /// `struct inet_diag_msg` up to the end of `idiag_inode`.
 const MESSAGE_LENGTH: usize = 72;
 const HEADER_LENGTH: usize = 16;
@@ -46,7 +49,7 @@ pub fn list() -> Result<BTreeSet<Listener>, Error> {
             (Protocol::Tcp, libc::IPPROTO_TCP, TCP_LISTEN),
             (Protocol::Udp, libc::IPPROTO_UDP, TCP_CLOSE),
         ] {
-            let mut request = request(family, number, state);
+            let mut request = request(family, number, 1 << state);
             // An inconsistent list is good enough: callers poll.
             socket
                 .dump_once(&mut request, |message| found.extend(read(message.body, protocol)))
@@ -59,7 +62,43 @@ pub fn list() -> Result<BTreeSet<Listener>, Error> {
     Ok(found)
 }
 
-fn request(family: i32, protocol: i32, state: u32) -> Vec<u8> {
+/// The peers of the TCP connections to `local` that may still send a request or receive data. This includes
+/// handshakes, connections that wait to be accepted, and closed sockets with unacknowledged data.
+pub fn clients_of(local: SocketAddr) -> Result<BTreeSet<SocketAddr>, Error> {
+    let mut socket = Exchange::open(NETLINK_SOCK_DIAG).map_err(|error| Error(error.to_string()))?;
+    let mut found = BTreeSet::new();
+    // IPv6 sockets accept IPv4 too.
+    for family in [libc::AF_INET, libc::AF_INET6] {
+        let mut request = request(family, libc::IPPROTO_TCP, UNFINISHED_STATES);
+        socket
+            .dump_once(&mut request, |message| found.extend(client(message.body, local)))
+            .map_err(|failure| Error(failure.into_parts().0.to_string()))?;
+    }
+    Ok(found)
+}
+
+/// The peer in a `struct inet_diag_msg`, if the connection's own end is `local`.
+fn client(body: &[u8], local: SocketAddr) -> Option<SocketAddr> {
+    let is_ipv4 = i32::from(*body.first()?) == libc::AF_INET;
+    let own = endpoint(is_ipv4, body.get(8..)?, body.get(4..)?)?;
+    if own != local {
+        return None;
+    }
+    endpoint(is_ipv4, body.get(24..)?, body.get(6..)?)
+}
+
+fn endpoint(is_ipv4: bool, address: &[u8], port: &[u8]) -> Option<SocketAddr> {
+    let address = if is_ipv4 {
+        IpAddr::from(*address.first_chunk::<4>()?)
+    } else {
+        IpAddr::from(*address.first_chunk::<16>()?)
+    };
+    let port = u16::from_be_bytes(*port.first_chunk()?);
+    Some(SocketAddr::new(address.to_canonical(), port))
+}
+
+/// `states` has one bit for each state.
+fn request(family: i32, protocol: i32, states: u32) -> Vec<u8> {
     let length = HEADER_LENGTH + REQUEST_LENGTH;
     let mut bytes = Vec::with_capacity(length);
     bytes.extend(u32::try_from(length).unwrap_or_default().to_ne_bytes());
@@ -69,7 +108,7 @@ fn request(family: i32, protocol: i32, state: u32) -> Vec<u8> {
     bytes.extend([0; 8]);
     bytes.extend([family, protocol].map(|n| u8::try_from(n).unwrap_or_default()));
     bytes.extend([0; 2]);
-    bytes.extend((1u32 << state).to_ne_bytes());
+    bytes.extend(states.to_ne_bytes());
     bytes.resize(length, 0);
     bytes
 }
@@ -90,6 +129,20 @@ mod tests {
     use std::net::{TcpListener, TcpStream, UdpSocket};
 
     use super::*;
+
+    #[test]
+    fn clients_are_listed_before_they_are_accepted() {
+        for address in ["127.0.0.1:0", "[::1]:0", "[::ffff:127.0.0.1]:0"] {
+            let listener = TcpListener::bind(address).unwrap();
+            let bound = listener.local_addr().unwrap();
+            let local = SocketAddr::new(bound.ip().to_canonical(), bound.port());
+            assert_eq!(clients_of(local).unwrap(), BTreeSet::new());
+
+            let client = TcpStream::connect(local).unwrap();
+            let expected = BTreeSet::from([client.local_addr().unwrap()]);
+            assert_eq!(clients_of(local).unwrap(), expected);
+        }
+    }
 
     #[test]
     fn listening_sockets_are_listed() {

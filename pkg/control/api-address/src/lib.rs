@@ -1,222 +1,156 @@
 //! One virtual address for the API of several servers (`--api-address`), held by a server whose API works.
 //!
 //! It depends on neither the API nor etcd: the servers elect the holder on the link itself (`election`,
-//! `heartbeat`). The holder's kernel has the address only for a few seconds at a time (`link`).
+//! `heartbeat`), each on a thread of its own (`elector`). The holder's kernel has the address only for a few
+//! seconds at a time (`link`).
 
 mod election;
+mod elector;
+mod freshness;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
+mod health;
 mod heartbeat;
 mod link;
+mod report;
 
 use std::convert::Infallible;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
-use svcnet_api::types::MacAddr;
 use svcnet_runtime::Context;
-use svcnet_runtime::backoff::Backoff;
-use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 use tokio::sync::watch;
+use tokio::time::timeout;
 
-use crate::election::{Election, INTERVAL, Readiness, State, TIMEOUT};
-use crate::link::{Frame, Link, Place};
+use crate::election::INTERVAL;
+use crate::elector::{Elector, Observation, Stages};
+use crate::health::{CHECK_TIMEOUT, Check};
+use crate::report::Reporter;
 
-/// The interval at which the link is checked and the address is renewed.
-const RENEW_INTERVAL: Duration = Duration::from_secs(1);
-/// More frames than a socket's default buffer holds. The limit keeps a flood from delaying the heartbeats.
-const QUEUED_FRAMES_MAX: usize = 1024;
-const COMPONENT: &str = "api-address";
+/// How long a stop waits for each response of the election's thread.
+const STAGE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The API server behind the address.
+pub trait Server: Send + Sync + 'static {
+    /// A secret that all servers of the cluster share. Must not block.
+    fn heartbeat_key(&self) -> [u8; 32];
+
+    /// Whether the cluster has a server that cannot sign its heartbeats.
+    fn has_earlier_release(&self) -> bool;
+
+    /// Closes the connections to the address, which is about to move. Must not block.
+    fn disconnect_clients(&self);
+}
 
 pub struct ApiAddress {
     address: IpAddr,
     context: Context,
-    /// Whether this process has added the address to the link.
-    is_leased: bool,
-    reported: Option<Feature>,
+    server: Arc<dyn Server>,
+    stages: Stages,
 }
 
+/// Hands the address over at a planned stop.
+#[derive(Debug)]
+pub struct Departure(Stages);
+
+/// Stands in for a server that was not given: any heartbeat counts.
+struct Unauthenticated;
+
 impl ApiAddress {
-    /// The context's client must connect to this server only.
+    /// The context's client must connect to this server only. Without [`with_server`](Self::with_server),
+    /// heartbeats are not authenticated.
     pub fn new(address: IpAddr, context: &Context) -> Self {
         Self {
             address,
             context: context.clone(),
-            is_leased: false,
-            reported: None,
+            server: Arc::new(Unauthenticated),
+            stages: Stages::new(&context.shutdown),
         }
     }
 
-    /// Runs until shutdown, and then hands the address over.
-    pub async fn run(mut self) -> Result<(), Infallible> {
-        let health = watch::Sender::new(Readiness::Failed);
-        let client = self.context.client.clone();
-        tokio::select! {
-            () = check_api(client, &health) => {}
-            () = self.keep(health.subscribe()) => {}
+    #[must_use]
+    pub fn with_server(mut self, server: impl Server) -> Self {
+        self.server = Arc::new(server);
+        self
+    }
+
+    pub fn departure(&self) -> Departure {
+        Departure(self.stages.clone())
+    }
+
+    /// Runs until the [`Departure`] or shutdown, and then gives the address up.
+    pub async fn run(self) -> Result<(), Infallible> {
+        let unchecked = Check {
+            begun: Instant::now(),
+            has_passed: false,
+        };
+        let observations = watch::Sender::new(self.observation(unchecked));
+        let name = &self.context.node_name;
+        let elector = Elector {
+            address: self.address,
+            name: name.clone(),
+            server: self.server.clone(),
+            observations: observations.subscribe(),
+            stages: self.stages.clone(),
+            reporter: Reporter::new(self.address, name, &self.context.health),
+        };
+
+        // The thread must not outlive this future.
+        let _resign = self.stages.resign.clone().drop_guard();
+        if let Err(error) = elector.spawn() {
+            tracing::error!(reason = %error, "cannot start the election for the API address");
         }
+        let checking = self.check_api(&observations);
+        self.stages.finished.run_until_cancelled(checking).await;
         Ok(())
     }
 
-    async fn keep(&mut self, mut health: watch::Receiver<Readiness>) {
-        let (shutdown, mut backoff) = (
-            self.context.shutdown.clone(),
-            Backoff::new(INTERVAL, RENEW_INTERVAL),
-        );
-        while let Err(error) = self.serve(&mut health).await {
-            let remedy = "set --api-address to a free address in the servers' common network";
-            self.report(None, Some((format!("{error:#}"), remedy)));
-            let delay = tokio::time::sleep(backoff.next_delay());
-            if shutdown.run_until_cancelled(delay).await.is_none() {
-                return;
-            }
-        }
-    }
-
-    /// Takes part in the election until shutdown, or until the link changes.
-    async fn serve(&mut self, health: &mut watch::Receiver<Readiness>) -> anyhow::Result<()> {
-        let link = Link::open(Place::find(self.address, false).await?, self.address)?;
-        let mut election = Election::new(
-            self.address,
-            (&self.context.node_name, link.place.mac),
-            Instant::now(),
-        );
-        let result = self.elect(&link, &mut election, health).await;
-
-        if std::mem::take(&mut self.is_leased) {
-            _ = link.set_address(false).await;
-            election.set_health(Readiness::Failed, Instant::now());
-            link.send(&election.step(Instant::now()));
-        }
-        metrics::gauge!("svcnet_api_address_held").set(0.0);
-        result
-    }
-
-    async fn elect(
-        &mut self,
-        link: &Link,
-        election: &mut Election,
-        health: &mut watch::Receiver<Readiness>,
-    ) -> anyhow::Result<()> {
-        let mut renew_at = Instant::now();
+    /// Requests `/readyz` as a client would, so that a hanging datastore or server counts as a failure.
+    async fn check_api(&self, observations: &watch::Sender<Observation>) {
         loop {
-            let now = Instant::now();
-            election.set_health(*health.borrow_and_update(), now);
-            let step = election.step(now);
+            let mut request = http::Request::new(Vec::new());
+            *request.uri_mut() = http::Uri::from_static("/readyz");
 
-            let is_holder = election.is_holder();
-            if now >= renew_at || is_holder != self.is_leased {
-                renew_at = now + RENEW_INTERVAL;
-                ensure!(
-                    Place::find(self.address, self.is_leased).await? == link.place,
-                    "its interface has changed"
-                );
-                if is_holder || self.is_leased {
-                    link.set_address(is_holder).await?;
-                }
-                self.is_leased = is_holder;
-                metrics::gauge!("svcnet_api_address_held").set(f64::from(u8::from(is_holder)));
-                self.report_election(election, &link.place, now);
-            }
-            link.send(&step);
-
-            // Frames come first, so that a process that was suspended learns of its successor before it acts.
-            tokio::select! {
-                biased;
-                () = self.context.shutdown.cancelled() => return Ok(()),
-                frame = link.receive() => {
-                    observe(election, frame?);
-                    observe_queued(election, link).await?;
-                }
-                Ok(()) = health.changed() => {}
-                () = tokio::time::sleep_until(election.deadline().into()) => {}
-            }
+            let begun = Instant::now();
+            let response = timeout(CHECK_TIMEOUT, self.context.client.request_text(request)).await;
+            let has_passed = matches!(response, Ok(Ok(_)));
+            observations.send_replace(self.observation(Check { begun, has_passed }));
+            tokio::time::sleep_until((begun + INTERVAL).into()).await;
         }
     }
 
-    fn report_election(&mut self, election: &Election, place: &Place, now: Instant) {
-        let state = match election.state(now) {
-            State::Holder => format!("holds the API address {} on {}", self.address, place.name),
-            State::Standby(holder) => format!(
-                "is a standby for the API address {}, which {holder} holds",
-                self.address
-            ),
-            State::Vacant => format!("waits to claim the API address {}", self.address),
-        };
-        let conflict = election.foreign(now).map(|mac| {
-            let cause = format!(
-                "another device, {} on {}, answers for it",
-                MacAddr::new(mac),
-                place.name
-            );
-            (
-                cause,
-                "give the device another address, or change --api-address on all servers",
-            )
-        });
-        self.report(Some(state), conflict);
-    }
-
-    /// `problem` is a cause and its remedy.
-    fn report(&mut self, state: Option<String>, problem: Option<(String, &str)>) {
-        let node = &self.context.node_name;
-        let problem = problem.map(|(cause, remedy)| {
-            let cause = format!("{node}: cannot use the API address {}: {cause}", self.address);
-            Problem::new(ProblemId::ApiAddressUnavailable, ("Node", node), cause, remedy)
-        });
-        let feature = Feature::new(
-            Vec::from_iter(state.map(|state| format!("{node} {state}"))),
-            Vec::from_iter(problem),
-        );
-        if self.reported.as_ref() == Some(&feature) {
-            return;
+    fn observation(&self, check: Check) -> Observation {
+        Observation {
+            check,
+            has_earlier_release: self.server.has_earlier_release(),
         }
-
-        match (feature.problems.first(), feature.states.first()) {
-            (Some(problem), _) => tracing::warn!(
-                reason = problem.cause,
-                remedy = problem.remedy,
-                "API address unavailable"
-            ),
-            (None, state) => tracing::info!(state, "API address"),
-        }
-        feature.report(&self.context.health, COMPONENT);
-        self.reported = Some(feature);
     }
 }
 
-/// Requests `/readyz` as a client would, so that a hanging datastore or server counts as a failure.
-async fn check_api(client: kube::Client, health: &watch::Sender<Readiness>) {
-    loop {
-        let mut request = http::Request::new(Vec::new());
-        *request.uri_mut() = http::Uri::from_static("/readyz");
+impl Departure {
+    /// Keeps the address while `drain` closes its connections, and then passes it to a standby. The API must
+    /// be served until this returns.
+    pub async fn hand_over(self, drain: impl Future<Output = ()>) {
+        let stages = self.0;
+        stages.leave.cancel();
+        _ = timeout(STAGE_TIMEOUT, stages.prepared.cancelled()).await;
 
-        let begun = Instant::now();
-        match tokio::time::timeout(TIMEOUT, client.request_text(request)).await {
-            Ok(Ok(_)) => health.send_replace(Readiness::Passed { begun }),
-            _ => health.send_replace(Readiness::Failed),
-        };
-        tokio::time::sleep(INTERVAL).await;
+        drain.await;
+
+        stages.resign.cancel();
+        _ = timeout(STAGE_TIMEOUT, stages.finished.cancelled()).await;
     }
 }
 
-fn observe(election: &mut Election, frame: Frame) {
-    match frame {
-        Frame::Heartbeat(heartbeat) => election.receive(heartbeat, Instant::now()),
-        Frame::Claim(mac) => election.claimed_by(mac, Instant::now()),
+impl Server for Unauthenticated {
+    fn heartbeat_key(&self) -> [u8; 32] {
+        [0; 32]
     }
-}
 
-/// After a suspension, only the last queued heartbeat of a server describes its current state.
-async fn observe_queued(election: &mut Election, link: &Link) -> std::io::Result<()> {
-    for _ in 0..QUEUED_FRAMES_MAX {
-        tokio::select! {
-            biased;
-            // Without a budget, tokio does not report an empty socket while frames are waiting.
-            frame = tokio::task::unconstrained(link.receive()) => observe(election, frame?),
-            () = std::future::ready(()) => break,
-        }
+    fn has_earlier_release(&self) -> bool {
+        true
     }
-    Ok(())
+
+    fn disconnect_clients(&self) {}
 }

@@ -1,8 +1,10 @@
 //! The link in whose network the address is: its frames, and the address itself.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
+use ipnet::IpNet;
 use svcnet_api::wellknown::OWN_LINKS;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
@@ -11,23 +13,27 @@ use svcnet_netlink::packet::ndp::{self, Ndp};
 use svcnet_netlink::packet::{LinkSocket, Mac, Protocol};
 
 use crate::election::Step;
-use crate::heartbeat::{ETHERTYPE, Heartbeat};
+use crate::heartbeat::{ETHERTYPE, Heartbeat, Key};
 
-/// The kernel removes the address this many seconds after its last renewal, also if this process hangs or was
-/// killed.
-const LIFETIME_SECONDS: u32 = 3;
-const FRAME_LENGTH_MAX: usize = 256;
+/// Enough for a heartbeat with the most echoes.
+const FRAME_LENGTH_MAX: usize = 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Place {
     index: u32,
     pub(crate) name: String,
     pub(crate) mac: Mac,
+    /// The prefix length of the link's network.
+    prefix_len: u8,
 }
 
 pub(crate) struct Link {
     pub(crate) place: Place,
     address: IpAddr,
+    /// The address as this process has added it to the link.
+    leased: Option<IpNet>,
+    key: Key,
+    rtnl: Rtnl,
     heartbeats: LinkSocket,
     neighbours: LinkSocket,
 }
@@ -36,25 +42,37 @@ pub(crate) enum Frame {
     Heartbeat(Heartbeat),
     /// A host claims the address.
     Claim(Mac),
+    /// The frame does not concern the address.
+    Other,
+}
+
+/// Removes the address if a killed process has left it behind. An administrator's address does not expire.
+pub(crate) fn remove_leftover(address: IpAddr) -> anyhow::Result<()> {
+    let mut rtnl = Rtnl::open()?;
+    let lasting = rtnl.lasting_addresses()?;
+    for found in rtnl.addresses(None)? {
+        if found.net == address.into() && !lasting.contains(&found) {
+            rtnl.delete_address(found)?;
+        }
+    }
+    Ok(())
 }
 
 impl Place {
     /// Finds the link. Fails if the host has the address, unless this process has leased it.
-    pub(crate) async fn find(address: IpAddr, is_leased: bool) -> anyhow::Result<Self> {
-        let mut rtnl = Rtnl::shared()?;
+    fn find(rtnl: &mut Rtnl, address: IpAddr, leased: Option<IpNet>) -> anyhow::Result<Self> {
         let (own, others): (Vec<Address>, Vec<Address>) = rtnl
-            .addresses(None)
-            .await?
+            .addresses(None)?
             .into_iter()
             .partition(|found| found.net.addr() == address);
-        if own.iter().any(|found| !is_leased || found.net != address.into()) {
+        if own.iter().any(|found| Some(found.net) != leased) {
             bail!("this host has the address already");
         }
 
         let containing = others.iter().filter(|found| found.net.contains(&address));
         let found = containing.max_by_key(|found| found.net.prefix_len());
-        let index = found.context("no interface of this host is in its network")?.link;
-        let link = rtnl.link_at(index).await?.context("its interface was removed")?;
+        let found = found.context("no interface of this host is in its network")?;
+        let link = rtnl.link_at(found.link)?.context("its interface was removed")?;
         let mac = link
             .mac
             .filter(|_| !link.no_arp && !link.loopback && !OWN_LINKS.contains(&link.name.as_str()));
@@ -65,15 +83,18 @@ impl Place {
             )
         })?;
         Ok(Self {
-            index,
+            index: link.index,
             name: link.name,
             mac,
+            prefix_len: found.net.prefix_len(),
         })
     }
 }
 
 impl Link {
-    pub(crate) fn open(place: Place, address: IpAddr) -> anyhow::Result<Self> {
+    pub(crate) fn open(address: IpAddr, key: Key) -> anyhow::Result<Self> {
+        let mut rtnl = Rtnl::open()?;
+        let place = Place::find(&mut rtnl, address, None)?;
         let protocol = if address.is_ipv4() {
             Protocol::Arp
         } else {
@@ -84,21 +105,37 @@ impl Link {
             neighbours: LinkSocket::open(place.index, protocol)?,
             place,
             address,
+            leased: None,
+            key,
+            rtnl,
         })
     }
 
-    /// Returns the next frame that concerns the address. Cancel safe.
+    /// Fails if the address belongs elsewhere by now.
+    pub(crate) fn check_place(&mut self) -> anyhow::Result<()> {
+        let place = Place::find(&mut self.rtnl, self.address, self.leased)?;
+        ensure!(place == self.place, "its interface has changed");
+        Ok(())
+    }
+
+    pub(crate) fn has_carrier(&mut self) -> anyhow::Result<bool> {
+        let link = self.rtnl.link_at(self.place.index)?;
+        Ok(link.context("its interface was removed")?.lower_up)
+    }
+
+    /// Returns the next frame. Cancel safe.
     pub(crate) async fn receive(&self) -> std::io::Result<Frame> {
-        let (mut heartbeat, mut neighbour) = ([0; FRAME_LENGTH_MAX], [0; FRAME_LENGTH_MAX]);
-        loop {
-            let frame = tokio::select! {
-                length = self.heartbeats.receive(&mut heartbeat) => Heartbeat::parse(&heartbeat[..length?]).map(Frame::Heartbeat),
-                length = self.neighbours.receive(&mut neighbour) => self.claimant(&neighbour[..length?]).map(Frame::Claim),
-            };
-            if let Some(frame) = frame {
-                return Ok(frame);
+        let mut heartbeat = [0; FRAME_LENGTH_MAX];
+        let mut neighbour = [0; FRAME_LENGTH_MAX];
+        let frame = tokio::select! {
+            length = self.heartbeats.receive(&mut heartbeat) => {
+                Heartbeat::parse(&heartbeat[..length?], &self.key).map(Frame::Heartbeat)
             }
-        }
+            length = self.neighbours.receive(&mut neighbour) => {
+                self.claimant(&neighbour[..length?]).map(Frame::Claim)
+            }
+        };
+        Ok(frame.unwrap_or(Frame::Other))
     }
 
     fn claimant(&self, frame: &[u8]) -> Option<Mac> {
@@ -117,7 +154,7 @@ impl Link {
     /// Errors are ignored: a link that is down drops frames, which is what the other servers detect.
     pub(crate) fn send(&self, step: &Step) {
         if let Some(heartbeat) = &step.heartbeat {
-            _ = self.heartbeats.send(&heartbeat.encode());
+            _ = self.heartbeats.send(&heartbeat.encode(&self.key));
         }
 
         let mac = self.place.mac;
@@ -142,17 +179,41 @@ impl Link {
         }
     }
 
-    /// Adds or renews the address, or removes it.
-    pub(crate) async fn set_address(&self, is_held: bool) -> anyhow::Result<()> {
-        let address = Address {
-            link: self.place.index,
-            net: self.address.into(),
-        };
-        let mut rtnl = Rtnl::shared()?;
-        if is_held {
-            Ok(rtnl.lease_address(address, LIFETIME_SECONDS).await?)
-        } else {
-            Ok(rtnl.delete_address(address).await?)
+    /// Adds or renews the address. Without a lifetime, removes it.
+    pub(crate) fn set_address(&mut self, lifetime: Option<Duration>) -> anyhow::Result<()> {
+        match (lifetime, self.leased) {
+            (Some(lifetime), leased) => self.lease(leased.unwrap_or(self.address.into()), lifetime),
+            (None, Some(leased)) => {
+                self.delete(leased)?;
+                self.leased = None;
+                Ok(())
+            }
+            (None, None) => Ok(()),
         }
+    }
+
+    /// Gives an IPv4 address the prefix of its network. New connections from this host then have the link's
+    /// primary address as their source, so they can continue with the next holder. IPv6 always prefers the
+    /// destination as the source (RFC 6724, rule 1).
+    pub(crate) fn make_secondary(&mut self, lifetime: Duration) -> anyhow::Result<()> {
+        if self.address.is_ipv6() {
+            return Ok(());
+        }
+
+        self.lease(IpNet::new(self.address, self.place.prefix_len)?, lifetime)?;
+        self.delete(self.address.into())
+    }
+
+    fn lease(&mut self, net: IpNet, lifetime: Duration) -> anyhow::Result<()> {
+        let link = self.place.index;
+        let seconds = u32::try_from(lifetime.as_secs())?;
+        self.rtnl.lease_address(Address { link, net }, seconds)?;
+        self.leased = Some(net);
+        Ok(())
+    }
+
+    fn delete(&mut self, net: IpNet) -> anyhow::Result<()> {
+        let link = self.place.index;
+        Ok(self.rtnl.delete_address(Address { link, net })?)
     }
 }

@@ -44,6 +44,7 @@ mod standby;
 #[cfg(test)]
 mod stored_state_tests;
 mod test_pod;
+mod virtual_address;
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -78,6 +79,7 @@ use crate::records::Records;
 pub use crate::registry::Advertiser;
 use crate::registry::{compaction, definitions, garbage_collector, interception, quota};
 use crate::server::{Server, Task};
+pub use crate::virtual_address::VirtualAddress;
 pub use compat::*;
 
 #[derive(Debug, thiserror::Error)]
@@ -154,7 +156,7 @@ impl ApiServer {
             tokens,
             signing_key,
         )?);
-        _ = server.registry.servers.virtual_address.set(virtual_address);
+        server.set_virtual_address(virtual_address);
         let restored = server.registry.restore_admissions();
         restored.map_err(|(resource, path)| {
             anyhow!(
@@ -206,7 +208,7 @@ impl ApiServer {
             _ = task.await;
         }
         if let Some(audit) = &server.audit {
-            audit.flush().await;
+            audit.close().await;
         }
         server.registry.store.close().await;
         Ok(())
@@ -290,6 +292,11 @@ impl ApiServer {
     pub fn snapshots(&self) -> impl Fn() -> Result<Vec<bytes::Bytes>, String> + Send + Sync + use<> {
         let server = self.server.clone();
         move || server.registry.store.snapshot()
+    }
+
+    /// `None` unless the server was [started](Self::start_at) with a virtual address.
+    pub fn virtual_address(&self) -> std::io::Result<Option<VirtualAddress>> {
+        VirtualAddress::new(&self.server, &self.listeners)
     }
 
     pub fn advertiser(&self) -> Advertiser {

@@ -1,5 +1,6 @@
 //! The state that all endpoints share.
 
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use svcnet_api::Kind;
@@ -10,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::aggregation::Aggregator;
 use crate::auth::{SigningKey, Tokens};
 use crate::config::{Config, Installer, Page};
+use crate::http::drain::VirtualConnections;
 use crate::http::measurements::Measurements;
 use crate::http::{Audit, InFlight};
 use crate::pki::{Authority, GrantedAddresses, Serving};
@@ -38,6 +40,8 @@ pub(crate) struct Server {
     pub(crate) installer: OnceLock<Box<dyn Installer>>,
     /// Returns a warning for writes of a kind that no controller of this process handles.
     pub(crate) kind_warning: OnceLock<fn(&Kind) -> Option<String>>,
+    /// Set with `--api-address`.
+    pub(crate) virtual_connections: OnceLock<Arc<VirtualConnections>>,
     /// Cancelled when the server stops.
     pub(crate) shutdown: CancellationToken,
     tasks: Mutex<Vec<(Task, AbortHandle)>>,
@@ -80,9 +84,18 @@ impl Server {
             page: OnceLock::new(),
             installer: OnceLock::new(),
             kind_warning: OnceLock::new(),
+            virtual_connections: OnceLock::new(),
             shutdown: CancellationToken::new(),
             tasks: Mutex::default(),
         })
+    }
+
+    pub(crate) fn set_virtual_address(&self, address: Option<IpAddr>) {
+        _ = self.registry.servers.virtual_address.set(address);
+        if let Some(address) = address {
+            let connections = Arc::new(VirtualConnections::new(address));
+            _ = self.virtual_connections.set(connections);
+        }
     }
 
     /// Registers a task for [`is_running`](Self::is_running).

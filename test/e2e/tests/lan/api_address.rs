@@ -1,4 +1,4 @@
-//! `--api-address` on three servers, while kubectl writes and the holder fails.
+//! `--api-address` on several servers, while clients write and the holder fails or stops.
 
 use std::time::Instant;
 
@@ -22,7 +22,6 @@ const WRITE: &str = "for i in $(seq 1000); do
 
 /// The switch causes this fault.
 const PARTITION: &str = "a partition";
-const LINK_LOSS: &str = "the loss of the link";
 /// A name, the command that causes the fault on the holder, and the one that ends it.
 const FAULTS: [(&str, &str, &str); 6] = [
     ("SIGTERM", "kill $server; sleep 0.1", ""),
@@ -34,12 +33,26 @@ const FAULTS: [(&str, &str, &str); 6] = [
         "nft delete table fault",
     ),
     (
-        LINK_LOSS,
+        "the loss of the link",
         "ip link set eth0 down",
         "ip link set eth0 up && ip route add default via 192.168.1.1",
     ),
     (PARTITION, ":", ":"),
 ];
+
+/// Starts etcd, and servers that use it. Returns the host of etcd, and the servers.
+fn start<const N: usize>(network: &mut Network) -> (Machine, [Machine; N]) {
+    let mut client = network.machine("client", ROUTER);
+    client.run(
+        "etcd --data-dir /var/lib/etcd --listen-client-urls http://0.0.0.0:2379 \
+          --advertise-client-urls http://192.168.1.1:2379 >/run/etcd.log 2>&1 &",
+    );
+    let mut servers = std::array::from_fn(|index| network.machine(&format!("s{index}"), 11 + index as u8));
+    for server in &mut servers {
+        server.run(START);
+    }
+    (client, servers)
+}
 
 /// Waits until exactly one server has the address, and all of them are ready.
 fn holder(servers: &mut [Machine]) -> usize {
@@ -59,15 +72,7 @@ fn holder(servers: &mut [Machine]) -> usize {
 #[test]
 fn the_api_address_moves_after_each_kind_of_failure() {
     let mut network = Network::new();
-    let mut client = network.machine("client", ROUTER);
-    client.run(
-        "etcd --data-dir /var/lib/etcd --listen-client-urls http://0.0.0.0:2379 \
-          --advertise-client-urls http://192.168.1.1:2379 >/run/etcd.log 2>&1 &",
-    );
-    let mut servers = [0, 1, 2].map(|index| network.machine(&format!("s{index}"), 11 + index));
-    for server in &mut servers {
-        server.run(START);
-    }
+    let (mut client, mut servers) = start::<3>(&mut network);
     holder(&mut servers);
     let kubeconfig = servers[0].run("cat /etc/svcnet/kubeconfig.yaml");
     assert!(kubeconfig.contains("https://192.168.1.10:6443"));
@@ -87,7 +92,7 @@ fn the_api_address_moves_after_each_kind_of_failure() {
         println!("the API is served again {:.1?} after {name}", begun.elapsed());
 
         // Its kernel drops the address even if the process cannot. An isolated server keeps it.
-        if ![PARTITION, LINK_LOSS].contains(&name) {
+        if name != PARTITION {
             servers[failed].until(&format!("! ip -o address show to {ADDRESS} | grep ."), "");
         }
         network.set_connected(&format!("s{failed}"), true);
@@ -108,6 +113,50 @@ fn the_api_address_moves_after_each_kind_of_failure() {
     client.run("! grep -vxFf stored acknowledged");
 }
 
+/// Starts kinds of clients from `api_address_clients.py`, and waits until they are connected.
+fn start_clients(machine: &mut Machine, token: &str, kinds: &str) {
+    let script = std::path::absolute("tests/lan/api_address_clients.py").unwrap();
+    machine.run(&format!(
+        "rm -f connected stop; python3 {} {ADDRESS} {token} {kinds} >clients.log 2>&1 & clients=$!",
+        script.display()
+    ));
+    machine.until("cat clients.log; ls connected", "connected");
+}
+
+fn assert_no_request_failed(machine: &mut Machine) {
+    machine.run("touch stop; wait $clients || { cat clients.log; false; }");
+}
+
+#[test]
+fn the_api_address_stays_with_a_healthy_holder_which_hands_it_over_without_a_failed_request() {
+    let mut network = Network::new();
+    let (mut client, mut servers) = start::<2>(&mut network);
+    let first = holder(&mut servers);
+    let second = 1 - first;
+    let token = servers[first].run("svcnet token create --role admin --user tester 2>/dev/null");
+    let token = token.trim();
+
+    // The standby is suspended for longer than the timeout of the heartbeats.
+    servers[second].until("cat /run/server.log", "is a standby");
+    servers[second].run("kill -STOP $server; sleep 2.5; kill -CONT $server");
+    assert_eq!(holder(&mut servers), first);
+
+    let prompt = "reconnecting keep_alive idle watch watch_http2";
+    start_clients(&mut client, token, &format!("{prompt} slow_write hanging"));
+    servers[second].run("! grep 'holds the API address' /run/server.log");
+    servers[first].run("kill $server; wait $server");
+    assert_no_request_failed(&mut client);
+
+    // Without slow clients, the handover has one phase. The holder's own host has clients too.
+    servers[first].run(START);
+    assert_eq!(holder(&mut servers), second);
+    start_clients(&mut client, token, prompt);
+    start_clients(&mut servers[second], token, prompt);
+    servers[second].run("kill $server; wait $server");
+    assert_no_request_failed(&mut client);
+    assert_no_request_failed(&mut servers[second]);
+}
+
 #[test]
 fn the_api_address_is_not_taken_from_another_device() {
     let mut network = Network::new();
@@ -125,6 +174,12 @@ fn the_api_address_is_not_taken_from_another_device() {
     server.until("svcnet check || :", "holds the API address");
     let why = server.until(&format!("svcnet why outside {ADDRESS}:6443"), "verdict: works");
     assert!(why.contains("server holds the API address"), "{why}");
+
+    // No other server could take over, so the address outlasts a stall.
+    server.run("kill -STOP $server; sleep 4");
+    assert_ne!(server.run(&format!("ip -o address show to {ADDRESS}")), "");
+    server.run("kill -CONT $server");
+
     server.run("kill $server; wait $server; svcnet cleanup");
     assert_eq!(server.run(&format!("ip -o address show to {ADDRESS}")), "");
 }

@@ -52,6 +52,7 @@ pub(crate) fn frontend(server: &Arc<Server>) -> Frontend {
         serving: server.serving.clone(),
         unread_max: server.config.limits.unread_max,
         shutdown: server.shutdown.clone(),
+        virtual_connections: server.virtual_connections.get().cloned(),
     }
 }
 

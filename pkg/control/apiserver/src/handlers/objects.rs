@@ -192,6 +192,7 @@ impl Call {
                     user: self.user.clone(),
                     form: self.form,
                     abort: self.connection.abort.clone(),
+                    closing: self.connection.closing.begun.clone(),
                 };
                 return watch::watch(server, info, self.custom.clone(), query, client);
             }

@@ -40,6 +40,7 @@ async fn respond(
     request: Request,
 ) -> Result<Response, ErrorResponse> {
     let page = server.page.get().ok_or_else(errors::not_found)?;
+    let closing = connection.closing.begun.clone();
     let caller = Arc::new(CallerAccess {
         frontend: super::frontend(&server),
         credentials: credentials(request.headers()),
@@ -50,7 +51,8 @@ async fn respond(
     let path = path.trim_start_matches('/').to_string();
     let response = page.respond(kube::Client::new(service, "default"), path, request);
     // A stream of changes would delay the server's shutdown.
-    let stopped = server.shutdown.clone().cancelled_owned();
+    let stopped = server.shutdown.clone();
+    let stopped = async move { _ = stopped.run_until_cancelled(closing.cancelled()).await };
     let until_stopped = |body: Body| Body::from_stream(body.into_data_stream().take_until(stopped));
     Ok(response.await.map(until_stopped))
 }

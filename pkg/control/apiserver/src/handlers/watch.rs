@@ -45,6 +45,7 @@ struct Watch {
     /// Whether the client has the column definitions of its Table.
     columns_sent: bool,
     bookmarks: bool,
+    closing: CancellationToken,
     chunk: Vec<u8>,
 }
 
@@ -56,6 +57,8 @@ pub(crate) struct Client {
     pub(crate) form: Form,
     /// Closes the connection when cancelled.
     pub(crate) abort: CancellationToken,
+    /// Ends the watch when cancelled.
+    pub(crate) closing: CancellationToken,
 }
 
 pub(crate) fn watch(
@@ -104,6 +107,7 @@ pub(crate) fn watch(
         include: table::include(query)?,
         columns_sent: false,
         bookmarks: query.flag("allowWatchBookmarks"),
+        closing: client.closing,
         chunk: Vec::new(),
     };
     let (chunks, receiver) = mpsc::channel(CHUNKS_MAX);
@@ -284,6 +288,7 @@ impl Watch {
                 _ = bookmarks.tick(), if self.bookmarks => mark_due = true,
                 () = sleep_until(deadline) => return,
                 () = server.shutdown.cancelled() => return,
+                () = self.closing.cancelled() => return,
                 () = sender.chunks.closed() => return,
             }
         }

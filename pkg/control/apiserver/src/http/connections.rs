@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt as _;
 
+use super::drain::{Closing, DRAIN_TIMEOUT, VirtualConnections};
 use super::request_body::RequestBody;
 use super::request_info;
 use super::write_timeout::WriteTimeout;
@@ -45,8 +46,6 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_retries(4);
 /// Upper bound between checks for certificate expiry.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
-/// Timeout for draining in-flight requests at shutdown.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The server state that connections share.
 #[derive(Debug, Clone)]
@@ -56,6 +55,7 @@ pub(crate) struct Frontend {
     pub(crate) serving: Arc<Serving>,
     pub(crate) unread_max: Duration,
     pub(crate) shutdown: CancellationToken,
+    pub(crate) virtual_connections: Option<Arc<VirtualConnections>>,
 }
 
 /// The connection of a request.
@@ -70,6 +70,8 @@ pub(crate) struct Connection {
     pub(crate) certificate: Option<[u8; 32]>,
     /// Closes the connection when cancelled.
     pub(crate) abort: CancellationToken,
+    /// Begins before the address that the client has connected to moves to another server.
+    pub(crate) closing: Closing,
     /// Tracks the WebSocket or tunnel that the connection was upgraded to.
     pub(crate) sockets: TaskTracker,
     /// See [`Self::begin_tunnel`].
@@ -84,6 +86,7 @@ impl Connection {
             until: None,
             certificate: None,
             abort: CancellationToken::new(),
+            closing: Closing::default(),
             sockets: TaskTracker::new(),
             is_tunnel: Arc::default(),
         }
@@ -189,6 +192,9 @@ async fn serve_connection(
     let reached = stream.local_addr();
     _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
     let mut connection = Connection::new(User::unsecured(), Some(from));
+    if let (Some(connections), Ok(reached)) = (&frontend.virtual_connections, &reached) {
+        connections.enrol(reached.ip(), &mut connection.closing, &mut connection.abort);
+    }
     let stream = WriteTimeout::new(stream, frontend.unread_max, connection.is_tunnel.clone());
     let Some(acceptor) = acceptor else {
         return serve_requests(frontend, stream, connection).await;
@@ -198,13 +204,14 @@ async fn serve_connection(
     {
         tracing::warn!(address = %reached.ip(), reason = %error, "the server's certificate lacks an address of this host");
     }
-    let mut stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
-        Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => {
+    let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream));
+    let mut stream = match connection.abort.run_until_cancelled(handshake).await {
+        Some(Ok(Ok(stream))) => stream,
+        Some(Ok(Err(error))) => {
             tracing::debug!(src.addr = %from, reason = %error, "TLS handshake failed");
             return;
         }
-        Err(_) => return,
+        Some(Err(_)) | None => return,
     };
     let certificates = stream.get_ref().1.peer_certificates();
     let certificate = certificates.and_then(|chain| chain.first());
@@ -218,6 +225,7 @@ async fn serve_connection(
     let first = tokio::select! {
         first = tokio::time::timeout(frontend.unread_max, stream.fill_buf()) => first,
         () = expired(connection.until) => return,
+        () = connection.abort.cancelled() => return,
         () = frontend.shutdown.cancelled() => return,
     };
     if matches!(first, Ok(Ok([_, ..]))) {
@@ -260,6 +268,8 @@ where
     let connection = Arc::new(connection);
     let shared = connection.clone();
     let service = router.map_request(move |request| prepare(request, shared.clone()));
+    let responding = connection.clone();
+    let service = service.map_response(move |response| responding.closing.mark_last(response));
     let http =
         builder.serve_connection_with_upgrades(TokioIo::new(stream), TowerToHyperService::new(service));
     tokio::pin!(http);
@@ -268,6 +278,7 @@ where
     let over = async {
         tokio::select! {
             () = shutdown.cancelled() => {}
+            () = connection.closing.due() => {}
             () = expired(connection.until) => {}
             () = tokens.certificate_revoked(&connection.user), if was_valid => {}
         }
@@ -293,6 +304,7 @@ where
 
 /// Attaches the connection to a request, and strips trailing slashes from its path, which routes do not have.
 fn prepare(request: Request<Incoming>, connection: Arc<Connection>) -> Request<RequestBody> {
+    connection.closing.note_request(request.version());
     let mut request = request.map(RequestBody::new);
     request.extensions_mut().insert(connection);
     // The path after `proxy` belongs to the pod.

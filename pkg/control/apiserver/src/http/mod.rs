@@ -5,6 +5,7 @@ mod audit;
 mod body;
 pub(crate) mod connections;
 mod deadline;
+pub(crate) mod drain;
 pub(crate) mod errors;
 mod limits;
 pub(crate) mod measurements;
@@ -14,6 +15,7 @@ pub(crate) mod query;
 pub(crate) mod request_body;
 pub(crate) mod request_info;
 pub(crate) mod response;
+mod syn_filter;
 mod websocket;
 mod write_timeout;
 

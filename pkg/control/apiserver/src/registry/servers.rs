@@ -14,6 +14,8 @@ use tokio_util::sync::CancellationToken;
 use crate::records::{self, Records};
 
 pub(crate) const COLLECTION: &str = "masterleases.svcnet.io";
+/// The field of a record that says that the server signs the heartbeats of `--api-address`.
+const SIGNS_HEARTBEATS: &str = "signsHeartbeats";
 
 /// Changes a server's advertised address.
 #[derive(Debug, Clone)]
@@ -64,7 +66,12 @@ impl Servers {
             return;
         }
         let address = self.address();
-        let record = records::template(&json!({"address": address, "port": port, "names": self.names.get()}));
+        let record = records::template(&json!({
+            "address": address,
+            "port": port,
+            "names": self.names.get(),
+            SIGNS_HEARTBEATS: true,
+        }));
         let key = self.records.key(&format!("{address}_{port}"));
         let present = self.records.store.present(&key, &record);
         let mut announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner);
@@ -127,6 +134,14 @@ impl Servers {
             serde_json::from_value::<Vec<String>>(record.get_mut("names")?.take()).ok()
         });
         names.flatten().collect()
+    }
+
+    /// Whether a server with a record is of a release that does not sign the heartbeats of `--api-address`.
+    pub(crate) fn has_unsigned_heartbeats(&self) -> bool {
+        self.records.all().into_iter().any(|(_, entry)| {
+            let record = serde_json::from_slice::<Value>(&entry.value);
+            record.is_ok_and(|record| record[SIGNS_HEARTBEATS] != true)
+        })
     }
 
     /// The servers that have a record. Without a shared datastore there are none.

@@ -25,6 +25,7 @@ use crate::http::errors::not_found;
 use crate::http::query::well_formed;
 use crate::http::response::{self, notes};
 use crate::http::{AuditTrail, Connection, Deadline, ErrorResponse, ObjectRef, Query, RequestKind};
+use crate::outbound::forward::Reuse;
 use crate::server::Server;
 
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -147,7 +148,9 @@ impl Delegated {
 
         let upgrade = request.extensions_mut().remove();
         let request = self.outgoing(request, &caller.user, &connection)?;
-        let sent = self.deadline.within(self.remote.send(&server.registry, request));
+        let sent = self
+            .deadline
+            .within(self.remote.send(&server.registry, request, Reuse::Allowed));
         let sent = server.shutdown.run_until_cancelled(sent).await.transpose()?;
         let sent = sent.unwrap_or_else(|| Err("the server is shutting down".to_string()));
         let mut answer = sent.map_err(|why| {
@@ -175,7 +178,8 @@ impl Delegated {
                 answer.headers_mut().remove(name);
             }
             let timeout = (!self.is_unbounded()).then_some(server.config.limits.request_max);
-            permit.hold(answer.map(|body| bounded(Body::new(body), server.clone(), caller.user, timeout)))
+            let answer = answer.map(Body::new);
+            permit.hold(answer.map(|body| bounded(body, server.clone(), connection, caller.user, timeout)))
         };
         notes(&mut response).is_forwarded = true;
         Ok(response)
@@ -279,11 +283,18 @@ fn resource(
 
 /// Ends a body when the user's credential becomes invalid or the server shuts down. With a timeout, the body
 /// is a single document, so its truncation is an error.
-fn bounded(body: Body, server: Arc<Server>, user: User, timeout: Option<Duration>) -> Body {
+fn bounded(
+    body: Body,
+    server: Arc<Server>,
+    connection: Arc<Connection>,
+    user: User,
+    timeout: Option<Duration>,
+) -> Body {
     let ended = Box::pin(async move {
         tokio::select! {
             () = watch::invalidated(&server, &user) => {}
             () = server.shutdown.cancelled(), if timeout.is_none() => {}
+            () = connection.closing.begun.cancelled(), if timeout.is_none() => {}
             () = svcnet_runtime::if_any(timeout.map(tokio::time::sleep)) => {}
         }
     });

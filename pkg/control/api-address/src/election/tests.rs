@@ -1,0 +1,367 @@
+use std::time::Duration;
+
+use rand::RngExt as _;
+
+use super::simulation::Condition::{self, *};
+use super::simulation::Release::{self, Current, Earlier};
+use super::simulation::{Network, TICK, unsigned};
+use crate::heartbeat::Key;
+
+const CONDITIONS: [Condition; 9] = [
+    Fine,
+    ApiFails,
+    ApiHangs,
+    Starved,
+    Paused,
+    Killed,
+    CutOff,
+    Partitioned,
+    LinkDown,
+];
+
+/// Runs a test with three settled servers and their holder, for several seeds. A failure prints its seed last.
+fn with_servers(test: impl Fn(&mut Network, usize)) {
+    for seed in 0..20 {
+        println!("seed {seed}");
+        let mut network = Network::new(seed, &[Current; 3]);
+        let holder = network.holder();
+        assert_eq!(network.claims, [holder]);
+        network.claims.clear();
+
+        let offset = network.random.random_range(0..400);
+        network.run_ms(offset);
+        test(&mut network, holder);
+    }
+}
+
+fn suffer(network: &mut Network, host: usize, condition: Condition, milliseconds: u64) {
+    network.hosts[host].condition = condition;
+    network.run_ms(milliseconds);
+    network.hosts[host].condition = Fine;
+}
+
+/// Asserts that one server holds the address, and that all neighbours know it.
+fn assert_converged(network: &Network) {
+    let holder = network.holder();
+    for (index, host) in network.hosts.iter().enumerate() {
+        assert_eq!(network.kernel_has_address(index), index == holder);
+        assert_eq!(host.neighbour_cache, Some(holder));
+    }
+}
+
+#[test]
+fn exactly_one_standby_replaces_a_silent_holder_in_time_and_keeps_the_address() {
+    for condition in [Killed, Paused, CutOff, Partitioned, LinkDown] {
+        with_servers(|network, holder| {
+            network.hosts[holder].condition = condition;
+            network.run_ms(1750);
+            let [successor] = network.claims[..] else {
+                panic!("{condition:?}: claims by {:?}", network.claims);
+            };
+
+            network.run_ms(3000);
+            let is_unaware = matches!(condition, CutOff | Partitioned);
+            assert_eq!(network.kernel_has_address(holder), is_unaware, "{condition:?}");
+
+            network.hosts[holder].condition = Fine;
+            network.run_ms(3000);
+            assert_eq!(network.claims, [successor], "{condition:?}");
+            assert_eq!(network.holder(), successor, "{condition:?}");
+            assert_converged(network);
+        });
+    }
+}
+
+#[test]
+fn a_holder_that_stops_has_one_successor_at_once() {
+    with_servers(|network, holder| {
+        network.resign(holder);
+        network.run_ms(30);
+        assert_ne!(network.holder(), holder);
+        network.run_ms(3000);
+        assert_eq!(network.claims.len(), 1);
+    });
+}
+
+#[test]
+fn another_standby_steps_in_for_a_dead_successor() {
+    for dead in 1..3 {
+        with_servers(|network, holder| {
+            network.hosts[(holder + dead) % 3].condition = Killed;
+            network.resign(holder);
+            network.run_ms(600);
+            assert_eq!(network.claims, [(holder + 3 - dead) % 3]);
+        });
+    }
+}
+
+#[test]
+fn the_failure_of_a_standby_does_not_move_the_address() {
+    for condition in [ApiFails, Starved, Paused, CutOff, LinkDown] {
+        with_servers(|network, holder| {
+            for milliseconds_max in [2000, 5000, 20_000] {
+                let milliseconds = network.random.random_range(0..milliseconds_max);
+                suffer(network, (holder + 1) % 3, condition, milliseconds);
+                network.run_ms(3000);
+                assert!(network.claims.is_empty(), "{condition:?} for {milliseconds} ms");
+            }
+        });
+    }
+}
+
+#[test]
+fn a_short_failure_of_the_holder_does_not_move_the_address() {
+    for (condition, milliseconds) in [
+        (ApiHangs, 3000),
+        (ApiFails, 3000),
+        (Starved, 3000),
+        (LinkDown, 700),
+    ] {
+        with_servers(|network, holder| {
+            suffer(network, holder, condition, milliseconds);
+            network.run_ms(5000);
+            assert!(network.claims.is_empty(), "{condition:?}");
+            assert_eq!(network.hosts[holder].disconnects, 0);
+        });
+    }
+}
+
+#[test]
+fn a_holder_whose_api_has_failed_disconnects_its_clients_and_has_one_successor() {
+    for condition in [ApiFails, ApiHangs, Starved] {
+        with_servers(|network, holder| {
+            suffer(network, holder, condition, 4500);
+            network.run_ms(3000);
+            assert_eq!(network.claims.len(), 1);
+            assert_ne!(network.holder(), holder);
+            assert_eq!(network.hosts[holder].disconnects, 1);
+        });
+    }
+}
+
+#[test]
+fn the_address_stays_while_no_server_works_and_when_all_recover() {
+    for condition in [ApiFails, ApiHangs, Starved, Paused] {
+        with_servers(|network, holder| {
+            for host in &mut network.hosts {
+                host.condition = condition;
+            }
+            network.run_ms(10_000);
+            assert_eq!(network.kernel_has_address(holder), condition != Paused);
+
+            // The holder is the last to recover.
+            for host in &mut network.hosts {
+                host.condition = Fine;
+            }
+            suffer(network, holder, condition, 500);
+            network.run_ms(5000);
+            assert!(network.claims.is_empty(), "{condition:?}");
+            assert_eq!(network.holder(), holder);
+        });
+    }
+}
+
+#[test]
+fn the_only_server_keeps_the_address_unless_its_link_is_down() {
+    let mut network = Network::new(0, &[Current]);
+    for condition in [ApiFails, ApiHangs, Starved, Paused] {
+        suffer(&mut network, 0, condition, 20_000);
+        assert!(network.kernel_has_address(0), "{condition:?}");
+        network.run_ms(1000);
+    }
+
+    suffer(&mut network, 0, LinkDown, 1500);
+    assert!(!network.kernel_has_address(0));
+    suffer(&mut network, 0, ApiFails, 2000);
+    assert!(network.kernel_has_address(0));
+}
+
+#[test]
+fn an_address_that_another_device_has_is_not_claimed() {
+    let mut network = Network::new(0, &[Current]);
+    network.restart(0, Current);
+    for _ in 0..10 {
+        network.inject_claim([4; 6]);
+        network.run_ms(400);
+    }
+    assert!(network.holders().is_empty());
+
+    network.run_ms(2000);
+    assert_eq!(network.holders(), [0]);
+}
+
+#[test]
+fn unsigned_heartbeats_neither_move_the_address_nor_delay_a_failover() {
+    let key = Key::new(&[0; 32]);
+    for is_healthy in [true, false] {
+        let forged = unsigned([0xfe; 6], u32::MAX, is_healthy).encode(&key);
+        with_servers(|network, holder| {
+            for (condition, claims) in [(Fine, 0), (Killed, 1)] {
+                network.hosts[holder].condition = condition;
+                for _ in 0..18 {
+                    network.inject(&forged);
+                    network.run_ms(100);
+                }
+                assert_eq!(network.claims.len(), claims);
+                assert_eq!(network.holders().len(), 1);
+            }
+        });
+    }
+}
+
+#[test]
+fn replayed_heartbeats_neither_move_the_address_nor_delay_a_failover() {
+    with_servers(|network, _| {
+        // The recording has releases and high terms, from sessions that the restarted servers do not know.
+        for _ in 0..3 {
+            let holder = network.holder();
+            network.resign(holder);
+            network.run_ms(500);
+            network.restart(holder, Current);
+            network.run_ms(2000);
+        }
+        for index in 0..3 {
+            network.restart(index, Current);
+        }
+        network.run_ms(5000);
+        network.claims.clear();
+
+        let holder = network.holder();
+        let recording = network.recording.clone();
+        for (condition, claims) in [(Fine, 0), (Killed, 1)] {
+            network.hosts[holder].condition = condition;
+            for tick in 0..175 {
+                for frame in recording.iter().skip(tick).step_by(175) {
+                    network.inject(frame);
+                }
+                network.run_ms(10);
+            }
+            assert_eq!(network.claims.len(), claims);
+            assert_eq!(network.holders().len(), 1);
+        }
+    });
+}
+
+#[test]
+fn a_rolling_upgrade_and_its_rollback_keep_one_holder() {
+    for seed in 0..20 {
+        println!("seed {seed}");
+        let mut network = Network::new(seed, &[Earlier; 3]);
+        for release in [Current, Earlier] {
+            for index in 0..3 {
+                network.resign(index);
+                network.run_ms(20);
+                network.hosts[index].condition = Killed;
+                network.run_ms(600);
+                let holder = network.holder();
+
+                network.restart(index, release);
+                network.run_ms(6000);
+                assert_eq!(network.holder(), holder);
+                assert_converged(&network);
+            }
+        }
+    }
+}
+
+#[test]
+fn holders_of_both_releases_converge_after_a_partition() {
+    for seed in 0..40 {
+        println!("seed {seed}");
+        let mut network = Network::new(seed, &[Current, Earlier]);
+        let milliseconds = network.random.random_range(3000..12_000);
+        suffer(&mut network, 0, Partitioned, milliseconds);
+        assert_eq!(network.holders(), [0, 1]);
+
+        network.run_ms(6000);
+        assert_converged(&network);
+    }
+}
+
+#[test]
+fn an_earlier_release_yields_to_a_holder_that_does_not_know_about_it() {
+    let mut network = Network::new(0, &[Current]);
+    network.hosts.extend(Network::new(1, &[Earlier]).hosts);
+    network.restart(1, Earlier);
+    network.hosts[0].is_uninformed = true;
+
+    suffer(&mut network, 0, CutOff, 10_000);
+    assert_eq!(network.holders(), [0, 1]);
+    suffer(&mut network, 0, ApiFails, 3000);
+    assert_eq!(network.holder(), 0);
+    assert_converged(&network);
+}
+
+#[test]
+fn servers_converge_after_random_faults() {
+    for seed in 0..120 {
+        println!("seed {seed}");
+        let releases: &[Release] = match seed % 4 {
+            0 => &[Current, Current],
+            1 => &[Current; 4],
+            2 => &[Current, Current, Earlier],
+            _ => &[Current, Earlier, Earlier],
+        };
+        let mut network = Network::new(seed, releases);
+
+        for _ in 0..3 {
+            disturb(&mut network);
+            network.run_ms(10_000);
+            assert_works(&network);
+        }
+
+        for index in 0..releases.len() {
+            set_condition(&mut network, index, Fine);
+        }
+        network.run_ms(10_000);
+        // An earlier release does not correct what a rival has announced that it never heard.
+        if network.hosts[network.holder()].release == Current {
+            assert_converged(&network);
+        }
+        network.claims.clear();
+        network.run_ms(5000);
+        assert!(network.claims.is_empty());
+    }
+}
+
+/// Changes the servers' conditions at random, on a link that loses and reorders frames.
+fn disturb(network: &mut Network) {
+    network.loss = network.random.random_range(0.0..0.6);
+    network.delay_max = Duration::from_millis(network.random.random_range(0..600));
+    for _ in 0..4 {
+        let index = network.random.random_range(0..network.hosts.len());
+        let condition = CONDITIONS[network.random.random_range(0..CONDITIONS.len())];
+        let is_current = network.hosts[index].release == Current;
+        // Starvation stops the election of an earlier release too.
+        if condition == Starved && !is_current {
+            set_condition(network, index, Paused);
+        } else {
+            set_condition(network, index, condition);
+        }
+
+        let milliseconds = network.random.random_range(0..4000);
+        network.run_ms(milliseconds);
+    }
+    network.loss = 0.0;
+    network.delay_max = TICK;
+}
+
+fn set_condition(network: &mut Network, index: usize, condition: Condition) {
+    if network.hosts[index].condition == Killed {
+        network.restart(index, network.hosts[index].release);
+    }
+    network.hosts[index].condition = condition;
+}
+
+/// Asserts that the connected servers have one holder at most, and a working one if possible.
+fn assert_works(network: &Network) {
+    let conditions: Vec<Condition> = network.hosts.iter().map(|host| host.condition).collect();
+    let mut holders = network.holders();
+    holders.retain(|&index| !matches!(conditions[index], CutOff | Partitioned | LinkDown));
+
+    assert!(holders.len() <= 1, "{holders:?} of {conditions:?}");
+    if conditions.contains(&Fine) {
+        let works = holders.iter().any(|&index| conditions[index] == Fine);
+        assert!(works, "{holders:?} of {conditions:?}");
+    }
+}

@@ -1,0 +1,91 @@
+//! Reports the state of the election to the log, the metrics and `svcnet status`.
+
+use std::net::IpAddr;
+
+use svcnet_api::types::MacAddr;
+use svcnet_netlink::packet::Mac;
+use svcnet_runtime::Health;
+use svcnet_runtime::feature::{Feature, Problem, ProblemId};
+
+use crate::election::State;
+
+const COMPONENT: &str = "api-address";
+
+pub(crate) struct Reporter {
+    address: IpAddr,
+    node: String,
+    health: Health,
+    reported: Option<Feature>,
+}
+
+impl Reporter {
+    pub(crate) fn new(address: IpAddr, node: &str, health: &Health) -> Self {
+        Self {
+            address,
+            node: node.to_string(),
+            health: health.clone(),
+            reported: None,
+        }
+    }
+
+    /// `foreign` is another device that answers for the address.
+    pub(crate) fn election(&mut self, state: &State, foreign: Option<Mac>, link: &str) {
+        set_held(*state == State::Holder);
+
+        let address = self.address;
+        let state = match state {
+            State::Holder => format!("holds the API address {address} on {link}"),
+            State::Standby(holder) => {
+                format!("is a standby for the API address {address}, which {holder} holds")
+            }
+            State::Vacant => format!("waits to claim the API address {address}"),
+            State::LinkDown => {
+                let cause = format!("its interface {link} is down");
+                return self.report(None, Some((cause, "check the interface and its cable")));
+            }
+        };
+        let conflict = foreign.map(|mac| {
+            let cause = format!("another device, {} on {link}, answers for it", MacAddr::new(mac));
+            let remedy = "give the device another address, or change --api-address on all servers";
+            (cause, remedy)
+        });
+        self.report(Some(state), conflict);
+    }
+
+    pub(crate) fn failure(&mut self, error: &anyhow::Error) {
+        set_held(false);
+        let remedy = "set --api-address to a free address in the servers' common network";
+        self.report(None, Some((format!("{error:#}"), remedy)));
+    }
+
+    /// `problem` is a cause and its remedy.
+    fn report(&mut self, state: Option<String>, problem: Option<(String, &str)>) {
+        let node = &self.node;
+        let problem = problem.map(|(cause, remedy)| {
+            let cause = format!("{node}: cannot use the API address {}: {cause}", self.address);
+            Problem::new(ProblemId::ApiAddressUnavailable, ("Node", node), cause, remedy)
+        });
+        let feature = Feature::new(
+            Vec::from_iter(state.map(|state| format!("{node} {state}"))),
+            Vec::from_iter(problem),
+        );
+        if self.reported.as_ref() == Some(&feature) {
+            return;
+        }
+
+        match (feature.problems.first(), feature.states.first()) {
+            (Some(problem), _) => tracing::warn!(
+                reason = problem.cause,
+                remedy = problem.remedy,
+                "API address unavailable"
+            ),
+            (None, state) => tracing::info!(state, "API address"),
+        }
+        feature.report(&self.health, COMPONENT);
+        self.reported = Some(feature);
+    }
+}
+
+fn set_held(is_held: bool) {
+    metrics::gauge!("svcnet_api_address_held").set(f64::from(u8::from(is_held)));
+}

@@ -1,0 +1,205 @@
+//! Closes the connections to the virtual address (`--api-address`) before another server takes it.
+//!
+//! Once the address has moved, no packet of these connections arrives, so they must end first. New
+//! connections are held back meanwhile: the listeners drop their SYN, and the retransmission reaches the next
+//! holder. The kernel decides when a connection has ended, because it also knows about handshakes and about
+//! data that the client has not acknowledged.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use http::header::CONNECTION;
+use http::{HeaderValue, Response, StatusCode, Version};
+use socket2::{SockRef, Socket};
+use svcnet_netlink::listeners::clients_of;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::syn_filter::syn_filter;
+
+/// Timeout for draining in-flight requests at shutdown.
+pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long slow clients may hold back new ones at first. A SYN is retransmitted after a second.
+const HOLD_TIMEOUT: Duration = Duration::from_millis(700);
+/// How long an idle HTTP/1 connection stays open. Its client may be sending a request, and cannot be told to
+/// stop except in a response.
+const IDLE_GRACE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The signals for a group of connections.
+#[derive(Debug, Clone, Default)]
+struct Generation {
+    closing: CancellationToken,
+    abort: CancellationToken,
+}
+
+/// The connections to the virtual address.
+#[derive(Debug)]
+pub(crate) struct VirtualConnections {
+    address: IpAddr,
+    /// The generation that new connections join.
+    current: Mutex<Generation>,
+}
+
+/// The graceful close of one connection.
+#[derive(Debug, Default)]
+pub(crate) struct Closing {
+    /// Cancelled when responses without an end, such as watches, must end.
+    pub(crate) begun: CancellationToken,
+    /// Known from the first request.
+    version: watch::Sender<Option<Version>>,
+}
+
+/// A second descriptor of a listener.
+#[derive(Debug)]
+pub(crate) struct Gate {
+    socket: Socket,
+    port: u16,
+}
+
+impl Closing {
+    pub(super) fn note_request(&self, version: Version) {
+        self.version
+            .send_if_modified(|known| known.replace(version).is_none());
+    }
+
+    /// Tells an HTTP/1 client not to send another request. HTTP/2 has GOAWAY for that.
+    pub(super) fn mark_last<B>(&self, mut response: Response<B>) -> Response<B> {
+        let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        if self.begun.is_cancelled() && !self.is_http2() && !is_upgrade {
+            let close = HeaderValue::from_static("close");
+            response.headers_mut().insert(CONNECTION, close);
+        }
+        response
+    }
+
+    /// Returns when the connection should stop accepting requests.
+    pub(super) async fn due(&self) {
+        self.begun.cancelled().await;
+
+        // Clients do not retry the first request of a connection.
+        _ = self.version.subscribe().wait_for(Option::is_some).await;
+        if !self.is_http2() {
+            sleep(IDLE_GRACE).await;
+        }
+    }
+
+    fn is_http2(&self) -> bool {
+        *self.version.borrow() == Some(Version::HTTP_2)
+    }
+}
+
+impl Gate {
+    pub(crate) fn new(listener: &TcpListener) -> io::Result<Self> {
+        Ok(Self {
+            socket: SockRef::from(listener).try_clone()?,
+            port: listener.local_addr()?.port(),
+        })
+    }
+}
+
+impl VirtualConnections {
+    pub(crate) fn new(address: IpAddr) -> Self {
+        Self {
+            address,
+            current: Mutex::default(),
+        }
+    }
+
+    /// Adds a connection, if its local address is the virtual one.
+    pub(super) fn enrol(&self, local: IpAddr, closing: &mut Closing, abort: &mut CancellationToken) {
+        if local.to_canonical() == self.address {
+            let generation = self.current();
+            closing.begun = generation.closing.child_token();
+            *abort = generation.abort.child_token();
+        }
+    }
+
+    /// Closes the present connections at once.
+    pub(crate) fn abort(&self) {
+        self.next_generation().abort.cancel();
+    }
+
+    /// Closes the connections gracefully. Afterwards, new ones are held back permanently.
+    pub(crate) async fn drain(&self, gates: &[Gate]) {
+        let begun = Instant::now();
+        self.hold_back(gates);
+        self.current().closing.cancel();
+        let is_drained = self.until(gates, begun + HOLD_TIMEOUT, BTreeSet::is_empty).await;
+        if is_drained {
+            return;
+        }
+
+        // A slow or dead client must not cause an outage, so new ones are served while it finishes.
+        let slow = self.clients(gates).unwrap_or_default();
+        let first = self.next_generation();
+        for gate in gates {
+            _ = gate.socket.detach_filter();
+        }
+        let has_first_ended = self
+            .until(gates, begun + DRAIN_TIMEOUT, |open| open.is_disjoint(&slow))
+            .await;
+
+        // The kernel keeps the sockets of dead clients after they are closed.
+        self.hold_back(gates);
+        first.abort.cancel();
+        self.current().closing.cancel();
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        let has_second_ended = self.until(gates, deadline, |open| open.is_subset(&slow)).await;
+
+        if !has_first_ended || !has_second_ended {
+            tracing::info!("closed connections to the API address with requests in flight");
+            self.abort();
+            // Their tasks must close the sockets while this host has the address.
+            sleep(IDLE_GRACE).await;
+        }
+    }
+
+    fn hold_back(&self, gates: &[Gate]) {
+        let filter = syn_filter(self.address);
+        for gate in gates {
+            if let Err(error) = gate.socket.attach_filter(&filter) {
+                tracing::warn!(reason = %error, "cannot delay new connections to the API address");
+            }
+        }
+    }
+
+    /// Whether the clients with open connections met the condition before the deadline.
+    async fn until(
+        &self,
+        gates: &[Gate],
+        deadline: Instant,
+        condition: impl Fn(&BTreeSet<SocketAddr>) -> bool,
+    ) -> bool {
+        while Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+            if self.clients(gates).is_some_and(|open| condition(&open)) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// `None` if the kernel cannot list sockets. The drain then takes its full time.
+    fn clients(&self, gates: &[Gate]) -> Option<BTreeSet<SocketAddr>> {
+        let mut clients = BTreeSet::new();
+        for gate in gates {
+            clients.extend(clients_of(SocketAddr::new(self.address, gate.port)).ok()?);
+        }
+        Some(clients)
+    }
+
+    /// Starts a generation, and returns the previous one.
+    fn next_generation(&self) -> Generation {
+        std::mem::take(&mut *self.current())
+    }
+
+    fn current(&self) -> MutexGuard<'_, Generation> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,103 @@
+//! A socket filter that makes a TCP listener ignore new connections to one address.
+
+use std::net::IpAddr;
+
+use socket2::SockFilter;
+
+const LOAD_WORD: u16 = 0x20;
+const LOAD_BYTE: u16 = 0x30;
+const AND: u16 = 0x54;
+const JUMP_EQUAL: u16 = 0x15;
+const RETURN: u16 = 0x06;
+const ACCEPT: u32 = u32::MAX;
+const DROP: u32 = 0;
+/// SKF_NET_OFF. Plain offsets are relative to the TCP header.
+const IP_HEADER: u32 = 0xfff0_0000;
+const TCP_FLAGS: u32 = 13;
+const SYN: u32 = 0x02;
+const ACK: u32 = 0x10;
+
+/// A classic BPF program that drops each SYN to `address`. It accepts those whose source is `address` too:
+/// such a client is on this host, and could not retransmit once the address is gone.
+pub(super) fn syn_filter(address: IpAddr) -> Vec<SockFilter> {
+    let (version, source_at, destination_at, octets) = match address {
+        IpAddr::V4(address) => (0x40, 12, 16, address.octets().to_vec()),
+        IpAddr::V6(address) => (0x60, 8, 24, address.octets().to_vec()),
+    };
+
+    let mut program = Vec::new();
+    program.extend(require(LOAD_BYTE, TCP_FLAGS, SYN | ACK, SYN, ACCEPT));
+    program.extend(require(LOAD_BYTE, IP_HEADER, 0xf0, version, ACCEPT));
+    for (start, otherwise) in [(destination_at, ACCEPT), (source_at, DROP)] {
+        for (index, word) in (0..).zip(octets.as_chunks().0) {
+            let offset = IP_HEADER + start + 4 * index;
+            let word = u32::from_be_bytes(*word);
+            program.extend(require(LOAD_WORD, offset, u32::MAX, word, otherwise));
+        }
+    }
+    program.push(SockFilter::new(RETURN, 0, 0, ACCEPT));
+    program
+}
+
+/// Instructions that continue if a masked field has the value, and otherwise return a verdict.
+fn require(load: u16, offset: u32, mask: u32, value: u32, otherwise: u32) -> [SockFilter; 4] {
+    [
+        SockFilter::new(load, 0, 0, offset),
+        SockFilter::new(AND, 0, 0, mask),
+        SockFilter::new(JUMP_EQUAL, 1, 0, value),
+        SockFilter::new(RETURN, 0, 0, otherwise),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::ErrorKind;
+    use std::net::{SocketAddr, TcpListener};
+    use std::time::Duration;
+
+    use socket2::{Domain, SockRef, Socket, Type};
+    use svcnet_netlink::Rtnl;
+    use svcnet_netlink::addr::Address;
+    use svcnet_netlink::netns::NetNs;
+
+    use super::*;
+
+    const LOOPBACK_INDEX: u32 = 1;
+
+    fn connect(from: IpAddr, to: IpAddr, timeout: Duration) -> Result<(), ErrorKind> {
+        let to = SocketAddr::new(to, 6443);
+        let socket = Socket::new(Domain::for_address(to), Type::STREAM, None).unwrap();
+        socket.bind(&SocketAddr::new(from, 0).into()).unwrap();
+        let connected = socket.connect_timeout(&to.into(), timeout);
+        connected.map_err(|error| error.kind())
+    }
+
+    fn check(held: IpAddr, other: IpAddr) {
+        let mut rtnl = Rtnl::open().unwrap();
+        rtnl.set_loopback_up().unwrap();
+        for address in [held, other] {
+            let link = LOOPBACK_INDEX;
+            let net = address.into();
+            rtnl.replace_address(Address { link, net }).unwrap();
+        }
+        let listener = TcpListener::bind("[::]:6443").unwrap();
+        SockRef::from(&listener).attach_filter(&syn_filter(held)).unwrap();
+
+        let patient = Duration::from_secs(30);
+        assert_eq!(connect(held, other, patient), Ok(()));
+        assert_eq!(connect(held, held, patient), Ok(()));
+        let brief = Duration::from_millis(100);
+        assert_eq!(connect(other, held, brief), Err(ErrorKind::TimedOut));
+
+        SockRef::from(&listener).detach_filter().unwrap();
+        assert_eq!(connect(other, held, patient), Ok(()));
+    }
+
+    #[test]
+    fn only_connections_from_elsewhere_to_the_address_are_held_back() {
+        for (held, other) in [("192.0.2.10", "192.0.2.1"), ("fd00::10", "fd00::1")] {
+            let inside = || check(held.parse().unwrap(), other.parse().unwrap());
+            NetNs::unnamed().unwrap().run(inside).unwrap();
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! What the election for the virtual address (`--api-address`) needs from the API server.
+
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::net::TcpListener;
+
+use crate::http::drain::{Gate, VirtualConnections};
+use crate::server::Server;
+
+/// The API server's side of the virtual address.
+#[derive(Debug)]
+pub struct VirtualAddress {
+    server: Arc<Server>,
+    connections: Arc<VirtualConnections>,
+    /// They keep the ports open, so the drain closes them.
+    gates: Mutex<Vec<Gate>>,
+}
+
+impl VirtualAddress {
+    pub(crate) fn new(server: &Arc<Server>, listeners: &[TcpListener]) -> io::Result<Option<Self>> {
+        let Some(connections) = server.virtual_connections.get() else {
+            return Ok(None);
+        };
+
+        let gates = listeners.iter().map(Gate::new).collect::<io::Result<_>>()?;
+        Ok(Some(Self {
+            server: server.clone(),
+            connections: connections.clone(),
+            gates: Mutex::new(gates),
+        }))
+    }
+
+    /// The key of the election's heartbeats. All servers have it, and nodes do not.
+    pub fn heartbeat_key(&self) -> [u8; 32] {
+        self.server.authority.derived_secret("svcnet API address")
+    }
+
+    /// Whether the cluster has a server that cannot sign its heartbeats.
+    pub fn has_earlier_release(&self) -> bool {
+        self.server.registry.servers.has_unsigned_heartbeats()
+    }
+
+    /// Closes the connections to the address at once. Does not block.
+    pub fn disconnect_clients(&self) {
+        self.connections.abort();
+    }
+
+    /// Closes the connections to the address gracefully, in about ten seconds at most, and leaves new ones
+    /// unanswered from then on. The server must still be running.
+    pub async fn drain(&self) {
+        let gates = std::mem::take(&mut *self.gates.lock().unwrap_or_else(PoisonError::into_inner));
+        self.connections.drain(&gates).await;
+    }
+}
