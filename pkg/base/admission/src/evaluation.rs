@@ -35,6 +35,8 @@ struct Scope<'a> {
     variables: &'a [(String, Expression)],
     values: RefCell<Vec<Option<Result<Value<'a>, EvalError>>>>,
     remaining: Cell<u64>,
+    /// The memory of `values`.
+    retained_bytes: Cell<usize>,
     this: Weak<Self>,
 }
 
@@ -47,6 +49,7 @@ impl<'a> Evaluator<'a> {
             variables,
             values: RefCell::new(vec![None; variables.len()]),
             remaining: Cell::new(Budget::PER_REQUEST),
+            retained_bytes: Cell::new(0),
             this: this.clone(),
         }))
     }
@@ -58,7 +61,8 @@ impl<'a> Evaluator<'a> {
     pub(crate) fn evaluate(&self, expression: &Expression) -> Result<Value<'a>, Fault> {
         let program = expression.program.as_ref();
         let program = program.map_err(|why| Fault::Failed(format!("compilation error: {why}")))?;
-        self.0.run(program).map_err(|error| match error {
+        let (result, _) = self.0.run(program);
+        result.map_err(|error| match error {
             EvalError::OutOfBudget => Fault::OutOfBudget,
             error => Fault::Failed(format!(
                 "expression '{}' resulted in error: {error}",
@@ -85,22 +89,26 @@ impl Fault {
 }
 
 impl<'a> Scope<'a> {
-    fn run(&self, program: &Program) -> Result<Value<'a>, EvalError> {
+    /// Also returns the memory that the result holds.
+    fn run(&self, program: &Program) -> (Result<Value<'a>, EvalError>, usize) {
         let before = self.remaining.get();
-        let mut budget = Budget::new(before);
+        let mut budget = Budget::new(before).retaining(self.retained_bytes.get());
         let result = program.eval(self, &mut budget);
 
         // Variables that were evaluated meanwhile have been charged too.
         let remaining = self.remaining.get().checked_sub(before - budget.remaining());
         self.remaining.set(remaining.unwrap_or(0));
-        remaining.ok_or(EvalError::OutOfBudget).and(result)
+        let result = remaining.ok_or(EvalError::OutOfBudget).and(result);
+        (result, budget.result_bytes())
     }
 
     fn compute(&self, name: &str, expression: &Expression) -> Result<Value<'a>, EvalError> {
         let failed = |why: String| EvalError::new(format!("composited variable {name:?} fails to {why}"));
         let program = expression.program.as_ref();
         let program = program.map_err(|why| failed(format!("compile: {why}")))?;
-        self.run(program).map_err(|error| match error {
+        let (result, bytes) = self.run(program);
+        self.retained_bytes.set(self.retained_bytes.get() + bytes);
+        result.map_err(|error| match error {
             EvalError::OutOfBudget => error,
             error => failed(format!("evaluate: {error}")),
         })

@@ -14,6 +14,8 @@ use crate::mutation::{Mutation, Patch};
 
 /// A longer result of a `messageExpression` is not used.
 const MESSAGE_BYTES_MAX: usize = 5 << 10;
+/// The violations that are reported for one evaluation. The first one decides a denial.
+const VIOLATIONS_MAX: usize = 256;
 /// Longer values of audit annotations are truncated.
 const ANNOTATION_BYTES_MAX: usize = 10 << 10;
 
@@ -160,6 +162,7 @@ impl Policy {
                 Err(Fault::Failed(message)) => evaluation.violations.extend(self.error(index, message)),
                 Err(fault) => return Err(fault.into_message()),
             }
+            evaluation.violations.truncate(VIOLATIONS_MAX);
         }
 
         evaluator.set_budget(Budget::PER_REQUEST);
@@ -281,3 +284,6 @@ impl ParamRef {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

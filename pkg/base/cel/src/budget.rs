@@ -2,7 +2,14 @@
 //!
 //! *Cost* has Kubernetes' units. *Work* counts the bytes that an evaluation allocates, and comparable amounts for
 //! what it visits. An expression is charged the larger of its cost and its work divided by [`WORK_PER_COST`]. That is
-//! the cost for ordinary expressions, and it limits any expression to about 32 MB of allocations.
+//! the cost for ordinary expressions.
+//!
+//! *Memory* is what an evaluation may still hold of its allocations. It also counts what is too cheap to show in the
+//! cost, and what other evaluations hold meanwhile: those that wait for this one, and the results that the caller keeps.
+
+use std::cell::Cell;
+
+use svcnet_regex::{OutOfSteps, Steps};
 
 use crate::error::{EvalError, Result};
 
@@ -11,11 +18,30 @@ const WORK_PER_COST: u64 = 32;
 const WORK_PER_STEP: u64 = 4;
 /// Comparing, counting and searching bytes is vectorized.
 const SCANNED_BYTES_PER_WORK: usize = 16;
+const SEARCH_STEPS_PER_WORK: u64 = 4;
+/// As much as the work of one expression.
+const MEMORY_BYTES_MAX: usize = 32_000_000;
+
+thread_local! {
+    /// The memory of the evaluations that wait for a lazy field.
+    static WAITING_BYTES: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Restores [`WAITING_BYTES`], also if the host's code panics.
+struct Waiting(usize);
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        WAITING_BYTES.set(self.0);
+    }
+}
 
 /// What the expressions of one request may still cost together.
 #[derive(Clone, Debug)]
 pub struct Budget {
     remaining: u64,
+    retained_bytes: usize,
+    result_bytes: usize,
 }
 
 impl Budget {
@@ -27,7 +53,37 @@ impl Budget {
     pub const MATCH_CONDITIONS: u64 = 2_500_000;
 
     pub fn new(cost: u64) -> Self {
-        Self { remaining: cost }
+        Self {
+            remaining: cost,
+            retained_bytes: 0,
+            result_bytes: 0,
+        }
+    }
+
+    /// Counts the results of earlier evaluations that the caller keeps against the memory limit.
+    #[must_use]
+    pub fn retaining(self, retained_bytes: usize) -> Self {
+        Self {
+            retained_bytes,
+            ..self
+        }
+    }
+
+    /// An upper estimate of the memory that the result of the last evaluation holds.
+    pub fn result_bytes(&self) -> usize {
+        self.result_bytes
+    }
+
+    pub(crate) fn meter(&self) -> Meter {
+        Meter {
+            memory_limit: MEMORY_BYTES_MAX.saturating_sub(self.retained_bytes + WAITING_BYTES.get()),
+            ..Meter::new(self.remaining)
+        }
+    }
+
+    pub(crate) fn settle(&mut self, meter: &Meter) -> Result<()> {
+        self.result_bytes = meter.memory;
+        self.charge(meter.spent())
     }
 
     pub fn remaining(&self) -> u64 {
@@ -47,6 +103,9 @@ pub(crate) struct Meter {
     cost: u64,
     work: u64,
     limit: u64,
+    /// In bytes.
+    memory: usize,
+    memory_limit: usize,
 }
 
 impl Meter {
@@ -55,6 +114,8 @@ impl Meter {
             cost: 0,
             work: 0,
             limit: limit.min(Budget::PER_EXPRESSION),
+            memory: 0,
+            memory_limit: MEMORY_BYTES_MAX,
         }
     }
 
@@ -70,17 +131,57 @@ impl Meter {
 
     /// Call this before allocating, with the number of bytes.
     pub(crate) fn work(&mut self, work: usize) -> Result<()> {
-        self.work = self.work.saturating_add(work as u64);
-        self.check()
+        self.visit(work as u64)?;
+        self.allocate(work)
+    }
+
+    /// Accounts for memory whose allocation is no significant work.
+    pub(crate) fn allocate(&mut self, bytes: usize) -> Result<()> {
+        self.memory = self.memory.saturating_add(bytes);
+        if self.memory > self.memory_limit {
+            return Err(EvalError::CostLimit);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn memory(&self) -> usize {
+        self.memory
+    }
+
+    /// Call this when everything that was allocated since [`Meter::memory`] returned `memory` is freed.
+    pub(crate) fn release_to(&mut self, memory: usize) {
+        self.memory = memory;
+    }
+
+    /// Runs the host's code, whose own evaluations share the memory limit with this one.
+    pub(crate) fn wait_for<T>(&self, host: impl FnOnce() -> T) -> T {
+        let waiting = Waiting(WAITING_BYTES.get());
+        WAITING_BYTES.set(waiting.0 + self.memory);
+        host()
     }
 
     pub(crate) fn step(&mut self) -> Result<()> {
-        self.work = self.work.saturating_add(WORK_PER_STEP);
-        self.check()
+        self.visit(WORK_PER_STEP)
     }
 
     pub(crate) fn scan(&mut self, bytes: usize) -> Result<()> {
-        self.work(bytes / SCANNED_BYTES_PER_WORK)
+        self.visit((bytes / SCANNED_BYTES_PER_WORK) as u64)
+    }
+
+    /// What a regular expression may take. Pass it to [`Meter::searched`] afterwards.
+    pub(crate) fn search_steps(&self) -> Steps {
+        let work = ((self.limit + 1) * WORK_PER_COST).saturating_sub(self.work);
+        Steps::new((work * SEARCH_STEPS_PER_WORK) as usize)
+    }
+
+    pub(crate) fn searched<T>(&mut self, steps: &Steps, result: Result<T, OutOfSteps>) -> Result<T> {
+        self.visit(steps.taken() as u64 / SEARCH_STEPS_PER_WORK)?;
+        result.map_err(|OutOfSteps| EvalError::CostLimit)
+    }
+
+    fn visit(&mut self, work: u64) -> Result<()> {
+        self.work = self.work.saturating_add(work);
+        self.check()
     }
 
     /// Accounts for allocating the items of a list.

@@ -36,6 +36,24 @@ pub(crate) struct Issue {
 pub(crate) const ISSUES_MAX: usize = 100;
 /// Longer lines are not quoted, so that the message is not many times as large as the source.
 const QUOTED_BYTES_MAX: usize = 16384;
+/// The message of an evaluation is cut off here. It may quote a value of any size, and callers collect many.
+const MESSAGE_BYTES_MAX: usize = 4096;
+
+/// A writer that fails when it is full.
+struct Message(String);
+
+impl fmt::Write for Message {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        let room = MESSAGE_BYTES_MAX - self.0.len();
+        let end = (0..=room.min(text.len())).rfind(|end| text.is_char_boundary(*end));
+        self.0.push_str(&text[..end.unwrap_or(0)]);
+        if text.len() > room {
+            Err(fmt::Error)
+        } else {
+            Ok(())
+        }
+    }
+}
 
 impl CompileError {
     pub(crate) fn new(source: &str, mut issues: Vec<Issue>) -> Self {
@@ -98,7 +116,15 @@ impl std::error::Error for CompileError {}
 
 impl EvalError {
     pub fn new(message: impl AsRef<str>) -> Self {
-        Self::Failed(message.as_ref().into())
+        Self::formatted(format_args!("{}", message.as_ref()))
+    }
+
+    pub(crate) fn formatted(arguments: fmt::Arguments<'_>) -> Self {
+        let mut message = Message(String::new());
+        if message.write_fmt(arguments).is_err() {
+            message.0.push_str("...");
+        }
+        Self::Failed(message.0.into())
     }
 
     pub(crate) fn no_overload() -> Self {
@@ -128,7 +154,7 @@ impl std::error::Error for EvalError {}
 /// Returns an [`EvalError::Failed`] with a formatted message.
 macro_rules! fail {
     ($($argument:tt)*) => {
-        return Err($crate::error::EvalError::new(format!($($argument)*)))
+        return Err($crate::error::EvalError::formatted(format_args!($($argument)*)))
     };
 }
 pub(crate) use fail;

@@ -61,14 +61,14 @@ pub(crate) fn run<'a>(
     }
     STACK_BASE.set(Some(base));
 
-    let context = Context::new(Meter::new(budget.remaining()), time_zones);
+    let context = Context::new(budget.meter(), time_zones);
     let mut evaluator = Evaluator {
         variables,
         locals: Vec::new(),
         context,
     };
     let result = evaluator.eval(root);
-    budget.charge(evaluator.context.meter.spent())?;
+    budget.settle(&evaluator.context.meter)?;
     result
 }
 
@@ -82,6 +82,16 @@ struct Evaluator<'e, 'a> {
 impl<'a> Evaluator<'_, 'a> {
     fn eval(&mut self, expr: &Expr) -> Result<Value<'a>> {
         self.context.meter.step()?;
+        let memory = self.context.meter.memory();
+        let result = self.node(expr);
+        // Values are immutable, so only the result can refer to what its computation has allocated.
+        if !result.as_ref().is_ok_and(Value::may_own_memory) {
+            self.context.meter.release_to(memory);
+        }
+        result
+    }
+
+    fn node(&mut self, expr: &Expr) -> Result<Value<'a>> {
         match &expr.kind {
             Kind::Literal(literal) => Ok(literal_value(literal)),
             Kind::Variable(_) | Kind::Local(_) => self.name(expr, 1),
@@ -111,7 +121,9 @@ impl<'a> Evaluator<'_, 'a> {
 
     fn select(&mut self, expr: &Expr, field: &str, selection: Selection) -> Result<Value<'a>> {
         let operand = self.eval(&expr.operands[0])?;
-        library::select(&operand, field, selection, &mut self.context.meter)
+        let value = library::select(&operand, field, selection, &mut self.context.meter)?;
+        self.context.meter.allocate(value.header_bytes())?;
+        Ok(value)
     }
 
     fn call(&mut self, call: &Call, operands: &[Expr]) -> Result<Value<'a>> {
@@ -144,7 +156,9 @@ impl<'a> Evaluator<'_, 'a> {
             }
             _ => {
                 let arguments = self.arguments(operands)?;
-                library::call(call, &arguments, &mut self.context)
+                let value = library::call(call, &arguments, &mut self.context)?;
+                self.context.meter.allocate(value.header_bytes())?;
+                Ok(value)
             }
         }
     }
@@ -304,7 +318,11 @@ impl<'a> Evaluator<'_, 'a> {
         let result = self.eval(&expr.operands[1]);
         self.locals.pop();
         match expr.kind {
-            Kind::MapOptional(_, false) => Value::present(result?),
+            Kind::MapOptional(_, false) => {
+                let value = Value::present(result?)?;
+                self.context.meter.allocate(value.header_bytes())?;
+                Ok(value)
+            }
             _ => result,
         }
     }

@@ -39,7 +39,6 @@ mod functions;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod library;
-mod pattern;
 mod program;
 mod scalar;
 mod syntax;
@@ -51,7 +50,7 @@ pub use budget::Budget;
 pub use error::{CompileError, EvalError};
 pub use escape::{escape, unescape};
 pub use eval::Activation;
-pub use pattern::Pattern;
 pub use program::{Env, Program};
+pub use svcnet_regex::Pattern;
 pub use types::{ListKind, ObjectType, Opaque, Type};
 pub use value::{Fields, List, Map, Text, Value};

@@ -1,12 +1,12 @@
 //! Compiling and running expressions.
 
 use jiff::tz::TimeZone;
+use svcnet_regex::Pattern;
 
 use crate::budget::Budget;
 use crate::error::{CompileError, EvalError};
 use crate::eval::{self, Activation};
 use crate::library::TimeZones;
-use crate::pattern::Pattern;
 use crate::syntax::{self, Expr, Kind};
 use crate::types::Type;
 use crate::value::Value;

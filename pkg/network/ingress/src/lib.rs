@@ -9,6 +9,7 @@
 //! | [`dataplane`] | listeners, backend connections, and the handling of each request |
 //! | [`nginx`] | parses the annotations, snippets and ConfigMap of ingress-nginx |
 //! | [`view`] | the relevant fields of the watched objects |
+//! | `converted` | converts watched objects for the view, on a blocking thread |
 //! | [`gateway`] | the Gateway API: route attachment, table entries and conditions |
 //! | [`desired`] | builds the table from the view, and lists the problems of each Ingress |
 //! | `watch` | keeps the view up to date |
@@ -19,6 +20,7 @@
 //! Only the first two run for each request.
 
 mod compat;
+mod converted;
 pub mod dataplane;
 pub mod desired;
 #[cfg(any(test, fuzzing))]

@@ -1,10 +1,11 @@
 //! What Kubernetes requires of literals in an expression whose types are correct.
 
+use svcnet_regex::Pattern;
+
 use crate::error::{ISSUES_MAX, Issue};
 use crate::eval::literal_value;
 use crate::functions::{Function, Library};
 use crate::library;
-use crate::pattern::Pattern;
 use crate::scalar::{self, Piece, Timestamp};
 use crate::syntax::{Call, Expr, Kind, Literal};
 use crate::types::Type;

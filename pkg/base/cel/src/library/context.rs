@@ -1,15 +1,17 @@
 //! The state that functions share during one evaluation.
 
 use jiff::tz::TimeZone;
+use svcnet_regex::Pattern;
 
 use crate::budget::Meter;
 use crate::error::{EvalError, Result, fail};
-use crate::pattern::Pattern;
 
 pub(crate) type TimeZones = fn(&str) -> Option<TimeZone>;
 
 /// Finding a zone reads a file, or decompresses a database.
 const TIME_ZONE_WORK: usize = 500_000;
+/// Compiling even a short pattern takes several allocations.
+const PATTERN_WORK: usize = 4096;
 /// How many patterns and zones are kept, so that a loop does not load them again.
 const CACHED_MAX: usize = 32;
 
@@ -55,7 +57,7 @@ impl Context {
         }
 
         let (compiled, bytes) = Pattern::compile(source);
-        self.meter.work(bytes)?;
+        self.meter.work(bytes + PATTERN_WORK)?;
         let pattern = compiled.map_err(|message| EvalError::new(format!("{prefix}{message}")))?;
         self.patterns.truncate(CACHED_MAX - 1);
         self.patterns.push(pattern.clone());

@@ -94,8 +94,8 @@ impl Output<'_> {
             Value::List(list) => return self.list(list),
             Value::Map(map) => return self.map(map),
             Value::Null => "null".to_owned(),
-            Value::String(text) => scalar::quote(text),
-            Value::Bytes(_) => format!("b{}", scalar::quote(&to_string(value)?)),
+            Value::String(text) => self.quote(text)?,
+            Value::Bytes(_) => format!("b{}", self.quote(&to_string(value)?)?),
             Value::Double(number) if number.is_finite() => format!("{number:.6}"),
             Value::Double(_) => format!("\"{value:?}\""),
             Value::Duration(_) => format!("duration(\"{}\")", to_string(value)?),
@@ -108,6 +108,13 @@ impl Output<'_> {
             ),
         };
         self.push(&text)
+    }
+
+    /// A control character takes four bytes.
+    fn quote(&mut self, text: &str) -> Result<String> {
+        let controls = text.bytes().filter(u8::is_ascii_control).count();
+        self.meter.allocate(3 * controls)?;
+        Ok(scalar::quote(text))
     }
 
     fn list(&mut self, list: &List<'_>) -> Result<()> {

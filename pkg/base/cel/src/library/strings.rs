@@ -1,5 +1,7 @@
 //! Functions of strings. Their indices count code points.
 
+use svcnet_regex::Pattern;
+
 use super::context::Context;
 use crate::budget::Meter;
 use crate::error::{EvalError, Result, fail};
@@ -46,8 +48,14 @@ pub(super) fn call<'a>(
         (F::Replace, [Str(old), Str(new), Int(count)]) => replace(text, old, new, limit(count), meter)?,
         (F::Split, [Str(separator)]) => split(text, separator, usize::MAX, meter)?,
         (F::Split, [Str(separator), Int(count)]) => split(text, separator, limit(count), meter)?,
-        (F::Quote, []) => quote(text).into(),
-        (F::EscapeKey, []) => text.replace('~', "~0").replace('/', "~1").into(),
+        (F::Quote, []) => {
+            meter.allocate(text.len())?;
+            quote(text).into()
+        }
+        (F::EscapeKey, []) => {
+            meter.allocate(text.len())?;
+            text.replace('~', "~0").replace('/', "~1").into()
+        }
         _ => return Err(EvalError::no_overload()),
     })
 }
@@ -155,23 +163,32 @@ pub(super) fn search<'a>(call: &Call, arguments: &[Value<'a>], context: &mut Con
     };
 
     let meter = &mut context.meter;
-    meter.work(pattern.work(text))?;
     match function {
-        F::Matches => Ok(pattern.is_match(text).into()),
-        F::Find => Ok(pattern
-            .regex()
-            .find(text)
-            .map_or("", |found| found.as_str())
-            .to_owned()
-            .into()),
-        _ => {
-            let mut items = Vec::new();
-            for found in pattern.regex().find_iter(text).take(limit) {
-                // Each search may read the rest of the text before it settles for a short match.
-                meter.scan(pattern.work(&text[found.end()..]))?;
-                push_copy(&mut items, found.as_str(), meter)?;
-            }
-            List::value(items)
+        F::Matches => {
+            let mut steps = meter.search_steps();
+            let is_match = pattern.is_match_within(text, &mut steps);
+            Ok(meter.searched(&steps, is_match)?.into())
         }
+        F::Find => {
+            let first = matches(pattern, text, 1, meter)?.pop();
+            Ok(first.unwrap_or_else(|| "".into()))
+        }
+        _ => List::value(matches(pattern, text, limit, meter)?),
     }
+}
+
+fn matches<'a>(pattern: &Pattern, text: &str, limit: usize, meter: &mut Meter) -> Result<Vec<Value<'a>>> {
+    let mut items = Vec::new();
+    if limit == 0 {
+        return Ok(items);
+    }
+
+    let mut steps = meter.search_steps();
+    let mut copied = Ok(());
+    let searched = pattern.find_each(text, &mut steps, |range| {
+        copied = push_copy(&mut items, &text[range], meter);
+        copied.is_ok() && items.len() < limit
+    });
+    meter.searched(&steps, searched)?;
+    copied.map(|()| items)
 }

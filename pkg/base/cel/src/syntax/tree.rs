@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use svcnet_regex::Pattern;
+
 use crate::error::Issue;
 use crate::functions::{Declaration, Overload};
-use crate::pattern::Pattern;
 use crate::types::Type;
 
 /// The variable in which a loop collects its result. No source text can spell it.

@@ -135,7 +135,7 @@ impl<'a> Map<'a> {
                     Some(json) => Value::read(json, declared, meter).map(Some),
                 }
             }
-            Storage::Lazy(fields) => fields.field(name),
+            Storage::Lazy(fields) => meter.wait_for(|| fields.field(name)),
             _ => self.property(name, meter),
         }
     }
@@ -159,7 +159,7 @@ impl<'a> Map<'a> {
                 let key = Key::String(Text::Shared(name.into()));
                 Ok(built.entries.get(&key).map(|(_, value)| value.clone()))
             }
-            Storage::Lazy(fields) => fields.field(name),
+            Storage::Lazy(fields) => meter.wait_for(|| fields.field(name)),
         }
     }
 

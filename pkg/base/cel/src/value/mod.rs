@@ -172,6 +172,28 @@ impl<'a> Value<'a> {
         size as u64
     }
 
+    pub(crate) fn may_own_memory(&self) -> bool {
+        match self {
+            Self::String(text) => matches!(text, Text::Shared(_)),
+            Self::Bytes(_) | Self::List(_) | Self::Map(_) | Self::Optional(Some(_)) | Self::Extension(_) => {
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// The allocation of a new value, apart from its text or items, for which functions account themselves.
+    pub(crate) fn header_bytes(&self) -> usize {
+        // Two reference counts, and the rounding of the allocator.
+        const OVERHEAD: usize = 32;
+        match self {
+            Self::Extension(extension) => OVERHEAD + size_of::<Extension<'_>>() + extension.bytes(),
+            Self::Optional(Some(_)) => OVERHEAD + size_of::<Self>(),
+            Self::String(Text::Shared(_)) | Self::Bytes(_) => OVERHEAD,
+            _ => 0,
+        }
+    }
+
     /// The depth of a container that holds this value.
     pub(crate) fn enclosing_depth(&self) -> Result<u8> {
         let depth = match self {

@@ -106,9 +106,14 @@ fn regular_expressions_are_limited() {
         "false"
     );
 
+    assert_eq!(
+        evaluate(r"'é٣'.matches(r'^[\p{L}\p{N}]{1,1000}$')").unwrap(),
+        "true"
+    );
+
     for pattern in [
         "((a{1000}){1000}){1000}".to_owned(),
-        r"\pL".repeat(10_000),
+        r"\pL{1000}".repeat(1000),
         format!("{}a{}", "(".repeat(20_000), ")*".repeat(20_000)),
         format!("{}a{}", "(".repeat(200), ")*".repeat(200)),
     ] {
@@ -116,8 +121,30 @@ fn regular_expressions_are_limited() {
     }
 
     assert_fails(
-        &iterated("'ab'", "x + x", 18, "x.matches('[ab]{1000}c')"),
+        &iterated("'ab'", "x + x", 18, "x.matches('[ab]{1000}[cd]')"),
         COST_LIMIT,
     );
     assert_fails("lists.range(9000).all(i, !'a'.matches(string(i)))", COST_LIMIT);
+}
+
+#[test]
+fn values_that_cost_little_count_against_the_memory_limit() {
+    // Each address costs 1, and takes some 200 bytes.
+    let addresses = vec!["ip(x)"; 500].join(",");
+    assert_fails(
+        &format!("['::1'].all(x, size(lists.range(500).map(i, [{addresses}])) > 0)"),
+        COST_LIMIT,
+    );
+    // Values that are dropped do not count.
+    let dropped = format!("['::1'].all(x, lists.range(500).all(i, size([{addresses}]) > 0))");
+    assert_eq!(evaluate(&dropped).unwrap(), "true");
+}
+
+#[test]
+fn errors_do_not_repeat_large_values() {
+    let error = evaluate(&iterated("'é'", "x + x", 18, "{'a': true}[x]")).unwrap_err();
+    assert!(
+        error.starts_with("no such key: é") && error.len() < 5000,
+        "{error:.100}"
+    );
 }

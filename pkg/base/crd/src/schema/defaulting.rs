@@ -1,23 +1,42 @@
 //! Fills in the defaults of a schema.
 
+use std::fmt;
+
 use serde_json::Value;
 
 use super::limits::DEFAULTS_BYTES_MAX;
 use super::shape::Shape;
 
-pub(super) fn apply(shape: &Shape, value: &mut Value) {
+/// An object has received only some of its defaults.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DefaultsTooLarge;
+
+impl fmt::Display for DefaultsTooLarge {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "the defaults of the schema add more than {} MiB to the object: use fewer items or smaller defaults",
+            DEFAULTS_BYTES_MAX >> 20
+        )
+    }
+}
+
+impl std::error::Error for DefaultsTooLarge {}
+
+pub(super) fn apply(shape: &Shape, value: &mut Value) -> Result<(), DefaultsTooLarge> {
     let mut bytes_left = DEFAULTS_BYTES_MAX;
-    fill(shape, value, &mut bytes_left);
+    fill(shape, value, &mut bytes_left)
 }
 
 /// `bytes_left` keeps a long list of items with large defaults from exhausting the memory.
-fn fill(shape: &Shape, value: &mut Value, bytes_left: &mut usize) {
-    if !shape.has_defaults || *bytes_left == 0 {
-        return;
+fn fill(shape: &Shape, value: &mut Value, bytes_left: &mut usize) -> Result<(), DefaultsTooLarge> {
+    if !shape.has_defaults {
+        return Ok(());
     }
     if value.is_null()
         && !shape.is_nullable
-        && let Some(default) = copy_default(shape, "", bytes_left)
+        && let Some(default) = copy_default(shape, "", bytes_left)?
     {
         *value = default;
     }
@@ -26,35 +45,42 @@ fn fill(shape: &Shape, value: &mut Value, bytes_left: &mut usize) {
         Value::Object(fields) => {
             for (name, property) in shape.defaulted.iter().filter_map(|at| shape.properties.get(*at)) {
                 if !fields.contains_key(&**name)
-                    && let Some(default) = copy_default(property, name, bytes_left)
+                    && let Some(default) = copy_default(property, name, bytes_left)?
                 {
                     fields.insert(name.to_string(), default);
                 }
             }
             for (name, value) in fields {
                 if let Some(child) = shape.child(name) {
-                    fill(child, value, bytes_left);
+                    fill(child, value, bytes_left)?;
                 }
             }
         }
         Value::Array(items) => {
             if let Some(shape) = &shape.items {
                 for item in items {
-                    fill(shape, item, bytes_left);
+                    fill(shape, item, bytes_left)?;
                 }
             }
         }
         _ => {}
     }
+    Ok(())
 }
 
-fn copy_default(shape: &Shape, name: &str, bytes_left: &mut usize) -> Option<Value> {
-    let (default, size) = shape.constraints().default.as_ref().filter(|_| *bytes_left > 0)?;
+fn copy_default(
+    shape: &Shape,
+    name: &str,
+    bytes_left: &mut usize,
+) -> Result<Option<Value>, DefaultsTooLarge> {
+    let Some((default, size)) = &shape.constraints().default else {
+        return Ok(None);
+    };
     let key_size = if name.is_empty() {
         0
     } else {
         name.len() + "\"\":".len()
     };
-    *bytes_left = bytes_left.saturating_sub(size + key_size);
-    Some(default.clone())
+    *bytes_left = bytes_left.checked_sub(size + key_size).ok_or(DefaultsTooLarge)?;
+    Ok(Some(default.clone()))
 }

@@ -14,6 +14,8 @@ const NODES_MAX: usize = 100_000;
 const RULE_SCOPE_MAX: usize = 500_000;
 /// Errors or warnings per request.
 pub(super) const ERRORS_MAX: usize = 100;
+/// Longer paths, values and details are cut off in an error. Many errors can repeat the same one.
+pub(super) const ERROR_TEXT_BYTES_MAX: usize = 16 << 10;
 /// Paths of unknown fields per request.
 pub(super) const UNKNOWN_FIELDS_MAX: usize = 1000;
 /// Comparisons of a value with a schema, per request. `anyOf` and its relatives multiply them.
@@ -21,12 +23,13 @@ pub(super) const STEPS_MAX: usize = 20_000_000;
 /// The JSON size of the defaults added to one object. A request has at most 3 MiB.
 pub(super) const DEFAULTS_BYTES_MAX: usize = 4 << 20;
 
-/// The compiled size of the regular expressions in patterns and rules. One of ten bytes can take megabytes.
+/// The compiled size of the regular expressions in patterns and rules. It bounds the time to check a definition;
+/// `svcnet_regex` bounds what the process retains of them.
 const REGEX_BYTES_MAX: usize = 256 << 20;
 /// What a regular expression that does not compile counts as. The attempt may have been as expensive as any.
 pub(super) const FAILED_REGEX_BYTES: usize = 8 << 20;
 
-/// Bounds the time and memory that the regular expressions of one definition take.
+/// Bounds the time that the regular expressions of one definition take.
 #[derive(Default)]
 pub(crate) struct RegexBudget {
     spent_bytes: Cell<usize>,

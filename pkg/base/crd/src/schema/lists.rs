@@ -50,11 +50,11 @@ fn check_keys(names: &[String], items: &[Value], at: &Location<'_>, report: &mut
         return;
     }
 
-    let mut counts: HashMap<Vec<Option<&Value>>, usize> = HashMap::with_capacity(items.len());
+    // A key has only the fields that are present, so it is no larger than its item.
+    let mut counts: HashMap<Vec<(&String, &Value)>, usize> = HashMap::new();
     for (index, item) in items.iter().enumerate() {
-        let count = counts
-            .entry(names.iter().map(|name| item.get(name)).collect())
-            .or_default();
+        let key = names.iter().filter_map(|name| Some((name, item.get(name)?)));
+        let count = counts.entry(key.collect()).or_default();
         *count += 1;
         if *count == 2 && !report.is_full() {
             let key = names

@@ -27,6 +27,7 @@ use svcnet_api::{FieldError, FieldPath};
 
 pub use check::check;
 pub(crate) use check::check_within;
+pub use defaulting::DefaultsTooLarge;
 pub(crate) use formats::is_validated_format;
 pub(crate) use limits::RegexBudget;
 pub use node::Node;
@@ -74,7 +75,12 @@ impl Schema {
 
     /// Fills in defaults. It stops once they exceed the size of any object that can be stored.
     pub fn default(&self, object: &mut Value) {
-        defaulting::apply(&self.root, object);
+        _ = self.try_default(object);
+    }
+
+    /// Like [`Schema::default`], and fails if it has stopped.
+    pub fn try_default(&self, object: &mut Value) -> Result<(), DefaultsTooLarge> {
+        defaulting::apply(&self.root, object)
     }
 
     /// Validates a pruned and defaulted object, except for the generic rules of its metadata. On update, values

@@ -6,7 +6,7 @@ use svcnet_sort::CompactSort;
 use super::embedded;
 use super::limits::UNKNOWN_FIELDS_MAX;
 use super::numbers::INTEGER_MAX;
-use super::report::Location;
+use super::report::{Location, shortened};
 use super::shape::{Additional, META_FIELDS, Shape};
 
 /// Returns the paths of the unknown fields. The metadata of the root is left to the caller.
@@ -89,7 +89,7 @@ impl Pruner {
                     let room = UNKNOWN_FIELDS_MAX.saturating_sub(self.unknown_in_metadata.len());
                     let unknown = embedded::coerce_metadata(value).into_iter().take(room);
                     self.unknown_in_metadata
-                        .extend(unknown.map(|path| at.field(&path).to_string()));
+                        .extend(unknown.map(|path| shortened(at.field(&path).to_string())));
                 }
             } else if let Some(shape) = shape.filter(|_| child.is_some() || is_open) {
                 self.value(child, value, &at.member(shape, name), false);
@@ -97,7 +97,7 @@ impl Pruner {
                 self.value(None, value, &at.field(name), true);
             } else {
                 if self.unknown.len() < UNKNOWN_FIELDS_MAX {
-                    self.unknown.push(at.field(name).dotted());
+                    self.unknown.push(shortened(at.field(name).dotted()));
                 }
                 return false;
             }

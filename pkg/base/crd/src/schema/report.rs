@@ -7,7 +7,7 @@ use svcnet_api::field::Problem;
 use svcnet_api::{FieldError, FieldPath};
 use svcnet_sort::CompactSort;
 
-use super::limits::ERRORS_MAX;
+use super::limits::{ERROR_TEXT_BYTES_MAX, ERRORS_MAX};
 use super::shape::{Shape, Slot};
 
 /// Longer keys are cut off in paths, because each error below a key repeats it.
@@ -94,7 +94,7 @@ impl fmt::Display for Location<'_> {
 impl Report {
     pub(super) fn push(&mut self, error: FieldError) {
         if !self.is_full() {
-            self.errors.push(error);
+            self.errors.push(bounded(error));
         }
     }
 
@@ -175,6 +175,56 @@ impl Report {
     pub(super) fn into_errors(self) -> Vec<FieldError> {
         self.errors
     }
+}
+
+/// Cuts off the long parts of an error.
+pub(super) fn bounded(mut error: FieldError) -> FieldError {
+    let path = error.path.to_string();
+    if path.len() > ERROR_TEXT_BYTES_MAX {
+        error.path = FieldPath::new(&shortened(path));
+    }
+
+    // Such an error is recognized by the end of its detail.
+    let is_type_invalid = error.is_type_invalid();
+    match &mut error.problem {
+        Problem::InvalidStruct(text) | Problem::DuplicateStruct(text) if !is_type_invalid => {
+            *text = shortened(std::mem::take(text));
+        }
+        Problem::Invalid(value) | Problem::NotFound(value) | Problem::Duplicate(value) => {
+            *value = bounded_value(value);
+        }
+        _ => {}
+    }
+    if !is_type_invalid {
+        error.detail = shortened(error.detail);
+    }
+    error
+}
+
+/// A copy of a small value, or the start of a large one as a string.
+pub(super) fn bounded_value(value: &Value) -> Value {
+    // Parsed objects take up to a hundred times the memory of their text.
+    const STRUCTURED_BYTES_MAX: usize = 512;
+
+    if let Value::String(text) = value {
+        return shortened(text.clone()).into();
+    }
+    let json = value.to_string();
+    if json.len() <= STRUCTURED_BYTES_MAX {
+        value.clone()
+    } else {
+        shortened(json).into()
+    }
+}
+
+pub(super) fn shortened(text: String) -> String {
+    const ELLIPSIS: &str = "...";
+
+    if text.len() <= ERROR_TEXT_BYTES_MAX {
+        return text;
+    }
+    let end = (0..=ERROR_TEXT_BYTES_MAX - ELLIPSIS.len()).rfind(|end| text.is_char_boundary(*end));
+    [&text[..end.unwrap_or(0)], ELLIPSIS].concat()
 }
 
 /// Formats the value of a field error.

@@ -4,17 +4,20 @@ use std::sync::Arc;
 
 use serde_json::{Map, Number, Value};
 use svcnet_api::{FieldError, FieldPath};
+use svcnet_regex::{OutOfSteps, Steps};
 
 use super::correlation::{OldItems, is_unchanged};
-use super::limits::{ERRORS_MAX, STEPS_MAX};
+use super::limits::{ERROR_TEXT_BYTES_MAX, ERRORS_MAX, STEPS_MAX};
 use super::numbers::{self, Violation};
-use super::report::{Location, Report, go_json, go_quote, go_value};
-use super::shape::{Additional, JsonType, Range, Shape};
+use super::report::{Location, Report, bounded, bounded_value, go_json, go_quote, go_value, shortened};
+use super::shape::{Additional, JsonType, LazyPattern, Range, Shape};
 
 /// The steps that an error counts as, in addition to its size.
 const ERROR_STEPS: usize = 10;
 /// The bytes of a string that count as one step.
 const BYTES_PER_STEP: usize = 16;
+/// The steps of a regular expression that count as one.
+const SEARCH_STEPS_PER_STEP: usize = 16;
 
 #[derive(Clone, Copy)]
 pub(super) enum Subject<'a> {
@@ -34,6 +37,7 @@ pub(super) fn validate(
     let mut validator = Validator {
         subject,
         errors: Vec::new(),
+        errors_max: ERRORS_MAX,
         steps: report.steps,
     };
     validator.correlated(shape, new, old, &Location::Root);
@@ -55,6 +59,8 @@ pub(super) fn validate(
 struct Validator<'a> {
     subject: Subject<'a>,
     errors: Vec<FieldError>,
+    /// Smaller within a branch, so that nested branches together hold few more errors than a response.
+    errors_max: usize,
     steps: usize,
 }
 
@@ -78,7 +84,7 @@ impl Validator<'_> {
 
     fn value(&mut self, shape: &Shape, new: &Value, old: Option<&Value>, at: &Location<'_>) -> usize {
         self.steps += 1;
-        if self.steps > STEPS_MAX || self.errors.len() >= ERRORS_MAX {
+        if self.steps > STEPS_MAX || self.errors.len() >= self.errors_max {
             return 0;
         }
         let mut matches = self.type_(shape, new, at);
@@ -175,7 +181,7 @@ impl Validator<'_> {
 
         let mut failed = 0;
         for shape in &constraints.all_of {
-            let branch = self.branch(shape, value, at);
+            let branch = self.branch(shape, value, at, 0);
             failed += usize::from(!branch.errors.is_empty());
             matches += self.merge(Some(branch));
         }
@@ -189,7 +195,7 @@ impl Validator<'_> {
         }
 
         if let Some(shape) = &constraints.not
-            && self.branch(shape, value, at).errors.is_empty()
+            && self.branch(shape, value, at, 0).errors.is_empty()
         {
             self.composite(at, "must not validate the schema (not)");
         }
@@ -207,7 +213,8 @@ impl Validator<'_> {
         let mut valid = 0;
         let mut best: Option<Branch> = None;
         for shape in shapes {
-            let branch = self.branch(shape, value, at);
+            let held = best.as_ref().map_or(0, |best| best.errors.len());
+            let branch = self.branch(shape, value, at, held);
             let is_valid = branch.errors.is_empty();
             if valid == 0 && (is_valid || best.as_ref().is_none_or(|best| branch.matches > best.matches)) {
                 best = Some(branch);
@@ -220,16 +227,20 @@ impl Validator<'_> {
         (valid, best)
     }
 
-    fn branch(&mut self, shape: &Shape, value: &Value, at: &Location<'_>) -> Branch {
+    /// `held` is the number of errors that the caller keeps of another branch.
+    fn branch(&mut self, shape: &Shape, value: &Value, at: &Location<'_>, held: usize) -> Branch {
         let outer = std::mem::take(&mut self.errors);
+        let outer_max = self.errors_max;
+        self.errors_max = outer_max.saturating_sub(outer.len() + held).max(1);
         let matches = self.value(shape, value, None, at);
+        self.errors_max = outer_max;
         let errors = std::mem::replace(&mut self.errors, outer);
         Branch { errors, matches }
     }
 
     fn merge(&mut self, branch: Option<Branch>) -> usize {
         let Some(branch) = branch else { return 0 };
-        let room = ERRORS_MAX.saturating_sub(self.errors.len());
+        let room = self.errors_max.saturating_sub(self.errors.len());
         self.errors.extend(branch.errors.into_iter().take(room));
         branch.matches
     }
@@ -249,15 +260,7 @@ impl Validator<'_> {
                 &format!("should be at least {min} chars long"),
             );
         } else if let Some(pattern) = &constraints.pattern {
-            let source = &pattern.text;
-            match pattern.get() {
-                Ok(compiled) if compiled.is_match(text) => {}
-                Ok(_) => self.invalid(at, go_quote(text), &format!("should match '{source}'")),
-                Err(error) => {
-                    let detail = format!("should match '{source}, but pattern is invalid: {error}'");
-                    self.invalid(at, go_quote(text), &detail);
-                }
-            }
+            self.pattern(pattern, text, at);
         }
 
         let Some(format) = constraints.format else {
@@ -267,6 +270,26 @@ impl Validator<'_> {
             self.wrong_type(at, &constraints.format_name, text);
         }
         2
+    }
+
+    fn pattern(&mut self, pattern: &LazyPattern, text: &str, at: &Location<'_>) {
+        let source = &pattern.text;
+        let compiled = match pattern.get() {
+            Ok(compiled) => compiled,
+            Err(error) => {
+                let detail = format!("should match '{source}, but pattern is invalid: {error}'");
+                return self.invalid(at, go_quote(text), &detail);
+            }
+        };
+
+        let mut steps = Steps::new(STEPS_MAX.saturating_sub(self.steps) * SEARCH_STEPS_PER_STEP);
+        let is_match = compiled.is_match_within(text, &mut steps);
+        self.steps += steps.taken() / SEARCH_STEPS_PER_STEP;
+        match is_match {
+            Ok(true) => {}
+            Ok(false) => self.invalid(at, go_quote(text), &format!("should match '{source}'")),
+            Err(OutOfSteps) => self.steps = STEPS_MAX + 1,
+        }
     }
 
     fn number(&mut self, shape: &Shape, number: &Number, at: &Location<'_>) -> usize {
@@ -318,7 +341,8 @@ impl Validator<'_> {
                 let is_type = matches!(at, Location::Root) && (name == "apiVersion" || name == "kind");
                 let old = old.filter(|_| !is_type).and_then(|old| old.get(name));
                 matches += self.correlated(child, value, old, &at.field(name));
-            } else if matches!(shape.additional, Additional::Allowed(false)) && self.errors.len() < ERRORS_MAX
+            } else if matches!(shape.additional, Additional::Allowed(false))
+                && self.errors.len() < self.errors_max
             {
                 let detail = format!("{at}.{name} in body is a forbidden property");
                 self.push(
@@ -329,7 +353,7 @@ impl Validator<'_> {
         }
 
         for name in &shape.required {
-            if !fields.contains_key(name) && self.errors.len() < ERRORS_MAX {
+            if !fields.contains_key(name) && self.errors.len() < self.errors_max {
                 self.push(FieldError::required(self.path(&at.field(name)), ""), 0);
             }
         }
@@ -362,24 +386,29 @@ impl Validator<'_> {
             return;
         }
 
-        let texts: Vec<String> = allowed
-            .iter()
-            .map(|entry| entry.as_str().map_or_else(|| go_json(entry), str::to_string))
-            .collect();
+        let mut texts = Vec::new();
+        let mut known_bytes = 0;
+        for entry in allowed {
+            if known_bytes > ERROR_TEXT_BYTES_MAX {
+                texts.push("...".to_string());
+                break;
+            }
+            let text = entry.as_str().map_or_else(|| go_json(entry), str::to_string);
+            known_bytes += text.len() + 1;
+            texts.push(shortened(text));
+        }
+
         let known: Vec<&str> = texts.iter().map(String::as_str).collect();
-        let size = value.to_string().len()
-            + known
-                .iter()
-                .map(|text| text.len() + BYTES_PER_STEP)
-                .sum::<usize>();
+        let size = value.to_string().len() + known_bytes + known.len() * BYTES_PER_STEP;
         self.push(
-            FieldError::not_supported(self.path(at), value.clone(), &known),
+            FieldError::not_supported(self.path(at), bounded_value(value), &known),
             size,
         );
     }
 
     fn wrong_type(&mut self, at: &Location<'_>, expected: &str, actual: &str) {
-        let error = FieldError::type_invalid(self.path(at), &at.to_string(), expected, &go_quote(actual));
+        let name = shortened(at.to_string());
+        let error = FieldError::type_invalid(self.path(at), &name, expected, &shortened(go_quote(actual)));
         self.push(error, 0);
     }
 
@@ -398,8 +427,8 @@ impl Validator<'_> {
 
     fn push(&mut self, error: FieldError, value_bytes: usize) {
         self.steps += ERROR_STEPS + (error.detail.len() + value_bytes) / BYTES_PER_STEP;
-        if self.errors.len() < ERRORS_MAX {
-            self.errors.push(error);
+        if self.errors.len() < self.errors_max {
+            self.errors.push(bounded(error));
         }
     }
 

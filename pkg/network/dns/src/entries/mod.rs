@@ -9,6 +9,7 @@
 
 mod forward;
 mod hosts;
+mod patterns;
 mod resolve;
 mod rewrite;
 mod syntax;
@@ -24,6 +25,7 @@ use regex::bytes::{Regex, RegexBuilder};
 
 use self::forward::{Forward, Target};
 use self::hosts::Hosts;
+use self::patterns::Patterns;
 pub(crate) use self::resolve::{Resolution, Resolvers};
 use self::rewrite::Rewrite;
 use self::syntax::{Directive, Remark};
@@ -83,6 +85,7 @@ struct Parser<'a> {
     /// The keys that were read.
     used: BTreeSet<String>,
     rules: usize,
+    patterns: Patterns,
 }
 
 impl Entries {
@@ -108,6 +111,7 @@ impl Entries {
             ignored: Vec::new(),
             used: BTreeSet::new(),
             rules: 0,
+            patterns: Patterns::default(),
         };
 
         let mut ignored = Vec::new();
@@ -220,10 +224,7 @@ impl Entries {
             .templates
             .iter()
             .flat_map(|template| template.patterns_within(&self.apex));
-        // Group names would collide in one expression.
-        let patterns = rewrites
-            .chain(templates)
-            .map(|pattern| format!("(?:{})", without_group_names(&pattern)));
+        let patterns = rewrites.chain(templates).map(|pattern| format!("(?:{pattern})"));
         let patterns: Vec<String> = patterns.collect();
         if patterns.is_empty() {
             return Affected::None;
@@ -270,6 +271,7 @@ impl Parser<'_> {
     fn fill(&mut self, block: &mut Block, directives: &[Directive], zones: &[Name]) -> Result<(), Remark> {
         let root = [Name::root()];
         let ignored = &mut self.ignored;
+        let patterns = &mut self.patterns;
         for directive in directives {
             self.rules += usize::from(["rewrite", "template", "forward"].contains(&&*directive.name));
             if self.rules > RULES_MAX {
@@ -279,12 +281,14 @@ impl Parser<'_> {
             }
 
             match directive.name.as_str() {
-                "rewrite" => block.rewrites.extend(Rewrite::parse(directive, ignored)?),
+                "rewrite" => block
+                    .rewrites
+                    .extend(Rewrite::parse(directive, patterns, ignored)?),
                 "template" => {
                     let zones = if zones.is_empty() { &root[..] } else { zones };
                     block
                         .templates
-                        .extend(Template::parse(directive, zones, ignored)?);
+                        .extend(Template::parse(directive, zones, patterns, ignored)?);
                 }
                 "hosts" => {
                     block.hosts.add(directive, zones, self.files, ignored)?;
@@ -298,13 +302,4 @@ impl Parser<'_> {
         }
         Ok(())
     }
-}
-
-/// Turns `(?P<name>` into `(`.
-fn without_group_names(pattern: &str) -> String {
-    let mut parts = pattern.split("(?P<");
-    let first = parts.next().unwrap_or_default().to_string();
-    parts.fold(first, |text, part| {
-        format!("{text}({}", part.split_once('>').map_or(part, |(_, rest)| rest))
-    })
 }

@@ -1,8 +1,9 @@
 //! The directive `rewrite name`. Responses always carry the name that the client queried, as with CoreDNS's
 //! `answer auto`: resolvers discard any other.
 
-use regex::Regex;
+use svcnet_regex::Regex;
 
+use super::patterns::{Patterns, combinable};
 use super::syntax::{Directive, Remark};
 use super::zones::{self, Text};
 use crate::name::{Name, NameError};
@@ -27,7 +28,11 @@ enum Pattern {
 
 impl Rewrite {
     /// Returns `None` for a rule that rewrites anything but the name.
-    pub(super) fn parse(directive: &Directive, ignored: &mut Vec<Remark>) -> Result<Option<Self>, Remark> {
+    pub(super) fn parse(
+        directive: &Directive,
+        patterns: &mut Patterns,
+        ignored: &mut Vec<Remark>,
+    ) -> Result<Option<Self>, Remark> {
         // The block form spreads the same words over several lines.
         let in_block = directive.block.iter().flat_map(Directive::words);
         let words: Vec<&str> = directive
@@ -71,7 +76,7 @@ impl Rewrite {
             "prefix" => (Pattern::Prefix(from.to_lowercase()), to.to_lowercase()),
             "suffix" => (Pattern::Suffix(absolute(from)), absolute(to)),
             "substring" => (Pattern::Substring(from.to_lowercase()), to.to_lowercase()),
-            _ => (Pattern::Regex(zones::regex(directive, from)?), absolute(to)),
+            _ => (Pattern::Regex(patterns.compile(directive, from)?), absolute(to)),
         };
         Ok(Some(Self { from, to, continues }))
     }
@@ -86,7 +91,7 @@ impl Rewrite {
                 overlaps.then(|| format!("{}$", regex::escape(suffix)))
             }
             Pattern::Substring(part) => Some(regex::escape(part)),
-            Pattern::Regex(regex) => Some(regex.as_str().to_string()),
+            Pattern::Regex(regex) => Some(combinable(regex)),
         }
     }
 
@@ -98,10 +103,9 @@ impl Rewrite {
             Pattern::Suffix(suffix) => Some(format!("{}{to}", name.strip_suffix(suffix)?)),
             Pattern::Substring(part) => name.contains(part).then(|| name.replace(part, to)),
             Pattern::Regex(regex) => {
-                let captures = regex.is_match(name).then(|| regex.captures(name))??;
-                let groups = captures.iter().enumerate();
+                let captures = regex.captures(name)?;
+                let groups = captures.groups().iter().enumerate();
                 Some(groups.fold(to.clone(), |text, (index, group)| {
-                    let group = group.map_or("", |group| group.as_str());
                     // A brace from the client must not become a reference to a later group.
                     text.replace(&format!("{{{index}}}"), &group.replace('{', "?"))
                 }))

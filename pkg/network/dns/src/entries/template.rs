@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use regex::{Captures, Regex};
+use svcnet_regex::{Captures, Regex};
 
+use super::patterns::{Patterns, combinable};
 use super::syntax::{Directive, Remark};
 use super::zones::{self, Text};
 use crate::name::Name;
@@ -54,6 +55,7 @@ impl Template {
     pub(super) fn parse(
         directive: &Directive,
         block_zones: &[Name],
+        patterns: &mut Patterns,
         ignored: &mut Vec<Remark>,
     ) -> Result<Option<Self>, Remark> {
         let [class, record_type, own_zones @ ..] = &directive.args[..] else {
@@ -81,7 +83,7 @@ impl Template {
             fallthrough: Vec::new(),
         };
         for option in &directive.block {
-            if !template.add_option(option, ignored)? {
+            if !template.add_option(option, patterns, ignored)? {
                 ignored.push(option.remark(format_args!(
                     "the template is not used: records must be of the types {}, and may contain .Name, .Zone, .Class, \
                      .Type, .Group.NAME and index .Match N",
@@ -94,7 +96,12 @@ impl Template {
     }
 
     /// Returns false for an unsupported record.
-    fn add_option(&mut self, option: &Directive, ignored: &mut Vec<Remark>) -> Result<bool, Remark> {
+    fn add_option(
+        &mut self,
+        option: &Directive,
+        patterns: &mut Patterns,
+        ignored: &mut Vec<Remark>,
+    ) -> Result<bool, Remark> {
         let section = match option.name.as_str() {
             "answer" => Section::Answer,
             "authority" => Section::Authority,
@@ -103,7 +110,7 @@ impl Template {
                 match name {
                     "match" => {
                         for pattern in &option.args {
-                            self.patterns.push(zones::regex(option, pattern)?);
+                            self.patterns.push(patterns.compile(option, pattern)?);
                         }
                     }
                     "rcode" => self.rcode = rcode(option)?,
@@ -142,10 +149,7 @@ impl Template {
         } else if self.patterns.is_empty() {
             vec![String::new()]
         } else {
-            self.patterns
-                .iter()
-                .map(|pattern| pattern.as_str().to_string())
-                .collect()
+            self.patterns.iter().map(combinable).collect()
         }
     }
 
@@ -242,12 +246,10 @@ fn render(
             Part::Name => name,
             Part::Zone => zone,
             Part::Type => record_type.mnemonic().unwrap_or_default(),
-            Part::Group(group) => captures
-                .and_then(|all| all.name(group))
-                .map_or("", |found| found.as_str()),
+            Part::Group(group) => captures.and_then(|all| all.named(group)).unwrap_or_default(),
             Part::Match(index) => captures
-                .and_then(|all| all.get(*index))
-                .map_or("", |found| found.as_str()),
+                .and_then(|all| all.groups().get(*index).copied())
+                .unwrap_or_default(),
         };
     }
     line

@@ -220,6 +220,25 @@ fn cluster_names_skip_all_entries_that_cannot_match_them() {
 }
 
 #[test]
+fn patterns_have_the_syntax_of_go() {
+    for label in [r"[\w-]{1,63}", r"[\w-.]+", r"\pL{1,200}", r"\Qweb\E"] {
+        let rule = format!(r"rewrite name regex ^({label})\.old\.svc\.(.*) {{1}}.default.svc.{{2}}");
+        let entries = valid("a.override", &rule);
+        let applies = |name: &str| entries.may_apply(name.parse::<Name>().unwrap().wire());
+        assert!(applies("web.old.svc.cluster.local") && !applies(WEB), "{label}");
+        assert_eq!(a(&entries, "web.old.svc.cluster.local"), WEB_ANSWER, "{label}");
+    }
+}
+
+#[test]
+fn the_size_of_all_patterns_is_limited() {
+    let rules = |count: usize| format!("rewrite name regex {} a\n", "a{1000}".repeat(20)).repeat(count);
+    valid("a.override", &rules(2));
+    let error = parse(&[("a.override", &rules(100))]).unwrap_err();
+    assert!(error.contains("all together to 16 MiB"), "{error}");
+}
+
+#[test]
 fn each_line_without_effect_is_reported() {
     let (entries, ignored) = parse(&[
         (
@@ -280,7 +299,7 @@ fn errors_have_the_line_and_a_remedy() {
         ("a.override", "hosts {\n10.0.0.1 *.a.test\n}", "use `template`"),
         ("a.override", "hosts {\nttl 2147483648\n}", "from 1 to 65535"),
         ("a.override", "forward a.test ns.a.test", "is not an ADDRESS"),
-        ("a.override", "rewrite name regex ( a", "unclosed group"),
+        ("a.override", "rewrite name regex ( a", "missing closing )"),
         (
             "a.override",
             "rewrite name regex (a{1000}){1000} a",

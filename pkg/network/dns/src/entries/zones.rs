@@ -112,19 +112,3 @@ impl Text {
         std::str::from_utf8(&self.0[..self.1.max(1)]).unwrap_or(".")
     }
 }
-
-/// Compiles a pattern. The size limit rejects patterns such as `(a{1000}){1000}`.
-pub(super) fn regex(of: &Directive, pattern: &str) -> Result<regex::Regex, Remark> {
-    let compiled = regex::RegexBuilder::new(pattern).size_limit(1 << 20).build();
-    compiled.map_err(|error| {
-        let error = error.to_string();
-        let reason = error
-            .lines()
-            .last()
-            .unwrap_or_default()
-            .trim_start_matches("error: ");
-        of.remark(format_args!(
-            "{pattern:?} is not a valid regular expression: {reason}"
-        ))
-    })
-}

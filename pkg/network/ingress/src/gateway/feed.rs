@@ -5,8 +5,9 @@ use kube::api::DynamicObject;
 use svcnet_runtime::{Change, Informers, Scope};
 use tokio::sync::mpsc::Receiver;
 
+use crate::converted::ConvertedWatch;
 use crate::view::gateway::{
-    CLASSES, GATEWAYS, GRANTS, LISTENER_SETS, Object, RouteKind, TLS_POLICIES, View, labels,
+    CLASSES, GATEWAYS, GRANTS, LISTENER_SETS, Object, Route, RouteKind, TLS_POLICIES, View, labels,
 };
 
 /// Watches the kinds of the Gateway API.
@@ -16,11 +17,11 @@ pub(crate) struct Feed {
     classes: Receiver<Change<DynamicObject>>,
     gateways: Receiver<Change<DynamicObject>>,
     listener_sets: Receiver<Change<DynamicObject>>,
-    http: Receiver<Change<DynamicObject>>,
-    grpc: Receiver<Change<DynamicObject>>,
-    tls: Receiver<Change<DynamicObject>>,
-    tcp: Receiver<Change<DynamicObject>>,
-    udp: Receiver<Change<DynamicObject>>,
+    http: ConvertedWatch<DynamicObject, Object<Route>>,
+    grpc: ConvertedWatch<DynamicObject, Object<Route>>,
+    tls: ConvertedWatch<DynamicObject, Object<Route>>,
+    tcp: ConvertedWatch<DynamicObject, Object<Route>>,
+    udp: ConvertedWatch<DynamicObject, Object<Route>>,
     grants: Receiver<Change<DynamicObject>>,
     tls_policies: Receiver<Change<DynamicObject>>,
     namespaces: Receiver<Change<Namespace>>,
@@ -34,16 +35,21 @@ impl Feed {
                 ..Scope::default()
             })
         };
+        let routes = |kind: RouteKind| {
+            ConvertedWatch::new(watch(kind.resource()), move |object| {
+                Some(Object::route(kind, object, keep_status))
+            })
+        };
         Self {
             keep_status,
             classes: watch(CLASSES),
             gateways: watch(GATEWAYS),
             listener_sets: watch(LISTENER_SETS),
-            http: watch(RouteKind::Http.resource()),
-            grpc: watch(RouteKind::Grpc.resource()),
-            tls: watch(RouteKind::Tls.resource()),
-            tcp: watch(RouteKind::Tcp.resource()),
-            udp: watch(RouteKind::Udp.resource()),
+            http: routes(RouteKind::Http),
+            grpc: routes(RouteKind::Grpc),
+            tls: routes(RouteKind::Tls),
+            tcp: routes(RouteKind::Tcp),
+            udp: routes(RouteKind::Udp),
             grants: watch(GRANTS),
             tls_policies: watch(TLS_POLICIES),
             namespaces: informers.subscribe(Scope::default()),
@@ -82,12 +88,7 @@ impl Feed {
             Some(change) = self.udp.recv() => (RouteKind::Udp, change),
             else => return None,
         };
-        let routes = view.routes_mut(kind);
-        Some(
-            !routes
-                .take(change, |object| Some(Object::route(kind, object, keep)))
-                .is_empty(),
-        )
+        Some(!change.apply_to(view.routes_mut(kind)).is_empty())
     }
 }
 

@@ -11,7 +11,7 @@ pub(super) use declared::REQUEST_BYTES_MAX;
 
 use super::correlation::{OldItems, is_unchanged};
 use super::limits::{ERRORS_MAX, FAILED_REGEX_BYTES, RegexBudget};
-use super::report::{Location, Report};
+use super::report::{Location, Report, bounded};
 use super::shape::{Compiled, InvalidRule, Programs, Rule, Shape};
 
 /// MaxEvaluatedMessageExpressionSizeBytes
@@ -316,7 +316,7 @@ impl Evaluator<'_> {
         if !is_tolerated {
             self.report.push(error);
         } else if self.warnings.len() < ERRORS_MAX {
-            self.warnings.push(error.to_string());
+            self.warnings.push(bounded(error).to_string());
         }
     }
 }

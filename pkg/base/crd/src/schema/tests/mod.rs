@@ -172,7 +172,7 @@ fn oversized_schemas_are_refused() {
 
 #[test]
 fn regular_expressions_cannot_take_unbounded_memory() {
-    // Each counts as 2 MiB.
+    // Each counts as 50 kB.
     let regex = |number: usize| format!("[a-z]{{1,1000}}[0-9]{{1,1000}}{number}");
     let patterns = |count| -> Value {
         (0..count)
@@ -222,8 +222,47 @@ fn long_lists_yield_bounded_errors_and_defaults() {
     assert_eq!(schema.prune(&mut object).len(), 1000);
     assert_eq!(schema.validate(&object, None, Part::Object).len(), 100);
     assert_eq!(schema.validate(&object, Some(&object), Part::Object), []);
-    schema.default(&mut object);
+    assert!(schema.try_default(&mut object).is_err());
     assert!((4 << 20..5 << 20).contains(&object.to_string().len()));
+}
+
+#[test]
+fn errors_do_not_repeat_large_values() {
+    let text = "é".repeat(100_000);
+    let choices: Vec<String> = (0..20_000).map(|number| format!("choice-{number}")).collect();
+    let branches = json!([{"pattern": "^a"}, {"minLength": 1 << 20}, {"format": "ipv4"}, {"enum": choices}]);
+    let schema = Schema::compile(&with_spec(&json!({"type": "string", "allOf": branches}))).unwrap();
+
+    let errors = schema.validate(&json!({"spec": text}), None, Part::Object);
+    assert_eq!(errors.len(), 5);
+    assert!(errors[2].is_type_invalid());
+    for error in texts(&errors) {
+        assert!(error.len() < 40_000, "{error:.100}");
+    }
+}
+
+#[test]
+fn a_pattern_counts_against_the_steps() {
+    let schema = Schema::compile(&with_spec(
+        &json!({"type": "string", "pattern": "[ab]{1000}[cd]"}),
+    ))
+    .unwrap();
+    let mut report = super::Report::default();
+    report.steps = super::limits::STEPS_MAX - 100_000;
+    let object = json!({"spec": "a".repeat(100_000)});
+    super::values::validate(
+        &schema.root,
+        &object,
+        None,
+        super::values::Subject::Object,
+        &mut report,
+    );
+    let errors = texts(&report.into_errors());
+    assert!(
+        errors[0].contains("more than 20000000 steps"),
+        "{:.100}",
+        errors[0]
+    );
 }
 
 #[test]

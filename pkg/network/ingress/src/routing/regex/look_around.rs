@@ -90,6 +90,14 @@ impl LookAround {
         Ok(Some(Self { nfa, assertions }))
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        let assertions = self
+            .assertions
+            .iter()
+            .map(|(_, assertion)| assertion.nfa.memory_usage());
+        self.nfa.memory_usage() + assertions.sum::<usize>()
+    }
+
     /// The ranges of the groups of the first match; an unused group is empty.
     pub(super) fn search(&self, text: &[u8], is_anchored: bool) -> Option<Vec<Range<usize>>> {
         let nfa = &self.nfa;

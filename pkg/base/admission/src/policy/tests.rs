@@ -1,0 +1,92 @@
+use serde_json::json;
+use svcnet_api::registry::by_kind;
+use svcnet_cel::{AccessRequest, Authorizer, Decision};
+
+use super::*;
+use crate::{Attributes, Objects, Operation, Request};
+
+struct Nobody;
+
+impl Authorizer for Nobody {
+    fn check(&self, _: &AccessRequest) -> Decision {
+        Decision::default()
+    }
+}
+
+/// The messages of the violations, for an object with a text of 1 MB.
+fn violations(variables: &[String], validations: &[&str]) -> Vec<String> {
+    let variables = variables.iter().enumerate();
+    let variables =
+        variables.map(|(number, source)| json!({"name": format!("v{number}"), "expression": source}));
+    let validations = validations.iter().map(|source| json!({"expression": source}));
+    let policy = Policy::parse(&json!({"spec": {
+        "variables": variables.collect::<Value>(),
+        "validations": validations.collect::<Value>(),
+    }}));
+
+    let kind = by_kind("v1", "ConfigMap").unwrap();
+    let request = Request {
+        attributes: Attributes {
+            operation: Operation::Create,
+            resource: kind,
+            equivalents: vec![kind],
+            subresource: "",
+            namespace: "",
+            name: Some("a"),
+        },
+        user: json!({"username": "a"}),
+        options: &Value::Null,
+        dry_run: false,
+    };
+    let evaluation = policy.evaluate(Inputs {
+        request: &request,
+        objects: Objects {
+            version: kind,
+            new: Some(&json!({"text": "x".repeat(1_000_000)})),
+            old: None,
+        },
+        params: None,
+        namespace: None,
+        authorizer: &Nobody,
+    });
+    evaluation
+        .violations
+        .into_iter()
+        .map(|violation| violation.message)
+        .collect()
+}
+
+/// Takes 4 MB, and costs almost nothing in Kubernetes' units, because the operands have no declared type.
+const LARGE: &str = "[object.text + object.text, object.text + object.text]";
+
+#[test]
+fn the_variables_of_a_policy_share_the_memory_limit() {
+    let validation = "dyn(variables).all(name, dyn(variables)[name] != null)";
+    assert_eq!(violations(&vec![LARGE.to_string(); 5], &[validation]), [""; 0]);
+
+    let found = violations(&vec![LARGE.to_string(); 10], &[validation]);
+    assert!(found[0].contains("cost limit exceeded"), "{found:?}");
+
+    // A number keeps nothing of its computation.
+    assert_eq!(
+        violations(&vec![format!("size({LARGE})"); 10], &[validation]),
+        [""; 0]
+    );
+}
+
+#[test]
+fn variables_that_wait_for_others_share_the_memory_limit() {
+    let mut chain = vec!["0".to_string()];
+    chain.extend((0..10).map(|earlier| format!("size([dyn({LARGE}), dyn(variables.v{earlier})])")));
+    assert_eq!(violations(&chain, &["variables.v5 == 2"]), [""; 0]);
+
+    let found = violations(&chain, &["variables.v10 == 2"]);
+    assert!(found[0].contains("cost limit exceeded"), "{found:?}");
+}
+
+#[test]
+fn violations_are_limited_in_number_and_size() {
+    let found = violations(&[], &["object[object.text] == 1"; 300]);
+    assert_eq!(found.len(), VIOLATIONS_MAX);
+    assert!(found[0].len() < 5000);
+}

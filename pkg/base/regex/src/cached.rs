@@ -1,0 +1,110 @@
+//! Bounds the memory of compiled patterns. A few bytes of a pattern can compile to many kilobytes.
+//!
+//! A program is kept if it fits the allowance, and is otherwise compiled for each search. Nothing is evicted,
+//! so searches take no lock, and new patterns cannot slow down existing ones.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// The memory that a set of [`Cached`] values may retain together.
+#[derive(Debug)]
+pub struct Allowance {
+    free_bytes: AtomicUsize,
+}
+
+/// A value that can be computed again. Dropping it returns its memory to the allowance.
+#[derive(Debug)]
+pub struct Cached<T> {
+    kept: OnceLock<(T, Reservation)>,
+    allowance: &'static Allowance,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct Reservation {
+    allowance: &'static Allowance,
+    bytes: usize,
+}
+
+impl Allowance {
+    pub const fn new(bytes: usize) -> Self {
+        Self {
+            free_bytes: AtomicUsize::new(bytes),
+        }
+    }
+
+    fn reserve(&'static self, bytes: usize) -> Option<Reservation> {
+        self.free_bytes
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| {
+                free.checked_sub(bytes)
+            })
+            .ok()?;
+        Some(Reservation {
+            allowance: self,
+            bytes,
+        })
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.allowance.free_bytes.fetch_add(self.bytes, Ordering::Relaxed);
+    }
+}
+
+impl<T> Cached<T> {
+    /// `bytes` is what the value counts as.
+    pub fn new(value: T, bytes: usize, allowance: &'static Allowance) -> Self {
+        let cached = Self {
+            kept: OnceLock::new(),
+            allowance,
+            bytes,
+        };
+        cached.offer(value);
+        cached
+    }
+
+    pub fn is_kept(&self) -> bool {
+        self.kept.get().is_some()
+    }
+
+    /// Passes the value to `read`. Calls `compute` first if the value is not kept.
+    pub fn with<R>(&self, compute: impl FnOnce() -> Option<T>, read: impl FnOnce(&T) -> R) -> Option<R> {
+        if let Some((value, _)) = self.kept.get() {
+            return Some(read(value));
+        }
+
+        let value = compute()?;
+        let result = read(&value);
+        self.offer(value);
+        Some(result)
+    }
+
+    fn offer(&self, value: T) {
+        if let Some(reservation) = self.allowance.reserve(self.bytes) {
+            // Another thread may have been faster.
+            _ = self.kept.set((value, reservation));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_kept_while_they_fit() {
+        static ALLOWANCE: Allowance = Allowance::new(100);
+        let first = Cached::new("first", 60, &ALLOWANCE);
+        let second = Cached::new("second", 60, &ALLOWANCE);
+        assert_eq!(first.with(|| None, |value| *value), Some("first"));
+        assert_eq!(second.with(|| Some("again"), |value| *value), Some("again"));
+        assert!(!second.is_kept());
+
+        drop(first);
+        second.with(|| Some("again"), |_| ());
+        assert!(second.is_kept());
+        drop(second);
+        assert_eq!(ALLOWANCE.free_bytes.load(Ordering::Relaxed), 100);
+    }
+}

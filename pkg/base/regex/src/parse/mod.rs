@@ -1,0 +1,348 @@
+//! Parses Go's syntax, with Go's error messages.
+
+mod characters;
+
+use crate::class::{Class, ClassBuilder};
+use crate::tree::{Assertion, Node, Repetition, Tree};
+
+/// As in Go, also for the product of nested counts.
+const REPEAT_MAX: usize = 1000;
+/// Nested groups. Parsing and compiling recurse.
+const GROUP_DEPTH_MAX: usize = 100;
+/// Nested groups and repetitions.
+const HEIGHT_MAX: usize = 2 * GROUP_DEPTH_MAX + 1;
+const SOURCE_BYTES_MAX: usize = 128 << 10;
+const INSTRUCTIONS_MAX: usize = 400_000;
+/// The work for each byte of a pattern, in the unit of [`parse`].
+const WORK_PER_BYTE: usize = 64;
+/// Case folding can exceed this: it visits each character of a range.
+const WORK_MAX: usize = 16 << 20;
+
+/// A parser of what remains of the pattern.
+struct Parser<'s> {
+    source: &'s str,
+    rest: &'s str,
+    flags: Flags,
+    classes: Vec<Class>,
+    group_names: Vec<Box<str>>,
+    uses_unicode: bool,
+    work: usize,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Flags {
+    ignores_case: bool,
+    is_multi_line: bool,
+    dot_matches_newline: bool,
+    swaps_greed: bool,
+}
+
+/// A node with the measures that are limited.
+struct Part {
+    node: Node,
+    instructions: usize,
+    /// The largest product of nested counts in it.
+    repeats: usize,
+    height: usize,
+}
+
+/// Also returns the work, as the number of bytes that take as long to allocate, whether or not the pattern is
+/// valid.
+pub(crate) fn parse(source: &str) -> (Result<Tree, String>, usize) {
+    if source.len() > SOURCE_BYTES_MAX {
+        return (problem("expression too large", source), source.len());
+    }
+
+    let mut parser = Parser {
+        source,
+        rest: source,
+        flags: Flags::default(),
+        classes: Vec::new(),
+        group_names: Vec::new(),
+        uses_unicode: false,
+        work: source.len() * WORK_PER_BYTE,
+    };
+    let root = parser.whole();
+    let tree = root.map(|root| Tree {
+        root: root.node,
+        classes: parser.classes,
+        group_names: parser.group_names,
+        instructions: root.instructions + 1,
+        uses_unicode: parser.uses_unicode,
+    });
+    (tree, parser.work)
+}
+
+fn problem<T>(what: &str, text: &str) -> Result<T, String> {
+    Err(format!("error parsing regexp: {what}: `{text}`"))
+}
+
+impl<'s> Parser<'s> {
+    fn whole(&mut self) -> Result<Part, String> {
+        let root = self.alternatives(0)?;
+        if !self.rest.is_empty() {
+            return problem("unexpected )", self.source);
+        }
+        if root.instructions > INSTRUCTIONS_MAX {
+            return problem("expression too large", self.source);
+        }
+        Ok(root)
+    }
+
+    /// Stops before a closing parenthesis.
+    fn alternatives(&mut self, depth: usize) -> Result<Part, String> {
+        if depth > GROUP_DEPTH_MAX {
+            return problem("expression nests too deeply", self.source);
+        }
+
+        let mut branches = vec![self.sequence(depth)?];
+        while self.accept("|") {
+            branches.push(self.sequence(depth)?);
+        }
+        // Each branch but the last has a split before it, and a jump after it.
+        let jumps = 2 * (branches.len() - 1);
+        let mut part = Part::join(branches, Node::Alternatives);
+        part.instructions += jumps;
+        Ok(part)
+    }
+
+    fn sequence(&mut self, depth: usize) -> Result<Part, String> {
+        let mut parts = Vec::new();
+        let mut previous_operator = None;
+        while !self.rest.is_empty() && !self.rest.starts_with(['|', ')']) {
+            let start = self.rest;
+            let Some(repetition) = self.repetition()? else {
+                previous_operator = None;
+                self.atom(&mut parts, depth)?;
+                continue;
+            };
+
+            if let Some(previous) = previous_operator.replace(start) {
+                return problem("invalid nested repetition operator", self.since(previous));
+            }
+            let Some(operand) = parts.pop() else {
+                return problem("missing argument to repetition operator", self.since(start));
+            };
+            let repeated = operand.repeat(repetition);
+            if repeated.repeats > REPEAT_MAX {
+                return problem("invalid repeat count", self.since(start));
+            }
+            if repeated.height > HEIGHT_MAX {
+                return problem("expression nests too deeply", self.source);
+            }
+            parts.push(repeated);
+        }
+        Ok(Part::join(parts, Node::Sequence))
+    }
+
+    /// Reads a repetition operator, if one follows.
+    fn repetition(&mut self) -> Result<Option<Repetition>, String> {
+        let start = self.rest;
+        let (min, max) = if self.accept("*") {
+            (0, None)
+        } else if self.accept("+") {
+            (1, None)
+        } else if self.accept("?") {
+            (0, Some(1))
+        } else if let Some((min, max, rest)) = counts(start) {
+            self.rest = rest;
+            (min, max)
+        } else {
+            return Ok(None);
+        };
+
+        let largest = max.unwrap_or(min);
+        if min > largest || largest as usize > REPEAT_MAX {
+            return problem("invalid repeat count", self.since(start));
+        }
+        let is_lazy = self.accept("?") != self.flags.swaps_greed;
+        Ok(Some(Repetition { min, max, is_lazy }))
+    }
+
+    /// Adds one part, none for flags, or several for quoted text.
+    fn atom(&mut self, parts: &mut Vec<Part>, depth: usize) -> Result<(), String> {
+        if self.rest.starts_with('(') {
+            parts.extend(self.group(depth)?);
+        } else if self.accept(r"\Q") {
+            let (quoted, rest) = self.rest.split_once(r"\E").unwrap_or((self.rest, ""));
+            self.rest = rest;
+            for character in quoted.chars() {
+                parts.push(Part::leaf(self.literal(character.into())?));
+            }
+        } else if let Some(assertion) = self.assertion() {
+            parts.push(Part::leaf(Node::Assertion(assertion)));
+        } else {
+            parts.push(Part::leaf(self.character_or_class()?));
+        }
+        Ok(())
+    }
+
+    fn assertion(&mut self) -> Option<Assertion> {
+        let is_multi_line = self.flags.is_multi_line;
+        let (length, assertion) = match self.rest.as_bytes() {
+            [b'^', ..] if is_multi_line => (1, Assertion::LineStart),
+            [b'$', ..] if is_multi_line => (1, Assertion::LineEnd),
+            [b'^', ..] => (1, Assertion::TextStart),
+            [b'$', ..] => (1, Assertion::TextEnd),
+            [b'\\', b'A', ..] => (2, Assertion::TextStart),
+            [b'\\', b'z', ..] => (2, Assertion::TextEnd),
+            [b'\\', b'b', ..] => (2, Assertion::WordBoundary),
+            [b'\\', b'B', ..] => (2, Assertion::NoWordBoundary),
+            _ => return None,
+        };
+        self.rest = &self.rest[length..];
+        Some(assertion)
+    }
+
+    /// `None` for `(?flags)`, which applies to the rest of the enclosing group.
+    fn group(&mut self, depth: usize) -> Result<Option<Part>, String> {
+        let start = self.rest;
+        let outer_flags = self.flags;
+        let is_truncated = matches!(start, "(?P<" | "(?<");
+        let name = if !is_truncated && (self.accept("(?P<") || self.accept("(?<")) {
+            Some(self.group_name(start)?)
+        } else if self.accept("(?") {
+            self.read_flags(start)?;
+            if self.since(start).ends_with(')') {
+                return Ok(None);
+            }
+            None
+        } else {
+            self.next();
+            Some("")
+        };
+        self.group_names.extend(name.map(Box::from));
+        let number = self.group_names.len() as u32;
+
+        let mut part = self.alternatives(depth + 1)?;
+        if !self.accept(")") {
+            return problem("missing closing )", self.source);
+        }
+        self.flags = outer_flags;
+
+        part.height += 1;
+        if name.is_some() {
+            part.node = Node::Capture(number, Box::new(part.node));
+            part.instructions += 2;
+        }
+        Ok(Some(part))
+    }
+
+    fn group_name(&mut self, start: &'s str) -> Result<&'s str, String> {
+        let Some((name, rest)) = self.rest.split_once('>') else {
+            return problem("invalid named capture", start);
+        };
+        self.rest = rest;
+        if name.is_empty()
+            || !name
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+        {
+            return problem("invalid named capture", self.since(start));
+        }
+        Ok(name)
+    }
+
+    /// Reads up to and including `:` or `)`.
+    fn read_flags(&mut self, start: &'s str) -> Result<(), String> {
+        let mut value = true;
+        loop {
+            let follows_minus = self.since(start).ends_with('-');
+            match self.next() {
+                Some('i') => self.flags.ignores_case = value,
+                Some('m') => self.flags.is_multi_line = value,
+                Some('s') => self.flags.dot_matches_newline = value,
+                Some('U') => self.flags.swaps_greed = value,
+                Some('-') if value => value = false,
+                Some(':' | ')') if !follows_minus => return Ok(()),
+                _ => return problem("invalid or unsupported Perl syntax", self.since(start)),
+            }
+        }
+    }
+
+    fn check_work(&self, class: &ClassBuilder) -> Result<(), String> {
+        if self.work + class.folded > WORK_MAX {
+            return problem("expression too large", self.source);
+        }
+        Ok(())
+    }
+
+    fn add_class(&mut self, builder: ClassBuilder, is_negated: bool) -> Result<Node, String> {
+        self.check_work(&builder)?;
+        self.work += builder.folded;
+        self.classes.push(builder.build(is_negated));
+        Ok(Node::Class(self.classes.len() as u32 - 1))
+    }
+
+    fn next(&mut self) -> Option<char> {
+        let next = self.rest.chars().next()?;
+        self.rest = &self.rest[next.len_utf8()..];
+        Some(next)
+    }
+
+    fn accept(&mut self, prefix: &str) -> bool {
+        let rest = self.rest.strip_prefix(prefix);
+        self.rest = rest.unwrap_or(self.rest);
+        rest.is_some()
+    }
+
+    /// What has been read since `rest` was `start`.
+    fn since(&self, start: &'s str) -> &'s str {
+        &start[..start.len() - self.rest.len()]
+    }
+}
+
+impl Part {
+    fn leaf(node: Node) -> Self {
+        Self {
+            node,
+            instructions: 1,
+            repeats: 1,
+            height: 0,
+        }
+    }
+
+    fn join(mut parts: Vec<Self>, node: fn(Vec<Node>) -> Node) -> Self {
+        if parts.len() == 1 {
+            return parts.remove(0);
+        }
+        Self {
+            // An empty sequence counts too, so that the size limits the time to compile its repetitions.
+            instructions: parts.iter().map(|part| part.instructions).sum::<usize>().max(1),
+            repeats: parts.iter().map(|part| part.repeats).max().unwrap_or(1),
+            height: parts.iter().map(|part| part.height).max().unwrap_or(0),
+            node: node(parts.into_iter().map(|part| part.node).collect()),
+        }
+    }
+
+    fn repeat(self, repetition: Repetition) -> Self {
+        let instructions = self.instructions.saturating_mul(repetition.copies()) + repetition.branches();
+        Self {
+            instructions: instructions.clamp(1, INSTRUCTIONS_MAX + 1),
+            repeats: (self.repeats * repetition.copies()).max(1),
+            height: self.height + 1,
+            node: Node::Repeat(repetition, Box::new(self.node)),
+        }
+    }
+}
+
+/// Parses `{n}`, `{n,}` or `{n,m}`, and returns the text after it. Other braces are literals.
+fn counts(text: &str) -> Option<(u32, Option<u32>, &str)> {
+    let (min, rest) = number(text.strip_prefix('{')?)?;
+    if let Some(rest) = rest.strip_prefix('}') {
+        return Some((min, Some(min), rest));
+    }
+    if let Some(rest) = rest.strip_prefix(",}") {
+        return Some((min, None, rest));
+    }
+    let (max, rest) = number(rest.strip_prefix(',')?)?;
+    Some((min, Some(max), rest.strip_prefix('}')?))
+}
+
+fn number(text: &str) -> Option<(u32, &str)> {
+    let (digits, rest) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
+    match digits.as_bytes() {
+        [] | [b'0', _, ..] => None,
+        _ => Some((digits.parse().unwrap_or(u32::MAX), rest)),
+    }
+}
