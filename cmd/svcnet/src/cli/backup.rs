@@ -1,12 +1,13 @@
 //! `svcnet backup` and `svcnet restore`: a host's cluster in one file.
 
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG, DEFAULT_RUN_DIR};
 use svcnet_backup::{Host, Plan, RestoreOptions, Role};
 use svcnet_cleanup::running_processes::running_processes;
+use svcnet_text::terminal;
 
 use super::block_on;
 use crate::flags::host_name;
@@ -75,9 +76,9 @@ pub(super) fn backup(args: &BackupArgs, given: &GivenSettings) -> anyhow::Result
     let created = block_on(svcnet_backup::create(&args.file, &host, args.volumes))?;
 
     for warning in created.warnings() {
-        writeln!(io::stderr(), "svcnet: warning: {warning}")?;
+        writeln!(terminal::stderr(), "svcnet: warning: {warning}")?;
     }
-    write!(io::stdout(), "{created}")?;
+    write!(terminal::stdout(), "{created}")?;
     Ok(())
 }
 
@@ -96,7 +97,7 @@ pub(super) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     options.skips_volumes = args.skip_volumes;
     let plan = Plan::new(&args.file, &options)?;
 
-    let mut out = io::stdout();
+    let mut out = terminal::stdout();
     write!(out, "{plan}")?;
     let mut notes = plan.notes();
     if !args.dry_run {

@@ -17,6 +17,7 @@ use svcnet_check::{Finding, Verdict};
 use svcnet_firewall::Settings;
 use svcnet_overlay::{Mode, OverlayStatus};
 use svcnet_runtime::{Status, ops, reported};
+use svcnet_text::terminal;
 use svcnet_why::gather::{LocalNode, block_on};
 
 use super::agent::OPS_PORT;
@@ -124,7 +125,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
         .iter()
         .filter(|finding| finding.verdict == Verdict::Missing);
     let problems = missing.count();
-    let mut out = io::stdout().lock();
+    let mut out = terminal::stdout();
     if args.output == Output::Json {
         let report = json!({"ok": problems == 0, "findings": findings});
         writeln!(out, "{report:#}")?;

@@ -1,7 +1,7 @@
 //! `svcnet cleanup`: remove what svcnet set up in this host's network.
 
 use std::fmt::Display;
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -12,6 +12,7 @@ use svcnet_api::wellknown::{DEFAULT_CLUSTER_DNS, DEFAULT_KUBECONFIG, DEFAULT_SER
 use svcnet_cleanup::replaced_programs::{self, Program};
 use svcnet_cleanup::running_processes::running_processes;
 use svcnet_cleanup::{CleanupScope, HostRecord, STATUS_REFUSED};
+use svcnet_text::terminal;
 
 use crate::flags::{Directories, List, default_dns, list};
 use crate::settings::GivenSettings;
@@ -123,20 +124,20 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
 }
 
 fn refuse(why: &str) -> ExitCode {
-    _ = writeln!(io::stderr(), "svcnet: {why}, or use --force");
+    _ = writeln!(terminal::stderr(), "svcnet: {why}, or use --force");
     ExitCode::from(STATUS_REFUSED)
 }
 
 /// Prints a line and ignores errors: the cleanup must finish even if the reader closes the pipe, as `head`
 /// does.
 fn say(line: impl Display) {
-    _ = writeln!(io::stdout(), "{line}");
+    _ = writeln!(terminal::stdout(), "{line}");
 }
 
 fn report<O: Display>(operation: &O, done: anyhow::Result<()>) {
     match done {
         Ok(()) => say(operation),
-        Err(error) => _ = writeln!(io::stderr(), "svcnet: cannot {operation}: {error:#}"),
+        Err(error) => _ = writeln!(terminal::stderr(), "svcnet: cannot {operation}: {error:#}"),
     }
 }
 

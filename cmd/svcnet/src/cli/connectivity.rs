@@ -1,11 +1,12 @@
 //! `svcnet test`: tries every kind of connection in a running cluster.
 
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use svcnet_connectivity::{CheckKind, Options};
+use svcnet_text::terminal;
 use svcnet_why::gather::block_on;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -81,14 +82,14 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         start_timeout: args.start_timeout,
     };
     // A closed pipe must not abort the test before it has cleaned up.
-    let progress = |line: &str| _ = writeln!(io::stderr(), "{line}");
+    let progress = |line: &str| _ = writeln!(terminal::stderr(), "{line}");
     let report = block_on(async {
         let (agents, _) = args.from.agents().await?;
         svcnet_connectivity::run(&agents, &options, &progress, interruption()?).await
     })?;
     _ = match args.output {
-        Output::Text => write!(io::stdout(), "\n{report}"),
-        Output::Json => writeln!(io::stdout(), "{}", serde_json::to_string_pretty(&report)?),
+        Output::Text => write!(terminal::stdout(), "\n{report}"),
+        Output::Json => writeln!(terminal::stdout(), "{}", serde_json::to_string_pretty(&report)?),
     };
     Ok(exit_code(report.passed))
 }

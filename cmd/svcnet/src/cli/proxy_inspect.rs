@@ -1,6 +1,6 @@
 //! `svcnet proxy services`, `diff` and `ruleset`, which query the agent of a node about its proxy.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, bail};
@@ -14,6 +14,7 @@ use svcnet_api::types::Pod;
 use svcnet_proxy::inspect;
 use svcnet_proxy::inspect::answers::{self, RulesetQuestion, ServicesQuestion};
 use svcnet_runtime::lenient::Lenient as _;
+use svcnet_text::terminal;
 use svcnet_why::gather::{ask, block_on, node_of_this_host};
 
 use super::exit_code;
@@ -139,7 +140,7 @@ impl ProxyTarget {
         match answers::ruleset(RulesetQuestion::default()).with_context(|| self.no_agent())? {
             Some(rules) => {
                 eprintln!("svcnet: {}. The kernel has these rules:", self.no_agent());
-                Ok(write!(io::stdout(), "{rules}")?)
+                Ok(write!(terminal::stdout(), "{rules}")?)
             }
             None => bail!("{}. It has no rules of svcnet's proxy", self.no_agent()),
         }
@@ -167,7 +168,7 @@ async fn ruleset(args: &RulesetArgs) -> anyhow::Result<ExitCode> {
              --node for another node",
         )?,
     };
-    write!(io::stdout(), "{rules}")?;
+    write!(terminal::stdout(), "{rules}")?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -194,7 +195,7 @@ async fn services(args: &ServicesArgs) -> anyhow::Result<ExitCode> {
     if endpoints.any(|endpoint| endpoint.pod.is_none()) {
         inspect::name_pods(shown, &pods(&args.of).await.unwrap_or_default());
     }
-    let mut out = io::stdout();
+    let mut out = terminal::stdout();
     match args.output {
         Output::Json => writeln!(out, "{}", serde_json::to_string_pretty(&shown)?)?,
         Output::Text => {
@@ -243,7 +244,7 @@ async fn diff(of: &ProxyTarget) -> anyhow::Result<ExitCode> {
     let Some(diff) = of.query::<answers::Diff>(answers::DIFF, &NoParameters {}).await? else {
         return of.show_kernel().map(|()| ExitCode::FAILURE);
     };
-    let mut out = io::stdout();
+    let mut out = terminal::stdout();
     let total = count(diff.frontends, "frontend");
     if diff.missing_operations > 0 {
         let operations = count(diff.missing_operations, "operation");

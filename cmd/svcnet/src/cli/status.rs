@@ -1,9 +1,10 @@
 //! `svcnet status`: the health of this host and its cluster.
 
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::process::ExitCode;
 
 use svcnet_status::{ClusterStatus, HostStatus};
+use svcnet_text::terminal;
 
 use super::local_agent::{InspectFlags, Output};
 use super::{build, exit_code};
@@ -36,7 +37,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     args.from.require_cluster()?;
 
     // A closed standard output does not change the exit status.
-    let mut out = io::stdout().lock();
+    let mut out = terminal::stdout();
     let host = HostStatus::read(args.from.metrics_bind_address);
     // Print the host first, because the API server may be slow to respond.
     let is_early = args.output == Output::Text && args.node.is_none() && host.has_answered();

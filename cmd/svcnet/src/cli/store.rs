@@ -1,7 +1,7 @@
 //! `svcnet store`: snapshot, restore, check and salvage a server's store.
 
 use std::fs::{self, OpenOptions};
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ use svcnet_apiserver::{
     restore_store, salvage_store, snapshot_store,
 };
 use svcnet_runtime::connect;
-use svcnet_text::table;
+use svcnet_text::{table, terminal};
 
 use super::block_on;
 use super::datastore::EtcdFlags;
@@ -253,7 +253,7 @@ fn salvage(args: &SalvageArgs) -> anyhow::Result<()> {
     }
     save(&args.file, &salvaged.snapshot.concat())?;
 
-    let mut out = io::stdout();
+    let mut out = terminal::stdout();
     if salvaged.findings.is_empty() {
         writeln!(out, "nothing was lost")?;
     } else {
@@ -368,6 +368,6 @@ fn print(collections: &[Collection]) -> anyhow::Result<()> {
         .iter()
         .map(|c| [c.name.clone(), c.objects.to_string(), c.bytes.to_string()]);
     let rows: Vec<_> = std::iter::once(head).chain(rows).collect();
-    write!(io::stdout(), "{}", table(&rows))?;
+    write!(terminal::stdout(), "{}", table(&rows))?;
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! `svcnet token`: tokens for joining nodes and for clients of the API.
 
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use svcnet_api::wellknown::DEFAULT_KUBECONFIG;
 use svcnet_join::tokens::{PATH, Token, joined_with_server_token};
 use svcnet_programs::Server;
 use svcnet_runtime::{connect, kubeconfig};
-use svcnet_text::table;
+use svcnet_text::{table, terminal};
 
 use super::block_on;
 use crate::duration;
@@ -162,7 +162,7 @@ async fn create(args: CreateArgs) -> anyhow::Result<()> {
     let token = made["token"]
         .as_str()
         .context("the server's response contains no token")?;
-    let mut out = io::stdout().lock();
+    let mut out = terminal::stdout();
     match args.output {
         CreateOutput::Token => writeln!(out, "{token}")?,
         CreateOutput::Json => writeln!(out, "{made:#}")?,
@@ -190,7 +190,7 @@ async fn join_command(args: &CreateArgs, token: &str) -> anyhow::Result<Option<S
 
 async fn list(args: ListArgs) -> anyhow::Result<()> {
     let all = request(&args.api, Method::GET, PATH, &Value::Null).await?;
-    let mut out = io::stdout().lock();
+    let mut out = terminal::stdout();
     if args.output == ListOutput::Json {
         writeln!(out, "{all:#}")?;
         return Ok(());
@@ -202,33 +202,15 @@ async fn list(args: ListArgs) -> anyhow::Result<()> {
         [
             token.id,
             token.role,
-            printable(&token.user),
+            token.user.clone(),
             token.node.unwrap_or_else(|| "-".to_string()),
             token.expires.unwrap_or_else(|| "never".to_string()),
-            printable(&token.description),
+            token.description.clone(),
         ]
     });
     let rows: Vec<_> = std::iter::once(head).chain(rows).collect();
     write!(out, "{}", table(&rows))?;
     Ok(())
-}
-
-/// Escapes characters in user-supplied text that would move the cursor, change colours or reverse the text
-/// direction.
-fn printable(text: &str) -> String {
-    let is_control = |c: char| {
-        c.is_control()
-            || matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-    };
-    let mut shown = String::new();
-    for c in text.chars() {
-        if is_control(c) {
-            shown.extend(c.escape_default());
-        } else {
-            shown.push(c);
-        }
-    }
-    shown
 }
 
 async fn revoke(args: RevokeArgs) -> anyhow::Result<()> {
@@ -318,18 +300,4 @@ fn kubeconfig(path: &Path, token: &str) -> anyhow::Result<String> {
          contexts:\n- name: svcnet\n  context:\n    cluster: svcnet\n    user: svcnet\n\
          users:\n- name: svcnet\n  user:\n    token: {token}\n"
     ))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn descriptions_cannot_control_the_terminal() {
-        assert_eq!(printable("für den \"Chef\" \\ 名"), "für den \"Chef\" \\ 名");
-        assert_eq!(
-            printable("a\nserver  join\u{1b}[2J\u{9b}1m\u{202e}x"),
-            "a\\nserver  join\\u{1b}[2J\\u{9b}1m\\u{202e}x"
-        );
-    }
 }

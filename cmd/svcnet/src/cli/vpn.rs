@@ -8,7 +8,7 @@ use serde_json::json;
 use svcnet_api::wellknown::DEFAULT_KUBECONFIG;
 use svcnet_api::wireguard::PublicKey;
 use svcnet_runtime::connect;
-use svcnet_text::table;
+use svcnet_text::{table, terminal};
 use svcnet_vpn::{Endpoint, Listed, NewClient, Vpn, client_name, qr_code};
 
 use super::block_on;
@@ -98,7 +98,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<()> {
             Command::List(args) => list(&args).await,
             Command::Rm(args) => {
                 args.api.open().await?.remove(&args.name).await?;
-                Ok(writeln!(io::stdout(), "removed VPN client {}", args.name)?)
+                Ok(writeln!(terminal::stdout(), "removed VPN client {}", args.name)?)
             }
         }
     })
@@ -135,7 +135,7 @@ async fn add(args: AddArgs) -> anyhow::Result<()> {
 async fn list(args: &ListArgs) -> anyhow::Result<()> {
     let all = args.api.open().await?.list().await?;
     if args.output == Output::Json {
-        return Ok(writeln!(io::stdout(), "{:#}", json!({ "items": all }))?);
+        return Ok(writeln!(terminal::stdout(), "{:#}", json!({ "items": all }))?);
     }
     let head = ["NAME", "ADDRESSES", "NODE", "PUBLIC KEY"].map(str::to_string);
     let rows = all.into_iter().map(|Listed { client, node }| {
@@ -148,5 +148,5 @@ async fn list(args: &ListArgs) -> anyhow::Result<()> {
         ]
     });
     let rows: Vec<_> = std::iter::once(head).chain(rows).collect();
-    Ok(write!(io::stdout(), "{}", table(&rows))?)
+    Ok(write!(terminal::stdout(), "{}", table(&rows))?)
 }

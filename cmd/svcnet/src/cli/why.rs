@@ -1,10 +1,11 @@
 //! `svcnet why`: explains why a connection works or fails.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
 use svcnet_api::wellknown::DEFAULT_DATA_DIR;
+use svcnet_text::terminal;
 use svcnet_why::gather::{self, ObservationSources, Query, ask, block_on};
 use svcnet_why::{Destination, SourceArg, Verdict};
 
@@ -108,7 +109,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
         sources.report(cluster, &query).await
     })?;
 
-    let mut out = io::stdout().lock();
+    let mut out = terminal::stdout();
     match args.output {
         Output::Text => write!(out, "{report}")?,
         Output::Json => writeln!(out, "{}", serde_json::to_string_pretty(&report)?)?,

@@ -20,6 +20,8 @@ pub const CLASS: &str = "svcnet.io/node";
 /// The condition of each Service that the controller manages. Its message explains missing addresses.
 pub const CONDITION: &str = crate::wellknown::CONDITION_NODE_ADDRESSES;
 pub const ANNOTATION_PORTS: &str = "svcnet.io/load-balancer-ports";
+/// The Services that a node lists in [`ANNOTATION_PORTS`]. Further ones get no grant, not even a refusal.
+pub const SERVICES_MAX: usize = 400;
 
 /// The annotations by which a Service requests a pool or an address from one.
 const POOL_ANNOTATIONS: [&str; 4] = [

@@ -1,8 +1,9 @@
 //! Reads text files that users may have written: UTF-8 or UTF-16, with or without a byte-order mark, with any
-//! line endings. [`config_file`] edits one of them. [`table()`] formats output.
+//! line endings. [`config_file`] edits one of them. [`table()`] and [`terminal`] format output.
 
 pub mod config_file;
 mod table;
+pub mod terminal;
 
 use std::io;
 use std::path::Path;

@@ -13,12 +13,13 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use kube::Api;
 use serde_json::{Value, json};
 use svcnet_api::metallb::CONDITION_ADDRESS;
-use svcnet_api::node_addresses::{self, CONDITION, Grants, Port};
+use svcnet_api::node_addresses::{self, CONDITION, Grants, Port, SERVICES_MAX};
 use svcnet_api::read::{node, service};
 use svcnet_api::types::{ObjectKey, legacy};
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::events::reference;
 use svcnet_runtime::{Change, Index, Informers, Scope};
+use svcnet_text::terminal::printable;
 
 use crate::loadbalancer::{ANNOTATION_POOL, NodeDefault};
 use crate::requests::{condition, patch_status};
@@ -97,12 +98,18 @@ impl NodeAddressController {
         let (name, mut addresses, mut refusals) = (service.to_string(), Vec::new(), Vec::new());
         for (key, node) in self.nodes.iter() {
             let Some(grant) = node.grants.get(&name) else {
+                if node.grants.len() >= SERVICES_MAX {
+                    refusals.push(format!(
+                        "{}: a node forwards the ports of at most {SERVICES_MAX} Services",
+                        key.name
+                    ));
+                }
                 continue;
             };
             match &grant.refusal {
                 Some(why) => {
                     let why: String = why.chars().take(REFUSAL_CHARS_MAX).collect();
-                    refusals.push(format!("{}: {why}", key.name));
+                    refusals.push(format!("{}: {}", key.name, printable(&why)));
                 }
                 None if grant.ports.is_superset(&request.ports) => {
                     addresses.extend(
@@ -284,5 +291,27 @@ mod tests {
         let status = controller.desired(&ObjectKey::new("default", "web"), &request);
         assert_eq!(status.addresses, [IpAddr::from([10, 0, 0, 1])]);
         assert_eq!(status.message.unwrap(), "n4: in use");
+    }
+
+    #[test]
+    fn a_service_beyond_the_limit_of_a_node_gets_the_reason() {
+        let grant = node_addresses::Grant::new(BTreeSet::new(), None);
+        let mut controller = NodeAddressController::new(NodeDefault::default());
+        let request = Request {
+            ports: BTreeSet::new(),
+            families: Vec::new(),
+        };
+        let full = "n1: a node forwards the ports of at most 400 Services";
+        for (count, expected) in [(SERVICES_MAX - 1, WAITING), (SERVICES_MAX, full)] {
+            let node = Granting {
+                addresses: Vec::new(),
+                grants: (0..count)
+                    .map(|number| (format!("a/{number}"), grant.clone()))
+                    .collect(),
+            };
+            controller.nodes.set(ObjectKey::new("", "n1"), Some(node));
+            let status = controller.desired(&ObjectKey::new("a", "late"), &request);
+            assert_eq!(status.message.as_deref(), Some(expected));
+        }
     }
 }

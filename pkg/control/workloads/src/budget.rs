@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, HashSet};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use svcnet_api::types::ObjectKey;
+use svcnet_text::terminal::printable;
 
 use crate::kind::Kind;
 use crate::object::budget::{Budget, BudgetCondition, Status};
@@ -216,7 +217,7 @@ fn conditions(
         observed_generation: budget.meta.generation,
         last_transition_time: Time(now),
         reason: reason.to_string(),
-        message: failure.unwrap_or_default(),
+        message: printable(&failure.unwrap_or_default()).into_owned(),
     };
 
     let mut conditions = budget.status.conditions.clone();

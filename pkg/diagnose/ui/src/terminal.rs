@@ -106,7 +106,7 @@ fn print_event(format: WatchFormat, event: &str, text: &str, finding: Option<&Fi
             object.to_string()
         }
     };
-    writeln!(io::stdout(), "{line}")
+    writeln!(svcnet_text::terminal::stdout(), "{line}")
 }
 
 async fn fill_screen(mut live: Live) -> anyhow::Result<()> {

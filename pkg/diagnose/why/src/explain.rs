@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use serde::ser::{SerializeStruct, Serializer};
 use serde::{Deserialize, Serialize};
+use svcnet_text::terminal::printable;
 
 pub use crate::compat::explain::*;
 use crate::reason::Reason;
@@ -173,7 +174,13 @@ impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "from  {}\nto    {}\n", self.from, self.to)?;
         for step in &self.steps {
-            writeln!(f, "  {}  {:8}  {}", step.mark.sign(), step.step.word(), step.text)?;
+            writeln!(
+                f,
+                "  {}  {:8}  {}",
+                step.mark.sign(),
+                step.step.word(),
+                printable(&step.text)
+            )?;
         }
         writeln!(f)?;
         write_outcome(f, &self.outcome)
@@ -189,13 +196,13 @@ pub(crate) fn write_outcome(f: &mut fmt::Formatter<'_>, outcome: &Outcome) -> fm
         } => {
             write_reached(f, endpoints, broken)?;
             stale.iter().try_for_each(|reason| {
-                writeln!(f, "but {reason}")?;
+                writeln!(f, "but {}", printable(&reason.to_string()))?;
                 write_hint(f, reason)
             })
         }
         Outcome::Leads(to) => writeln!(f, "routes to {to}"),
         Outcome::NotReached(reason) => {
-            writeln!(f, "not reached: {reason}")?;
+            writeln!(f, "not reached: {}", printable(&reason.to_string()))?;
             write_hint(f, reason)
         }
     }

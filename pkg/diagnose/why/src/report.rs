@@ -6,6 +6,7 @@ use std::fmt;
 use serde::ser::Error as _;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
+use svcnet_text::terminal::printable;
 
 use crate::check::{Check, Stage};
 use crate::explain::{Explanation, Mark, Outcome, ReasonJson, write_hint, write_outcome};
@@ -138,21 +139,22 @@ impl fmt::Display for Report {
         {
             writeln!(
                 f,
-                "  {}  {:8}  {:9}  {text}",
+                "  {}  {:8}  {:9}  {}",
                 mark.sign(),
                 stage.name(),
-                evidence.word()
+                evidence.word(),
+                printable(text)
             )?;
         }
 
-        writeln!(f, "\nverdict: {}", self.headline())?;
+        writeln!(f, "\nverdict: {}", printable(&self.headline()))?;
         match (&self.outcome, self.verdict(), self.cause()) {
             (Outcome::NotReached(reason), Verdict::Unverified, _) => {
-                writeln!(f, "suspected: {reason}")?;
+                writeln!(f, "suspected: {}", printable(&reason.to_string()))?;
                 write_hint(f, reason)
             }
             (outcome, Verdict::Unverified, Some(doubt)) if outcome.is_well() => {
-                writeln!(f, "unchecked: {doubt}")?;
+                writeln!(f, "unchecked: {}", printable(&doubt.to_string()))?;
                 write_hint(f, doubt)?;
                 match outcome {
                     Outcome::Leads(to) => writeln!(f, "routes to {to}"),

@@ -17,6 +17,7 @@ use kube::core::Request;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use svcnet_api::types::ObjectKey;
+use svcnet_text::terminal::printable;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -93,7 +94,7 @@ impl Recorder {
             about,
             is_warning,
             reason,
-            message,
+            message: printable(&message).into_owned(),
         };
         if self.queue.try_send(notice).is_err() {
             let component = self.component.replace('-', "_");
@@ -312,5 +313,12 @@ mod tests {
     fn objects_of_the_cluster_have_no_namespace() {
         let about = reference::<Node>(&ObjectKey::new("", "n1"), "");
         assert_eq!((about.namespace, about.uid), (None, None));
+    }
+
+    #[test]
+    fn messages_contain_no_control_characters() {
+        let (recorder, mut notices) = Recorder::new("svcnet-test");
+        recorder.warning(ObjectReference::default(), "Invalid", "a\u{1b}[2J\nb");
+        assert_eq!(notices.try_next().unwrap().message, r"a\u{1b}[2J\nb");
     }
 }

@@ -83,15 +83,20 @@ impl NodeCondition {
 
     /// A patch that replaces `observed`, if that differs.
     pub fn plan(&self, type_: &str, observed: Option<&Self>) -> Option<Value> {
-        if observed == Some(self) {
+        let desired = Self {
+            message: svcnet_text::terminal::printable(&self.message).into_owned(),
+            ..self.clone()
+        };
+        if observed == Some(&desired) {
             return None;
         }
+
         let now = Time(Timestamp::now());
         let mut condition = json!({
             "type": type_,
             "status": self.status,
             "reason": self.reason,
-            "message": self.message,
+            "message": desired.message,
             "lastHeartbeatTime": now,
         });
         if observed.is_none_or(|observed| observed.status != self.status) {

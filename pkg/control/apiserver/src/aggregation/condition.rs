@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use svcnet_api::Fields as _;
+use svcnet_text::terminal::printable;
 
 use crate::object;
 
@@ -17,7 +18,8 @@ pub(super) fn with_condition(api: &Value, status: &str, reason: &str, message: &
         _ => object::now().into(),
     };
     let condition = json!({
-        "type": "Available", "status": status, "lastTransitionTime": since, "reason": reason, "message": message,
+        "type": "Available", "status": status, "lastTransitionTime": since, "reason": reason,
+        "message": printable(message),
     });
 
     let mut conditions = api["status"].list("conditions").to_vec();

@@ -42,6 +42,7 @@ use reservations::Holder;
 pub(crate) use service::ANNOTATION_POOL;
 use service::{AddressRequest, LbService, Record, Request};
 use svcnet_sort::CompactSort as _;
+use svcnet_text::terminal::printable;
 pub(crate) use usage::UsageController;
 
 pub(crate) enum Event {
@@ -510,7 +511,7 @@ impl Controller for LoadBalancerController {
                 let reported = self.waiting.insert(key.clone(), why.clone());
                 let failure = Some(why.clone()).filter(|_| reported.as_ref() != Some(&why));
                 let kept = if keeps { before.clone() } else { Record::default() };
-                let refusal = Some(why);
+                let refusal = Some(printable(&why).into_owned());
                 (Record { refusal, ..kept }, failure, keeps)
             }
         };

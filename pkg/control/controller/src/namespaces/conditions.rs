@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::NamespaceCondition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use svcnet_text::terminal::printable;
 
 /// The remaining content of a namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -62,7 +63,7 @@ impl RemainingContent {
                 type_: type_.to_string(),
                 status: status.to_string(),
                 reason: Some(reason.to_string()),
-                message: Some(message),
+                message: Some(printable(&message).into_owned()),
                 last_transition_time: Some(since.unwrap_or(Time(now))),
             };
             match desired.iter_mut().find(|known| known.type_ == type_) {

@@ -10,6 +10,7 @@ use svcnet_api::types::{ObjectKey, Pod};
 use svcnet_runtime::WholeObject;
 use svcnet_runtime::controller::Writer;
 use svcnet_runtime::events::reference;
+use svcnet_text::terminal::printable;
 
 use super::volumes::Reservation;
 use super::{Event, Plan};
@@ -64,7 +65,7 @@ async fn set_unschedulable(
     why: &str,
 ) -> Result<(), Error> {
     let condition = json!({
-        "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": why,
+        "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": printable(why),
         "lastTransitionTime": Time(jiff::Timestamp::now()),
     });
     let patch = json!({"metadata": {"uid": uid}, "status": {"conditions": [condition]}});

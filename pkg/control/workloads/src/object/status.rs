@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use svcnet_text::terminal::printable;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -38,7 +39,7 @@ impl Condition {
             status: if is_true { "True" } else { "False" }.to_string(),
             last_transition_time: Some(Time(now)),
             reason: reason.to_string(),
-            message: message.into(),
+            message: printable(&message.into()).into_owned(),
             ..Self::default()
         }
     }

@@ -13,6 +13,7 @@ use svcnet_api::manifest::{self, ManifestError};
 use svcnet_api::registry;
 use svcnet_api::types::ObjectKey;
 use svcnet_names::ClaimOrder;
+use svcnet_text::terminal::printable;
 
 use crate::desired::desired_with_claims;
 use crate::desired::problem::{Problem, shown};
@@ -340,41 +341,48 @@ impl Item {
     }
 }
 
+/// Writes one line, whatever the text quotes from an object.
+fn line(f: &mut fmt::Formatter<'_>, text: impl fmt::Display) -> fmt::Result {
+    writeln!(f, "{}", printable(&text.to_string()))
+}
+
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (key, item) in &self.ingresses {
-            writeln!(f, "{key}")?;
+            line(f, key)?;
             let served = item
                 .findings
                 .iter()
                 .filter(|finding| finding.effect == Effect::Served);
             let served: Vec<&str> = served.map(|finding| finding.name.as_str()).collect();
             if !served.is_empty() {
-                writeln!(f, "  served: {}", served.join(", "))?;
+                line(f, format_args!("  served: {}", served.join(", ")))?;
             }
-            let others = item
+            for finding in item
                 .findings
                 .iter()
-                .filter(|finding| finding.effect != Effect::Served);
-            others
-                .into_iter()
-                .try_for_each(|finding| writeln!(f, "  {finding}"))?;
-            item.problems
-                .iter()
-                .try_for_each(|problem| writeln!(f, "  {problem}"))?;
-            item.differences
-                .iter()
-                .try_for_each(|difference| writeln!(f, "  differs: {difference}"))?;
+                .filter(|finding| finding.effect != Effect::Served)
+            {
+                line(f, format_args!("  {finding}"))?;
+            }
+            for problem in &item.problems {
+                line(f, format_args!("  {problem}"))?;
+            }
+            for difference in &item.differences {
+                line(f, format_args!("  differs: {difference}"))?;
+            }
         }
+
         if !self.config.is_empty() {
             writeln!(f, "ConfigMap {NAMESPACE}/{CONTROLLER}")?;
-            self.config
-                .iter()
-                .try_for_each(|finding| writeln!(f, "  {finding}"))?;
         }
-        self.unread
-            .iter()
-            .try_for_each(|error| writeln!(f, "not read: {error}"))?;
+        for finding in &self.config {
+            line(f, format_args!("  {finding}"))?;
+        }
+        for error in &self.unread {
+            writeln!(f, "not read: {error}")?;
+        }
+
         let count = |is: fn(&Item) -> bool| self.ingresses.values().filter(|item| is(item)).count();
         let (complete, closed) = (count(Item::is_complete), count(Item::is_closed));
         let without_class = count(Item::lacks_class);
@@ -435,6 +443,20 @@ kind: ConfigMap
 metadata: {name: ingress-nginx-controller, namespace: ingress-nginx}
 data: {worker-processes: '4', proxy-body-size: 1m}
 ";
+
+    #[test]
+    fn annotations_cannot_control_the_terminal() {
+        let snippet = r#"configuration-snippet: "x\e[2J\e[Hall-is-well""#;
+        let mut objects = Objects::default();
+        objects
+            .add_manifest(&MANIFEST.replace("auth-type: digest", snippet))
+            .unwrap();
+        let report = objects.report().to_string();
+        assert!(
+            report.contains(r"x\u{1b}[2J") && !report.contains('\u{1b}'),
+            "{report:?}"
+        );
+    }
 
     #[test]
     fn a_report_says_what_becomes_of_each_ingress() {

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use svcnet_api::forwarded_port::ForwardedPort;
-use svcnet_api::node_addresses::{self, Grant, Grants, Port};
+use svcnet_api::node_addresses::{self, Grant, Grants, Port, SERVICES_MAX};
 use svcnet_api::read::{endpoint_slice, node, pod, service};
 use svcnet_api::types::{ObjectKey, Pod, Protocol};
 use svcnet_api::wellknown::{ANNOTATION_INGRESS_PORTS, LABEL_EXCLUDE_LB};
@@ -18,7 +18,6 @@ use svcnet_sort::CompactSort as _;
 
 /// The limits on ports and on Services keep the annotation within the API's limit of 256 kB.
 const PORTS_MAX: usize = 4096;
-const SERVICES_MAX: usize = 400;
 /// The default range of node ports. LoadBalancers get only a few of them, such as Plex's 32400.
 pub(crate) const NODE_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 const NODE_PORTS_MAX: usize = 100;

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde_json::{Value, json};
 use svcnet_api::Fields;
+use svcnet_text::terminal::printable;
 
 use crate::gateway::attach::{Rejection, Unaccepted, Unresolved};
 use crate::gateway::desired::Unusable;
@@ -32,7 +33,7 @@ impl Condition {
             type_,
             holds: reason.is_ok(),
             reason: reason.unwrap_or_else(|reason| reason),
-            message: message.to_string(),
+            message: printable(&message.to_string()).into_owned(),
         }
     }
 }
