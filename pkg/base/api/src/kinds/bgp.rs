@@ -23,7 +23,15 @@ pub(crate) const PEER: Kind = Kind {
         ];
         default(new, old, &defaults);
     },
-    validate: |new, _| Peer::read(new).err().unwrap_or_default(),
+    validate: |new, old| {
+        let keeps_hold_time = old.is_some_and(|old| old["spec"]["holdTime"] == new["spec"]["holdTime"]);
+        let peer = if keeps_hold_time {
+            Peer::read_stored(new)
+        } else {
+            Peer::read(new)
+        };
+        peer.err().unwrap_or_default()
+    },
     ..Kind::METALLB
 };
 

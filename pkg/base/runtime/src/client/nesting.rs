@@ -7,9 +7,9 @@
 
 use std::borrow::Cow;
 
-/// The nesting limit. It exceeds the 100 levels that svcnet's own API server stores, plus those of a list or
+/// The nesting limit. It exceeds the 118 levels that svcnet's own API server stores, plus those of a list or
 /// a watch event.
-const DEPTH_MAX: usize = 120;
+const DEPTH_MAX: usize = 122;
 
 /// The position in a stream of JSON values that arrives in chunks.
 #[derive(Debug, Default)]

@@ -44,7 +44,8 @@ fn yaml(body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
         Ok(value) => Ok((value, Vec::new())),
         Err(error) => {
             let Some(strict_error) = duplicate_key_error(&error) else {
-                return Err(wrong(error));
+                // The YAML parser stops at 64 levels. Clients send server-side apply as JSON, which may be deeper.
+                return schema::decode(body).map_err(|_| wrong(error));
             };
             let lenient = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
             let value = serde_saphyr::from_str_with_options(text, lenient).map_err(wrong)?;

@@ -24,10 +24,10 @@ const SUFFIX_LENGTH: usize = 5;
 /// Length of the prefix of a generated name.
 const GENERATE_MAX: usize = 63 - SUFFIX_LENGTH;
 
-/// Maximum nesting depth of a stored object. No kind needs this much, but `fieldsV1` may hold anything, and
-/// clients cannot read lists that nest deeper than 128 levels (serde_json): one such object would block every
-/// informer of its kind.
-pub(crate) const DEPTH_MAX: usize = 100;
+/// Maximum nesting depth of a stored object: that of a definition whose schema has the maximum of 56 levels,
+/// with a rule at the last one. `fieldsV1` may hold anything, and clients cannot read lists that nest deeper
+/// than 128 levels (serde_json): one such object would block every informer of its kind.
+pub(crate) const DEPTH_MAX: usize = 118;
 
 /// Rejects an object that is nested too deeply.
 pub(crate) fn check_depth(object: &Value) -> Result<(), ApiError> {

@@ -366,11 +366,11 @@ async fn objects_that_nest_too_deep_are_refused() {
                               "time": "2026-01-01T00:00:00Z", "fieldsV1": fields}]);
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a", "managedFields": managed}})
     };
-    let (code, refused) = server.post(SECRETS, &deep(110)).await;
+    let (code, refused) = server.post(SECRETS, &deep(120)).await;
     assert_eq!(code, 400);
-    assert_eq!(refused["message"], "the object nests deeper than 100 levels");
+    assert_eq!(refused["message"], "the object nests deeper than 118 levels");
     assert_eq!(server.post(SECRETS, &deep(90)).await.0, 201);
-    let (code, _) = server.put(&format!("{SECRETS}/a"), &deep(110)).await;
+    let (code, _) = server.put(&format!("{SECRETS}/a"), &deep(120)).await;
     assert_eq!(code, 400);
     let (code, list) = server.get(SECRETS).await;
     assert_eq!((code, list["items"].as_array().unwrap().len()), (200, 1));

@@ -19,6 +19,8 @@ use crate::wellknown::NAMESPACE_METALLB;
 const PORT: u16 = 179;
 /// In seconds, as RFC 4271 suggests.
 const DEFAULT_HOLD_TIME: u16 = 90;
+/// The shortest hold time that RFC 4271 allows, except for zero.
+const HOLD_TIME_MIN: Duration = Duration::from_secs(3);
 /// `TCP_MD5SIG_MAXKEYLEN` of Linux.
 const PASSWORD_BYTES_MAX: usize = 80;
 
@@ -81,33 +83,7 @@ impl Peer {
         let is_valid_id = |text: &str| text.parse().ok().filter(|id: &Ipv4Addr| !id.is_unspecified());
         let router_id = parsed(&spec.get("routerID"), is_valid_id, "an IPv4 address", &mut errors);
 
-        let mut seconds = |name, is_valid: &dyn Fn(u16) -> bool, expected| {
-            let parse = |text: &str| {
-                let duration = text.parse::<GoDuration>().ok()?.positive()?;
-                u16::try_from(duration.as_secs())
-                    .ok()
-                    .filter(|seconds| is_valid(*seconds))
-            };
-            parsed(&spec.get(name), parse, expected, &mut errors)
-        };
-        let hold_time = seconds(
-            "holdTime",
-            &|seconds| seconds == 0 || seconds >= 3,
-            "0s, or from 3s to 65535s",
-        );
-        let hold_time = hold_time.unwrap_or(DEFAULT_HOLD_TIME);
-        let keepalive = seconds(
-            "keepaliveTime",
-            &|seconds| seconds <= hold_time,
-            "a duration up to holdTime",
-        );
-        let connect = seconds("connectTime", &|seconds| seconds >= 1, "from 1s to 65535s");
-        let duration = |seconds: Option<u16>| {
-            Some(Duration::from_secs(
-                seconds.filter(|seconds| *seconds > 0)?.into(),
-            ))
-        };
-
+        let timers = Timers::read(&spec, &mut errors);
         let password = password(&spec, &mut errors);
         let node_selectors = node_selectors(&spec, &mut errors);
         let Some((address, (local_asn, remote_asn))) = address.zip(asns).filter(|_| errors.is_empty()) else {
@@ -119,15 +95,28 @@ impl Peer {
             local_asn,
             remote_asn,
             router_id,
-            hold_time,
-            keepalive_interval: duration(keepalive),
-            connect_interval: duration(connect),
+            hold_time: timers.hold_time,
+            keepalive_interval: timers.keepalive_interval,
+            connect_interval: timers.connect_interval,
             password,
             graceful_restart: spec.value.flag("enableGracefulRestart"),
             is_dual_stack: spec.value.flag("dualStackAddressFamily"),
             advertises_pod_network: object["metadata"]["annotations"].text(ANNOTATION_POD_NETWORK) == "true",
             node_selectors,
         })
+    }
+
+    /// Reads a stored object. Earlier releases accepted a `holdTime` below one second, which counts as the
+    /// minimum: refusing it would close the session, and truncating it would disable failure detection.
+    pub fn read_stored(object: &Value) -> Result<Self, Vec<FieldError>> {
+        let hold_time = duration(object["spec"].text("holdTime"));
+        if hold_time.is_none_or(|time| time.is_zero() || time.as_secs() > 0) {
+            return Self::read(object);
+        }
+
+        let mut object = object.clone();
+        object["spec"]["holdTime"] = format!("{}s", HOLD_TIME_MIN.as_secs()).into();
+        Self::read(&object)
     }
 
     pub fn selects_node(&self, node: &Labels) -> bool {
@@ -149,6 +138,53 @@ impl Peer {
             ..self.clone()
         }
     }
+}
+
+struct Timers {
+    hold_time: u16,
+    keepalive_interval: Option<Duration>,
+    connect_interval: Option<Duration>,
+}
+
+impl Timers {
+    fn read(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Self {
+        let hold_time = parsed(
+            &spec.get("holdTime"),
+            |text| seconds(duration(text).filter(|time| time.is_zero() || *time >= HOLD_TIME_MIN)?),
+            "0s, or from 3s to 65535s",
+            errors,
+        );
+        let hold_time = hold_time.unwrap_or(DEFAULT_HOLD_TIME);
+        let keepalive = parsed(
+            &spec.get("keepaliveTime"),
+            |text| duration(text).filter(|time| time.as_secs() <= hold_time.into()),
+            "a duration up to holdTime",
+            errors,
+        );
+        let connect_interval = parsed(
+            &spec.get("connectTime"),
+            |text| duration(text).filter(|time| seconds(*time).is_some_and(|seconds| seconds >= 1)),
+            "from 1s to 65535s",
+            errors,
+        );
+
+        Self {
+            hold_time,
+            // RFC 4271 allows at most one keepalive per second.
+            keepalive_interval: keepalive
+                .filter(|time| !time.is_zero())
+                .map(|time| time.max(Duration::from_secs(1))),
+            connect_interval,
+        }
+    }
+}
+
+fn duration(text: &str) -> Option<Duration> {
+    text.parse::<GoDuration>().ok()?.positive()
+}
+
+fn seconds(duration: Duration) -> Option<u16> {
+    u16::try_from(duration.as_secs()).ok()
 }
 
 /// The peer's address and the source address.

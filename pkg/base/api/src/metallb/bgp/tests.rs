@@ -41,6 +41,8 @@ fn invalid_peers_are_refused_with_the_field() {
         (json!({"peerAddress": "fe80::1"}), "not link-local"),
         (json!({"sourceAddress": "fd00::1"}), "the same family"),
         (json!({"holdTime": "2s"}), "spec.holdTime"),
+        (json!({"holdTime": "900ms"}), "spec.holdTime"),
+        (json!({"connectTime": "900ms"}), "spec.connectTime"),
         (json!({"holdTime": "2147483648s"}), "spec.holdTime"),
         (
             json!({"holdTime": "9s", "keepaliveTime": "10s"}),
@@ -64,6 +66,17 @@ fn invalid_peers_are_refused_with_the_field() {
         error.contains("spec.password: Too long") && !error.contains("secret"),
         "{error}"
     );
+}
+
+#[test]
+fn fractions_of_a_second_do_not_disable_timers() {
+    let stored = json!({"spec": {
+        "myASN": 1, "peerASN": 2, "peerAddress": "10.0.0.1", "holdTime": "900ms", "keepaliveTime": "300ms",
+    }});
+    let read = Peer::read_stored(&stored).unwrap();
+    assert_eq!(read.hold_time, 3);
+    assert_eq!(read.keepalive_interval, Some(std::time::Duration::from_secs(1)));
+    assert_eq!(peer(json!({"holdTime": "0s"})).unwrap().hold_time, 0);
 }
 
 #[test]

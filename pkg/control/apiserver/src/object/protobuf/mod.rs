@@ -20,7 +20,7 @@ use table::{Field, Type};
 const MAGIC: &[u8] = b"k8s\0";
 /// Limit on nested messages. Only the schemas of custom resources are recursive, with one message for each
 /// level of objects and two for each level of lists.
-const DEPTH_MAX: usize = 100;
+const DEPTH_MAX: usize = 120;
 
 /// Decodes a body into the object that its client would have sent as JSON. Fails with 400 for a malformed
 /// body, and with 415 for kinds that `messages.txt` lacks.

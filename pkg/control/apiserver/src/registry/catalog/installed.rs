@@ -3,9 +3,9 @@
 use std::sync::{Arc, OnceLock};
 
 use serde_json::Value;
-use svcnet_api::{ApiError, Kind};
+use svcnet_api::{ApiError, Kind, Reason};
 use svcnet_crd::definition::{self, Definition, Version};
-use svcnet_crd::schema::Schema;
+use svcnet_crd::schema::{DefaultsTooLarge, Schema};
 use svcnet_store::Entry;
 
 use super::interner::Interner;
@@ -108,8 +108,11 @@ impl Installed {
 
     /// Applies the current schema of its own version to a stored object.
     pub(crate) fn refresh(self: &Arc<Self>, object: &mut Value) -> Result<(), ApiError> {
-        self.version_of(object)
-            .map_or(Ok(()), |version| version.complete(object))
+        if let Some(version) = self.version_of(object) {
+            // A stored object stays readable even if its defaults are too large.
+            _ = version.prune_and_default(object)?;
+        }
+        Ok(())
     }
 }
 
@@ -145,15 +148,19 @@ impl CustomKind {
         definition::schema_of(&self.installed.entry.value, &self.version().name)
     }
 
-    /// Prunes and defaults an object of this version.
+    /// Prunes and defaults an object of this version, for a write.
     pub(crate) fn complete(&self, object: &mut Value) -> Result<(), ApiError> {
+        self.prune_and_default(object)?
+            .map_err(|error| ApiError::new(Reason::RequestEntityTooLarge, error.to_string()))
+    }
+
+    fn prune_and_default(&self, object: &mut Value) -> Result<Result<(), DefaultsTooLarge>, ApiError> {
         let schema = self.schema()?;
         schema.prune(object);
-        schema.default(object);
         if let Some(kind) = object.get_mut("kind") {
             *kind = self.kind().kind.into();
         }
-        Ok(())
+        Ok(schema.try_default(object))
     }
 
     /// Whether a stored object can be served in this version as it is.

@@ -3,6 +3,7 @@
 mod extension;
 mod garbage;
 mod lifecycle;
+mod limits;
 mod versions;
 
 use http::Method;

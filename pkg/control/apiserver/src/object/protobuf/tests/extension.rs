@@ -158,7 +158,7 @@ fn schemas_have_a_limited_depth_and_finite_numbers() {
         let wrap = |inner, _| schema("object").bytes(29, property("a", inner));
         decode(&definition((0..levels).fold(schema("string"), wrap)))
     };
-    assert!(nested(45).is_ok());
+    assert!(nested(55).is_ok());
     assert!(nested(1000).unwrap_err().message.contains("nested too deeply"));
 
     let error = decode(&definition(double(schema("number"), 9, f64::NAN))).unwrap_err();

@@ -1,0 +1,78 @@
+//! The limits of schemas and defaults.
+
+use http::Method;
+use serde_json::{Value, json};
+
+use super::{DEFINITION, DEFINITIONS, WIDGETS, define, definition, merge, widget};
+use crate::actor::create;
+use crate::collect::until;
+use crate::harness::Running;
+use crate::webhooks::message;
+
+fn widgets(spec: &Value) -> Value {
+    let schema = json!({"type": "object", "properties": {"spec": spec}});
+    let mut widgets = definition("Widget");
+    widgets["spec"]["versions"] =
+        json!([{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}]);
+    widgets
+}
+
+#[tokio::test]
+async fn a_schema_may_have_56_levels() {
+    let server = Running::start().await;
+    let nested = |levels: usize, leaf: Value| {
+        widgets(&(2..levels).fold(
+            leaf,
+            |inner, _| json!({"type": "object", "properties": {"a": inner}}),
+        ))
+    };
+
+    let too_deep = nested(57, json!({"type": "string"}));
+    let (code, status) = server.post(DEFINITIONS, &too_deep).await;
+    assert!(code == 422 && message(&status).contains("56 levels"), "{status}");
+
+    let leaf = json!({"type": "integer", "x-kubernetes-validations": [{"rule": "self > 0"}]});
+    let mut deepest = nested(56, leaf);
+    define(&server, deepest.clone()).await;
+
+    deepest["apiVersion"] = json!("apiextensions.k8s.io/v1");
+    deepest["kind"] = json!("CustomResourceDefinition");
+    let path = format!("{DEFINITION}?fieldManager=test&force=true");
+    let media = "application/apply-patch+yaml";
+    let (code, status) = server
+        .http(Method::PATCH, &path, media, deepest.to_string())
+        .await;
+    assert_eq!(code, 200, "{status}");
+
+    for (value, expected) in [(0, 422), (1, 201)] {
+        let spec = (2..56).fold(json!(value), |inner, _| json!({"a": inner}));
+        let (code, status) = server.post(WIDGETS, &widget("a", &spec)).await;
+        assert_eq!(code, expected, "{status}");
+    }
+}
+
+#[tokio::test]
+async fn large_defaults_are_refused_but_stored_objects_stay_usable() {
+    let server = Running::start().await;
+    let rows = |text: Value| {
+        widgets(&json!({"type": "array", "items": {"type": "object", "properties": {"text": text}}}))
+    };
+    define(&server, rows(json!({"type": "string"}))).await;
+    let spec = json!(vec![json!({}); 50]);
+    create(&server, WIDGETS, widget("old", &spec)).await;
+
+    let with_default = rows(json!({"type": "string", "default": "x".repeat(100_000)}));
+    assert_eq!(merge(&server, DEFINITION, &with_default).await.0, 200);
+    let path = format!("{WIDGETS}/old");
+    until("the stored object is read with defaults", async || {
+        server.get(&path).await.1["spec"][0]["text"].is_string()
+    })
+    .await;
+
+    let (code, status) = server.post(WIDGETS, &widget("new", &spec)).await;
+    assert!(
+        code == 413 && message(&status).contains("more than 4 MiB"),
+        "{code}"
+    );
+    assert_eq!(merge(&server, &path, &json!({"spec": [{}]})).await.0, 200);
+}
