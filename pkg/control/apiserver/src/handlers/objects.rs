@@ -215,6 +215,7 @@ impl Call {
                     allowance: self.allowance.clone(),
                     form: self.form,
                     abort: self.connection.abort.clone(),
+                    closing: self.connection.closing.begun.clone(),
                 };
                 watch::watch(server, info, self.custom.clone(), query, client).await
             }

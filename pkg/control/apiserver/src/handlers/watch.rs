@@ -63,6 +63,8 @@ pub(crate) struct Client {
     pub(crate) form: Form,
     /// Closes the connection when cancelled.
     pub(crate) abort: CancellationToken,
+    /// Ends the watch when cancelled.
+    pub(crate) closing: CancellationToken,
 }
 
 /// The objects that exist when a watch starts, and the memory for sending them.
@@ -152,6 +154,7 @@ pub(crate) async fn watch(
             chunks,
             unread_max: server.config.limits.unread_max,
             abort: client.abort,
+            closing: client.closing,
         },
     };
     svcnet_runtime::task::spawn(watch.run(client.user, initial));
@@ -396,6 +399,7 @@ async fn ended(server: &Server, deadline: Instant, sender: &Sender) {
     tokio::select! {
         () = sleep_until(deadline) => {}
         () = server.shutdown.cancelled() => {}
+        () = sender.closing.cancelled() => {}
         () = sender.chunks.closed() => {}
     }
 }
@@ -411,6 +415,7 @@ struct Sender {
     chunks: mpsc::Sender<Bytes>,
     unread_max: Duration,
     abort: CancellationToken,
+    closing: CancellationToken,
 }
 
 impl Sender {
