@@ -7,11 +7,10 @@ use axum::response::Response;
 use http::header::CONTENT_ENCODING;
 use http::{HeaderMap, HeaderValue};
 
-use super::body::{Charged, Gzip};
+use super::body::Gzip;
 use super::pretty::Pretty;
-use super::response::{self, ResponseInfo};
+use super::response::{self, ResponseInfo, charged};
 use super::{negotiate, yaml};
-use crate::budget::Download;
 
 /// Smaller bodies are not compressed (kube-apiserver's limit).
 const GZIP_MIN: usize = 128 << 10;
@@ -71,8 +70,4 @@ impl Encoding {
         }
         response
     }
-}
-
-fn charged(response: Response, download: Arc<Download>) -> Response {
-    response.map(|body| Body::new(Charged { body, download }))
 }

@@ -13,6 +13,7 @@ use serde_json::Value;
 use svcnet_api::{ApiError, Reason};
 use tokio::sync::mpsc;
 
+use super::body::Charged;
 pub(crate) use super::body::ChunkedBody;
 use crate::budget::{Allowance, Download};
 use crate::object::warnings;
@@ -59,7 +60,12 @@ pub(crate) fn length(response: &Response) -> usize {
     usize::try_from(length).unwrap_or(usize::MAX)
 }
 
-/// Keeps memory reserved until the response is sent.
+/// Ties a reservation to a body that is final. Other bodies use [`hold`].
+pub(crate) fn charged(response: Response, download: Arc<Download>) -> Response {
+    response.map(|body| Body::new(Charged { body, download }))
+}
+
+/// Keeps memory reserved until the response is encoded and sent.
 pub(crate) fn hold(mut response: Response, download: Download) -> Response {
     notes(&mut response).download = Some(Arc::new(download));
     response

@@ -21,6 +21,7 @@ use super::{CORS, Client, outgoing, remove_hop_by_hop, tunnel};
 use crate::aggregation::{Remote, set_identity};
 use crate::auth::{self, Attributes, Caller, User};
 use crate::handlers::{read, reviews, watch};
+use crate::budget::Allowance;
 use crate::http::errors::not_found;
 use crate::http::query::well_formed;
 use crate::http::response::{self, notes};
@@ -28,6 +29,8 @@ use crate::http::{AuditTrail, Connection, Deadline, ErrorResponse, ObjectRef, Qu
 use crate::outbound::forward::Reuse;
 use crate::server::Server;
 
+/// The buffers of a response whose client does not read: those of the backend's connection, and of the client's.
+const STREAM_BYTES: usize = 512 << 10;
 const TEXT: &str = "text/plain; charset=utf-8";
 /// Maximum parameters of a request. A backend that ignored a longer query would not apply its selectors.
 const PARAMETERS_MAX: usize = 10_000;
@@ -140,7 +143,10 @@ impl Delegated {
         };
         let counted = caller.impersonator.as_ref().unwrap_or(&caller.user);
         let from = connection.from.map(|from| from.ip());
-        let permit = Arc::new(server.in_flight.enter(counted, from, kind)?);
+        let allowance = server.registry.budget.allowance(counted, from, connection.abort.clone());
+        let permit = server.in_flight.enter(counted, from, kind)?;
+        let permit = Arc::new(permit.charged(&allowance, &request)?);
+        let is_read = request.method() == Method::GET;
         self.authorize(server, &caller.user, &request)?;
         if !self.remote.observed().is_available {
             return Ok(response::new(503, TEXT, "service unavailable\n"));
@@ -178,7 +184,10 @@ impl Delegated {
                 answer.headers_mut().remove(name);
             }
             let timeout = (!self.is_unbounded()).then_some(server.config.limits.request_max);
-            let answer = answer.map(Body::new);
+            let mut answer = answer.map(Body::new);
+            if kind == RequestKind::Request {
+                answer = within_allowance(answer, &allowance, is_read).await?;
+            }
             permit.hold(answer.map(|body| bounded(body, server.clone(), connection, caller.user, timeout)))
         };
         notes(&mut response).is_forwarded = true;
@@ -279,6 +288,21 @@ fn resource(
         object.name = read::selected_name(query).unwrap_or_default();
     }
     Ok(Some((verb, object)))
+}
+
+/// Counts the buffers through which a backend's response is streamed. Only a read can still be refused.
+async fn within_allowance(answer: Response, allowance: &Allowance, is_read: bool) -> Result<Response, ApiError> {
+    let bytes = match response::length(&answer) {
+        0 => STREAM_BYTES,
+        length => length.min(STREAM_BYTES),
+    };
+    let mut download = allowance.download();
+    if is_read {
+        download.reserve(bytes).await?;
+    } else {
+        download.settle(bytes);
+    }
+    Ok(response::charged(answer, Arc::new(download)))
 }
 
 /// Ends a body when the user's credential becomes invalid or the server shuts down. With a timeout, the body
