@@ -4,15 +4,16 @@
 //! Each server routes by its own probes. It writes the condition only after a probe, so servers that disagree do
 //! not overwrite each other in a loop.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::{Body, to_bytes};
-use bytes::Bytes;
+use axum::body::Body;
 use futures::FutureExt as _;
 use futures::future::select_ok;
 use http::Request;
 use http::header::ACCEPT;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use svcnet_api::registry::by_resource;
 use svcnet_api::wellknown::LABEL_SERVICE_NAME;
@@ -24,8 +25,10 @@ use super::changes::next_change;
 use super::condition::{available, with_condition};
 use super::local::{api_services, is_race};
 use super::remote::{Remote, set_identity};
-use super::resource::Resource;
+use super::resource::{Resource, VALUES_MAX};
 use crate::object;
+use crate::outbound::document;
+use crate::outbound::forward::Reuse;
 use crate::registry::{Registry, WriteRequest};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
@@ -47,6 +50,17 @@ const RESOURCES_MAX: usize = 1000;
 struct Unavailable {
     reason: &'static str,
     message: String,
+}
+
+#[derive(Deserialize)]
+struct OpenApiIndex {
+    paths: BTreeMap<String, OpenApiPath>,
+}
+
+#[derive(Deserialize)]
+struct OpenApiPath {
+    #[serde(rename = "serverRelativeURL")]
+    url: Option<String>,
 }
 
 /// Runs until it is dropped.
@@ -178,7 +192,9 @@ async fn probe(registry: &Registry, remote: &Remote) -> Result<(), Unavailable> 
         let path = &path;
         async move {
             sleep(ATTEMPT_DELAY * number).await;
-            fetch(registry, remote, path).await
+            // All idle connections may be to the dead endpoint.
+            let reuse = if number == 0 { Reuse::Allowed } else { Reuse::Never };
+            fetch(registry, remote, path, reuse).await
         }
         .boxed()
     };
@@ -201,33 +217,32 @@ async fn probe(registry: &Registry, remote: &Remote) -> Result<(), Unavailable> 
         }
     }
 
-    if let Ok(index) = fetch(registry, remote, "/openapi/v3").await {
+    if let Ok(index) = fetch(registry, remote, "/openapi/v3", Reuse::Allowed).await {
         remote.lock().openapi_hash = openapi_hash(&index, &remote.api.path());
     }
     Ok(())
 }
 
 fn openapi_hash(index: &[u8], path: &str) -> Option<String> {
-    let index: Value = serde_json::from_slice(index).ok()?;
-    let url = index["paths"][path]["serverRelativeURL"].as_str()?;
+    let index: OpenApiIndex = document::decode(index, VALUES_MAX).ok()?;
+    let url = index.paths.get(path)?.url.as_ref()?;
     let hash = url.split_once("hash=").map_or("", |(_, hash)| hash).chars();
     Some(hash.take_while(char::is_ascii_alphanumeric).take(128).collect())
 }
 
-async fn fetch(registry: &Registry, remote: &Remote, path: &str) -> Result<Bytes, String> {
+async fn fetch(registry: &Registry, remote: &Remote, path: &str, reuse: Reuse) -> Result<Vec<u8>, String> {
     let request = Request::get(path).header(ACCEPT, "application/json");
     let mut request = request.body(Body::empty()).map_err(|error| error.to_string())?;
     let user = json!({"username": "system:kube-aggregator", "groups": ["system:masters"]});
     set_identity(request.headers_mut(), &user).map_err(|error| error.message)?;
 
     let exchange = async {
-        let response = remote.send(registry, request).await?;
+        let response = remote.send(registry, request, reuse).await?;
         if !response.status().is_success() {
             let code = response.status().as_u16();
             return Err(format!("bad status from https://{}{path}: {code}", remote.host()));
         }
-        let body = to_bytes(Body::new(response.into_body()), DOCUMENT_MAX).await;
-        body.map_err(|error| error.to_string())
+        document::read(Body::new(response.into_body()), DOCUMENT_MAX).await
     };
     let late = |_| Err(format!("no response within {} s", PROBE_TIMEOUT.as_secs()));
     timeout(PROBE_TIMEOUT, exchange).await.unwrap_or_else(late)

@@ -6,6 +6,7 @@
 //! | [`remote`] | an extension API server, and how requests are sent to it |
 //! | [`availability`] | one task per remote APIService: probes it and maintains the condition `Available` |
 //! | [`objects`] | watches the objects of extension API servers, for garbage collection and quotas |
+//! | [`metadata`] | reduces those objects to their metadata while they arrive |
 //! | [`priority`] | the order of groups and versions |
 //! | [`resource`] | the entries of discovery documents |
 //!
@@ -16,6 +17,7 @@ mod availability;
 mod changes;
 mod condition;
 mod local;
+mod metadata;
 pub(crate) mod objects;
 mod priority;
 mod remote;
@@ -37,6 +39,7 @@ pub(crate) use self::priority::{Api, METRICS};
 pub(crate) use self::remote::{Remote, set_identity};
 pub(crate) use self::resource::Resource;
 use crate::object::meta_text;
+use crate::outbound::forward::Forwarder;
 use crate::pki::{Authority, FrontProxy};
 use crate::registry::Registry;
 
@@ -48,14 +51,17 @@ const PASS_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(crate) struct Aggregator {
     pub(crate) front_proxy: FrontProxy,
+    forwarder: Arc<Forwarder>,
     /// The APIServices that have a Service, by name.
     remotes: RwLock<BTreeMap<String, Arc<Remote>>>,
 }
 
 impl Aggregator {
     pub(crate) fn new(authority: &Authority) -> anyhow::Result<Self> {
+        let front_proxy = FrontProxy::derive(authority)?;
         Ok(Self {
-            front_proxy: FrontProxy::derive(authority)?,
+            forwarder: Arc::new(Forwarder::new(front_proxy.client.clone())),
+            front_proxy,
             remotes: RwLock::default(),
         })
     }
@@ -108,7 +114,7 @@ impl Aggregator {
             let name = meta_text(&object, "name");
             let remote = match before.get(name).is_some_and(|remote| remote.is_of(&object)) {
                 true => before.remove(name),
-                false => Some(Arc::new(Remote::new(&object, self.front_proxy.client.clone()))),
+                false => Some(Arc::new(Remote::new(&object, self.forwarder.clone()))),
             };
             after.extend(remote.map(|remote| (name.to_string(), remote)));
         }

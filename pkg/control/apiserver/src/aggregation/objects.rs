@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{Method, Request};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
-use svcnet_api::{ApiError, Fields as _, Reason};
+use svcnet_api::{ApiError, Reason};
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::task::spawn;
 use tokio::task::JoinHandle;
@@ -22,11 +22,13 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::changes::next_change;
+use super::metadata::{Event, OBJECT_BYTES_MAX, PAGE_BYTES_MAX, Page, Pruned, Status, decode_object};
 use super::remote::{Remote, set_identity};
 use super::resource::Resource;
 use super::{Aggregator, RETRY, local};
 use crate::auth::User;
 use crate::object::meta_text;
+use crate::outbound::forward::Reuse;
 use crate::registry::Registry;
 use crate::registry::garbage_collector::{AggregatedKind, Backend, Meta};
 
@@ -40,10 +42,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(300);
 /// Objects in one page of a list.
 const PAGE: usize = 500;
-/// Limit on the pages of a list, which bounds the memory if a backend never sends the last one.
+/// Limit on the pages of a list, in case a backend never sends the last one.
 const PAGES_MAX: usize = 1000;
-/// Limit on a response, or on one event of a watch.
-const DOCUMENT_BYTES_MAX: usize = 64 << 20;
+/// Limit on the metadata of all pages of a list: about 100,000 objects.
+const LIST_BYTES_MAX: usize = 64 << 20;
 
 const JSON: &str = "application/json";
 const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
@@ -191,23 +193,29 @@ impl Watched {
     /// Replaces the known objects, and returns the revision of the list.
     async fn list(&self, registry: &Registry) -> Result<String, ApiError> {
         let mut objects = Vec::new();
+        let mut bytes = 0;
         let mut path = format!("{}?limit={PAGE}", self.path());
         for _ in 0..PAGES_MAX {
-            let request = Request::get(&path)
-                .header(ACCEPT, METADATA_LIST)
-                .body(Body::empty());
-            let page = exchange(&self.remote, registry, request.map_err(ApiError::internal)?).await?;
-            if page.get("items").is_none() {
-                return Err(failed("the response is not a list"));
+            let reading = timeout(REQUEST_TIMEOUT, self.read_page(registry, &path));
+            let pruned = reading.await.map_err(|_| timed_out())??;
+            let page = Page::decode(&pruned).map_err(failed)?;
+            for item in pruned.objects() {
+                bytes += item.len() + size_of::<Meta>();
+                if bytes > LIST_BYTES_MAX {
+                    let why = format!("the list has more than {LIST_BYTES_MAX} bytes of metadata");
+                    return Err(failed(why));
+                }
+                if let Ok(object) = decode_object(item) {
+                    objects.extend(Meta::of(&object));
+                }
             }
-            objects.extend(page.list("items").iter().filter_map(Meta::of));
 
-            let token = meta_text(&page, "continue");
+            let token = page.metadata.continue_token.unwrap_or_default();
             if token.is_empty() {
                 registry.aggregated.replace(&self.kind, objects).await;
-                return Ok(meta_text(&page, "resourceVersion").to_string());
+                return Ok(page.metadata.resource_version.unwrap_or_default());
             }
-            let token = utf8_percent_encode(token, NON_ALPHANUMERIC);
+            let token = utf8_percent_encode(&token, NON_ALPHANUMERIC);
             let next = format!("{}?limit={PAGE}&continue={token}", self.path());
             if next == path {
                 return Err(failed("the list repeats a page"));
@@ -215,6 +223,15 @@ impl Watched {
             path = next;
         }
         Err(failed(format!("the list has more than {PAGES_MAX} pages")))
+    }
+
+    async fn read_page(&self, registry: &Registry, path: &str) -> Result<Pruned, ApiError> {
+        let request = Request::get(path)
+            .header(ACCEPT, METADATA_LIST)
+            .body(Body::empty());
+        let body = open(&self.remote, registry, request.map_err(ApiError::internal)?).await?;
+        let _turn = self.remote.page_turns.acquire().await;
+        prune(body, PAGE_BYTES_MAX).await
     }
 
     /// Applies changes until the backend closes the watch. Returns the revision to continue from, or `None` if
@@ -233,30 +250,37 @@ impl Watched {
             .map_err(|_| timed_out())??;
 
         let mut chunks = body.into_data_stream();
-        let mut line = Vec::new();
+        let mut line = Pruned::new(OBJECT_BYTES_MAX);
         while let Ok(Some(chunk)) = timeout(WATCH_TIMEOUT + REQUEST_TIMEOUT, chunks.next()).await {
             let chunk = chunk.map_err(failed)?;
             for part in chunk.split_inclusive(|byte| *byte == b'\n') {
-                line.extend_from_slice(part);
-                if line.len() > DOCUMENT_BYTES_MAX {
-                    return Err(failed("an event of the watch is too large"));
-                }
-                if !line.ends_with(b"\n") {
+                line.extend(part).map_err(failed)?;
+                if !part.ends_with(b"\n") {
                     continue;
                 }
 
-                let event: Value = serde_json::from_slice(&std::mem::take(&mut line)).map_err(failed)?;
-                let object = &event["object"];
-                match (event.text("type"), Meta::of(object)) {
-                    ("ERROR", _) if object["code"] == 410 => return Ok(None),
-                    ("ERROR", _) => return Err(failed(object.text("message"))),
+                let complete = std::mem::replace(&mut line, Pruned::new(OBJECT_BYTES_MAX));
+                let event: Event = serde_json::from_slice(complete.text()).map_err(failed)?;
+                let text = complete.objects().next().unwrap_or_default();
+                if event.type_ == "ERROR" {
+                    let status: Status = serde_json::from_slice(text).unwrap_or_default();
+                    return match status.code {
+                        410 => Ok(None),
+                        _ => Err(failed(status.message)),
+                    };
+                }
+
+                let Ok(object) = decode_object(text) else {
+                    continue;
+                };
+                match (event.type_.as_str(), Meta::of(&object)) {
                     ("ADDED" | "MODIFIED", Some(meta)) => {
                         registry.aggregated.change(&self.kind, meta, false).await
                     }
                     ("DELETED", Some(meta)) => registry.aggregated.change(&self.kind, meta, true).await,
                     _ => {}
                 }
-                revision = meta_text(object, "resourceVersion").to_string();
+                revision = meta_text(&object, "resourceVersion").to_string();
             }
         }
         Ok(Some(revision))
@@ -283,9 +307,13 @@ impl Backend for Remote {
     }
 }
 
-/// Sends a request whose response is a JSON object.
+/// Sends a request whose response is an object, and returns that with its metadata only.
 async fn exchange(remote: &Remote, registry: &Registry, request: Request<Body>) -> Result<Value, ApiError> {
-    let exchanging = async { document(open(remote, registry, request).await?).await };
+    let exchanging = async {
+        let body = open(remote, registry, request).await?;
+        let pruned = prune(body, OBJECT_BYTES_MAX).await?;
+        decode_object(pruned.text()).map_err(failed)
+    };
     timeout(REQUEST_TIMEOUT, exchanging)
         .await
         .map_err(|_| timed_out())?
@@ -305,7 +333,10 @@ async fn open(remote: &Remote, registry: &Registry, mut request: Request<Body>) 
         &json!({"username": user.name, "groups": user.groups}),
     )?;
 
-    let response = remote.send(registry, request).await.map_err(failed)?;
+    let response = remote
+        .send(registry, request, Reuse::Allowed)
+        .await
+        .map_err(failed)?;
     let code = response.status();
     let body = Body::new(response.into_body());
     if code.is_success() {
@@ -313,27 +344,24 @@ async fn open(remote: &Remote, registry: &Registry, mut request: Request<Body>) 
     }
 
     // Only a Status says that an object is gone. Any other 404 may come from a backend that is starting.
-    let status = document(body).await.unwrap_or_default();
-    let reason = match status.text("reason") {
+    let pruned = prune(body, OBJECT_BYTES_MAX).await.unwrap_or_default();
+    let status = Status::decode(&pruned).unwrap_or_default();
+    let reason = match status.reason.as_str() {
         "NotFound" => Reason::NotFound,
         "Conflict" => Reason::Conflict,
         _ => Reason::ServiceUnavailable,
     };
-    let message = format!(
-        "{} responded with {code}: {}",
-        remote.api.name(),
-        status.text("message")
-    );
+    let message = format!("{} responded with {code}: {}", remote.api.name(), status.message);
     Err(ApiError::new(reason, message))
 }
 
-async fn document(body: Body) -> Result<Value, ApiError> {
-    let bytes = to_bytes(body, DOCUMENT_BYTES_MAX).await.map_err(failed)?;
-    let document: Value = serde_json::from_slice(&bytes).map_err(failed)?;
-    if !document["metadata"].is_object() && document["kind"] != "Status" {
-        return Err(failed("the response is not an API object"));
+async fn prune(body: Body, bytes_max: usize) -> Result<Pruned, ApiError> {
+    let mut chunks = body.into_data_stream();
+    let mut pruned = Pruned::new(bytes_max);
+    while let Some(chunk) = chunks.next().await {
+        pruned.extend(&chunk.map_err(failed)?).map_err(failed)?;
     }
-    Ok(document)
+    Ok(pruned)
 }
 
 fn failed(why: impl ToString) -> ApiError {

@@ -9,13 +9,11 @@ use base64::engine::general_purpose::STANDARD;
 use http::header::HOST;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use rustls::sign::CertifiedKey;
 use serde_json::Value;
 use svcnet_api::{ApiError, Fields as _};
 use svcnet_runtime::reason;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::condition::available;
@@ -23,10 +21,12 @@ use super::priority::{Api, is_built_in_group};
 use super::resource::Resource;
 use crate::object::meta_text;
 use crate::outbound::Target;
+use crate::outbound::forward::{Forwarder, Reuse};
 use crate::registry::Registry;
 
 /// The characters of an `extra` key that are escaped in the name of its header.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+const PAGES_IN_FLIGHT_MAX: usize = 2;
 
 /// An APIService that has a Service.
 #[derive(Debug)]
@@ -39,10 +39,12 @@ pub(crate) struct Remote {
     pub(super) port: u16,
     /// Cancelled when the APIService is deleted or its spec changes.
     pub(super) retired: CancellationToken,
+    /// Limits the pages of lists that are in memory at once.
+    pub(super) page_turns: Semaphore,
     uid: String,
     spec: Value,
     target: Target,
-    identity: Arc<CertifiedKey>,
+    forwarder: Arc<Forwarder>,
     is_probed: AtomicBool,
     observed: Mutex<Observed>,
 }
@@ -60,7 +62,7 @@ pub(crate) struct Observed {
 }
 
 impl Remote {
-    pub(super) fn new(object: &Value, identity: Arc<CertifiedKey>) -> Self {
+    pub(super) fn new(object: &Value, forwarder: Arc<Forwarder>) -> Self {
         let (spec, service) = (&object["spec"], &object["spec"]["service"]);
         let (namespace, name) = (service.text("namespace"), service.text("name"));
         let port = u16::try_from(service.number("port")).unwrap_or_default();
@@ -84,10 +86,11 @@ impl Remote {
             service: name.to_string(),
             port,
             retired: CancellationToken::new(),
+            page_turns: Semaphore::new(PAGES_IN_FLIGHT_MAX),
             uid: meta_text(object, "uid").to_string(),
             spec: spec.clone(),
             target: Target::service(namespace, name, port, bundle, spec.flag("insecureSkipTLSVerify")),
-            identity,
+            forwarder,
             is_probed: AtomicBool::new(false),
             observed: Mutex::new(observed),
         }
@@ -114,24 +117,19 @@ impl Remote {
         format!("{}.{}.svc:{}", self.service, self.namespace, self.port)
     }
 
-    /// Sends a request on a new connection, which has the front proxy's certificate. The caller sets the timeout.
+    /// Sends a request with the front proxy's certificate. The caller sets the timeout.
     pub(crate) async fn send(
         &self,
         registry: &Registry,
         mut request: Request<Body>,
+        reuse: Reuse,
     ) -> Result<Response<Incoming>, String> {
         let host = HeaderValue::from_str(&self.host()).map_err(|error| reason(&error))?;
         request.headers_mut().insert(HOST, host);
 
-        let stream = registry
-            .outbound
-            .connect(&self.target, Some(self.identity.clone()));
-        let stream = stream.await.map_err(|error| error.to_string())?;
-        let handshake = http1::handshake(TokioIo::new(stream)).await;
-        let (mut sender, connection) = handshake.map_err(|error| reason(&error))?;
-        // The task exits when the response is complete or dropped.
-        svcnet_runtime::task::spawn(connection.with_upgrades());
-        sender.send_request(request).await.map_err(|error| reason(&error))
+        self.forwarder
+            .send(&registry.outbound, &self.target, request, reuse)
+            .await
     }
 }
 

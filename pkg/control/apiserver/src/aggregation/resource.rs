@@ -2,6 +2,11 @@
 
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::outbound::document;
+
+/// Maximum number of fields and list elements in a discovery document or OpenAPI index. A resource has about 20.
+pub(super) const VALUES_MAX: usize = 30_000;
+
 /// A resource or subresource (metav1.APIResource).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -35,7 +40,7 @@ struct List {
 impl Resource {
     /// Parses an APIResourceList.
     pub(super) fn parse_list(body: &[u8]) -> Option<Vec<Self>> {
-        let list: List = serde_json::from_slice(body).ok()?;
+        let list: List = document::decode(body, VALUES_MAX).ok()?;
         let mut resources = list.resources.unwrap_or_default();
         resources.retain(|resource| !resource.name.is_empty());
         Some(resources)

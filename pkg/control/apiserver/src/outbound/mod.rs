@@ -4,8 +4,10 @@
 //! therefore depend on neither cluster DNS nor the service proxy.
 
 pub(crate) mod dial;
+pub(crate) mod document;
 pub(crate) mod endpoints;
 mod failures;
+pub(crate) mod forward;
 mod pool;
 mod target;
 mod trust;
@@ -42,8 +44,6 @@ use crate::config::Config;
 const RESPONSE_BYTES_BASE: usize = 8 << 20;
 /// Maximum bytes of an error response that a message quotes (as in client-go).
 const QUOTED_BYTES_MAX: usize = 2048;
-/// Timeout of [`Outbound::connect`].
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a call has no result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -89,18 +89,6 @@ impl Outbound {
             "Post \"https://{}{path}\": {why}",
             target.authority
         )))
-    }
-
-    /// Opens a connection that is not pooled. `identity` is the client certificate.
-    pub(crate) async fn connect(
-        &self,
-        target: &Target,
-        identity: Option<Arc<CertifiedKey>>,
-    ) -> Result<TlsStream<TcpStream>, Error> {
-        let route = endpoints::route(&self.store, target).map_err(Error)?;
-        let opened = timeout(CONNECT_TIMEOUT, self.open(target, &route, identity)).await;
-        let opened = opened.unwrap_or_else(|_| Err("timed out while connecting".to_string()));
-        opened.map(|(_, stream)| stream).map_err(Error)
     }
 
     /// Records the outcome of a call: its error message, if it failed. Only changes are logged.

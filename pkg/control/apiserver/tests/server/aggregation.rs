@@ -1,8 +1,9 @@
 //! APIServices, with a mock of an extension API server, and the discovery of custom kinds.
 
 use std::convert::Infallible;
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use axum::body::Body;
 use base64::Engine as _;
@@ -31,6 +32,8 @@ const GROUP: &str = "fish.example.com";
 const NAME: &str = "v1beta1.fish.example.com";
 const FISH: &str = "/apis/fish.example.com/v1beta1/namespaces/default/fish";
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+/// The response header with the number of earlier requests on the backend's connection.
+const EARLIER_REQUESTS: &str = "x-earlier-requests";
 
 /// An extension API server behind the Service `default/backend`. It requires the front proxy's certificate.
 pub struct Backend {
@@ -68,7 +71,7 @@ impl Backend {
         let (acceptor, hangs) = (TlsAcceptor::from(Arc::new(tls.unwrap())), backend.hangs.clone());
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(serve(acceptor.clone(), stream, hangs.load(Ordering::Relaxed)));
+                tokio::spawn(serve(acceptor.clone(), stream, hangs.clone()));
             }
         });
 
@@ -97,15 +100,26 @@ impl Backend {
     }
 }
 
-async fn serve(acceptor: TlsAcceptor, stream: TcpStream, hangs: bool) {
+async fn serve(acceptor: TlsAcceptor, stream: TcpStream, hangs: Arc<AtomicBool>) {
     let Ok(stream) = acceptor.accept(stream).await else {
         return;
     };
-    let service = hyper::service::service_fn(move |request| async move {
-        if hangs {
-            std::future::pending::<()>().await;
+    let requests = AtomicUsize::new(0);
+    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+        let hangs = hangs.load(Ordering::Relaxed);
+        let earlier = requests.fetch_add(1, Ordering::Relaxed);
+        async move {
+            if hangs {
+                std::future::pending::<()>().await;
+            }
+            // Closes an idle connection just as a request arrives.
+            if earlier > 0 && request.uri().path().ends_with("/closing") {
+                return Err(io::Error::other("closing"));
+            }
+            let mut response = answer(request);
+            response.headers_mut().insert(EARLIER_REQUESTS, earlier.into());
+            Ok(response)
         }
-        Ok::<_, Infallible>(answer(request))
     });
     let http = hyper::server::conn::http1::Builder::new();
     _ = http
@@ -118,10 +132,19 @@ fn answer(mut request: Request<Incoming>) -> Response<Body> {
     let uri = request.uri().to_string();
     let document = match uri.rsplit('/').next().unwrap() {
         "v3" => json!({"paths": {"apis/fish.example.com/v1beta1": {"serverRelativeURL": "/x?hash=AB12"}}}),
+        "v1beta1" if uri.starts_with("/apis/nets.") => json!({"resources": [
+            {"name": "nets", "namespaced": true, "kind": "Net", "verbs": ["get", "list", "watch", "delete"]},
+        ]}),
         "v1beta1" if uri.starts_with("/apis") => json!({"resources": [
             {"name": "fish", "namespaced": true, "kind": "Fish", "verbs": ["get", "list"]},
             {"name": "fish/status", "namespaced": true, "kind": "Fish", "verbs": null},
         ]}),
+        "nets?limit=500" => json!({"metadata": {"resourceVersion": "1"}, "items": [net("listed")]}),
+        "listed" => net("listed"),
+        last if last.starts_with("nets?watch=true") => {
+            let event = format!("{}\n", json!({"type": "DELETED", "object": net("watched")}));
+            return Response::new(event.into());
+        }
         "fish?watch=1" => {
             let event = format!(
                 "{}\n",
@@ -152,6 +175,21 @@ fn answer(mut request: Request<Incoming>) -> Response<Body> {
         }
     };
     Response::new(document.to_string().into())
+}
+
+/// An object that is larger than the limit on its metadata.
+fn net(name: &str) -> Value {
+    let metadata = json!({"namespace": "default", "name": name, "uid": name, "resourceVersion": "1"});
+    json!({"metadata": metadata, "spec": "x".repeat(300 << 10)})
+}
+
+/// Sends requests until one of them reuses a connection.
+async fn until_reused(server: &Running) {
+    until("a connection is reused", async || {
+        let (_, headers, _) = server.http_full(Method::GET, FISH, &[], "").await;
+        headers[EARLIER_REQUESTS] != "0"
+    })
+    .await;
 }
 
 async fn until_reason(server: &Running, name: &str, reason: &str) {
@@ -226,6 +264,59 @@ async fn authorized_requests_are_forwarded_with_the_identity_of_the_caller() {
     assert_eq!(server.post(FISH, &json!({})).await.1["method"], "POST");
     assert_eq!(server.get(&format!("{FISH}/moved")).await.0, 502);
     assert_eq!(server.get(&format!("{FISH}/../fish")).await.0, 404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connections_are_reused_while_they_are_open_and_match_the_api_service() {
+    let server = Running::start().await;
+    Backend::start(&server).await.register(&server, GROUP).await;
+    until_reused(&server).await;
+
+    let upgrade = [("connection", "Upgrade"), ("upgrade", "refused")];
+    let (_, headers, _) = server.http_full(Method::GET, FISH, &upgrade, "").await;
+    assert_eq!(headers[EARLIER_REQUESTS], "0");
+
+    let closing = format!("{FISH}/closing");
+    assert_eq!(server.get(&closing).await.0, 200, "a read is repeated");
+    until("a write is not repeated", async || {
+        server.post(&closing, &json!({})).await.0 == 503
+    })
+    .await;
+
+    until_reused(&server).await;
+    let service = format!("{SERVICES}/backend");
+    let without_endpoints = json!({"type": "ClusterIP", "externalName": null, "ports": [{"port": 1}]});
+    patch(&server, &service, json!({"spec": without_endpoints})).await;
+    assert_eq!(server.get(FISH).await.0, 503);
+    let as_before = json!({"type": "ExternalName", "externalName": "localhost"});
+    patch(&server, &service, json!({"spec": as_before})).await;
+    until("it is available", async || server.get(FISH).await.0 == 200).await;
+
+    until_reused(&server).await;
+    let unrelated = rcgen::generate_simple_self_signed(["backend.default.svc".to_string()]).unwrap();
+    let spec = json!({"caBundle": STANDARD.encode(unrelated.cert.pem())});
+    patch(&server, &format!("{API_SERVICES}/{NAME}"), json!({"spec": spec})).await;
+    until_reason(&server, NAME, "FailedDiscoveryCheck").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_objects_of_a_backend_are_owners() {
+    let server = Running::start().await;
+    let backend = Backend::start(&server).await;
+    let maps = "/api/v1/namespaces/default/configmaps";
+    for (name, uid) in [("kept", "listed"), ("orphan", "replaced")] {
+        let owner =
+            json!({"apiVersion": "nets.example.com/v1beta1", "kind": "Net", "name": "listed", "uid": uid});
+        let metadata = json!({"name": name, "ownerReferences": [owner]});
+        create(&server, maps, json!({"metadata": metadata})).await;
+    }
+
+    backend.register(&server, "nets.example.com").await;
+    until("the orphan is deleted", async || {
+        server.get(&format!("{maps}/orphan")).await.0 == 404
+    })
+    .await;
+    assert_eq!(server.get(&format!("{maps}/kept")).await.0, 200);
 }
 
 #[tokio::test(flavor = "multi_thread")]

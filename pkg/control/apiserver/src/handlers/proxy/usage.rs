@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use http::Request;
@@ -18,6 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::kubelet::{self, TlsVerification};
+use crate::outbound::document;
 use crate::server::Server;
 
 const PATH: &str = "/stats/summary?only_cpu_and_memory=true";
@@ -30,6 +31,8 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(6);
 const RESULT_TTL: Duration = Duration::from_secs(5);
 /// Maximum size of a summary, in bytes. A pod takes about 2 kB.
 const SUMMARY_MAX: usize = 4 << 20;
+/// Maximum number of fields and list elements in a summary. A pod has about 40.
+const SUMMARY_VALUES_MAX: usize = 100_000;
 
 /// A node's summary, `None` if it has no kubelet, or the reason for the failure.
 pub(in crate::handlers) type Outcome = Result<Option<Arc<Summary>>, String>;
@@ -156,7 +159,7 @@ async fn fetch(server: &Server, node: &str) -> Result<Summary, ApiError> {
             response.status()
         )));
     }
-    let body = to_bytes(Body::new(response.into_body()), SUMMARY_MAX).await;
+    let body = document::read(Body::new(response.into_body()), SUMMARY_MAX).await;
     let body = body.map_err(|error| failed(format!("cannot read the summary: {error}")))?;
-    serde_json::from_slice(&body).map_err(|error| failed(format!("invalid summary: {error}")))
+    document::decode(&body, SUMMARY_VALUES_MAX).map_err(|error| failed(format!("invalid summary: {error}")))
 }
