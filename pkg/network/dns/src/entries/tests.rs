@@ -222,7 +222,7 @@ fn cluster_names_skip_all_entries_that_cannot_match_them() {
 #[test]
 fn patterns_have_the_syntax_of_go() {
     for label in [r"[\w-]{1,63}", r"[\w-.]+", r"\pL{1,200}", r"\Qweb\E"] {
-        let rule = format!(r"rewrite name regex ^({label})\.old\.svc\.(.*) {{1}}.default.svc.{{2}}");
+        let rule = format!(r"rewrite name regex ^({label})\.old\.svc\.(.*)\.$ {{1}}.default.svc.{{2}}");
         let entries = valid("a.override", &rule);
         let applies = |name: &str| entries.may_apply(name.parse::<Name>().unwrap().wire());
         assert!(applies("web.old.svc.cluster.local") && !applies(WEB), "{label}");
