@@ -371,7 +371,7 @@ mod tests {
         let (recorder, mut told) = Recorder::new("test");
         let dir = dir();
         let client = Server::default().client_outside_a_runtime();
-        let (mut source, _configs) = ConfigMapWatch::new(client, dir.path(), recorder);
+        let (mut source, _configs) = ConfigMapWatch::new(client, &cache(dir.path()), recorder);
         source.receive(Some(config_map("what")));
         source.receive(Some(config_map("what")));
         source.receive(Some(config_map("nftables")));
