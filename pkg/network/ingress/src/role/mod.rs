@@ -15,6 +15,7 @@ use svcnet_api::connection_policy::{ConnectionPolicy, HostNetworkPod};
 use svcnet_api::types::ObjectKey;
 use svcnet_handover::Inherited;
 use svcnet_ports::{Arbiter, Ledger, Role, WaitingEvents};
+use svcnet_runtime::ops::series::{Gauge, Labels};
 use svcnet_runtime::{Component, Context, if_any};
 use svcnet_runtime::{Reconciler, SyncError, Trigger, reconcile};
 use tokio::sync::watch;
@@ -72,6 +73,8 @@ pub struct IngressRole {
     self_signed: Certificate,
     /// Why the default certificate's Secret is not used, as last reported.
     certificate_fault: Option<String>,
+    /// The expiry time of each host's certificate.
+    expiry_gauges: Vec<Gauge>,
     ports: Ports,
     arbiter: Arbiter,
     decisions: watch::Receiver<Arc<Ledger>>,
@@ -149,6 +152,7 @@ impl IngressRole {
             server,
             self_signed,
             certificate_fault: None,
+            expiry_gauges: Vec::new(),
             ports: Ports::default(),
             decisions: arbiter.subscribe(),
             decided: Arc::default(),
@@ -200,10 +204,10 @@ impl IngressRole {
     }
 
     /// Takes the listeners of the previous process, if there is one. The routes must have been published.
+    ///
+    /// A stop cancels `sync` at any `await`, so none may follow before [`listen`](Self::listen).
     async fn take_over(&mut self) {
-        let handover = self.restart.handover.clone();
-        let inherited = svcnet_runtime::task::spawn_blocking(move || handover.take()).await;
-        let inherited = inherited.ok().flatten();
+        let inherited = self.restart.handover.take_over().await;
         match &self.sources {
             Some((sources, _)) if inherited.is_some() => sources.adopt(),
             // The previous process may have been killed.
@@ -337,7 +341,7 @@ impl Reconciler for IngressRole {
             self.has_published = true;
         }
         if !Arc::ptr_eq(&table.certificates, &certificates) {
-            record_expiry(&table);
+            self.expiry_gauges = expiry_gauges(&table);
         }
         self.server.measure();
         let is_foreign = self.registration.as_ref().is_some_and(Registration::is_foreign);
@@ -389,12 +393,16 @@ impl Reconciler for IngressRole {
     }
 }
 
-fn record_expiry(table: &Table) {
-    for (host, certificate) in &*table.certificates {
-        let expiry =
-            metrics::gauge!("nginx_ingress_controller_ssl_expire_time_seconds", "host" => host.clone());
-        expiry.set(certificate.expires as f64);
-    }
+fn expiry_gauges(table: &Table) -> Vec<Gauge> {
+    let gauges = table.certificates.iter().map(|(host, certificate)| {
+        let labels = Labels::new(&[("host", host)]);
+        Gauge::open(
+            "nginx_ingress_controller_ssl_expire_time_seconds",
+            &labels,
+            certificate.expires as f64,
+        )
+    });
+    gauges.collect()
 }
 
 fn waiting_for(name: &Name) -> SyncError {
