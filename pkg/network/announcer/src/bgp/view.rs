@@ -73,7 +73,7 @@ impl Configuration {
     pub(crate) fn observe(&mut self, kind: Kind, change: Change<DynamicObject>) -> bool {
         let was_synced = self.is_synced();
         let is_changed = match kind {
-            Kind::Peer => take(&mut self.peers, change, Peer::read),
+            Kind::Peer => take(&mut self.peers, change, Peer::read_stored),
             Kind::Advertisement => take(&mut self.advertisements, change, Advertisement::read),
             Kind::Community => take(&mut self.communities, change, bgp::aliases),
         };
