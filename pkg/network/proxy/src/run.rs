@@ -61,8 +61,8 @@ pub struct Proxy {
     inspections: mpsc::Receiver<Reply>,
 }
 
-/// How long shutdown waits for the worker thread. A takeover, or the backoff after a failed sync, can block it
-/// for 5 s, and it offers the relays' sockets only afterwards.
+/// How long shutdown waits for the worker thread. A takeover, or the backoff after a failed sync, can block
+/// it for 5 s, and it offers the relays' sockets only afterwards.
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 const THREAD_EXITED: &str = "the proxy thread exited unexpectedly";
 
