@@ -94,6 +94,20 @@ impl Gauge {
     pub fn set(&self, value: f64) {
         self.0.value.store(value.to_bits(), Ordering::Relaxed);
     }
+
+    /// Opens a gauge without changing its value, which is 0 for a new series.
+    #[must_use = "the series is removed with its last handle"]
+    pub fn join(name: &'static str, labels: &Labels) -> Self {
+        Self(Series::open(name, labels, Kind::Gauge))
+    }
+
+    pub fn add(&self, amount: f64) {
+        let added = |bits| Some((f64::from_bits(bits) + amount).to_bits());
+        _ = self
+            .0
+            .value
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, added);
+    }
 }
 
 /// All series in Prometheus' text format.

@@ -195,13 +195,13 @@ async fn redefined(registry: &Registry, custom: Option<CustomKind>) {
 
 impl Watch {
     async fn run(mut self, user: User, initial: Option<Initial>) {
-        let gauge = metrics::gauge!("svcnet_apiserver_watches", "resource" => self.kind.plural);
-        gauge.increment(1);
+        let gauge = self.server.measurements.watches(self.kind);
+        gauge.add(1.0);
         if let Err(End::Failed(error)) = self.serve(&user, initial).await {
             self.encoder.error(&error);
             _ = self.flush(self.allowance.download()).await;
         }
-        gauge.decrement(1);
+        gauge.add(-1.0);
     }
 
     async fn serve(&mut self, user: &User, initial: Option<Initial>) -> Result<(), End> {

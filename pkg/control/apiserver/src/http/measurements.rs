@@ -8,6 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use http::StatusCode;
+use svcnet_api::Kind;
+use svcnet_runtime::ops::series::{self, Gauge};
 
 /// Limit on the label sets, each of which takes about 600 bytes. Further requests are counted without their
 /// resource.
@@ -172,6 +174,8 @@ pub(crate) struct Totals {
     pub(crate) reads_in_flight: usize,
     pub(crate) writes_in_flight: usize,
     pub(crate) certificate_lifetimes: Histogram,
+    /// Keeps the series of built-in kinds while they have no watches.
+    watches: BTreeMap<&'static str, Gauge>,
 }
 
 impl Totals {
@@ -203,7 +207,18 @@ impl Measurements {
             reads_in_flight: 0,
             writes_in_flight: 0,
             certificate_lifetimes: Histogram::new(&EXPIRY_BOUNDS),
+            watches: BTreeMap::new(),
         })))
+    }
+
+    /// The number of watches of a kind. The series of a custom kind goes with its last watch.
+    pub(crate) fn watches(&self, kind: &Kind) -> Gauge {
+        let labels = series::Labels::new(&[("resource", kind.plural)]);
+        let gauge = Gauge::join("svcnet_apiserver_watches", &labels);
+        if kind.defined.is_none() {
+            self.totals().watches.insert(kind.plural, gauge.clone());
+        }
+        gauge
     }
 
     pub(crate) fn begin(&self, labels: Labels) -> Running {

@@ -20,8 +20,8 @@ use svcnet_api::{ApiError, Reason};
 use super::{CORS, Client, outgoing, remove_hop_by_hop, tunnel};
 use crate::aggregation::{Remote, set_identity};
 use crate::auth::{self, Attributes, Caller, User};
-use crate::handlers::{read, reviews, watch};
 use crate::budget::Allowance;
+use crate::handlers::{read, reviews, watch};
 use crate::http::errors::not_found;
 use crate::http::query::well_formed;
 use crate::http::response::{self, notes};
@@ -143,7 +143,10 @@ impl Delegated {
         };
         let counted = caller.impersonator.as_ref().unwrap_or(&caller.user);
         let from = connection.from.map(|from| from.ip());
-        let allowance = server.registry.budget.allowance(counted, from, connection.abort.clone());
+        let allowance = server
+            .registry
+            .budget
+            .allowance(counted, from, connection.abort.clone());
         let permit = server.in_flight.enter(counted, from, kind)?;
         let permit = Arc::new(permit.charged(&allowance, &request)?);
         let is_read = request.method() == Method::GET;
@@ -291,7 +294,11 @@ fn resource(
 }
 
 /// Counts the buffers through which a backend's response is streamed. Only a read can still be refused.
-async fn within_allowance(answer: Response, allowance: &Allowance, is_read: bool) -> Result<Response, ApiError> {
+async fn within_allowance(
+    answer: Response,
+    allowance: &Allowance,
+    is_read: bool,
+) -> Result<Response, ApiError> {
     let bytes = match response::length(&answer) {
         0 => STREAM_BYTES,
         length => length.min(STREAM_BYTES),
