@@ -64,6 +64,8 @@ SUITES = (
     soak("faults", 90, "SVCNET_FAULT_", is_concurrent=False),
     soak("diagnosis", 120, "SVCNET_DIAGNOSIS_", is_concurrent=False),
     soak("rollouts", 90, "SVCNET_DEPLOYMENTS", "SVCNET_REPLICAS", is_concurrent=False),
+    soak("overload", 60, "SVCNET_OVERLOAD_", is_concurrent=False),
+    soak("deletions", 90, "SVCNET_SOAK_", is_concurrent=False),
     soak("power-cuts", 120, "SVCNET_POWER_CUTS", is_concurrent=False),
     # The longest first, so that the others run beside them.
     soak("extremes", 12 * 60, "SVCNET_EXTREMES"),

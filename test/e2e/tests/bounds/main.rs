@@ -1,0 +1,53 @@
+//! Memory stays bounded: under expensive requests, and after many objects have come and gone. Sizes are small
+//! here; `test/soak` runs the same tests with large ones.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    reason = "a test fails by panicking"
+)]
+
+mod client;
+mod overload;
+#[path = "../../../../pkg/base/store/tests/etcd/port.rs"]
+mod port;
+mod soak;
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+
+/// How long a condition may take to become true. Generous: on a busy machine, slow is not wrong.
+const TIMEOUT: Duration = Duration::from_secs(180);
+
+/// A number from the environment, or `usual` for everyday runs.
+fn count(variable: &str, usual: usize) -> usize {
+    match std::env::var(variable) {
+        Ok(text) => text
+            .parse()
+            .unwrap_or_else(|_| panic!("{variable}={text} is not a number")),
+        Err(_) => usual,
+    }
+}
+
+/// Runs a future on this thread alone, and so in its network namespace.
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.unwrap().block_on(future)
+}
+
+/// Polls `probe` until it succeeds. After [`TIMEOUT`], returns its last error.
+async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    let begun = Instant::now();
+    loop {
+        match probe().await {
+            Ok(found) => return Ok(found),
+            Err(error) if begun.elapsed() > TIMEOUT => {
+                return Err(error.context(format!("timed out, waiting until {what}")));
+            }
+            Err(_) => {}
+        }
+        let pause = (begun.elapsed() / 8).clamp(Duration::from_millis(20), Duration::from_secs(2));
+        tokio::time::sleep(pause).await;
+    }
+}
