@@ -27,7 +27,8 @@ const RENEW_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout of kubeadm's liveness probe for kube-apiserver.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 const NODE_LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
-const CONTROLLER_LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases?watch=1&fieldSelector=metadata.name%3Dsvcnet-controller";
+const CONTROLLER_LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases\
+    ?watch=1&fieldSelector=metadata.name%3Dsvcnet-controller";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/shop/deployments";
 const REPLICAS: i64 = 3;
 

@@ -156,7 +156,8 @@ async fn register(admin: &Api, port: u16, ca_bundle: &Value) -> Result<()> {
     let webhooks = json!({"metadata": {"name": "load"}, "webhooks": [{
         "name": "mutate.load.test",
         "clientConfig": {"url": format!("https://127.0.0.1:{port}/mutate"), "caBundle": ca_bundle},
-        "rules": [{"operations": ["CREATE"], "apiGroups": ["load.test"], "apiVersions": ["v1"], "resources": ["blobs"]}],
+        "rules": [{"operations": ["CREATE"], "apiGroups": ["load.test"], "apiVersions": ["v1"],
+            "resources": ["blobs"]}],
         "objectSelector": {"matchLabels": {"webhook": "yes"}},
         "sideEffects": "None",
         "admissionReviewVersions": ["v1"],
@@ -166,7 +167,8 @@ async fn register(admin: &Api, port: u16, ca_bundle: &Value) -> Result<()> {
     admin.create(collection, &webhooks).await?;
 
     // Endpoints cannot have a loopback address.
-    let service = json!({"metadata": {"name": "remote"}, "spec": {"type": "ExternalName", "externalName": "localhost"}});
+    let service = json!({"metadata": {"name": "remote"},
+        "spec": {"type": "ExternalName", "externalName": "localhost"}});
     admin
         .create("/api/v1/namespaces/default/services", &service)
         .await?;

@@ -29,7 +29,8 @@ pub(super) async fn create_namespace(admin: &Api, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Creates a ServiceAccount that has ClusterRoles in its namespace.
+/// Creates a ServiceAccount that has ClusterRoles in `namespace`. The account is in a namespace of its own,
+/// because those of one namespace share their limits.
 pub(super) async fn create_user(
     client: &Client,
     admin: &Api,
@@ -37,7 +38,8 @@ pub(super) async fn create_user(
     name: &str,
     roles: &[&str],
 ) -> Result<Client> {
-    let accounts = format!("/api/v1/namespaces/{namespace}/serviceaccounts");
+    create_namespace(admin, name).await?;
+    let accounts = format!("/api/v1/namespaces/{name}/serviceaccounts");
     admin
         .create(&accounts, &json!({"metadata": {"name": name}}))
         .await?;
@@ -45,7 +47,7 @@ pub(super) async fn create_user(
         let binding = json!({
             "metadata": {"name": format!("{name}-{role}")},
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role},
-            "subjects": [{"kind": "ServiceAccount", "namespace": namespace, "name": name}],
+            "subjects": [{"kind": "ServiceAccount", "namespace": name, "name": name}],
         });
         admin
             .create(&format!("{RBAC}/namespaces/{namespace}/rolebindings"), &binding)

@@ -306,7 +306,7 @@ impl Soak {
         for (source, text) in self.scrape().await? {
             ensure!(text.contains("# TYPE"), "the {source} has no metrics");
             for (count, example) in series_of_deleted_objects(&text).values() {
-                problems.push(format!("the {source} has {count} series like {example}"));
+                problems.push(format!("the {source} has {count} series like {example:.240}"));
             }
         }
         ensure!(problems.is_empty(), "\n{}", problems.join("\n"));
@@ -346,6 +346,11 @@ fn what_is_deleted_is_freed() {
         Variant::Ingress,
         &["--nodes=2", "--server-arg=--node-load-balancer=false"],
     );
+    // A lab has no default route, and the pool of the soak is outside its network.
+    let server = traffic::SERVER.to_string();
+    lab.exec("n2", &["ip", "route", "add", "198.19.0.0/16", "via", &server])
+        .text();
+
     let state = lab.state();
     let client = Client::from_kubeconfig(
         Path::new(state.text("kubeconfig")),
