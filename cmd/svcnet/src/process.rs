@@ -66,6 +66,7 @@ pub(crate) fn run(
     restart: RestartConfig,
     body: impl AsyncFnOnce(&mut Process) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
+    memory::configure_allocator();
     telemetry::log_to_stderr(&logging.log_level, logging.log_format)?;
     let metrics = telemetry::record_metrics()?;
     let runtime = tokio::runtime::Builder::new_multi_thread()

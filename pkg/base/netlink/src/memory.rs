@@ -7,6 +7,44 @@ use std::ops::Range;
 
 pub use crate::compat::memory::*;
 
+/// Configures the allocator of a long-running process. Call it before any thread is started.
+///
+/// By default, glibc raises both of its thresholds whenever a large block is freed, up to 32 and 64 MiB, and
+/// creates eight arenas per core, none of which reuses the free memory of another (mallopt(3)).
+pub fn configure_allocator() {
+    #[cfg(target_env = "gnu")]
+    {
+        /// Blocks of this size are mapped separately, so that freeing one returns it to the kernel. The
+        /// buffers of connections and packets are smaller. sled's 42 histograms have exactly this size and
+        /// are never written, so that they take no memory when they are mapped.
+        const MMAP_THRESHOLD_BYTES: libc::c_int = 512 << 10;
+        /// The free memory that may stay at the end of each arena.
+        const TRIM_THRESHOLD_BYTES: libc::c_int = 1 << 20;
+
+        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+        let arenas = libc::c_int::try_from(cores.max(2)).unwrap_or(libc::c_int::MAX);
+        // SAFETY: mallopt(3) takes no pointers, and changes only how later calls obtain and return memory.
+        unsafe {
+            libc::mallopt(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES);
+            libc::mallopt(libc::M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES);
+            libc::mallopt(libc::M_ARENA_MAX, arenas);
+        }
+    }
+}
+
+/// The allocated part of the heap in KiB, without separately mapped blocks. `None` if the C library does not
+/// report it. This visits every free block, which takes some milliseconds in a large heap.
+pub fn allocated_kib() -> Option<u64> {
+    #[cfg(target_env = "gnu")]
+    {
+        // SAFETY: mallinfo2(3) takes no pointers, and reads each arena under its lock.
+        let info = unsafe { libc::mallinfo2() };
+        u64::try_from(info.uordblks >> 10).ok()
+    }
+    #[cfg(not(target_env = "gnu"))]
+    None
+}
+
 /// Returns free memory to the kernel. Call it after large and rare operations, such as a complete list or a
 /// full batch: it blocks allocations of all threads for some milliseconds.
 pub fn trim_heap() {
@@ -123,6 +161,21 @@ mod tests {
         drop_code_pages();
         assert!(resident() < before);
         assert!(is_intact());
+    }
+
+    /// Without the configuration, the first block raises the thresholds, and the second one stays resident.
+    #[test]
+    fn large_blocks_return_to_the_kernel_when_they_are_freed() {
+        configure_allocator();
+        let before = allocated_kib().unwrap();
+        for _ in 0..2 {
+            let block = std::hint::black_box(vec![1_u8; 16 << 20]);
+            let in_heap = allocated_kib().unwrap().saturating_sub(before);
+            assert!(in_heap < 8 << 10, "{in_heap} KiB for {} bytes", block.len());
+        }
+
+        let small = std::hint::black_box(vec![vec![1_u8; 1 << 10]; 16 << 10]);
+        assert!(allocated_kib().unwrap() > before + (8 << 10), "{}", small.len());
     }
 
     #[test]

@@ -37,11 +37,13 @@ pub use ops::{connections, feature, health, histogram, memory, output, serve, ta
 pub use reconcile::node_fields::{NodeCondition, NodePart, one_node};
 pub use reconcile::reconciler::{Reconciler, SyncError, Trigger, reconcile};
 pub use reconcile::{controller, events, leader};
+pub use watch::deletions::RecentDeletions;
 pub use watch::encoded::watch_json;
 pub use watch::index::{Index, Update};
 pub use watch::informer::{Change, Informers, ResourceName, Scope, last_known};
+pub use watch::interned::{Interned, SharedKey, SharedLabels};
 pub use watch::whole_object::WholeObject;
-pub use watch::{informer, refusals, undecodable};
+pub use watch::{informer, interned, refusals, undecodable};
 
 /// The environment of a role. Cheap to clone.
 #[derive(Clone)]

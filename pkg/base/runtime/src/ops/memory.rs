@@ -2,19 +2,31 @@
 //!
 //! After startup or a large list, the C library keeps the memory that was needed for it. So the process
 //! checks its size regularly, and returns free memory when the size has grown and become stable.
+//!
+//! Deleting objects frees memory without changing that size. So a process that is larger than after its start
+//! also asks the allocator how much is in use, and returns free memory when that has fallen.
 
 use std::time::Duration;
 
 use svcnet_netlink::memory;
+pub use svcnet_netlink::memory::configure_allocator;
 use tokio_util::sync::CancellationToken;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum growth before memory is returned: this much, and at least a quarter.
 const GROWTH_KIB: u64 = 16 << 10;
+/// The number of checks between two inspections of the heap, which block allocations for a moment.
+const CHECKS_PER_INSPECTION: u32 = 3;
+/// The heap is not inspected while the process is within this much of its smallest size.
+const SLACK_KIB: u64 = 2 << 10;
+/// The minimum of freed memory that is worth returning: this much, and at least 1/32 of the allocated memory.
+/// It is small because a few scattered blocks keep many pages resident.
+const FREED_KIB: u64 = 128;
 
 /// Periodically returns free memory to the kernel, until shutdown.
 pub async fn give_back(shutdown: CancellationToken) {
     let mut memory_use = MemoryUse::default();
+    let mut heap = Heap::default();
     let mut checks = crate::ticks::every(CHECK_INTERVAL);
     checks.tick().await;
     loop {
@@ -22,16 +34,66 @@ pub async fn give_back(shutdown: CancellationToken) {
             () = shutdown.cancelled() => return,
             _ = checks.tick() => {}
         }
-        if !memory::held_kib().is_some_and(|held| memory_use.should_trim(held)) {
-            continue;
+        let Some(held) = memory::held_kib() else { continue };
+
+        if memory_use.should_trim(held) {
+            let given = crate::task::spawn_blocking(|| {
+                memory::trim_heap();
+                memory::drop_code_pages();
+            });
+            if given.await.is_ok() {
+                memory_use.settle(memory::held_kib());
+                heap.started(memory::held_kib());
+            }
+        } else if heap.should_inspect(held) {
+            let inspected = crate::task::spawn_blocking(move || heap.inspect(held));
+            heap = inspected.await.unwrap_or(heap);
         }
-        let given = crate::task::spawn_blocking(|| {
+    }
+}
+
+/// What is known about the heap, in KiB.
+#[derive(Debug, Clone, Copy, Default)]
+struct Heap {
+    /// The size of the process after its start. `None` until then.
+    initial: Option<u64>,
+    /// The checks since the last inspection.
+    checks: u32,
+    /// The size of the process after an inspection last returned memory.
+    trimmed: u64,
+    /// The most memory that was allocated at an inspection since then.
+    allocated_max: u64,
+}
+
+impl Heap {
+    fn started(&mut self, held: Option<u64>) {
+        self.initial = self.initial.or(held);
+    }
+
+    fn should_inspect(&mut self, held: u64) -> bool {
+        self.checks = (self.checks + 1) % CHECKS_PER_INSPECTION;
+        self.checks == 0 && self.initial.is_some_and(|initial| held > initial + SLACK_KIB)
+    }
+
+    /// Returns free memory to the kernel if there is enough of it. Blocks.
+    fn inspect(mut self, held: u64) -> Self {
+        if let Some(allocated) = memory::allocated_kib()
+            && self.has_free_memory(held, allocated)
+        {
             memory::trim_heap();
-            memory::drop_code_pages();
-        });
-        if given.await.is_ok() {
-            memory_use.settle(memory::held_kib());
+            self.trimmed = memory::held_kib().unwrap_or(held);
+            self.allocated_max = allocated;
         }
+        self
+    }
+
+    /// Whether memory was freed since the last trim: the allocations have fallen, or the process has grown,
+    /// which includes what was allocated and freed between two inspections.
+    fn has_free_memory(&mut self, held: u64, allocated: u64) -> bool {
+        self.allocated_max = self.allocated_max.max(allocated);
+        let has_fallen = self.allocated_max - allocated > FREED_KIB.max(allocated / 32);
+        let has_grown = held > self.trimmed + SLACK_KIB.max(self.trimmed / 16);
+        has_fallen || has_grown
     }
 }
 
@@ -76,6 +138,33 @@ mod tests {
         memory_use.settle(Some(4000));
         assert!(!memory_use.should_trim(4000), "once");
         assert!(!memory_use.should_trim(4100), "little more is no growth");
+    }
+
+    #[test]
+    fn only_a_process_that_has_grown_is_inspected() {
+        let mut heap = Heap::default();
+        let inspections = |heap: &mut Heap, held| (0..30).filter(|_| heap.should_inspect(held)).count();
+        assert_eq!(inspections(&mut heap, 50_000), 0, "still starting");
+
+        heap.started(Some(10_000));
+        heap.started(Some(90_000));
+        assert_eq!(inspections(&mut heap, 11_000), 0);
+        assert_eq!(inspections(&mut heap, 50_000), 10);
+    }
+
+    #[test]
+    fn freed_memory_is_noticed_although_the_size_stays() {
+        let mut heap = Heap {
+            trimmed: 100_000,
+            allocated_max: 90_000,
+            ..Heap::default()
+        };
+        assert!(!heap.has_free_memory(100_000, 89_000));
+        assert!(!heap.has_free_memory(101_000, 95_000));
+        assert!(heap.has_free_memory(101_000, 90_000), "below the peak");
+
+        heap.allocated_max = 90_000;
+        assert!(heap.has_free_memory(110_000, 90_000), "a short peak");
     }
 
     #[test]

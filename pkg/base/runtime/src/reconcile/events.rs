@@ -5,7 +5,7 @@
 //! a burst of 25 Events of each type, and then one every five minutes.
 
 use std::collections::HashMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{BuildHasher as _, DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -129,8 +129,9 @@ struct Writer {
     client: kube::Client,
     component: &'static str,
     node: Option<String>,
-    /// The count of each Event, by its name.
-    counts: HashMap<String, i32>,
+    /// The count of each Event, by the hash of its name. Separately allocated names would keep pages all over
+    /// the heap resident.
+    counts: HashMap<u64, i32>,
 }
 
 impl Writer {
@@ -155,13 +156,14 @@ impl Writer {
         let (event, now) = (self.event(notice), Time(Timestamp::now()));
         let name = event["metadata"]["name"].as_str().unwrap_or_default().to_string();
         let path = Event::url_path(&(), event["metadata"]["namespace"].as_str());
-        if let Some(count) = self.counts.get(&name) {
+        let hash = self.counts.hasher().hash_one(&name);
+        if let Some(count) = self.counts.get(&hash) {
             let again = json!({"count": count.saturating_add(1), "lastTimestamp": now});
             match self.patch(&path, &name, again).await {
                 // The server deletes Events after a while.
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
                 count => {
-                    self.counts.insert(name, count?);
+                    self.counts.insert(hash, count?);
                     return Ok(());
                 }
             }
@@ -176,7 +178,7 @@ impl Writer {
         if self.counts.len() >= CACHED_MAX {
             self.counts.clear();
         }
-        self.counts.insert(name, count);
+        self.counts.insert(hash, count);
         Ok(())
     }
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use kube::Resource;
 use svcnet_api::types::ObjectKey;
 
-use crate::Change;
 use crate::watch::undecodable::is_placeholder;
+use crate::{Change, SharedKey};
 
 impl<K: Resource> Change<K> {
     /// Splits the change into one update per object, with `None` for a deleted one. After a relist, `known`
@@ -41,7 +41,8 @@ impl<K: Resource> Change<K> {
 /// The entries that a role keeps for the objects of one kind, by namespace and name.
 #[derive(Debug, Clone)]
 pub struct Index<V> {
-    entries: BTreeMap<ObjectKey, V>,
+    /// Boxed, because nearly half of the slots of a B-tree are empty.
+    entries: BTreeMap<SharedKey, Box<V>>,
     /// Objects that were undecodable in the last list.
     undecodable: HashSet<ObjectKey>,
     synced: bool,
@@ -100,10 +101,11 @@ impl<V: PartialEq> Index<V> {
         let unknown = self
             .undecodable
             .iter()
-            .filter(|key| !self.entries.contains_key(key));
-        let updates = change.into_updates(self.entries.keys().chain(unknown).cloned());
+            .filter(|key| !self.entries.contains_key(*key));
+        let known = self.iter().map(|(key, _)| key);
+        let updates = change.into_updates(known.chain(unknown).cloned());
         let changed = updates.into_iter().filter_map(|(key, object)| {
-            let entry = object.and_then(|object| reduce(&object, self.entries.get(&key)));
+            let entry = object.and_then(|object| reduce(&object, self.get(&key)));
             // Dependents of an unknown object were left unchanged, so resolving it is an update even without
             // an entry.
             let resolved = self.undecodable.remove(&key).then(|| key.clone());
@@ -122,12 +124,16 @@ impl<V: PartialEq> Index<V> {
 
     /// Replaces an entry. `None` if nothing changed.
     pub fn set(&mut self, key: ObjectKey, entry: Option<V>) -> Option<Update<V>> {
-        if self.entries.get(&key) == entry.as_ref() {
+        if self.get(&key) == entry.as_ref() {
             return None;
         }
-        let old = match entry {
-            Some(entry) => self.entries.insert(key.clone(), entry),
-            None => self.entries.remove(&key),
+        let old = match (entry, self.entries.get_mut(&key)) {
+            (Some(entry), Some(slot)) => Some(std::mem::replace(&mut **slot, entry)),
+            (Some(entry), None) => {
+                self.entries.insert(SharedKey::of(&key), Box::new(entry));
+                None
+            }
+            (None, _) => self.entries.remove(&key).map(|old| *old),
         };
         Some(Update { key, old })
     }
@@ -145,12 +151,12 @@ impl<V> Index<V> {
     }
 
     pub fn get(&self, key: &ObjectKey) -> Option<&V> {
-        self.entries.get(key)
+        self.entries.get(key).map(|entry| &**entry)
     }
 
     /// Iterates over the entries, ordered by key.
     pub fn iter(&self) -> impl Iterator<Item = (&ObjectKey, &V)> {
-        self.entries.iter()
+        self.entries.iter().map(|(key, entry)| (&**key, &**entry))
     }
 
     pub fn len(&self) -> usize {

@@ -1,19 +1,19 @@
 //! Timers for the keys of a controller.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hash;
 
 /// At most one deadline of type `T` for each key.
 #[derive(Debug)]
 pub struct Deadlines<K, T> {
-    by_key: HashMap<K, T>,
+    by_key: BTreeMap<K, T>,
     by_time: BTreeSet<(T, K)>,
 }
 
 impl<K, T> Default for Deadlines<K, T> {
     fn default() -> Self {
         Self {
-            by_key: HashMap::new(),
+            by_key: BTreeMap::new(),
             by_time: BTreeSet::new(),
         }
     }

@@ -7,7 +7,7 @@ mod deadlines;
 mod queue;
 mod retries;
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::future::Future;
 use std::hash::Hash;
@@ -107,7 +107,7 @@ pub async fn run<C: Controller>(
     let mut active = FuturesUnordered::new();
     let mut ticks = crate::ticks::every(C::PERIOD);
     let mut is_reported = false;
-    let mut warned = HashSet::new();
+    let mut warned = BTreeSet::new();
     loop {
         if controller.is_synced() {
             if !is_reported {
@@ -161,7 +161,7 @@ fn observe_result<C: Controller>(
     controller: &mut C,
     (key, stored, result): Applied<C>,
     queue: &mut Queue<C::Key>,
-    warned: &mut HashSet<C::Key>,
+    warned: &mut BTreeSet<C::Key>,
 ) {
     for event in stored {
         controller.observe(event, &mut |marked| {
@@ -188,7 +188,7 @@ fn finish<C: Controller>(
     key: C::Key,
     result: &Result<(), kube::Error>,
     queue: &mut Queue<C::Key>,
-    warned: &mut HashSet<C::Key>,
+    warned: &mut BTreeSet<C::Key>,
 ) {
     let Err(error) = result else {
         if warned.remove(&key) {

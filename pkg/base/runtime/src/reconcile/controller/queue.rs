@@ -4,8 +4,7 @@
 //! kube-runtime's scheduler times and deduplicates the retries. Keys that are ready wait in a FIFO queue
 //! instead, because the scheduler returns due keys in no particular order, so a backlog could starve a key.
 
-use std::collections::{HashMap, HashSet, VecDeque};
-use std::hash::Hash;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -20,6 +19,8 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 /// The maximum retry delay after a refusal. Controllers do not watch quotas or roles, so a lifted restriction
 /// may go unnoticed for this long.
 const RETRY_REFUSED_MAX: Duration = Duration::from_secs(60);
+/// The capacity that an empty queue keeps.
+const IDLE_CAPACITY: usize = 64;
 
 /// The outcome of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,12 +35,12 @@ pub(crate) enum Attempt {
 pub(crate) struct Queue<K> {
     ready: VecDeque<K>,
     /// The keys in `ready`.
-    queued: HashSet<K>,
+    queued: BTreeSet<K>,
     /// Keys that are being processed; true if they were queued again in the meantime.
-    active: HashMap<K, bool>,
-    failing: HashMap<K, Failing>,
+    active: BTreeMap<K, bool>,
+    failing: BTreeMap<K, Failing>,
     /// The keys in `failing`. The scheduler cannot cancel a retry, so IDs that are missing here are ignored.
-    by_retry_id: HashMap<RetryId, K>,
+    by_retry_id: BTreeMap<RetryId, K>,
     retries: Retries,
 }
 
@@ -53,16 +54,16 @@ impl<K> Default for Queue<K> {
     fn default() -> Self {
         Self {
             ready: VecDeque::new(),
-            queued: HashSet::new(),
-            active: HashMap::new(),
-            failing: HashMap::new(),
-            by_retry_id: HashMap::new(),
+            queued: BTreeSet::new(),
+            active: BTreeMap::new(),
+            failing: BTreeMap::new(),
+            by_retry_id: BTreeMap::new(),
             retries: Retries::new(),
         }
     }
 }
 
-impl<K: Clone + Eq + Hash> Queue<K> {
+impl<K: Clone + Ord> Queue<K> {
     /// Queues a key after a change, which may have removed the cause of a failure.
     pub(crate) fn add(&mut self, key: K) {
         if let Some(again) = self.active.get_mut(&key) {
@@ -100,6 +101,9 @@ impl<K: Clone + Eq + Hash> Queue<K> {
     /// Returns the next key to process. It is active until [`done`](Self::done).
     pub(crate) fn take(&mut self) -> Option<K> {
         let key = self.ready.pop_front()?;
+        if self.ready.is_empty() {
+            self.ready.shrink_to(IDLE_CAPACITY);
+        }
         self.queued.remove(&key);
         self.active.insert(key.clone(), false);
         Some(key)
@@ -112,6 +116,10 @@ impl<K: Clone + Eq + Hash> Queue<K> {
             Attempt::Succeeded => {
                 if let Some(failing) = self.failing.remove(&key) {
                     self.by_retry_id.remove(&failing.retry_id);
+                    if self.failing.is_empty() {
+                        // The scheduler never shrinks its tables.
+                        self.retries = Retries::new();
+                    }
                 }
                 0
             }
@@ -178,6 +186,16 @@ mod tests {
         queue.done("a", Attempt::Succeeded);
         attempt(&mut queue, Attempt::Succeeded);
         assert_eq!(queue.take(), None);
+    }
+
+    #[test]
+    fn a_backlog_leaves_no_capacity_behind() {
+        let mut queue = Queue::default();
+        (0..10_000).for_each(|key| queue.add(key));
+        while let Some(key) = queue.take() {
+            queue.done(key, Attempt::Succeeded);
+        }
+        assert!(queue.ready.capacity() <= IDLE_CAPACITY);
     }
 
     #[tokio::test(start_paused = true)]
