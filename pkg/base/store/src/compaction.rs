@@ -2,7 +2,7 @@
 //!
 //! sled deletes a replaced blob only when the log has advanced by two segments, which takes thousands of
 //! writes of large objects, and never deletes some. So the store compacts the log when it is several times as
-//! large as its content.
+//! large as its content. It also does so after a burst of writes, because only closing sled frees its cache.
 //!
 //! # Protocol
 //! 1. A thread writes the objects in memory to a new log in `compacting/`. Writes continue on the old log,
@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 
 use crate::blobs;
 use crate::layout::Totals;
@@ -33,6 +34,44 @@ pub(crate) const DIR: &str = "compacting";
 const LSN_DISTANCE: Lsn = 1 << 36;
 /// Disk use that never causes a compaction, so that a small store is not rewritten all the time.
 const SLACK_BYTES: u64 = 16 << 20;
+/// The minimum size of a burst of writes: this much, and half of the store's content. That bounds the
+/// additional writes to the disk.
+const BURST_BYTES_MIN: u64 = 2 << 20;
+/// A burst is over when less than [`QUIET_BYTES_MAX`] were written in this time.
+const QUIET_INTERVAL: Duration = Duration::from_secs(4);
+const QUIET_BYTES_MAX: u64 = 64 << 10;
+
+/// The bytes of keys and values that were written to a log since it was opened.
+#[derive(Debug)]
+pub(crate) struct Activity {
+    total: u64,
+    /// The start of the current interval, and `total` at that time.
+    interval: (Instant, u64),
+}
+
+impl Activity {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            total: 0,
+            interval: (now, 0),
+        }
+    }
+
+    pub(crate) fn record(&mut self, bytes: usize) {
+        self.total += bytes as u64;
+    }
+
+    /// Whether a quiet interval has just followed many writes, in a store with `live` bytes of objects.
+    pub(crate) fn is_burst_over(&mut self, live: u64, now: Instant) -> bool {
+        let (start, before) = self.interval;
+        if now.duration_since(start) < QUIET_INTERVAL {
+            return false;
+        }
+
+        self.interval = (now, self.total);
+        self.total - before < QUIET_BYTES_MAX && self.total > BURST_BYTES_MIN.max(live / 2)
+    }
+}
 
 /// A compaction in progress. Dropping it cancels it.
 #[derive(Debug)]
@@ -145,5 +184,26 @@ impl Drop for Compaction {
         }
         // Otherwise the next start removes them.
         _ = remove_unfinished(&self.store);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_burst_is_over_after_a_quiet_interval() {
+        let start = Instant::now();
+        let mut activity = Activity::new(start);
+        let mut is_over = |interval: u32, written: usize, live: u64| {
+            activity.record(written);
+            activity.is_burst_over(live, start + QUIET_INTERVAL * interval)
+        };
+
+        assert!(!is_over(1, 1000, 0), "little was written");
+        assert!(!is_over(2, 8 << 20, 0), "still busy");
+        assert!(!is_over(2, 0, 0), "too early to tell");
+        assert!(!is_over(3, 1000, 100 << 20), "not worth rewriting a large store");
+        assert!(is_over(4, 1000, 10 << 20));
     }
 }

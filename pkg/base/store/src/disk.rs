@@ -7,6 +7,7 @@
 //! opened. The writer checks the free space before each round ([`check_space`]), so a refusal leaves nothing
 //! half done, and writes work again when there is space.
 
+use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,7 +20,7 @@ use nix::sys::statvfs::fstatvfs;
 
 use crate::blobs::Blobs;
 use crate::commit_marker::CommitMarker;
-use crate::compaction::{self, Compaction};
+use crate::compaction::{self, Activity, Compaction};
 use crate::directory::{self, Access, Format, io};
 use crate::error::OpenError;
 use crate::key::CollectionSpec;
@@ -27,13 +28,15 @@ use crate::keyring::Keyring;
 pub(crate) use crate::layout::place;
 use crate::layout::{self, KEY_HEAD, KEY_LIMIT, Totals, mark, object_key};
 use crate::log::{Changes, LOG_FILE, PageId, Record, Records};
+use crate::shared_record::SharedRecord;
 use crate::value::Entry;
 use crate::verified::{LoadedState, Verified};
 
 /// The number of revisions reserved at a time. At 100 heartbeats a second, a block lasts nearly three hours.
 pub(crate) const REVISION_BLOCK: u64 = 1_000_000;
-/// The size of sled's cache. It only needs the hot pages, because the values are in the store's own memory.
-const CACHE_BYTES: u64 = 2 << 20;
+/// The size of sled's cache. It is large because cached pages share their values with the store's memory,
+/// whereas a page that was evicted is read back as a copy.
+const CACHE_BYTES: u64 = 128 << 20;
 /// The free space that must remain. sled must not see a full disk: a failed flush may never return, and
 /// sometimes leaves a log that cannot be opened (`tests/full_disk.rs` showed both).
 pub const FREE_MIN: u64 = 16 << 20;
@@ -49,6 +52,8 @@ pub(crate) type Objects = Vec<(CollectionSpec, Vec<(Arc<str>, Entry)>)>;
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     changes: Changes,
+    /// The changes that are already encoded.
+    shared: BTreeMap<Vec<u8>, SharedRecord>,
     added: u64,
     removed: u64,
     /// The change of the checksum of revisions.
@@ -82,6 +87,7 @@ struct OpenLog {
     blobs: Blobs,
     /// The size of the log and its blobs.
     bytes: u64,
+    activity: Activity,
 }
 
 impl Batch {
@@ -101,9 +107,15 @@ impl Batch {
             .wrapping_add(mark(&key, revision))
             .wrapping_sub(replaced);
         let number = revision;
+        self.shared.remove(&key);
         self.changes.insert(key, Some(Record { number, payload }));
         self.touch(collection, revision);
         self.added += u64::from(before.is_none());
+    }
+
+    /// Lets sled use `record` instead of a copy of the value that was just put.
+    pub(crate) fn share(&mut self, collection: &str, path: &str, record: SharedRecord) {
+        self.shared.insert(object_key(collection, path), record);
     }
 
     /// `before` is the revision of the object, `revision` that of its deletion.
@@ -199,7 +211,8 @@ impl Disk {
         };
         let mut changes = batch.changes;
         changes.insert(KEY_HEAD.to_vec(), Some(totals.head(self.marker.next())));
-        self.log.write(&changes).map_err(|error| error.to_string())?;
+        let written = self.log.write(&changes, batch.shared);
+        written.map_err(|error| error.to_string())?;
 
         self.totals = totals;
         for (key, change) in changes.iter().filter(|(key, _)| !layout::is_object(key)) {
@@ -217,8 +230,9 @@ impl Disk {
     pub(crate) fn compact(&mut self, live: u64, objects: impl FnOnce() -> Objects) -> Result<(), String> {
         let (used, live) = (self.log.bytes, live + self.other_bytes);
         let may_retry = |failed: Instant| failed.elapsed() > COMPACTION_RETRY;
+        let is_burst_over = self.log.activity.is_burst_over(live, Instant::now());
         if self.compaction.is_none()
-            && compaction::is_due(used, live)
+            && (compaction::is_due(used, live) || is_burst_over)
             && self.compaction_failed.is_none_or(may_retry)
         {
             // The reserve is below that of writes, so that a disk which replaced data has filled can recover.
@@ -314,16 +328,20 @@ impl OpenLog {
             db,
             file,
             blobs,
+            activity: Activity::new(Instant::now()),
         })
     }
 
-    fn write(&mut self, changes: &Changes) -> io::Result<()> {
+    fn write(&mut self, changes: &Changes, mut shared: BTreeMap<Vec<u8>, SharedRecord>) -> io::Result<()> {
         let mut batch = sled::Batch::default();
         for (key, change) in changes {
-            match change {
-                Some(record) => batch.insert(&key[..], record.encode()),
-                None => batch.remove(&key[..]),
+            match (change, shared.remove(key)) {
+                (Some(_), Some(record)) => batch.insert(&key[..], record.into_encoded()),
+                (Some(record), None) => batch.insert(&key[..], record.encode()),
+                (None, _) => batch.remove(&key[..]),
             }
+            let payload = change.as_ref().map_or(0, |record| record.payload.len());
+            self.activity.record(key.len() + payload);
         }
         without_panic(|| {
             self.db.apply_batch(batch)?;
@@ -333,7 +351,21 @@ impl OpenLog {
         })?;
         self.file.sync_data()?;
         self.bytes = self.file.metadata()?.len() + self.blobs.bytes();
+        free_replaced_pages(changes.len());
         Ok(())
+    }
+}
+
+/// Frees the pages that this thread has replaced in sled's cache. sled's epoch-based reclamation would wait for
+/// hundreds of further writes, and each of those pages keeps a replaced value in memory.
+fn free_replaced_pages(changes: usize) {
+    /// Garbage is freed two epochs after it was handed over, and each flush advances one.
+    const EPOCHS: usize = 3;
+    /// A flush frees up to 512 items, and a change leaves a few.
+    const CHANGES_PER_FLUSH: usize = 64;
+
+    for _ in 0..EPOCHS + changes / CHANGES_PER_FLUSH {
+        sled::pin().flush();
     }
 }
 

@@ -1,4 +1,7 @@
 //! The recent changes of a collection, for watches and for lists at an older revision.
+//!
+//! A history is bounded in three ways: by itself, together with all others ([`limit_total`]), and by age once
+//! it is more than small ([`History::trim`]).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,8 +13,15 @@ use crate::value::Entry;
 
 /// The maximum number of changes kept for each collection.
 const EVENTS_MAX: usize = 8192;
-/// Total size of the previous values kept for each collection, in bytes.
+/// The maximum size of a history, in bytes.
 const BYTES_MAX: usize = 8 << 20;
+/// The maximum size of all histories together.
+const TOTAL_BYTES_MAX: usize = 24 << 20;
+/// The size up to which a history is kept at any age: about a hundred changes, which is the minimum of
+/// kube-apiserver's watch cache.
+const RESTING_BYTES_MAX: usize = 256 << 10;
+/// The approximate size of an event's allocations, without its path and values.
+const EVENT_OVERHEAD_BYTES: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
@@ -35,8 +45,16 @@ impl Event {
         key::split(&self.path).1
     }
 
-    fn cost(&self) -> usize {
-        self.value.len() + self.path.len() + 128
+    /// An upper bound of the memory that this event adds to a history. Unless the object was deleted, `value`
+    /// is also the stored object, or the `previous` of a later event.
+    pub(crate) fn cost(&self) -> usize {
+        let previous = self.previous.as_ref().map_or(0, |entry| entry.value.len());
+        let values = if self.deleted {
+            previous + self.value.len()
+        } else {
+            previous.max(self.value.len())
+        };
+        values + self.path.len() + EVENT_OVERHEAD_BYTES
     }
 }
 
@@ -55,6 +73,19 @@ pub(crate) struct History {
     bytes: usize,
     /// `events` has every change after this revision.
     floor: u64,
+    /// The changes up to this revision are removed when they are old.
+    expiring: u64,
+}
+
+/// Shortens the largest histories until all of them fit into their common limit. Heavy writes to some
+/// collections therefore do not expire the watches of collections that stay within an equal share.
+pub(crate) fn limit_total<'a>(histories: impl Iterator<Item = &'a mut History>) {
+    let mut histories: Vec<_> = histories.collect();
+    while histories.iter().map(|history| history.bytes).sum::<usize>() > TOTAL_BYTES_MAX
+        && let Some(largest) = histories.iter_mut().max_by_key(|history| history.bytes)
+    {
+        largest.remove_oldest();
+    }
 }
 
 impl History {
@@ -63,6 +94,7 @@ impl History {
             events: VecDeque::new(),
             bytes: 0,
             floor,
+            expiring: 0,
         }
     }
 
@@ -70,19 +102,41 @@ impl History {
         self.bytes += event.cost();
         self.events.push_back(event);
         while self.events.len() > EVENTS_MAX || self.bytes > BYTES_MAX {
-            let Some(old) = self.events.pop_front() else { break };
-            self.bytes -= old.cost();
-            self.floor = old.revision;
+            self.remove_oldest();
         }
+    }
+
+    /// Removes the changes up to `old` that were made while the history was more than small. Nothing of a
+    /// burst remains: its last changes would keep pages all over the heap resident.
+    pub(crate) fn trim(&mut self, old: u64) {
+        if self.bytes > RESTING_BYTES_MAX
+            && let Some(last) = self.events.back()
+        {
+            self.expiring = last.revision;
+        }
+        self.remove_up_to(old.min(self.expiring));
     }
 
     /// Removes all changes up to `floor`.
     pub(crate) fn compact(&mut self, floor: u64) {
-        while self.events.front().is_some_and(|e| e.revision <= floor) {
-            let Some(old) = self.events.pop_front() else { break };
-            self.bytes -= old.cost();
-        }
+        self.remove_up_to(floor);
         self.floor = self.floor.max(floor);
+    }
+
+    fn remove_up_to(&mut self, revision: u64) {
+        while self.events.front().is_some_and(|e| e.revision <= revision) {
+            self.remove_oldest();
+        }
+        if self.events.len() < self.events.capacity() / 4 {
+            self.events.shrink_to_fit();
+        }
+    }
+
+    fn remove_oldest(&mut self) {
+        if let Some(oldest) = self.events.pop_front() {
+            self.bytes -= oldest.cost();
+            self.floor = self.floor.max(oldest.revision);
+        }
     }
 
     /// Whether the history after a revision is complete.
@@ -136,6 +190,56 @@ mod tests {
             history.after(floor + 3).unwrap().next().unwrap().revision,
             floor + 4
         );
+    }
+
+    #[test]
+    fn a_large_value_counts_while_it_is_the_previous_one() {
+        let mut shrunk = Event::clone(&event(2, 1));
+        shrunk.previous = Some(Entry {
+            revision: 1,
+            value: Bytes::from(vec![0; 1 << 20]),
+        });
+        assert!(shrunk.cost() > 1 << 20);
+    }
+
+    #[test]
+    fn large_values_in_many_collections_leave_the_others_their_history() {
+        let mut histories: Vec<History> = (0..60).map(|_| History::new(0)).collect();
+        for revision in 1..=1000 {
+            histories[0].push(event(revision, 1000));
+        }
+
+        let large = event(0, 3 << 19);
+        for revision in 1001..2000 {
+            let mut change = Event::clone(&large);
+            change.revision = revision;
+            histories[1 + usize::try_from(revision % 59).unwrap()].push(Arc::new(change));
+            limit_total(histories.iter_mut());
+            assert!(histories.iter().map(|history| history.bytes).sum::<usize>() <= TOTAL_BYTES_MAX);
+        }
+        assert_eq!(histories[0].after(0).unwrap().count(), 1000);
+    }
+
+    #[test]
+    fn a_small_history_stays_and_a_burst_expires_completely() {
+        let mut history = History::new(0);
+        for revision in 1..=100 {
+            history.push(event(revision, 1000));
+        }
+        history.trim(100);
+        assert_eq!(history.after(0).unwrap().count(), 100);
+
+        for revision in 101..=1000 {
+            history.push(event(revision, 1000));
+        }
+        history.trim(990);
+        assert!(history.after(989).is_err());
+        assert_eq!(history.after(990).unwrap().count(), 10, "recent changes stay");
+
+        history.push(event(1005, 1000));
+        history.trim(2000);
+        assert_eq!(history.after(1000).unwrap().count(), 1);
+        assert!(history.events.capacity() < 8);
     }
 
     #[test]

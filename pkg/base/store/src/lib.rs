@@ -31,7 +31,7 @@
 //! out, and a restart continues from there. So revisions never go back, and skip up to a block at each start.
 //!
 //! # Watches and compaction
-//! Each collection keeps its recent changes, up to a number and a size. Older changes are compacted. A watch
+//! Each collection keeps its recent changes, within the limits in `history`. Older changes are compacted. A watch
 //! is not a queue but a position in that history, so a slow reader costs nothing until it falls behind the
 //! history, and then gets [`Compacted`]. The history is not on disk. After a restart it is empty, but the
 //! revision of each collection's last change is known: clients that have seen it continue without a relist,
@@ -52,6 +52,11 @@
 //! # Disk use
 //! When the files are three times as large as the objects, a thread writes a new log from memory
 //! (`compaction`).
+//!
+//! # Memory use
+//! sled's cache shares the values that were written since it was opened (`shared_record`). It has its own copy
+//! of encrypted values, and of the pages that it has read back in order to change them: at most one more copy
+//! of the objects. A compaction frees these, so one also runs when a burst of writes is over.
 //!
 //! # What will not scale
 //! All objects are in memory, and one thread writes. 100,000 objects of 1 KiB take about 150 MB.
@@ -80,6 +85,7 @@ mod memory;
 pub mod passphrase;
 mod restore;
 mod salvage;
+mod shared_record;
 mod snapshot;
 mod state;
 mod store;

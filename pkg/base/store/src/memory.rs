@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWrite
 
 use tokio::sync::watch;
 
-use crate::history::{Event, History};
+use crate::history::{self, Event, History};
 use crate::key::{Collection, CollectionSpec};
 use crate::keyring::Keyring;
 use crate::state::{State, Table};
@@ -59,6 +59,7 @@ impl Shared {
                 state.apply(collection, event);
                 touched.insert(collection);
             }
+            history::limit_total(state.tables.iter_mut().map(|table| &mut table.history));
             state.revision = state.revision.max(revision);
             state.revision
         };

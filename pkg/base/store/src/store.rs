@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use crate::disk::{Batch, Disk, REVISION_BLOCK};
@@ -24,6 +24,10 @@ use crate::writer::{Request, Writer, stored_size};
 
 /// The maximum number of queued writes. Further writers wait.
 const QUEUE_MAX: usize = 4096;
+/// The maximum size of the large writes in the queue, in bytes. They stay there even if their callers give up.
+const QUEUE_BYTES_MAX: u32 = 4 << 20;
+/// Smaller writes, such as heartbeats, do not wait for that space, and so overtake large ones.
+const LARGE_WRITE_BYTES: u32 = 16 << 10;
 
 /// An open store. Clones share it.
 ///
@@ -37,8 +41,32 @@ pub struct Store {
 
 #[derive(Debug, Clone)]
 enum Backend {
-    Sled(mpsc::Sender<Request>),
+    Sled(WriteQueue),
     Etcd(Arc<Etcd>),
+}
+
+#[derive(Debug, Clone)]
+struct WriteQueue {
+    requests: mpsc::Sender<Request>,
+    /// The remaining bytes of [`QUEUE_BYTES_MAX`].
+    space: Arc<Semaphore>,
+}
+
+impl WriteQueue {
+    async fn commit(&self, writes: Vec<Write>) -> Result<Vec<Committed>, CommitError> {
+        let bytes = u32::try_from(writes.iter().map(Write::len).sum::<usize>()).unwrap_or(u32::MAX);
+        let space = if bytes < LARGE_WRITE_BYTES {
+            None
+        } else {
+            let space = self.space.clone().acquire_many_owned(bytes.min(QUEUE_BYTES_MAX));
+            Some(space.await.map_err(|_| CommitError::Closed)?)
+        };
+
+        let (answer, answered) = oneshot::channel();
+        let sent = self.requests.send(Request::Write(writes, answer, space)).await;
+        sent.map_err(|_| CommitError::Closed)?;
+        answered.await.map_err(|_| CommitError::Closed)?
+    }
 }
 
 impl Store {
@@ -116,7 +144,10 @@ impl Store {
                 path: dir.to_path_buf(),
                 source,
             })?;
-        let backend = Backend::Sled(requests);
+        let backend = Backend::Sled(WriteQueue {
+            requests,
+            space: Arc::new(Semaphore::new(QUEUE_BYTES_MAX as usize)),
+        });
         Ok(Self { shared, backend })
     }
 
@@ -159,16 +190,10 @@ impl Store {
     /// Applies writes to different objects atomically, at one revision. A failed check of the first one is a
     /// conflict, and of the others a guard.
     pub async fn commit_all(&self, writes: Vec<Write>) -> Result<Vec<Committed>, CommitError> {
-        let requests = match &self.backend {
-            Backend::Sled(requests) => requests,
-            Backend::Etcd(etcd) => return etcd.commit(writes).await,
-        };
-        let (answer, answered) = oneshot::channel();
-        requests
-            .send(Request::Write(writes, answer))
-            .await
-            .map_err(|_| CommitError::Closed)?;
-        answered.await.map_err(|_| CommitError::Closed)?
+        match &self.backend {
+            Backend::Sled(queue) => queue.commit(writes).await,
+            Backend::Etcd(etcd) => etcd.commit(writes).await,
+        }
     }
 
     /// Waits until reads show everything that any server acknowledged before this call. Returns their
@@ -251,6 +276,24 @@ impl Store {
         }
     }
 
+    /// Frees the history that bursts of changes have left, up to a revision that watchers have had time to
+    /// reach. Collections that rarely change keep theirs. Call it regularly.
+    pub fn trim_history(&self, revision: u64) {
+        for table in &mut self.shared.write().tables {
+            table.history.trim(revision);
+        }
+    }
+
+    /// The number of objects in a collection, and the total size of their values in bytes.
+    pub fn size(&self, collection: Collection) -> (usize, usize) {
+        let state = self.shared.read();
+        let entries = &state.table(collection).entries;
+        (
+            entries.len(),
+            entries.values().map(|entry| entry.value.len()).sum(),
+        )
+    }
+
     /// All durable objects at one revision, as parts of a file for [`restore`](crate::restore()).
     pub fn snapshot(&self) -> Result<Vec<Bytes>, String> {
         snapshot::write(
@@ -282,7 +325,7 @@ impl Store {
     /// Completes pending writes and closes the files. Reads still work afterwards.
     pub async fn close(&self) {
         let requests = match &self.backend {
-            Backend::Sled(requests) => requests,
+            Backend::Sled(queue) => &queue.requests,
             Backend::Etcd(etcd) => return etcd.close().await,
         };
         let (answer, answered) = oneshot::channel();

@@ -10,6 +10,8 @@ use crate::memory::Shared;
 
 /// The maximum number of changes returned at a time, so that a long backlog does not block writers.
 const TAKE_MAX: usize = 512;
+/// No further change is added once they have this size, because a slow reader keeps them in memory.
+const TAKE_BYTES_MAX: usize = 256 << 10;
 
 /// A position in the history of a collection.
 #[derive(Debug)]
@@ -45,7 +47,7 @@ impl Watcher {
         self.position
     }
 
-    /// Returns the changes since the last call without waiting.
+    /// Returns changes since the last call without waiting. Call it again while there are [`Pending::more`].
     pub fn pending(&mut self) -> Result<Pending, Compacted> {
         self.changed.borrow_and_update();
         let state = self.shared.read();
@@ -54,7 +56,15 @@ impl Watcher {
             .history
             .after(self.position)?
             .peekable();
-        let mut taken: Vec<_> = events.by_ref().take(TAKE_MAX).cloned().collect();
+        let mut taken = Vec::new();
+        let mut bytes = 0;
+        while taken.len() < TAKE_MAX
+            && bytes < TAKE_BYTES_MAX
+            && let Some(event) = events.next()
+        {
+            bytes += event.cost();
+            taken.push(event.clone());
+        }
         let last = taken.last().map_or(self.position, |e| e.revision);
         // Changes with the same revision belong together.
         while let Some(event) = events.next_if(|e| e.revision == last) {

@@ -5,25 +5,27 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use crate::disk::{Batch, Disk, REVISION_BLOCK};
 use crate::error::CommitError;
 use crate::history::Event;
 use crate::key::{Collection, CollectionSpec, Key};
 use crate::memory::Shared;
+use crate::shared_record::SharedRecord;
 use crate::value::{Change, Entry};
 use crate::write::{Committed, Write};
 
 /// The limits of one flush: number of writes, and bytes.
 const ROUND_MAX: usize = 1024;
-const ROUND_BYTES_MAX: usize = 16 << 20;
+const ROUND_BYTES_MAX: usize = 4 << 20;
 
 pub(crate) type Answer = oneshot::Sender<Result<Vec<Committed>, CommitError>>;
 
 #[derive(Debug)]
 pub(crate) enum Request {
-    Write(Vec<Write>, Answer),
+    /// A transaction, and the space that it takes in the queue.
+    Write(Vec<Write>, Answer, Option<OwnedSemaphorePermit>),
     Close(oneshot::Sender<()>),
 }
 
@@ -51,6 +53,8 @@ struct CheckedWrite {
     previous: Option<Entry>,
     /// The bytes for the disk; `None` for deletions and volatile values.
     payload: Option<Bytes>,
+    /// The record that contains `payload`, unless that is encrypted.
+    shared: Option<SharedRecord>,
 }
 
 /// A transaction for the disk.
@@ -94,7 +98,7 @@ impl Writer {
                     _ = self.check_space(0);
                 }
                 match request {
-                    Request::Write(writes, answer) => {
+                    Request::Write(writes, answer, _space) => {
                         round.bytes += writes.iter().map(Write::len).sum::<usize>();
                         self.take(writes, answer, &mut round);
                     }
@@ -189,12 +193,16 @@ impl Writer {
         let revision = self.revision + 1;
         let prepare = |(write, previous): (Write, _)| {
             let durable = self.is_durable(&write);
-            let (value, deleted) = match write.change {
-                Change::Put(template) => (template.fill(revision), false),
-                Change::Delete(template) => (template.fill(revision), true),
+            let deleted = matches!(write.change, Change::Delete(_));
+            let spec = self.spec(write.key.collection);
+            let (value, shared) = match write.change {
+                Change::Put(template) if durable && !spec.encrypted => {
+                    let shared = SharedRecord::new(&template, revision);
+                    (shared.value(), Some(shared))
+                }
+                Change::Put(template) | Change::Delete(template) => (template.fill(revision), None),
             };
             let entry = Entry { revision, value };
-            let spec = self.spec(write.key.collection);
             let payload = (durable && !deleted).then(|| self.disk.payload(spec, write.key.path(), &entry));
             let payload = payload.transpose().map_err(|why| CommitError::Disk(why.into()))?;
             Ok(CheckedWrite {
@@ -203,6 +211,7 @@ impl Writer {
                 deleted,
                 previous,
                 payload,
+                shared,
             })
         };
         writes.into_iter().zip(previous).map(prepare).collect()
@@ -221,6 +230,7 @@ impl Writer {
             deleted,
             previous,
             payload,
+            shared,
         } in prepared
         {
             let spec = &self.specs[usize::from(key.collection.0)];
@@ -234,6 +244,9 @@ impl Writer {
             match (payload, on_disk) {
                 (Some(payload), before) => {
                     batch.put(&spec.name, path, revision, payload, before);
+                    if let Some(shared) = shared {
+                        batch.share(&spec.name, path, shared);
+                    }
                     if spec.volatile {
                         self.kept.insert(key.clone());
                     }

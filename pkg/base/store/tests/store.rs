@@ -354,3 +354,48 @@ async fn opening_waits_for_the_threads_of_a_closed_store() {
     open(dir.path()).close().await;
     closing.join().unwrap();
 }
+
+fn anonymous_mib() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
+    let kib: u64 = line.unwrap().trim().trim_end_matches(" kB").parse().unwrap();
+    kib >> 10
+}
+
+/// The history has 8 MiB of them. sled by itself would keep all.
+#[tokio::test]
+async fn replaced_values_are_freed() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let text = "x".repeat(1 << 20);
+    let before = anonymous_mib();
+
+    let mut revision = None;
+    for _ in 0..48 {
+        let write = put(key(&store, "services", "a"), &text, revision);
+        revision = Some(commit(&store, write).await.revision);
+        let growth = anonymous_mib().saturating_sub(before);
+        assert!(growth < 32, "{growth} MiB");
+    }
+}
+
+#[tokio::test]
+async fn a_watcher_takes_few_large_changes_at_a_time_until_they_are_trimmed() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let leases = store.collection("leases").unwrap();
+    let mut watcher = store.watch(leases, store.revision()).unwrap();
+    for name in ["a", "b", "c"] {
+        commit(
+            &store,
+            put(key(&store, "leases", name), &"x".repeat(1 << 20), None),
+        )
+        .await;
+    }
+
+    let pending = watcher.pending().unwrap();
+    assert_eq!((pending.events.len(), pending.more), (1, true));
+    store.trim_history(store.revision());
+    assert!(watcher.pending().is_err());
+    assert!(store.watch(leases, store.revision()).is_ok());
+}

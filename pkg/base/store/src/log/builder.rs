@@ -18,6 +18,10 @@ use super::{BLOB_DIR, Changes, LOG_FILE, Lsn, PageId, Record, Records};
 
 /// sled splits leaves with more than 16 records, and merges those with fewer than 4.
 const LEAF_RECORDS: usize = 12;
+/// The fewest records for which sled does not merge a leaf again.
+const LEAF_RECORDS_MIN: usize = 4;
+/// A leaf is read and written as a whole, so one that would be larger than this gets fewer records.
+const LEAF_BYTES: usize = 1 << 20;
 /// For index nodes, these limits are 256 and 64.
 const INDEX_CHILDREN: usize = 192;
 
@@ -82,8 +86,9 @@ impl Builder {
                 };
             }
 
-            let records = records.into_iter().collect();
-            let nodes = self.split((low, page), following, records, LEAF_RECORDS, Items::Leaf);
+            let records: Vec<_> = records.into_iter().collect();
+            let lengths = leaf_lengths(&records);
+            let nodes = self.split((low, page), following, records, lengths, Items::Leaf);
             for (page, node) in nodes {
                 if canceled.load(Ordering::Relaxed) {
                     return Err(io::ErrorKind::Interrupted.into());
@@ -109,7 +114,8 @@ impl Builder {
         let mut level: Vec<_> = leaves.map(|(low, leaf)| (low, leaf.page)).collect();
         let root = loop {
             let first = (Vec::new(), self.allocate());
-            let nodes = self.split(first, None, level, INDEX_CHILDREN, Items::Index);
+            let lengths = even_lengths(level.len(), level.len().div_ceil(INDEX_CHILDREN));
+            let nodes = self.split(first, None, level, lengths, Items::Index);
             level = Vec::new();
             for (page, node) in nodes {
                 self.append_node(page, &node)?;
@@ -137,20 +143,18 @@ impl Builder {
         Ok(self.page_count)
     }
 
-    /// Distributes items evenly over at least one node. `first` is the low key and page of the first node,
+    /// Distributes items over nodes of the given lengths. `first` is the low key and page of the first node,
     /// and `following` those of the last one's sibling.
     fn split<T>(
         &mut self,
         first: (Vec<u8>, PageId),
         following: Option<(Vec<u8>, PageId)>,
         items: Vec<(Vec<u8>, T)>,
-        items_max: usize,
+        lengths: Vec<usize>,
         wrap: impl Fn(Vec<(Vec<u8>, T)>) -> Items,
     ) -> Vec<(PageId, Node)> {
-        let count = items.len().div_ceil(items_max).max(1);
         let (mut items, mut nodes, mut current) = (items.into_iter(), Vec::new(), Some(first));
-        for nodes_left in (1..=count).rev() {
-            let len = items.len().div_ceil(nodes_left);
+        for len in lengths {
             let part = items.by_ref().take(len).collect();
             let sibling = match items.as_slice().first() {
                 Some((key, _)) => Some((key.clone(), self.allocate())),
@@ -212,5 +216,51 @@ impl Builder {
         self.segment_lsn = lsn;
         self.segment.clear();
         SegmentHeader { lsn, stable: lsn }.encode(&mut self.segment);
+    }
+}
+
+/// The number of records in each leaf.
+fn leaf_lengths(mut records: &[(Vec<u8>, Record)]) -> Vec<usize> {
+    let mut lengths = Vec::new();
+    for len in even_lengths(records.len(), records.len().div_ceil(LEAF_RECORDS)) {
+        let (leaf, rest) = records.split_at(len);
+        records = rest;
+
+        let bytes: usize = leaf.iter().map(|(_, record)| record.payload.len()).sum();
+        let parts = if bytes > LEAF_BYTES {
+            len / LEAF_RECORDS_MIN
+        } else {
+            1
+        };
+        lengths.extend(even_lengths(len, parts));
+    }
+    lengths
+}
+
+/// Divides `items` evenly into `parts`, but at least one.
+fn even_lengths(mut items: usize, parts: usize) -> Vec<usize> {
+    let mut lengths = Vec::new();
+    for parts_left in (1..=parts.max(1)).rev() {
+        let len = items.div_ceil(parts_left);
+        lengths.push(len);
+        items -= len;
+    }
+    lengths
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leaves_with_large_values_have_fewer_records() {
+        let mut records = vec![(Vec::new(), Record::number(1)); 35];
+        assert_eq!(leaf_lengths(&records), [12, 12, 11]);
+        assert_eq!(leaf_lengths(&[]), [0]);
+
+        for index in [0, 34] {
+            records[index].1.payload = vec![0; 2 << 20].into();
+        }
+        assert_eq!(leaf_lengths(&records), [4, 4, 4, 12, 6, 5]);
     }
 }
