@@ -3,7 +3,7 @@
 //! out-of-service one. A Node that registers again in time keeps its pods, and so does one that is merely
 //! unreachable: they may still be running.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use svcnet_api::read::{node, pod};
 use svcnet_api::types::{ObjectKey, Pod};
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer};
 use svcnet_runtime::lenient::Lenient as _;
-use svcnet_runtime::{Index, Informers};
+use svcnet_runtime::{Index, Informers, SharedKey};
 use tokio::time::Instant;
 
 use crate::pods::{self, Event, node_of};
@@ -29,7 +29,7 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct PodState {
     uid: String,
-    node: Option<ObjectKey>,
+    node: Option<SharedKey>,
     finished: bool,
     is_terminating: bool,
 }
@@ -72,7 +72,7 @@ pub(crate) struct OrphanController {
     nodes: Index<NodeState>,
     pods: Index<PodState>,
     /// Missing nodes that pods are bound to, with the time when each was first found missing.
-    missing: HashMap<ObjectKey, Instant>,
+    missing: BTreeMap<ObjectKey, Instant>,
 }
 
 impl PodState {
@@ -108,7 +108,7 @@ impl NodeState {
 
 impl OrphanController {
     fn cause(&self, pod: &PodState) -> Option<Cause> {
-        let Some(node) = &pod.node else {
+        let Some(node) = pod.node.as_deref() else {
             return pod.is_terminating.then_some(Cause::NeverScheduled);
         };
         match self.nodes.get(node) {
@@ -141,7 +141,7 @@ impl Controller for OrphanController {
                         let pods = self
                             .pods
                             .iter()
-                            .filter(|(_, pod)| pod.node.as_ref() == Some(&update.key));
+                            .filter(|(_, pod)| pod.node.as_deref() == Some(&update.key));
                         pods.for_each(|(key, _)| mark(key.clone()));
                     }
                 }
@@ -208,9 +208,9 @@ impl Controller for OrphanController {
         if !self.is_synced() {
             return;
         }
-        let mut missing = HashMap::new();
+        let mut missing = BTreeMap::new();
         for (key, pod) in self.pods.iter() {
-            let Some(node) = pod.node.as_ref().filter(|node| self.nodes.get(node).is_none()) else {
+            let Some(node) = pod.node.as_deref().filter(|node| self.nodes.get(node).is_none()) else {
                 continue;
             };
             let since = self.missing.get(node).copied().unwrap_or(now);

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Node;
 use svcnet_api::read::pod;
 use svcnet_api::types::{ObjectKey, Pod};
 use svcnet_runtime::controller::{Events, changes};
-use svcnet_runtime::{Change, Informers, Scope};
+use svcnet_runtime::{Change, Informers, Scope, SharedKey};
 
 pub(crate) enum Event {
     Node(Change<Node>),
@@ -36,8 +36,8 @@ impl fmt::Display for Key {
 }
 
 /// The node that a pod is bound to.
-pub(crate) fn node_of(pod: &Pod) -> Option<ObjectKey> {
-    pod::node_name(pod).map(node_key)
+pub(crate) fn node_of(pod: &Pod) -> Option<SharedKey> {
+    pod::node_name(pod).map(|name| SharedKey::of(&node_key(name)))
 }
 
 pub(crate) fn node_key(name: &str) -> ObjectKey {

@@ -4,16 +4,11 @@
 //! come from a server that lags behind. A response may even arrive after the watch has reported the deletion,
 //! and must not restore the object.
 
-use std::collections::VecDeque;
-
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
 use serde_json::{Value, json};
 use svcnet_api::types::ObjectKey;
-use svcnet_runtime::{Change, Index, Update};
-
-/// The number of deletions to remember.
-const DELETED_MAX: usize = 256;
+use svcnet_runtime::{Change, Index, RecentDeletions, Update};
 
 /// Identifies an object and one state of it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -50,15 +45,14 @@ struct Versioned<V> {
 
 pub(crate) struct VersionedIndex<V> {
     index: Index<Versioned<V>>,
-    /// Uids of recently deleted objects, oldest first.
-    deleted: VecDeque<String>,
+    deleted: RecentDeletions,
 }
 
 impl<V> Default for VersionedIndex<V> {
     fn default() -> Self {
         Self {
             index: Index::default(),
-            deleted: VecDeque::new(),
+            deleted: RecentDeletions::default(),
         }
     }
 }
@@ -73,10 +67,7 @@ impl<V: Clone + PartialEq> VersionedIndex<V> {
             let uid = Version::of(object.meta()).uid;
             let known = self.get(&ObjectKey::of(object.meta()));
             let is_replaced = known.is_some_and(|(version, _)| version.uid != uid);
-            self.deleted.push_back(uid);
-            if self.deleted.len() > DELETED_MAX {
-                self.deleted.pop_front();
-            }
+            self.deleted.insert(&uid);
             if is_replaced {
                 return Vec::new();
             }

@@ -1,6 +1,6 @@
 //! One controller for all kinds: they share the view of the pods.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::channel::mpsc::UnboundedSender;
@@ -25,7 +25,7 @@ pub(crate) struct WorkloadController {
     /// When to requeue objects even if nothing changes.
     due: Deadlines<Key, Timestamp>,
     /// The reported errors of undecodable objects.
-    reported: HashMap<Key, String>,
+    reported: BTreeMap<Key, String>,
     /// The scales to read. It holds each target at most once.
     scale_reads: UnboundedSender<Target>,
 }
@@ -35,7 +35,7 @@ impl WorkloadController {
         Self {
             view: View::default(),
             due: Deadlines::default(),
-            reported: HashMap::new(),
+            reported: BTreeMap::new(),
             scale_reads,
         }
     }

@@ -113,7 +113,7 @@ impl<'a> History<'a> {
             if objects.get(&ObjectKey::new(&meta.namespace, &name)).is_some() {
                 return CurrentRevision::Collision;
             }
-            let mut annotations = meta.annotations.clone();
+            let mut annotations = meta.annotations.to_value();
             annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
             let metadata = json!({"name": name, "labels": labels, "annotations": annotations});
             outcome.add(create(controller, metadata, template, next));
@@ -137,7 +137,7 @@ impl<'a> History<'a> {
             && meta.finalizers.is_empty()
             && !controller.meta.is_terminating
         {
-            let metadata = json!({"name": name, "labels": meta.labels, "annotations": meta.annotations});
+            let metadata = json!({"name": name, "labels": *meta.labels, "annotations": *meta.annotations});
             outcome.add(Operation::delete(Kind::ControllerRevision, meta));
             outcome.add(create(controller, metadata, template, revision.number));
         }

@@ -3,7 +3,7 @@
 //! A plan names the scales that it depends on, and uses their last known values. They are read again outside
 //! the work queue, so that an extension that hangs delays no workload.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::channel::mpsc::UnboundedReceiver;
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const PARALLEL_MAX: usize = 32;
 
 /// An object in a namespace, as an owner reference or a `scaleTargetRef` names it.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Target {
     pub(crate) namespace: String,
     pub(crate) api_version: String,
@@ -44,7 +44,7 @@ pub(crate) type Reading = Result<Scale, String>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Scales {
-    entries: HashMap<Target, Entry>,
+    entries: BTreeMap<Target, Entry>,
 }
 
 #[derive(Debug, Default)]

@@ -43,7 +43,7 @@ fn object(view: &View, key: Key, old_owner: Option<Owner>, mark: &mut dyn FnMut(
         Kind::ControllerRevision => view.revisions.get(&key.object).map(|revision| &revision.meta),
         _ => None,
     };
-    for owner in [old_owner.as_ref(), new.and_then(|meta| meta.owner.as_ref())]
+    for owner in [old_owner.as_ref(), new.and_then(|meta| meta.owner.as_deref())]
         .into_iter()
         .flatten()
     {

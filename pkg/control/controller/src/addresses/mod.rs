@@ -13,7 +13,7 @@
 mod apply;
 mod desired;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -42,7 +42,7 @@ const LABEL_FAMILY: &str = "ipaddress.kubernetes.io/ip-family";
 pub(crate) struct AddressController {
     services: Index<Vec<IpAddr>>,
     /// The Services with each address. Stored Services may share one.
-    holders: HashMap<IpAddr, BTreeSet<ObjectKey>>,
+    holders: BTreeMap<IpAddr, BTreeSet<ObjectKey>>,
     addresses: VersionedIndex<IpAddressView>,
     cidrs: VersionedIndex<Cidr>,
 }

@@ -2,7 +2,7 @@
 //! objects, which may change while the cluster runs (KEP-1880). Networks may overlap, but each address is
 //! allocated once.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -50,7 +50,7 @@ pub(super) struct Networks {
     networks: Vec<Network>,
     /// The number of Services with each address: stored Services may share one. Includes addresses outside
     /// all networks, because a network that contains them may be added.
-    held: HashMap<IpAddr, u32>,
+    held: BTreeMap<IpAddr, u32>,
     reserved: Vec<IpAddr>,
 }
 
@@ -240,7 +240,7 @@ impl Networks {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::HashSet;
+    use std::collections::BTreeSet;
 
     use proptest::prelude::*;
 
@@ -385,7 +385,7 @@ mod tests {
                 prop_assert!(all.open_nets(Family::V4).iter().any(|net| net.contains(&given)));
                 held.push(given);
             }
-            let distinct: HashSet<&IpAddr> = held.iter().collect();
+            let distinct: BTreeSet<&IpAddr> = held.iter().collect();
             prop_assert_eq!(distinct.len(), held.len());
             prop_assert_eq!(all.held.len(), held.len());
         }

@@ -1,7 +1,7 @@
 //! Allocates the numbers of a range, each once. The lower band is for requests of specific numbers, the upper
 //! band for all others (KEP-3070, KEP-3668).
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::slots::Slots;
@@ -21,7 +21,7 @@ pub(super) struct NumberRange {
     /// Only assigned on request.
     reserved: BTreeSet<u64>,
     /// The number of additional holders of numbers that several stored objects have.
-    shared: HashMap<u64, u32>,
+    shared: BTreeMap<u64, u32>,
 }
 
 impl NumberRange {
@@ -32,7 +32,7 @@ impl NumberRange {
             band_static: numbers.start..split,
             band_dynamic: split..numbers.end,
             reserved: reserved.into_iter().collect(),
-            shared: HashMap::new(),
+            shared: BTreeMap::new(),
         }
     }
 

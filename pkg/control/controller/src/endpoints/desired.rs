@@ -225,7 +225,7 @@ fn groups_of<'a>(
             node: pod.node.clone(),
             zone: zone.map(ToString::to_string),
             hints: service.distribution.hints(ready, pod.node.as_deref(), zone),
-            target: Some(pod.target()),
+            target: Some(pod.target.clone()),
         });
     }
     groups.into_values().collect()
@@ -244,7 +244,7 @@ fn subsets_of(service: &Service, pods: &[&Pod]) -> Vec<Subset> {
             ip,
             hostname: pod.hostname_in(service),
             node: pod.node.clone(),
-            target: Some(pod.target()),
+            target: Some(pod.target.clone()),
         };
         let ready = is_ready_endpoint(service, pod);
         if service.headless && service.ports.is_empty() {

@@ -1,11 +1,11 @@
 //! Finds the pods of a Service, and the Services of a pod, by their labels.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
 pub(super) struct LabelIndex {
     /// Names by namespace, then by `key=value` (a label contains no `=`).
-    namespaces: HashMap<String, HashMap<String, HashSet<String>>>,
+    namespaces: BTreeMap<String, BTreeMap<String, BTreeSet<String>>>,
 }
 
 type Pair<'a> = (&'a String, &'a String);
@@ -57,7 +57,7 @@ impl LabelIndex {
         let length = |pair: &Pair<'_>| {
             lists
                 .and_then(|lists| lists.get(&entry(*pair)))
-                .map_or(0, HashSet::len)
+                .map_or(0, BTreeSet::len)
         };
         labels.into_iter().min_by_key(length)
     }
@@ -67,9 +67,9 @@ impl LabelIndex {
         &self,
         namespace: &str,
         labels: impl IntoIterator<Item = Pair<'a>>,
-    ) -> HashSet<&str> {
+    ) -> BTreeSet<&str> {
         let Some(lists) = self.namespaces.get(namespace) else {
-            return HashSet::new();
+            return BTreeSet::new();
         };
         let lists = labels.into_iter().filter_map(|pair| lists.get(&entry(pair)));
         lists.flatten().map(String::as_str).collect()
@@ -82,7 +82,7 @@ impl LabelIndex {
         labels: impl IntoIterator<Item = Pair<'a>>,
     ) -> impl Iterator<Item = &str> {
         let lists = self.namespaces.get(namespace);
-        let found: Option<Vec<&HashSet<String>>> =
+        let found: Option<Vec<&BTreeSet<String>>> =
             labels.into_iter().map(|pair| lists?.get(&entry(pair))).collect();
         let rarest = found.and_then(|lists| lists.into_iter().min_by_key(|names| names.len()));
         rarest.into_iter().flatten().map(String::as_str)

@@ -15,7 +15,7 @@ mod subsets;
 mod topology;
 mod wire;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -55,17 +55,17 @@ pub(crate) struct EndpointsController {
     endpoints: VersionedIndex<Endpoints>,
     /// Each slice with the name of its Service.
     slices: VersionedIndex<(String, Slice)>,
-    slices_of: HashMap<ObjectKey, BTreeSet<String>>,
+    slices_of: BTreeMap<ObjectKey, BTreeSet<String>>,
     pods_by_label: LabelIndex,
     /// Services by one label of their selector, which `indexed_by` holds.
     services_by_label: LabelIndex,
-    indexed_by: HashMap<ObjectKey, (String, String)>,
+    indexed_by: BTreeMap<ObjectKey, (String, String)>,
     /// Uids of Endpoints whose Service was deleted.
-    orphans: HashMap<ObjectKey, String>,
+    orphans: BTreeMap<ObjectKey, String>,
     /// The newest change that has been written for each Service.
-    written_up_to: HashMap<ObjectKey, Timestamp>,
+    written_up_to: BTreeMap<ObjectKey, Timestamp>,
     /// The result that the last Event about topology hints reported.
-    hints_reported: HashMap<ObjectKey, Result<(), NoHints>>,
+    hints_reported: BTreeMap<ObjectKey, Result<(), NoHints>>,
 }
 
 impl EndpointsController {
@@ -78,13 +78,13 @@ impl EndpointsController {
             shares: ZoneCapacity::of([]),
             endpoints: VersionedIndex::default(),
             slices: VersionedIndex::default(),
-            slices_of: HashMap::new(),
+            slices_of: BTreeMap::new(),
             pods_by_label: LabelIndex::default(),
             services_by_label: LabelIndex::default(),
-            indexed_by: HashMap::new(),
-            orphans: HashMap::new(),
-            written_up_to: HashMap::new(),
-            hints_reported: HashMap::new(),
+            indexed_by: BTreeMap::new(),
+            orphans: BTreeMap::new(),
+            written_up_to: BTreeMap::new(),
+            hints_reported: BTreeMap::new(),
         }
     }
 
@@ -135,12 +135,12 @@ impl EndpointsController {
             }
             let is_relabelled = old.as_ref().map(|pod| &pod.labels) != new.map(|pod| &pod.labels);
             if let Some(old) = old.filter(|_| is_relabelled) {
-                self.pods_by_label.remove(&key.namespace, &key.name, &old.labels);
+                self.pods_by_label.remove(&key.namespace, &key.name, &*old.labels);
                 self.mark_services(&key.namespace, &old.labels, mark);
             }
             if let Some(new) = new {
                 if is_relabelled {
-                    self.pods_by_label.insert(&key.namespace, &key.name, &new.labels);
+                    self.pods_by_label.insert(&key.namespace, &key.name, &*new.labels);
                 }
                 self.mark_services(&key.namespace, &new.labels, mark);
             }
@@ -164,7 +164,7 @@ impl EndpointsController {
                 // Zones rarely change, so iterating over all pods is acceptable.
                 let pods = self.pods.iter().map(|(_, pod)| pod);
                 for pod in pods.filter(|pod| pod.node.as_ref() == Some(&key.name)) {
-                    self.mark_services(&pod.namespace, &pod.labels, mark);
+                    self.mark_services(&pod.target.namespace, &pod.labels, mark);
                 }
             }
         }
@@ -211,7 +211,7 @@ impl EndpointsController {
         let pods = names.filter_map(|name| self.pods.get(&ObjectKey::new(&key.namespace, name)));
         let pods = pods.map(|(_, pod)| pod);
         let mut pods: Vec<&Pod> = pods.filter(|pod| service.selects(&pod.labels)).collect();
-        pods.compact_sort_by(|a, b| a.name.cmp(&b.name));
+        pods.compact_sort_by(|a, b| a.target.name.cmp(&b.target.name));
         let zone_of = |node: &str| self.places.get(&node_key(node))?.zone.as_deref();
         desired::selected(service, &pods, zone_of, |groups, family| {
             topology::hint(groups, family, &self.shares, &self.present_hints(key, family))

@@ -8,6 +8,8 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use svcnet_api::read::{pod, service};
 use svcnet_api::types::{self, Protocol};
+use svcnet_runtime::interned::{Internable, Pool};
+use svcnet_runtime::{Interned, SharedLabels};
 
 pub(super) use crate::family::Family;
 
@@ -115,10 +117,8 @@ pub(super) struct PodPort {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Pod {
-    pub(super) namespace: String,
-    pub(super) name: String,
-    pub(super) uid: String,
-    pub(super) labels: Labels,
+    pub(super) target: Interned<Target>,
+    pub(super) labels: SharedLabels,
     pub(super) node: Option<String>,
     pub(super) addresses: Vec<IpAddr>,
     pub(super) ready: bool,
@@ -158,11 +158,11 @@ pub(super) struct Endpoint {
     pub(super) node: Option<String>,
     pub(super) zone: Option<String>,
     pub(super) hints: Hints,
-    pub(super) target: Option<Target>,
+    pub(super) target: Option<Interned<Target>>,
 }
 
 /// Identifies an endpoint across its states.
-pub(super) type EndpointId = (IpAddr, Option<Target>, Option<String>);
+pub(super) type EndpointId = (IpAddr, Option<Interned<Target>>, Option<String>);
 
 impl Endpoint {
     pub(super) fn id(&self) -> EndpointId {
@@ -197,7 +197,7 @@ pub(super) struct Address {
     pub(super) ip: IpAddr,
     pub(super) hostname: Option<String>,
     pub(super) node: Option<String>,
-    pub(super) target: Option<Target>,
+    pub(super) target: Option<Interned<Target>>,
 }
 
 /// Addresses that all serve the same ports.
@@ -215,6 +215,20 @@ pub(super) struct Endpoints {
     pub(super) labels: Labels,
     pub(super) annotations: Labels,
     pub(super) foreign: ForeignMetadata,
+}
+
+impl Internable for Target {
+    fn pool() -> &'static Pool<Self> {
+        static POOL: Pool<Target> = Pool::empty();
+        &POOL
+    }
+}
+
+/// Collects without spare capacity, for lists that are kept.
+pub(super) fn collect_exactly<T>(items: impl IntoIterator<Item = T>) -> Vec<T> {
+    let mut list = Vec::from_iter(items);
+    list.shrink_to_fit();
+    list
 }
 
 impl Service {
@@ -293,13 +307,17 @@ impl Pod {
                 number: port.number.into(),
             })
         });
-        Self {
+        let target = Target {
+            kind: "Pod".to_string(),
             namespace: meta.namespace.clone().unwrap_or_default(),
             name: meta.name.clone().unwrap_or_default(),
             uid: meta.uid.clone().unwrap_or_default(),
-            labels: meta.labels.clone().unwrap_or_default(),
+        };
+        Self {
+            target: Interned::of(&target),
+            labels: SharedLabels::new(meta.labels.as_ref()),
             node: pod::node_name(object).map(str::to_string),
-            addresses: pod::addresses(object),
+            addresses: collect_exactly(pod::addresses(object)),
             ready: pod::is_ready(object),
             ready_since: ready
                 .and_then(|condition| condition.last_transition_time.as_ref())
@@ -307,7 +325,7 @@ impl Pod {
             terminating: meta.deletion_timestamp.is_some(),
             hostname,
             subdomain,
-            ports: ports.collect(),
+            ports: collect_exactly(ports),
         }
     }
 
@@ -316,15 +334,6 @@ impl Pod {
             .iter()
             .copied()
             .find(|address| Family::of(*address) == family)
-    }
-
-    pub(super) fn target(&self) -> Target {
-        Target {
-            kind: "Pod".to_string(),
-            namespace: self.namespace.clone(),
-            name: self.name.clone(),
-            uid: self.uid.clone(),
-        }
     }
 
     /// The pod's hostname, if the Service is its subdomain.

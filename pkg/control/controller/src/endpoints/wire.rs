@@ -5,10 +5,12 @@ use k8s_openapi::api::discovery::v1 as discovery;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use svcnet_api::types::{Protocol, legacy};
 use svcnet_api::wellknown::{LABEL_MANAGED_BY, LABEL_SERVICE_NAME};
+use svcnet_runtime::Interned;
 
 use super::model::{
     ANNOTATION_TRIGGER_TIME, Address, ENDPOINTS_MANAGER, Endpoint, Endpoints, Family, ForeignMetadata, Hints,
     LABEL_ENDPOINTS_MANAGED_BY, Labels, MANAGER_MIRRORED, MANAGER_SELECTED, Port, Slice, Subset, Target,
+    collect_exactly,
 };
 
 const ANNOTATION_LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
@@ -28,12 +30,13 @@ impl Slice {
         let slice = Self {
             family: Family::parse(&object.address_type)?,
             ports: object.ports.iter().flatten().map(Port::from_slice).collect(),
-            endpoints: object
-                .endpoints
-                .iter()
-                .flatten()
-                .filter_map(Endpoint::from_object)
-                .collect(),
+            endpoints: collect_exactly(
+                object
+                    .endpoints
+                    .iter()
+                    .flatten()
+                    .filter_map(Endpoint::from_object),
+            ),
             labels,
             annotations: annotations_of(&object.metadata),
             owner: own.into_iter().next(),
@@ -74,7 +77,10 @@ impl Endpoint {
             node: object.node_name.clone(),
             zone: object.zone.clone(),
             hints: object.hints.as_ref().map(Hints::from_object).unwrap_or_default(),
-            target: object.target_ref.as_ref().map(Target::from_object),
+            target: object
+                .target_ref
+                .as_ref()
+                .map(|reference| Interned::of(&Target::from_object(reference))),
         })
     }
 
@@ -90,7 +96,7 @@ impl Endpoint {
             node_name: self.node.clone(),
             zone: self.zone.clone(),
             hints: self.hints.to_object(),
-            target_ref: self.target.as_ref().map(Target::to_object),
+            target_ref: self.target.as_deref().map(Target::to_object),
             ..discovery::Endpoint::default()
         }
     }
@@ -188,7 +194,10 @@ impl Address {
             ip: legacy::address(&object.ip)?,
             hostname: object.hostname.clone(),
             node: object.node_name.clone(),
-            target: object.target_ref.as_ref().map(Target::from_object),
+            target: object
+                .target_ref
+                .as_ref()
+                .map(|reference| Interned::of(&Target::from_object(reference))),
         })
     }
 
@@ -197,7 +206,7 @@ impl Address {
             ip: self.ip.to_string(),
             hostname: self.hostname.clone(),
             node_name: self.node.clone(),
-            target_ref: self.target.as_ref().map(Target::to_object),
+            target_ref: self.target.as_deref().map(Target::to_object),
         }
     }
 }
@@ -205,7 +214,7 @@ impl Address {
 impl Endpoints {
     pub(super) fn from_object(object: &core::Endpoints) -> Self {
         let addresses = |list: &Option<Vec<core::EndpointAddress>>| {
-            list.iter().flatten().filter_map(Address::from_object).collect()
+            collect_exactly(list.iter().flatten().filter_map(Address::from_object))
         };
         let subset = |subset: &core::EndpointSubset| Subset {
             ready: addresses(&subset.addresses),
@@ -213,7 +222,7 @@ impl Endpoints {
             ports: subset.ports.iter().flatten().map(Port::from_subset).collect(),
         };
         Self {
-            subsets: object.subsets.iter().flatten().map(subset).collect(),
+            subsets: collect_exactly(object.subsets.iter().flatten().map(subset)),
             labels: object.metadata.labels.clone().unwrap_or_default(),
             annotations: annotations_of(&object.metadata),
             foreign: ForeignMetadata::of(&object.metadata),

@@ -3,7 +3,7 @@
 //! Services with the same sharing key may share an address if their ports differ, and if they select the same
 //! pods or any node may announce them.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
@@ -93,10 +93,10 @@ pub(super) fn listed(addresses: &[IpAddr]) -> String {
 
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
-    of_service: HashMap<ObjectKey, (Vec<IpAddr>, Usage)>,
-    services_at: HashMap<IpAddr, BTreeSet<ObjectKey>>,
+    of_service: BTreeMap<ObjectKey, (Vec<IpAddr>, Usage)>,
+    services_at: BTreeMap<IpAddr, BTreeSet<ObjectKey>>,
     /// By pool and range, the offset below which all addresses are in use.
-    used_up_to: HashMap<(String, usize), usize>,
+    used_up_to: BTreeMap<(String, usize), usize>,
     /// Whether a Service released an address or a port, or changed its sharing key, since
     /// [`take_vacated`](Self::take_vacated).
     has_vacated: bool,
@@ -416,7 +416,7 @@ mod tests {
             steps in prop::collection::vec((0usize..6, 1u16..4, prop::sample::select(vec!["", "k", "m"]), any::<bool>()), 0..60),
         ) {
             let (pools, mut all) = (pools(&["10.0.0.1-10.0.0.3"]), Addresses::default());
-            let mut holders: HashMap<usize, (String, u16, &str)> = HashMap::new();
+            let mut holders: BTreeMap<usize, (String, u16, &str)> = BTreeMap::new();
             for (who, port, sharing, release) in steps {
                 let name = format!("s{who}");
                 if release {

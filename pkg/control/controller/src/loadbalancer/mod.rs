@@ -16,7 +16,7 @@ mod reservations;
 mod service;
 mod usage;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -107,9 +107,9 @@ pub(crate) struct LoadBalancerController {
     config_changed: bool,
     addresses: Addresses,
     /// Services without an address, with the reported reason.
-    waiting: HashMap<ObjectKey, String>,
+    waiting: BTreeMap<ObjectKey, String>,
     /// Services that prefer two families and have an address of one.
-    partial: HashSet<ObjectKey>,
+    partial: BTreeSet<ObjectKey>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -138,8 +138,8 @@ impl LoadBalancerController {
             reported: HashSet::new(),
             config_changed: true,
             addresses: Addresses::default(),
-            waiting: HashMap::new(),
-            partial: HashSet::new(),
+            waiting: BTreeMap::new(),
+            partial: BTreeSet::new(),
         }
     }
 

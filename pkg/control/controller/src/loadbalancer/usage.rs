@@ -1,7 +1,7 @@
 //! Counts the addresses in use of each pool, for the status of IPAddressPools and for MetalLB's metrics, on
 //! which alerts for full pools are based.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -49,7 +49,7 @@ pub(crate) struct UsageController {
     statuses: Index<IPAddressPoolStatus>,
     services: Index<Vec<IpAddr>>,
     is_current: bool,
-    usage: HashMap<ObjectKey, IPAddressPoolStatus>,
+    usage: BTreeMap<ObjectKey, IPAddressPoolStatus>,
     /// Pools with metrics.
     measured: BTreeSet<String>,
 }

@@ -8,7 +8,7 @@
 //! - while all other nodes are silent at once, because this host is then more likely to be the partitioned
 //!   one. This extension lasts longer if the host receives no packets at all.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -68,7 +68,7 @@ impl Renewal {
 
 #[derive(Debug, Default)]
 pub(super) struct Liveness {
-    nodes: HashMap<String, Record>,
+    nodes: BTreeMap<String, Record>,
     last_check: Option<Instant>,
     reception: Reception,
     /// How long this host was partitioned during the current silence of all nodes.

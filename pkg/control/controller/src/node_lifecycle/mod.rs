@@ -5,7 +5,7 @@ mod apply;
 mod liveness;
 mod reception;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use svcnet_api::read::{node, pod};
 use svcnet_api::types::{ObjectKey, Pod};
 use svcnet_api::wellknown::NAMESPACE_NODE_LEASE;
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
-use svcnet_runtime::{Change, Informers, Scope, Update};
+use svcnet_runtime::{Change, Informers, Scope, SharedKey, Update};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -55,7 +55,7 @@ enum Ready {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct PodState {
-    node: ObjectKey,
+    node: SharedKey,
     ready: Ready,
 }
 
@@ -103,10 +103,10 @@ pub(crate) struct NodeLifecycleController {
     liveness: Liveness,
     nodes: VersionedIndex<Ready>,
     /// When nodes with pods were deleted.
-    deleted: HashMap<ObjectKey, Instant>,
+    deleted: BTreeMap<ObjectKey, Instant>,
     leases_listed: bool,
     pods: VersionedIndex<PodState>,
-    pods_on: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
+    pods_on: BTreeMap<ObjectKey, BTreeSet<SharedKey>>,
 }
 
 impl NodeLifecycleController {
@@ -153,7 +153,7 @@ impl NodeLifecycleController {
             self.liveness.node_seen(&key.name, now);
             if old != Some(*ready) {
                 let pods = self.pods_on.get(&key).into_iter().flatten();
-                pods.for_each(|pod| mark(Key::Pod(pod.clone())));
+                pods.for_each(|pod| mark(Key::Pod(pod.to_value())));
                 mark(Key::Node(key));
             }
         }
@@ -162,11 +162,11 @@ impl NodeLifecycleController {
     fn observe_pods(&mut self, change: Change<Pod>, mark: Mark<'_, Key>) {
         for Update { key, old } in self.pods.take(change, PodState::of) {
             if let Some(old) = old {
-                remove_member(&mut self.pods_on, &old.node, &key);
+                remove_member(&mut self.pods_on, &old.node, &SharedKey::of(&key));
             }
             if let Some((_, pod)) = self.pods.get(&key) {
-                let pods = self.pods_on.entry(pod.node.clone()).or_default();
-                pods.insert(key.clone());
+                let pods = self.pods_on.entry(pod.node.to_value()).or_default();
+                pods.insert(SharedKey::of(&key));
                 mark(Key::Pod(key));
             }
         }
@@ -285,7 +285,8 @@ impl Controller for NodeLifecycleController {
         let pods = deleted.filter_map(|node| self.pods_on.get(node)).flatten();
         // Pods whose node was still undecided when they were planned.
         let revoked = self.pods.iter().filter(|(_, pod)| pod.ready == Ready::Revoked);
-        pods.chain(revoked.map(|(pod, _)| pod))
+        pods.map(|pod| &**pod)
+            .chain(revoked.map(|(pod, _)| pod))
             .for_each(|pod| mark(Key::Pod(pod.clone())));
     }
 }

@@ -9,7 +9,7 @@
 mod admission;
 mod networks;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ pub(crate) struct NodeNetworkController {
     nodes: VersionedIndex<Observed>,
     networks: NodeNetworks,
     /// The networks that each node has, or that are about to be written.
-    assigned: HashMap<ObjectKey, Vec<IpNet>>,
+    assigned: BTreeMap<ObjectKey, Vec<IpNet>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl NodeNetworkController {
         Ok(Self {
             nodes: VersionedIndex::default(),
             networks: NodeNetworks::new(cluster)?,
-            assigned: HashMap::new(),
+            assigned: BTreeMap::new(),
         })
     }
 

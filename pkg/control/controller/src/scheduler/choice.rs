@@ -13,7 +13,7 @@ use super::constraints::{Constraints, Labels, PodFacts, PodTerm, SpreadConstrain
 use super::node::{Candidate, Usage};
 use super::volumes::{ClaimProblem, PodVolumes, VolumeConflict};
 
-/// Nodes with their resource usage, and all pods with their nodes.
+/// Nodes with their resource usage, and the pods that may affect the choice, with their nodes.
 #[derive(Debug)]
 pub(super) struct Cluster<'a> {
     pub(super) nodes: Vec<(&'a str, &'a Candidate, &'a Usage)>,

@@ -1,13 +1,15 @@
 //! The requirements of a pod, and the facts about it that matter to other pods.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Weak};
 
 use k8s_openapi::api::core::v1::Toleration;
 use serde_json::{Value, json};
 use svcnet_api::selector::{LabelSelector, NodeSelector};
 use svcnet_api::types::pod::PodSpec;
 use svcnet_api::types::{ObjectKey, Pod, PodWithRequests, ResourceAmounts};
-use svcnet_runtime::Index;
+use svcnet_runtime::{Index, SharedLabels};
 
 const DEFAULT_SCHEDULER: &str = "default-scheduler";
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -18,7 +20,7 @@ pub(super) type Labels = BTreeMap<String, String>;
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct PodFacts {
     pub(super) namespace: String,
-    pub(super) labels: Labels,
+    pub(super) labels: SharedLabels,
     /// The uid of the pod's controller, or empty.
     pub(super) owner: String,
     pub(super) requests: ResourceAmounts,
@@ -27,6 +29,30 @@ pub(super) struct PodFacts {
     pub(super) host_ports: Vec<HostPort>,
     /// The pod's required anti-affinity terms.
     pub(super) anti_affinity: Vec<PodTerm>,
+}
+
+/// The facts of the pods that were seen last. Those of a workload are equal, and its pods are created and listed
+/// together, so they can share one copy.
+#[derive(Debug, Default)]
+pub(super) struct RecentFacts(RefCell<VecDeque<Weak<PodFacts>>>);
+
+impl RecentFacts {
+    const LENGTH: usize = 32;
+
+    pub(super) fn share(&self, facts: Arc<PodFacts>) -> Arc<PodFacts> {
+        let mut recent = self.0.borrow_mut();
+        if let Some(equal) = recent
+            .iter()
+            .filter_map(Weak::upgrade)
+            .find(|other| *other == facts)
+        {
+            return equal;
+        }
+
+        recent.truncate(Self::LENGTH - 1);
+        recent.push_front(Arc::downgrade(&facts));
+        facts
+    }
 }
 
 /// The requirements of an unscheduled pod.
@@ -103,7 +129,7 @@ impl PodFacts {
     pub(super) fn of(PodWithRequests { pod, requests, .. }: &PodWithRequests) -> Self {
         let spec = pod.spec.clone().unwrap_or_default();
         let namespace = pod.metadata.namespace.clone().unwrap_or_default();
-        let labels = pod.metadata.labels.clone().unwrap_or_default();
+        let labels = SharedLabels::new(pod.metadata.labels.as_ref());
         let mut owners = pod.metadata.owner_references.iter().flatten();
         let owner = owners.find(|owner| owner.controller == Some(true));
         let anti_affinity = terms(&spec, "podAntiAffinity", &namespace, &labels);
@@ -116,6 +142,16 @@ impl PodFacts {
             namespace,
             labels,
         }
+    }
+
+    /// Whether this pod can matter for the placement of another one, apart from the resources that it uses.
+    pub(super) fn may_affect(&self, other: &Self, constraints: &Constraints) -> bool {
+        let is_sibling = !self.owner.is_empty() && self.owner == other.owner;
+        is_sibling
+            || !self.anti_affinity.is_empty()
+            || !other.anti_affinity.is_empty()
+            || !constraints.together_with.is_empty()
+            || !constraints.spreading.is_empty()
     }
 }
 
@@ -269,7 +305,9 @@ mod tests {
         let mut other = facts(json!({"containers": []}));
         let matches = |other: &PodFacts, more: Value| term(more).matches(other, &namespaces);
         assert!(matches(&other, json!({})));
-        other.labels.insert("hash".to_string(), "2".to_string());
+        let mut labels = Labels::clone(&other.labels);
+        labels.insert("hash".to_string(), "2".to_string());
+        other.labels = SharedLabels::new(Some(&labels));
         assert!(!matches(&other, json!({"matchLabelKeys": ["hash"]})));
         other.namespace = "b".to_string();
         assert!(!matches(&other, json!({})));

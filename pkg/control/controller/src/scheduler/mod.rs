@@ -8,8 +8,9 @@ mod constraints;
 mod node;
 mod volumes;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
@@ -18,11 +19,11 @@ use svcnet_api::read::pod;
 use svcnet_api::types::{ObjectKey, PodWithRequests};
 use svcnet_api::wellknown::NAMESPACE_SYSTEM;
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
-use svcnet_runtime::{Change, Index, Informers, Scope, Update, WholeObject};
+use svcnet_runtime::{Change, Index, Informers, Scope, SharedKey, Update, WholeObject};
 use tokio::time::Instant;
 
 use self::choice::{Cluster, UnschedulableReason, choose};
-use self::constraints::{Constraints, Labels, PodFacts, is_schedulable};
+use self::constraints::{Constraints, Labels, PodFacts, RecentFacts, is_schedulable};
 use self::node::{Candidate, Usage};
 use self::volumes::{CLAIMS, CLASSES, ClaimProblem, PodVolumes, Reservation, Storage, VOLUMES};
 use crate::pods::{node_key, node_of};
@@ -47,14 +48,17 @@ pub(crate) enum Event {
 
 #[derive(Debug, Clone, PartialEq)]
 struct PodState {
-    facts: PodFacts,
+    facts: Arc<PodFacts>,
     place: Placement,
 }
 
 #[derive(Debug, Clone, PartialEq)]
 enum Placement {
-    On(ObjectKey),
-    Waits { uid: String, constraints: Constraints },
+    On(SharedKey),
+    Waits {
+        uid: String,
+        constraints: Box<Constraints>,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,11 +103,12 @@ pub(crate) struct SchedulerController {
     nodes: Index<Candidate>,
     /// Pods that have a node, or wait for one.
     pods: Index<PodState>,
-    waiting: HashMap<ObjectKey, Waiting>,
+    recent_facts: RecentFacts,
+    waiting: BTreeMap<ObjectKey, Waiting>,
     /// The node of each pod, including pods that are being bound.
-    assignments: HashMap<ObjectKey, ObjectKey>,
+    assignments: BTreeMap<SharedKey, SharedKey>,
     /// Resource usage by node.
-    usage: HashMap<ObjectKey, Usage>,
+    usage: BTreeMap<ObjectKey, Usage>,
     storage: Storage,
     /// Whether the last plan released a pod's assumed node, which may make room for others.
     has_freed_room: bool,
@@ -120,12 +125,12 @@ impl PodState {
         if pod::has_finished(pod) {
             return None;
         }
-        let facts = PodFacts::of(watched);
+        let facts = Arc::new(PodFacts::of(watched));
         let place = match node_of(pod) {
             Some(node) => Placement::On(node),
             None => Placement::Waits {
                 uid: pod.metadata.uid.clone().filter(|_| is_schedulable(pod))?,
-                constraints: Constraints::of(watched, &facts),
+                constraints: Box::new(Constraints::of(watched, &facts)),
             },
         };
         Some(Self { facts, place })
@@ -133,9 +138,9 @@ impl PodState {
 }
 
 impl SchedulerController {
-    fn assume(&mut self, pod: &ObjectKey, node: ObjectKey, facts: &PodFacts) {
-        self.usage.entry(node.clone()).or_default().add(facts);
-        self.assignments.insert(pod.clone(), node);
+    fn assume(&mut self, pod: &ObjectKey, node: SharedKey, facts: &PodFacts) {
+        self.usage.entry(node.to_value()).or_default().add(facts);
+        self.assignments.insert(SharedKey::of(pod), node);
     }
 
     /// Releases a pod's resources. Returns whether it had a node.
@@ -143,10 +148,10 @@ impl SchedulerController {
         let Some(node) = self.assignments.remove(pod) else {
             return false;
         };
-        if let (Some(usage), Some(facts)) = (self.usage.get_mut(&node), facts) {
+        if let (Some(usage), Some(facts)) = (self.usage.get_mut(&*node), facts) {
             usage.remove(facts);
             if usage.pods == 0 {
-                self.usage.remove(&node);
+                self.usage.remove(&*node);
             }
         }
         true
@@ -154,9 +159,17 @@ impl SchedulerController {
 
     fn observe_pods(&mut self, change: Change<PodWithRequests>, mark: Mark<'_, ObjectKey>) {
         let mut is_room = false;
-        for Update { key, old } in self.pods.take(change, PodState::of) {
+        let updates = self.pods.take_with(change, |pod, known| {
+            let mut state = PodState::of(pod)?;
+            state.facts = match known {
+                Some(known) if known.facts == state.facts => known.facts.clone(),
+                _ => self.recent_facts.share(state.facts),
+            };
+            Some(state)
+        });
+        for Update { key, old } in updates {
             self.storage.cancel(&key);
-            is_room |= self.unassign(&key, old.as_ref().map(|old| &old.facts));
+            is_room |= self.unassign(&key, old.as_ref().map(|old| &*old.facts));
             match self.pods.get(&key).cloned() {
                 Some(PodState {
                     facts,
@@ -199,8 +212,8 @@ impl SchedulerController {
         let others = self
             .assignments
             .keys()
-            .filter(|other| *other != pod && other.namespace == pod.namespace);
-        let others = others.filter_map(|other| Some(&self.pods.get(other)?.facts));
+            .filter(|other| ***other != *pod && other.namespace == pod.namespace);
+        let others = others.filter_map(|other| Some(&*self.pods.get(other)?.facts));
         let volumes = self.storage.volumes_of(pod, facts, others);
         let volumes = volumes.map_err(|problem| UnschedulableReason::Claim(self.nodes.len(), problem));
 
@@ -221,7 +234,7 @@ impl SchedulerController {
             .get(pod)
             .is_some_and(|before| before.name != node);
         self.unassign(pod, Some(facts));
-        self.assume(pod, node_key(&node), facts);
+        self.assume(pod, SharedKey::of(&node_key(&node)), facts);
         self.storage.reserve(pod, &node, &reservations);
 
         let (pod, uid) = (pod.clone(), uid.to_string());
@@ -246,7 +259,7 @@ impl SchedulerController {
     ) -> Result<(String, Vec<Reservation>), UnschedulableReason> {
         // The pod may have an assumed node from an earlier plan. Its own usage must not count against it.
         let unused = Usage::default();
-        let own_node = self.assignments.get(pod);
+        let own_node = self.assignments.get(pod).map(|node| &**node);
         let mut beside = own_node
             .and_then(|node| self.usage.get(node))
             .cloned()
@@ -264,8 +277,11 @@ impl SchedulerController {
             .nodes
             .iter()
             .map(|(key, node)| (key.name.as_str(), node, usage(key)));
-        let pods = self.assignments.iter().filter(|(other, _)| *other != pod);
-        let pods = pods.filter_map(|(pod, node)| Some((node.name.as_str(), &self.pods.get(pod)?.facts)));
+        let pods = self
+            .pods
+            .iter()
+            .filter(|(key, other)| other.facts.may_affect(facts, constraints) && *key != pod)
+            .filter_map(|(key, other)| Some((self.assignments.get(key)?.name.as_str(), &*other.facts)));
         let cluster = Cluster {
             nodes: nodes.collect(),
             pods: pods.collect(),
@@ -398,7 +414,7 @@ impl Controller for SchedulerController {
             let unplaced = self
                 .waiting
                 .keys()
-                .filter(|pod| !self.assignments.contains_key(pod));
+                .filter(|pod| !self.assignments.contains_key(*pod));
             unplaced.for_each(|pod| mark(pod.clone()));
         }
     }

@@ -6,7 +6,7 @@
 //! the choice was based on, so if two schedulers race, such as the old and the new leader, only one succeeds.
 //! All later pods follow the node affinity of the bound volume.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde_json::{Value, json};
@@ -69,7 +69,7 @@ pub(super) struct Storage {
     volumes: Index<(Version, Volume)>,
     classes: Index<Class>,
     /// The node and the reservations of each waiting pod, which the watches may not have reported yet.
-    reserving: HashMap<ObjectKey, (String, Vec<Reservation>)>,
+    reserving: BTreeMap<ObjectKey, (String, Vec<Reservation>)>,
 }
 
 /// The claims of one pod.
@@ -102,7 +102,7 @@ impl Reservation {
 
 impl Storage {
     /// Returns the claims that changed.
-    pub(super) fn take_claims(&mut self, change: Change<WholeObject>) -> HashSet<ObjectKey> {
+    pub(super) fn take_claims(&mut self, change: Change<WholeObject>) -> BTreeSet<ObjectKey> {
         let updates = self.claims.take(change, |WholeObject { metadata, fields }| {
             Some((Version::of(metadata), Claim::of(metadata, fields)))
         });

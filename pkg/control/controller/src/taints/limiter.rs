@@ -3,7 +3,7 @@
 //!
 //! The thresholds and rates are the defaults of kube-controller-manager, and apply to each zone.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use svcnet_api::types::ObjectKey;
@@ -38,11 +38,11 @@ pub(super) struct NodeHealth {
 #[derive(Debug, Default)]
 pub(super) struct EvictionLimiter {
     /// The failed nodes that should have a NoExecute taint.
-    evicting: HashSet<ObjectKey>,
+    evicting: BTreeSet<ObjectKey>,
     /// The failed nodes that are queued for tainting, and since when.
-    queued: HashMap<ObjectKey, Instant>,
+    queued: BTreeMap<ObjectKey, Instant>,
     /// When the last node of each zone was tainted.
-    last_tainted: HashMap<(String, String), Instant>,
+    last_tainted: BTreeMap<(String, String), Instant>,
     is_engaged: bool,
     is_total_outage: bool,
     has_run: bool,
@@ -92,7 +92,7 @@ impl EvictionLimiter {
         self.is_engaged = false;
         self.last_tainted.retain(|zone, _| zones.contains_key(zone));
 
-        let (mut evicting, mut queued) = (HashSet::new(), HashMap::new());
+        let (mut evicting, mut queued) = (BTreeSet::new(), BTreeMap::new());
         for (name, zone) in zones {
             let interval = zone
                 .interval()

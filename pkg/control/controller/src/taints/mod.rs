@@ -7,7 +7,7 @@
 mod desired;
 mod limiter;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use svcnet_api::read::pod;
 use svcnet_api::types::{ObjectKey, Pod};
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer};
 use svcnet_runtime::events::reference;
-use svcnet_runtime::{Index, Informers};
+use svcnet_runtime::{Index, Informers, SharedKey};
 use tokio::time::Instant;
 
 use self::desired::NodeState;
@@ -58,7 +58,7 @@ impl fmt::Display for Plan {
 #[derive(Debug, PartialEq)]
 struct EvictablePod {
     uid: String,
-    node: ObjectKey,
+    node: SharedKey,
     tolerations: Vec<Toleration>,
     has_controller: bool,
 }
@@ -69,7 +69,7 @@ pub(crate) struct TaintController {
     pods: Index<EvictablePod>,
     limiter: EvictionLimiter,
     /// Toleration timers by pod uid. As in Kubernetes, a new leader restarts them.
-    timers: HashMap<String, Timer>,
+    timers: BTreeMap<String, Timer>,
 }
 
 /// Runs while a pod tolerates the taints of its node only for a limited time.
@@ -207,7 +207,7 @@ impl Controller for TaintController {
                 timer.is_due.then(|| Plan::Evict {
                     pod: key.clone(),
                     uid: pod.uid.clone(),
-                    node: pod.node.clone(),
+                    node: pod.node.to_value(),
                 })
             }
         }

@@ -31,7 +31,7 @@ pub(crate) fn is_abandoned(view: &View, pod: &PodView) -> bool {
         let job = view.jobs.get(&ObjectKey::new(&pod.meta.namespace, &owner.name));
         job.is_some_and(|job| job.meta.uid == owner.uid)
     };
-    has_finalizer(pod) && !pod.meta.owner.as_ref().is_some_and(is_existing_job)
+    has_finalizer(pod) && !pod.meta.owner.as_deref().is_some_and(is_existing_job)
 }
 
 /// Removes the finalizers of pods whose Job no longer exists.

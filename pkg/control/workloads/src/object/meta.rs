@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use serde_json::{Value, json};
+use svcnet_runtime::interned::{Internable, Pool};
 use svcnet_runtime::undecodable::is_placeholder;
+use svcnet_runtime::{Interned, SharedLabels};
 
 use crate::kind::Kind;
 
@@ -22,16 +24,16 @@ pub(crate) struct Meta {
     pub(crate) created: Timestamp,
     /// Whether the object is being deleted.
     pub(crate) is_terminating: bool,
-    pub(crate) labels: Labels,
-    pub(crate) annotations: Labels,
+    pub(crate) labels: SharedLabels,
+    pub(crate) annotations: SharedLabels,
     /// The owner that controls the object.
-    pub(crate) owner: Option<Owner>,
+    pub(crate) owner: Option<Interned<Owner>>,
     pub(crate) finalizers: Vec<String>,
     /// Why the object cannot be decoded. Its other fields then hold defaults, on which no controller may act.
     pub(crate) undecodable: Option<String>,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Owner {
     pub(crate) api_version: String,
     pub(crate) kind: String,
@@ -54,11 +56,11 @@ impl Meta {
                 .map(|time| time.0)
                 .unwrap_or_default(),
             is_terminating: meta.deletion_timestamp.is_some(),
-            labels: meta.labels.clone().unwrap_or_default(),
-            annotations: meta.annotations.clone().unwrap_or_default(),
+            labels: SharedLabels::new(meta.labels.as_ref()),
+            annotations: SharedLabels::new(meta.annotations.as_ref()),
             owner: owners
                 .filter(|owner| owner.controller == Some(true))
-                .map(Owner::of)
+                .map(|owner| Interned::of(&Owner::of(owner)))
                 .next(),
             finalizers: meta.finalizers.clone().unwrap_or_default(),
             undecodable: is_placeholder(meta).then(|| "invalid metadata".to_string()),
@@ -72,6 +74,13 @@ impl Meta {
     /// The number in an annotation.
     pub(crate) fn number(&self, annotation: &str) -> Option<i64> {
         self.annotation(annotation)?.parse().ok()
+    }
+}
+
+impl Internable for Owner {
+    fn pool() -> &'static Pool<Self> {
+        static POOL: Pool<Owner> = Pool::empty();
+        &POOL
     }
 }
 

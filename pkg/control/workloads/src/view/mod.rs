@@ -3,7 +3,7 @@
 pub(crate) mod objects;
 mod pod_failures;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
@@ -94,7 +94,7 @@ pub(crate) struct View {
     pub(crate) scales: Scales,
     pub(crate) pod_failures: PodFailures,
     /// Why pods of these objects could not be created.
-    pub(crate) refusals: HashMap<Key, String>,
+    pub(crate) refusals: BTreeMap<Key, String>,
     /// `--default-local-storage-path`, if it is set.
     pub(crate) storage_path: Option<String>,
 }
@@ -258,7 +258,10 @@ impl View {
 }
 
 fn changed<V: Entry>(kind: Kind, object: ObjectKey, old: Option<V>) -> ObjectChange {
-    ObjectChange::Object(Key { kind, object }, old.and_then(|old| old.meta().owner.clone()))
+    ObjectChange::Object(
+        Key { kind, object },
+        old.and_then(|old| old.meta().owner.as_deref().cloned()),
+    )
 }
 
 fn store<V: Entry>(

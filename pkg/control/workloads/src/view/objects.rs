@@ -4,28 +4,27 @@
 //! create an object twice. A list that was read before such a write lacks the new object, so the object is
 //! kept until the watch has had time to report it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 use svcnet_api::types::ObjectKey;
+use svcnet_runtime::{RecentDeletions, SharedKey};
 
 use crate::object::Entry;
 use crate::object::meta::Meta;
 
-/// The number of deletions to remember.
-const DELETED_MAX: usize = 512;
 /// How long a created object may be missing from a stale list.
 const GRACE: SignedDuration = SignedDuration::from_secs(30);
 
 #[derive(Debug)]
 pub(crate) struct Objects<V> {
-    entries: BTreeMap<ObjectKey, V>,
+    /// Boxed, because nearly half of the slots of a B-tree are empty.
+    entries: BTreeMap<SharedKey, Box<V>>,
     /// Dependents by the uid of their owner.
-    by_owner: HashMap<String, BTreeSet<ObjectKey>>,
+    by_owner: BTreeMap<String, BTreeSet<SharedKey>>,
     /// Objects without a controller.
-    orphans: BTreeSet<ObjectKey>,
-    /// Uids of recently deleted objects, oldest first.
-    deleted: VecDeque<String>,
+    orphans: BTreeSet<SharedKey>,
+    deleted: RecentDeletions,
     /// Objects that this process created, with the time of the response.
     created: Vec<(Timestamp, ObjectKey)>,
     /// Created objects that a list lacked, until the watch reports them or the grace period expires.
@@ -37,9 +36,9 @@ impl<V> Default for Objects<V> {
     fn default() -> Self {
         Self {
             entries: BTreeMap::new(),
-            by_owner: HashMap::new(),
+            by_owner: BTreeMap::new(),
             orphans: BTreeSet::new(),
-            deleted: VecDeque::new(),
+            deleted: RecentDeletions::default(),
             created: Vec::new(),
             unconfirmed: Vec::new(),
             is_synced: false,
@@ -55,10 +54,11 @@ impl<V: Entry> Objects<V> {
             return None;
         }
         self.unconfirmed.retain(|(_, unconfirmed)| unconfirmed != key);
-        let known = self.entries.get(key);
+        let known = self.get(key);
         if known.is_some_and(|known| known == &object || is_older(meta, known.meta())) {
             return None;
         }
+        let shared = SharedKey::of(key);
         let before = self.remove(key);
         match &meta.owner {
             Some(owner) => {
@@ -66,11 +66,11 @@ impl<V: Entry> Objects<V> {
                     .by_owner
                     .entry(owner.uid.clone())
                     .or_default()
-                    .insert(key.clone())
+                    .insert(shared.clone())
             }
-            None => _ = self.orphans.insert(key.clone()),
+            None => _ = self.orphans.insert(shared.clone()),
         }
-        self.entries.insert(key.clone(), object);
+        self.entries.insert(shared, Box::new(object));
         Some(before)
     }
 
@@ -81,10 +81,7 @@ impl<V: Entry> Objects<V> {
     }
 
     pub(crate) fn delete(&mut self, key: &ObjectKey, uid: &str) -> Option<V> {
-        self.deleted.push_back(uid.to_string());
-        if self.deleted.len() > DELETED_MAX {
-            self.deleted.pop_front();
-        }
+        self.deleted.insert(uid);
         let is_same = self.entries.get(key).is_some_and(|known| known.meta().uid == uid);
         is_same.then(|| self.remove(key)).flatten()
     }
@@ -93,8 +90,9 @@ impl<V: Entry> Objects<V> {
     pub(crate) fn missing(&mut self, listed: &BTreeSet<ObjectKey>, now: Timestamp) -> Vec<ObjectKey> {
         self.is_synced = true;
         self.created.retain(|(at, _)| now.duration_since(*at) < GRACE);
-        let created: HashSet<&ObjectKey> = self.created.iter().map(|(_, key)| key).collect();
-        let missing = self.entries.keys().filter(|key| !listed.contains(key)).cloned();
+        let created: BTreeSet<&ObjectKey> = self.created.iter().map(|(_, key)| key).collect();
+        let missing = self.iter().map(|(key, _)| key);
+        let missing = missing.filter(|key| !listed.contains(key)).cloned();
         let (new, missing): (Vec<_>, Vec<_>) = missing.partition(|key| created.contains(key));
         self.unconfirmed.extend(new.into_iter().map(|key| (now, key)));
         missing
@@ -103,6 +101,7 @@ impl<V: Entry> Objects<V> {
     /// The created objects that the watch did not report in time.
     pub(crate) fn expired(&mut self, now: Timestamp) -> Vec<ObjectKey> {
         self.created.retain(|(at, _)| now.duration_since(*at) < GRACE);
+        self.created.shrink_to_fit();
         let expired = self
             .unconfirmed
             .extract_if(.., |(since, _)| now.duration_since(*since) >= GRACE);
@@ -120,7 +119,7 @@ impl<V: Entry> Objects<V> {
                 self.by_owner.remove(&owner.uid);
             }
         }
-        Some(object)
+        Some(*object)
     }
 
     pub(crate) fn is_synced(&self) -> bool {
@@ -128,29 +127,33 @@ impl<V: Entry> Objects<V> {
     }
 
     pub(crate) fn get(&self, key: &ObjectKey) -> Option<&V> {
-        self.entries.get(key)
+        self.entries.get(key).map(|object| &**object)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&ObjectKey, &V)> {
-        self.entries.iter()
+        self.entries.iter().map(|(key, object)| (&**key, &**object))
     }
 
     pub(crate) fn owned_by(&self, uid: &str) -> impl Iterator<Item = &V> {
         let keys = self.by_owner.get(uid).into_iter().flatten();
-        keys.filter_map(|key| self.entries.get(key))
+        keys.filter_map(|key| self.get(key))
     }
 
     /// The objects of a namespace that no controller owns.
     pub(crate) fn orphans_in(&self, namespace: &str) -> impl Iterator<Item = &V> {
-        let keys = self.orphans.range(ObjectKey::new(namespace, "")..);
+        let keys = self
+            .orphans
+            .range::<ObjectKey, _>(ObjectKey::new(namespace, "")..);
         keys.take_while(move |key| key.namespace == namespace)
-            .filter_map(|key| self.entries.get(key))
+            .filter_map(|key| self.get(key))
     }
 
     pub(crate) fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = &V> {
-        let all = self.entries.range(ObjectKey::new(namespace, "")..);
+        let all = self
+            .entries
+            .range::<ObjectKey, _>(ObjectKey::new(namespace, "")..);
         all.take_while(move |(key, _)| key.namespace == namespace)
-            .map(|(_, object)| object)
+            .map(|(_, object)| &**object)
     }
 }
 
@@ -181,7 +184,7 @@ mod tests {
         Object(Meta {
             uid: uid.to_string(),
             revision: revision.to_string(),
-            owner,
+            owner: owner.as_ref().map(svcnet_runtime::Interned::of),
             ..Meta::default()
         })
     }

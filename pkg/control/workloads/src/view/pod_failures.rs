@@ -2,7 +2,7 @@
 //!
 //! Jobs derive their back-off from their failed pods instead, which they keep.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -17,7 +17,7 @@ const SERIES_TTL: SignedDuration = SignedDuration::from_secs(2 * DELAY_MAX_SECON
 /// Failure series by the uid of the controller and a slot: the node for a DaemonSet, the pod's name for a
 /// StatefulSet, otherwise empty.
 #[derive(Debug, Default)]
-pub(crate) struct PodFailures(HashMap<(String, String), Series>);
+pub(crate) struct PodFailures(BTreeMap<(String, String), Series>);
 
 #[derive(Debug, Clone, Copy)]
 struct Series {
