@@ -25,6 +25,7 @@ mod config;
 mod data_dir;
 mod datastore;
 mod default_roles;
+mod event_retention;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod handlers;
@@ -221,6 +222,7 @@ impl ApiServer {
         let indexer = async move { followed.authorizer.follow_pods().await };
         let indexer = stopping.clone().run_until_cancelled_owned(indexer).map(drop);
         let aggregating = aggregation::run(registry.clone(), server.aggregator.clone(), stopping.clone());
+        let retaining = event_retention::run(registry.clone());
         let leaving = server.clone();
         let stopper = async move {
             shutdown.cancelled().await;
@@ -242,6 +244,7 @@ impl ApiServer {
             spawn(built_in_definitions::run(server.clone())),
             spawn(quota::run(registry.clone(), stopping.clone())),
             spawn(compaction::run(registry.clone(), stopping.clone())),
+            spawn(stopping.clone().run_until_cancelled_owned(retaining).map(drop)),
             spawn(default_roles::run(registry.clone(), stopping.clone())),
             server.track(
                 Task::Definitions,

@@ -1,7 +1,7 @@
 //! Signs approved CertificateSigningRequests for client certificates, and deletes old requests of all signers
 //! (Kubernetes, pkg/controller/certificates). Without requests, the task has no timer.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub(crate) async fn run(server: Arc<Server>) {
         let mut signer = Signer {
             server: &server,
             kind,
-            due: HashMap::new(),
+            due: BTreeMap::new(),
             is_failing: false,
         };
         server.shutdown.run_until_cancelled(signer.follow()).await;
@@ -46,7 +46,7 @@ struct Signer<'a> {
     server: &'a Server,
     kind: &'static Kind,
     /// When each request must be examined again, as Unix time in seconds.
-    due: HashMap<String, i64>,
+    due: BTreeMap<String, i64>,
     is_failing: bool,
 }
 
@@ -89,7 +89,7 @@ impl Signer<'_> {
         let now = Timestamp::now().as_second();
         let names: Vec<String> = self
             .due
-            .extract_if(|_, due| *due <= now)
+            .extract_if(.., |_, due| *due <= now)
             .map(|(name, _)| name)
             .collect();
         for name in names {

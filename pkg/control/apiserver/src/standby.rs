@@ -1,6 +1,6 @@
 //! The connections that agents keep open, so that this server can forward requests to them.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ const BUFFER: usize = 32 << 10;
 /// The standby connections of agents, by node.
 #[derive(Debug, Default)]
 pub(crate) struct Standbys {
-    by_node: Mutex<HashMap<String, Standby>>,
+    by_node: Mutex<BTreeMap<String, Standby>>,
     opened: Notify,
 }
 
@@ -29,7 +29,7 @@ enum Standby {
 }
 
 impl Standbys {
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Standby>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Standby>> {
         self.by_node.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

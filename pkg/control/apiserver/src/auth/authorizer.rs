@@ -34,6 +34,12 @@ impl Authorizer {
         self.nodes.follow_pods().await;
     }
 
+    /// Drops deleted objects from the indexes that are otherwise updated only by lookups.
+    pub(crate) fn refresh(&self) {
+        self.rbac.refresh();
+        self.nodes.refresh();
+    }
+
     /// Whether the user has the permission. The error is the reason for the denial, if there is a specific
     /// one.
     pub(crate) fn decide(&self, user: &User, wanted: &Attributes<'_>) -> Result<(), String> {

@@ -5,7 +5,7 @@
 //! since the previous one, so it reflects all acknowledged writes, and an index that is never used costs
 //! nothing. For a collection that changes all the time, [`Index::follow`] does that work in the background.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -31,9 +31,9 @@ struct State<V> {
     /// `None` until the index is built.
     watcher: Option<Watcher>,
     /// Values by key, then by object path.
-    values: HashMap<Arc<str>, HashMap<Arc<str>, V>>,
+    values: BTreeMap<Arc<str>, HashMap<Arc<str>, V>>,
     /// The keys of each object, by its path.
-    keys: HashMap<Arc<str>, Vec<Arc<str>>>,
+    keys: BTreeMap<Arc<str>, Vec<Arc<str>>>,
 }
 
 impl<V> Index<V> {
@@ -45,8 +45,8 @@ impl<V> Index<V> {
             extract,
             state: Mutex::new(State {
                 watcher: None,
-                values: HashMap::new(),
-                keys: HashMap::new(),
+                values: BTreeMap::new(),
+                keys: BTreeMap::new(),
             }),
         }
     }
@@ -60,6 +60,14 @@ impl<V> Index<V> {
 
     pub(super) fn contains(&self, key: &str) -> bool {
         self.any(key, |_| true)
+    }
+
+    /// Applies recent changes if the index is built, so that it drops deleted objects without a lookup.
+    pub(super) fn refresh(&self) {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if !self.apply_changes(&mut state) {
+            state.clear();
+        }
     }
 
     /// Keeps the index up to date until the store is closed, so that no lookup has many changes to apply.
@@ -119,9 +127,7 @@ impl<V> Index<V> {
 
     /// On failure the index is empty, which grants nothing, and the next lookup tries again.
     fn rebuild(&self, state: &mut State<V>) {
-        state.watcher = None;
-        state.values.clear();
-        state.keys.clear();
+        state.clear();
 
         let Some(collection) = self.collection else { return };
         let Ok(snapshot) = self.store.list(collection, &Range::default(), None) else {
@@ -135,6 +141,12 @@ impl<V> Index<V> {
 }
 
 impl<V> State<V> {
+    fn clear(&mut self) {
+        self.watcher = None;
+        self.values.clear();
+        self.keys.clear();
+    }
+
     fn insert(&mut self, path: Arc<str>, object: &[u8], extract: Extract<V>) {
         let Ok(object) = serde_json::from_slice(object) else {
             return;
@@ -211,6 +223,8 @@ mod tests {
         assert!(index.contains("blue") && !index.contains("green"));
         assert_eq!(PARSED.load(Ordering::Relaxed), 101);
         balls.delete("7", revision("7").unwrap()).await.unwrap();
+        index.refresh();
+        assert_eq!(index.state.lock().unwrap().keys.len(), 99);
         assert!(!index.contains("blue") && index.contains("red"));
 
         paint("8", "white").await;

@@ -19,6 +19,7 @@ use super::table;
 use crate::http::response::{self, ChunkedBody};
 use crate::http::{Form, Query, RequestInfo, negotiate};
 use crate::object;
+use crate::object::required_text::RequiredText;
 use crate::registry::Registry;
 use crate::registry::catalog::CustomKind;
 
@@ -32,6 +33,7 @@ const CONTINUE_EXPIRED: &str = "The provided continue parameter is too old to di
 pub(crate) struct Selection {
     labels: LabelSelector,
     fields: FieldSelector,
+    required_text: Option<RequiredText>,
     /// The kind that the selectors refer to, if objects are stored as another one.
     view: Option<&'static Kind>,
     /// Whether to omit Pods that kubelets must not start.
@@ -55,6 +57,7 @@ impl Selection {
         };
         Ok(Self {
             labels,
+            required_text: RequiredText::of(&fields, kind),
             fields,
             view: Some(kind).filter(|kind| kind.is_view()),
             for_kubelet: info.is_by_kubelet && kind.graceful,
@@ -81,6 +84,9 @@ impl Selection {
     pub(crate) fn matches_bytes(&self, bytes: &Bytes) -> bool {
         if self.is_everything() {
             return true;
+        }
+        if self.required_text.as_ref().is_some_and(|text| !text.is_in(bytes)) {
+            return false;
         }
         if self.fields.is_everything() && !self.for_kubelet {
             let labels = serde_json::from_slice::<Labelled>(bytes);
@@ -407,7 +413,21 @@ async fn page(
         // Unknown for lists with selectors, as in kube-apiserver (etcd3/store.go, GetList).
         meta["remainingItemCount"] = remaining.into();
     }
+    track_pagination(registry, query, revision, meta.get("continue").is_some());
     Ok((taken, meta))
+}
+
+/// Keeps the history for the next pages of a list. Clients ask for a single object to learn whether there are
+/// any, and rarely continue.
+fn track_pagination(registry: &Registry, query: &Query, revision: u64, has_more: bool) {
+    if query.get("limit") == Some("1") {
+        return;
+    }
+    match (query.get("continue"), has_more) {
+        (None, true) => registry.unfinished_lists.begin(revision),
+        (Some(_), false) => registry.unfinished_lists.finish(revision),
+        _ => {}
+    }
 }
 
 /// Where a page begins, and at which revision.

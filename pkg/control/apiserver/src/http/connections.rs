@@ -106,6 +106,9 @@ pub(crate) fn tls_config(
         .with_client_cert_verifier(authority.client_verifier()?)
         .with_cert_resolver(serving);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    // Neither client-go nor svcnet resumes sessions, and stored ones would keep pages all over the heap resident.
+    config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
 }
 

@@ -10,6 +10,7 @@ pub(crate) mod owner_references;
 pub(crate) mod patch;
 pub(crate) mod pod_security;
 pub(crate) mod protobuf;
+pub(crate) mod required_text;
 pub(crate) mod scale;
 pub(crate) mod warnings;
 

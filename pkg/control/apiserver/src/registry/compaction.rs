@@ -1,12 +1,13 @@
 //! Expires old revisions for lists, as etcd's compaction does in Kubernetes: continue tokens, and lists at an
 //! exact revision.
 //!
-//! The store's history, which is bounded by size, stays available to watches. A watch of a kind that rarely
-//! changes can therefore resume at any age, as it can from kube-apiserver's watch cache.
+//! The store's history is separate from that. It is bounded by size, and by age only for kinds that change a
+//! lot. A watch of a kind that rarely changes can therefore resume at any age, as it can from kube-apiserver's
+//! watch cache.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use svcnet_store::{Compacted, ListError, Range, Snapshot};
@@ -15,14 +16,72 @@ use tokio_util::sync::CancellationToken;
 use super::{Place, Registry};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
-/// A superseded revision can be listed for at least this many intervals: five minutes, kube-apiserver's
-/// default `--etcd-compaction-interval`.
+/// A superseded revision that is in the history can be listed for this many intervals: five minutes,
+/// kube-apiserver's default `--etcd-compaction-interval`.
 const SAMPLES_KEPT: usize = 5;
+const TRIM_INTERVAL: Duration = Duration::from_secs(5);
+/// The history of a busy kind stays for this many intervals: 30 s, which is the cap of the back-off with which
+/// client-go's informers resume a watch.
+const TRIM_SAMPLES_KEPT: usize = 6;
+/// Further unfinished lists do not keep the history.
+const UNFINISHED_REVISIONS_MAX: usize = 1024;
 
-/// Advances the oldest revision that can be listed, until shutdown.
+/// The number of paginated lists that have further pages, by revision. They need the history since then.
+#[derive(Debug, Default)]
+pub(crate) struct UnfinishedLists(Mutex<BTreeMap<u64, usize>>);
+
+impl UnfinishedLists {
+    pub(crate) fn begin(&self, revision: u64) {
+        let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if lists.len() < UNFINISHED_REVISIONS_MAX || lists.contains_key(&revision) {
+            *lists.entry(revision).or_default() += 1;
+        }
+    }
+
+    pub(crate) fn finish(&self, revision: u64) {
+        let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(count) = lists.remove(&revision).filter(|count| *count > 1) {
+            lists.insert(revision, count - 1);
+        }
+    }
+
+    /// The revision of the oldest one. Forgets those that have expired.
+    fn oldest(&self, oldest_listable: u64) -> Option<u64> {
+        let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        lists.retain(|revision, _| *revision >= oldest_listable);
+        lists.keys().next().copied()
+    }
+}
+
+/// Expires old revisions until shutdown.
 pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
+    let both = futures::future::join(expire_lists(&registry), trim_history(&registry));
+    shutdown.run_until_cancelled(both).await;
+}
+
+/// Frees what the history and the authorizer's indexes keep of replaced and deleted objects.
+async fn trim_history(registry: &Registry) {
     let mut samples = VecDeque::new();
-    while !shutdown.is_cancelled() {
+    let mut ticks = svcnet_runtime::ticks::every(TRIM_INTERVAL);
+    loop {
+        ticks.tick().await;
+        registry.authorizer.refresh();
+
+        samples.push_back(registry.store.revision());
+        if samples.len() > TRIM_SAMPLES_KEPT
+            && let Some(old) = samples.pop_front()
+        {
+            let oldest_listable = registry.oldest_listable.load(Ordering::Relaxed);
+            let needed = registry.unfinished_lists.oldest(oldest_listable);
+            registry.store.trim_history(old.min(needed.unwrap_or(old)));
+        }
+    }
+}
+
+/// Advances the oldest revision that can be listed.
+async fn expire_lists(registry: &Registry) {
+    let mut samples = VecDeque::new();
+    loop {
         samples.push_back(registry.store.revision());
         if samples.len() > SAMPLES_KEPT
             && let Some(oldest) = samples.pop_front()
@@ -30,9 +89,7 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
             registry.oldest_listable.store(oldest, Ordering::Relaxed);
         }
 
-        shutdown
-            .run_until_cancelled(tokio::time::sleep(SAMPLE_INTERVAL))
-            .await;
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
 }
 

@@ -317,7 +317,7 @@ impl Registry {
 }
 
 fn mentions(bytes: &Bytes, wanted: &[u8]) -> bool {
-    bytes.windows(wanted.len()).any(|window| window == wanted)
+    memchr::memmem::find(bytes, wanted).is_some()
 }
 
 #[cfg(test)]

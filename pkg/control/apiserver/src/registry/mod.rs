@@ -77,6 +77,7 @@ pub(crate) struct Registry {
     quotas: quota::Quotas,
     /// Lists at earlier revisions have expired ([`compaction`]).
     oldest_listable: AtomicU64,
+    pub(crate) unfinished_lists: compaction::UnfinishedLists,
     hasher: RandomState,
 }
 
@@ -128,6 +129,7 @@ impl Registry {
             quotas: quota::Quotas::default(),
             aggregated: garbage_collector::AggregatedObjects::default(),
             oldest_listable: AtomicU64::new(0),
+            unfinished_lists: compaction::UnfinishedLists::default(),
             hasher: RandomState::new(),
         }
     }

@@ -7,7 +7,7 @@
 //!
 //! The allocators follow the records. If they lag behind, a write only needs another try.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use serde_json::{Value, json};
@@ -33,7 +33,7 @@ pub(super) struct SharedAllocations {
 #[derive(Debug, Default)]
 struct KnownRecords {
     watcher: Option<Watcher>,
-    paths: HashSet<Arc<str>>,
+    paths: BTreeSet<Arc<str>>,
 }
 
 impl KnownRecords {
@@ -69,7 +69,7 @@ impl KnownRecords {
             return Vec::new();
         };
         self.watcher = records.watch(Some(snapshot.revision));
-        let paths: HashSet<Arc<str>> = snapshot.entries.into_iter().map(|(path, _)| path).collect();
+        let paths: BTreeSet<Arc<str>> = snapshot.entries.into_iter().map(|(path, _)| path).collect();
         let gone = self.paths.difference(&paths).map(|path| (path.clone(), false));
         let new = paths.difference(&self.paths).map(|path| (path.clone(), true));
         let changes = gone.chain(new).collect();

@@ -1,5 +1,7 @@
 //! Events, which two API groups show with different field names.
 
+use std::time::{Duration, Instant};
+
 use http::Method;
 use k8s_openapi::api::core::v1::{ObjectReference, Service};
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
@@ -7,7 +9,7 @@ use kube::{Api, Resource as _};
 use serde_json::{Value, json};
 use svcnet_runtime::connect;
 
-use crate::harness::Running;
+use crate::harness::{Running, SOON};
 
 const CORE: &str = "/api/v1/namespaces/default/events";
 const NEWER: &str = "/apis/events.k8s.io/v1/namespaces/default/events";
@@ -167,4 +169,32 @@ async fn the_recorder_of_kube_rs_counts_up() {
     let all = list["items"].as_array().unwrap();
     assert_eq!((all.len(), &all[0]["series"]["count"]), (1, &json!(3)), "{list}");
     server.stop().await;
+}
+
+#[tokio::test]
+async fn only_the_newest_events_about_deleted_objects_stay() {
+    let server = Running::start().await;
+    let create = async |name: &str, service: &str| {
+        let about = json!({"apiVersion": "v1", "kind": "Service", "namespace": "default", "name": service});
+        let event =
+            json!({"metadata": {"name": name}, "involvedObject": about, "message": "x".repeat(200_000)});
+        assert_eq!(server.post(CORE, &event).await.0, 201);
+    };
+    let exists = async |name: &str| server.get(&format!("{CORE}/{name}")).await.0 == 200;
+    create("existing", "kubernetes").await;
+    for name in ["oldest", "newer", "newest"] {
+        create(name, "deleted").await;
+    }
+
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(15)).await;
+    tokio::time::resume();
+    let deadline = Instant::now() + SOON;
+    while exists("oldest").await {
+        assert!(Instant::now() < deadline, "the oldest Event stays");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    for name in ["existing", "newer", "newest"] {
+        assert!(exists(name).await, "{name}");
+    }
 }

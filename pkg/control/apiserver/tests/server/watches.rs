@@ -233,3 +233,38 @@ async fn a_watch_resumes_after_a_restart_unless_its_revision_is_gone() {
     assert_eq!(foreign.next().await.unwrap()["object"]["code"], 410);
     server.stop().await;
 }
+
+#[tokio::test]
+async fn the_history_of_a_busy_kind_is_freed_unless_a_list_needs_it() {
+    const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+    let server = Running::start().await;
+    let create = async |name: &str| {
+        let map = json!({"metadata": {"name": name}, "data": {"text": "x".repeat(200_000)}});
+        assert_eq!(server.post(MAPS, &map).await.0, 201);
+    };
+    // Only a watch that has expired begins with an error.
+    let resumes_later = async |revision: &str| {
+        for _ in 0..10 {
+            tokio::time::pause();
+            tokio::time::advance(std::time::Duration::from_secs(6)).await;
+            tokio::time::resume();
+            server.get("/livez").await;
+        }
+        let mut watch = server
+            .watch(&format!("{MAPS}?watch=1&resourceVersion={revision}"))
+            .await;
+        watch.next().await.unwrap()["type"] != "ERROR"
+    };
+
+    create("a").await;
+    create("b").await;
+    let (_, first) = server.get(&format!("{MAPS}?limit=2")).await;
+    let revision = first["metadata"]["resourceVersion"].as_str().unwrap();
+    create("c").await;
+    create("d").await;
+    assert!(resumes_later(revision).await);
+
+    let token = first["metadata"]["continue"].as_str().unwrap();
+    assert_eq!(server.get(&format!("{MAPS}?continue={token}")).await.0, 200);
+    assert!(!resumes_later(revision).await);
+}

@@ -109,6 +109,10 @@ impl NodeAuthorizer {
         self.pods.follow().await;
     }
 
+    pub(super) fn refresh(&self) {
+        self.volumes.refresh();
+    }
+
     /// Whether the node has the permission. The error is the reason for the denial, if there is a specific
     /// one.
     pub(super) fn decide(&self, node: &str, wanted: &Attributes<'_>) -> Result<(), String> {

@@ -32,6 +32,10 @@ impl Extensions {
         }
     }
 
+    pub(super) fn refresh(&self) {
+        self.delegated.refresh();
+    }
+
     pub(super) fn allows(&self, user: &User, wanted: &Attributes<'_>) -> bool {
         let Some(verbs) = verbs(user) else {
             return false;

@@ -57,6 +57,14 @@ impl Rbac {
         }
     }
 
+    pub(super) fn refresh(&self) {
+        self.bindings.refresh();
+        self.cluster_bindings.refresh();
+        self.roles.refresh();
+        self.cluster_roles.refresh();
+        self.extensions.refresh();
+    }
+
     pub(super) fn allows(&self, user: &User, wanted: &Attributes<'_>) -> bool {
         self.any_rule(user, wanted.namespace, &mut |rule| rule.allows(wanted))
             || self.extensions.allows(user, wanted)

@@ -1,10 +1,11 @@
 //! The index of owners and dependents.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use svcnet_api::Kind;
 use svcnet_api::types::ObjectKey;
+use svcnet_runtime::SharedKey;
 
 use super::aggregated::AggregatedKind;
 use super::meta::{FOREGROUND, Meta, ORPHAN};
@@ -20,7 +21,7 @@ pub(super) enum Resource {
 #[derive(Debug, Clone)]
 pub(super) struct Id {
     pub(super) resource: Resource,
-    pub(super) key: ObjectKey,
+    pub(super) key: SharedKey,
 }
 
 impl Resource {
@@ -72,10 +73,10 @@ impl Ord for Id {
 /// Dependents by the uid of their owner, and the owners that each of them refers to.
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    dependents: HashMap<String, BTreeSet<Id>>,
+    dependents: BTreeMap<String, BTreeSet<Id>>,
     named: BTreeMap<Id, Vec<String>>,
     /// Owners held by a finalizer of the garbage collector, by uid.
-    held: HashMap<String, Held>,
+    held: BTreeMap<String, Held>,
 }
 
 #[derive(Debug)]
@@ -100,14 +101,14 @@ impl Index {
         }
         self.held.retain(|_, held| !is_of(&held.id));
         for (resource, meta) in all.filter(|(_, meta)| meta.is_relevant()) {
-            let key = meta.key.clone();
+            let key = SharedKey::of(&meta.key);
             self.put(Id { resource, key }, &meta);
         }
     }
 
     /// Applies a change, and returns the objects to check.
     pub(super) fn change(&mut self, resource: Resource, meta: &Meta, is_deleted: bool) -> Vec<Id> {
-        let key = meta.key.clone();
+        let key = SharedKey::of(&meta.key);
         let at = Id { resource, key };
         let mut touched: Vec<Id> = Vec::new();
         // Owners may have waited for this object.

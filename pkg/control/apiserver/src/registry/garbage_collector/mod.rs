@@ -274,7 +274,7 @@ impl Collector {
     /// Schedules a retry after a failure.
     fn report(&mut self, id: &Id, result: Result<(), ApiError>) {
         let kind = id.resource.kind();
-        let ObjectKey { namespace, name } = &id.key;
+        let ObjectKey { namespace, name } = &*id.key;
         match result {
             // A conflict means that the object has changed, which queues it again.
             Err(error) if !matches!(error.reason, Reason::NotFound | Reason::Conflict) => {

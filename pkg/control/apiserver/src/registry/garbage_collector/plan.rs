@@ -152,7 +152,10 @@ fn owner(registry: &Registry, namespace: &str, reference: &Reference) -> Owner {
             return Owner::Present;
         }
         let key = ObjectKey::new(if is_namespaced { namespace } else { "" }, &reference.name);
-        let id = Id { resource, key };
+        let id = Id {
+            resource,
+            key: svcnet_runtime::SharedKey::of(&key),
+        };
 
         if let Some(found) = read(registry, &id).filter(|found| found.uid == reference.uid) {
             return if found.is_held_by(FOREGROUND) {
@@ -169,7 +172,7 @@ fn owner(registry: &Registry, namespace: &str, reference: &Reference) -> Owner {
             Resource::Stored(_) => Owner::Gone,
             Resource::Aggregated(kind) => Owner::Missing(MissingOwner {
                 kind,
-                key: id.key,
+                key: id.key.to_value(),
                 uid: reference.uid.clone(),
             }),
         };

@@ -10,6 +10,8 @@ use super::index::Id;
 
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
+/// The capacity that an empty queue keeps.
+const IDLE_CAPACITY: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
@@ -37,6 +39,9 @@ impl Queue {
         }
 
         let id = self.ready.pop_front()?;
+        if self.ready.is_empty() {
+            self.ready.shrink_to(IDLE_CAPACITY);
+        }
         self.queued.remove(&id);
         Some(id)
     }
@@ -75,7 +80,7 @@ mod tests {
     fn a_failing_object_backs_off_with_one_deadline() {
         let id = Id {
             resource: Resource::Stored(by_kind("v1", "ConfigMap").unwrap()),
-            key: ObjectKey::new("default", "a"),
+            key: svcnet_runtime::SharedKey::of(&ObjectKey::new("default", "a")),
         };
         let (mut queue, now) = (Queue::default(), Instant::now());
         queue.push(id.clone());

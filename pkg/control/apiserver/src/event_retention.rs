@@ -1,0 +1,231 @@
+//! Bounds the memory of Events, which otherwise stay for an hour: a large rollout leaves tens of thousands.
+//!
+//! Kubernetes guarantees no retention for Events ("best-effort, supplemental data"). Beyond a limit, the
+//! namespace with the most loses its oldest ones, so that one tenant cannot displace those of another.
+
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use serde::Deserialize;
+use svcnet_api::registry::{by_resource, stored_kinds};
+use svcnet_api::{ApiError, Kind, Reason};
+use svcnet_runtime::backoff::Backoff;
+use svcnet_sort::CompactSort as _;
+use svcnet_store::Range;
+
+use crate::registry::{DeleteOptions, Registry, WriteRequest};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(15);
+/// The maximum size of all Events, in bytes. An Event has about 1 KiB.
+const ALL_BYTES_MAX: usize = 4 << 20;
+/// The maximum size of the Events about objects that no longer exist.
+const ORPHANED_BYTES_MAX: usize = 512 << 10;
+/// Concurrent deletions, which share the store's flushes.
+const DELETIONS_MAX: usize = 32;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct StoredEvent {
+    /// `NAMESPACE/NAME`.
+    path: Arc<str>,
+    revision: u64,
+    bytes: usize,
+    /// Whether the object that it is about no longer exists.
+    is_orphaned: bool,
+}
+
+/// The object that an Event is about.
+#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Subject {
+    api_version: String,
+    kind: String,
+    namespace: String,
+    name: String,
+}
+
+/// Deletes the Events beyond the limits. Never returns.
+pub(crate) async fn run(registry: Arc<Registry>) {
+    let Some(kind) = by_resource("", "v1", "events") else {
+        return;
+    };
+
+    let mut failures = Backoff::default();
+    let mut checks = svcnet_runtime::ticks::every(CHECK_INTERVAL);
+    loop {
+        checks.tick().await;
+        let (_, bytes) = registry.store.size(registry.collection(kind));
+        if bytes <= ORPHANED_BYTES_MAX {
+            continue;
+        }
+
+        let scanned = registry.clone();
+        let excess = svcnet_runtime::task::spawn_blocking(move || excess(stored_events(&scanned, kind)));
+        let deletions = futures::stream::iter(excess.await.unwrap_or_default())
+            .map(|event| delete(&registry, kind, event))
+            .buffer_unordered(DELETIONS_MAX);
+        match deletions.try_collect::<()>().await {
+            Ok(()) => _ = failures.reset(),
+            Err(error) => _ = failures.failed("cannot delete the oldest Events", &error.to_string()),
+        }
+    }
+}
+
+async fn delete(registry: &Registry, kind: &'static Kind, event: StoredEvent) -> Result<(), ApiError> {
+    let (namespace, name) = event.namespace_and_name();
+    let request = WriteRequest::internal("delete", kind, namespace, name);
+    let options = DeleteOptions {
+        revision: event.revision.to_string(),
+        ..DeleteOptions::default()
+    };
+    match registry.delete(request, &options).await {
+        Err(error) if !matches!(error.reason, Reason::NotFound | Reason::Conflict) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+fn stored_events(registry: &Registry, kind: &Kind) -> Vec<StoredEvent> {
+    let listed = registry
+        .place(kind)
+        .list(&registry.store, &Range::default(), None);
+    let mut events = Vec::new();
+    for (path, entry) in listed.map(|snapshot| snapshot.entries).unwrap_or_default() {
+        events.push(StoredEvent {
+            path,
+            revision: entry.revision,
+            bytes: entry.value.len(),
+            is_orphaned: Subject::of(&entry.value).is_some_and(|subject| subject.is_gone(registry)),
+        });
+    }
+    events
+}
+
+/// The Events to delete.
+fn excess(mut events: Vec<StoredEvent>) -> Vec<StoredEvent> {
+    let mut orphaned = events.extract_if(.., |event| event.is_orphaned).collect();
+    let mut excess = remove_beyond(&mut orphaned, ORPHANED_BYTES_MAX);
+
+    events.append(&mut orphaned);
+    excess.extend(remove_beyond(&mut events, ALL_BYTES_MAX));
+    excess
+}
+
+/// Removes the oldest Event of the largest namespace until the rest fits. Returns the removed ones.
+fn remove_beyond(events: &mut Vec<StoredEvent>, bytes_max: usize) -> Vec<StoredEvent> {
+    let mut total: usize = events.iter().map(|event| event.bytes).sum();
+    if total <= bytes_max {
+        return Vec::new();
+    }
+
+    events.compact_sort_by_key(|event| event.revision);
+    let mut by_namespace: BTreeMap<String, VecDeque<StoredEvent>> = BTreeMap::new();
+    for event in events.drain(..) {
+        let (namespace, _) = event.namespace_and_name();
+        by_namespace
+            .entry(namespace.to_string())
+            .or_default()
+            .push_back(event);
+    }
+    let mut namespaces: Vec<_> = by_namespace.into_values().collect();
+    let mut sizes: BinaryHeap<(usize, usize)> = BinaryHeap::new();
+    for (index, events) in namespaces.iter().enumerate() {
+        sizes.push((events.iter().map(|event| event.bytes).sum(), index));
+    }
+
+    let mut removed = Vec::new();
+    while total > bytes_max
+        && let Some((bytes, index)) = sizes.pop()
+        && let Some(oldest) = namespaces[index].pop_front()
+    {
+        total -= oldest.bytes;
+        sizes.push((bytes - oldest.bytes, index));
+        removed.push(oldest);
+    }
+    events.extend(namespaces.into_iter().flatten());
+    removed
+}
+
+impl StoredEvent {
+    fn namespace_and_name(&self) -> (&str, &str) {
+        self.path.split_once('/').unwrap_or_default()
+    }
+}
+
+impl Subject {
+    /// Parses only this field of a stored Event, because all Events are read at each check.
+    fn of(event: &[u8]) -> Option<Self> {
+        const FIELD: &[u8] = br#""involvedObject":{"#;
+
+        let brace = memchr::memmem::find(event, FIELD)? + FIELD.len() - 1;
+        Self::deserialize(&mut serde_json::Deserializer::from_slice(&event[brace..])).ok()
+    }
+
+    /// False for kinds that this server does not store.
+    fn is_gone(&self, registry: &Registry) -> bool {
+        let (group, _) = self.api_version.split_once('/').unwrap_or_default();
+        let built_in = stored_kinds().find(|kind| kind.kind == self.kind && kind.group == group);
+        let Some(kind) = built_in.or_else(|| self.custom_kind(registry)) else {
+            return false;
+        };
+
+        let namespace = if kind.namespaced { &self.namespace } else { "" };
+        registry.get(kind, namespace, &self.name).is_none()
+    }
+
+    fn custom_kind(&self, registry: &Registry) -> Option<&'static Kind> {
+        let kind = registry.catalog.by_kind(&self.api_version, &self.kind);
+        kind.filter(|kind| kind.defined.is_some())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Events of 1 KiB.
+    fn events(namespace: &str, revisions: std::ops::Range<u64>, is_orphaned: bool) -> Vec<StoredEvent> {
+        let event = |revision| StoredEvent {
+            path: format!("{namespace}/{revision}").into(),
+            revision,
+            bytes: 1 << 10,
+            is_orphaned,
+        };
+        revisions.map(event).collect()
+    }
+
+    #[test]
+    fn the_oldest_events_of_deleted_objects_go_first() {
+        let all = [events("a", 0..3000, false), events("a", 5000..6000, true)];
+        assert_eq!(excess(all.concat()), events("a", 5000..5488, true));
+        assert_eq!(excess(events("a", 0..512, true)), []);
+    }
+
+    #[test]
+    fn a_flood_displaces_only_the_events_of_its_namespace() {
+        let quiet = [events("quiet", 0..100, true), events("quiet", 100..384, false)];
+        let all = [quiet.concat(), events("flood", 1000..21_000, false)];
+        assert_eq!(excess(all.concat()), events("flood", 1000..17_288, false));
+
+        let all = [events("quiet", 0..100, true), events("flood", 1000..2000, true)];
+        assert_eq!(excess(all.concat()), events("flood", 1000..1588, true));
+    }
+
+    #[test]
+    fn text_does_not_pass_for_the_subject() {
+        let event = json!({
+            "action": r#""involvedObject":{"name":"other"}"#,
+            "involvedObject": {"kind": "Pod", "name": "web", "uid": "u"},
+            "message": "}",
+        });
+        let expected = Subject {
+            kind: "Pod".to_string(),
+            name: "web".to_string(),
+            ..Subject::default()
+        };
+        assert_eq!(Subject::of(event.to_string().as_bytes()), Some(expected));
+        assert_eq!(Subject::of(b"{}"), None);
+    }
+}
