@@ -1,7 +1,7 @@
 //! kube-apiserver with an etcd of its own, on loopback ports.
 
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -18,6 +18,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) struct KubeApiserver {
     child: Child,
     kubeconfig: PathBuf,
+    port: u16,
     etcd: Etcd,
 }
 
@@ -30,6 +31,11 @@ impl Drop for KubeApiserver {
 
 impl KubeApiserver {
     pub(crate) async fn start() -> Result<Self> {
+        Self::start_with(&["--authorization-mode=RBAC"]).await
+    }
+
+    /// `flags` must set the authorization mode.
+    pub(crate) async fn start_with(flags: &[&str]) -> Result<Self> {
         let etcd = Etcd::start().await;
         let port = port::reserve()?;
         let key = rcgen::KeyPair::generate()?;
@@ -56,10 +62,11 @@ impl KubeApiserver {
         });
         fs::write(&kubeconfig, config.to_string())?;
 
-        let child = command(&etcd, port)?.spawn().context("start kube-apiserver")?;
+        let child = command(&etcd, port)?.args(flags).spawn();
         let mut server = Self {
-            child,
+            child: child.context("start kube-apiserver")?,
             kubeconfig,
+            port,
             etcd,
         };
         let deadline = Instant::now() + START_TIMEOUT;
@@ -85,6 +92,23 @@ impl KubeApiserver {
 
     pub(crate) async fn client(&self) -> Result<kube::Client> {
         Ok(connect::client(&self.kubeconfig).await?)
+    }
+
+    pub(crate) fn kubeconfig(&self) -> &Path {
+        &self.kubeconfig
+    }
+
+    pub(crate) fn url(&self) -> String {
+        format!("https://127.0.0.1:{}", self.port)
+    }
+
+    /// The certificate that verifies the server.
+    pub(crate) fn ca_file(&self) -> PathBuf {
+        self.etcd.file("ca.crt")
+    }
+
+    pub(crate) fn pids(&self) -> [u32; 2] {
+        [self.child.id(), self.etcd.pid()]
     }
 
     /// Of both processes.
@@ -114,9 +138,8 @@ fn command(etcd: &Etcd, port: u16) -> Result<Command> {
             "--advertise-address=127.0.0.1",
             // Endpoints cannot have a loopback address.
             "--endpoint-reconciler-type=none",
-            "--service-cluster-ip-range=10.0.0.0/24",
+            "--service-cluster-ip-range=10.0.0.0/16",
             "--service-account-issuer=https://kubernetes.default.svc",
-            "--authorization-mode=RBAC",
         ])
         .stdout(Stdio::null())
         .stderr(File::create(etcd.file("kube-apiserver.log"))?);

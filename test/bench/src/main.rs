@@ -22,6 +22,7 @@ mod path;
 mod peer;
 mod policy;
 mod processes;
+mod scale;
 mod stats;
 mod store;
 mod sustained;
@@ -196,6 +197,9 @@ enum What {
         #[arg(long, default_value_t = 5)]
         runs: usize,
     },
+    /// The control plane with simulated kubelets, against kube-apiserver with etcd, kube-controller-manager and
+    /// kube-scheduler, which must be on the PATH.
+    Scale(scale::Plan),
     /// The store: durable creates against etcd puts (Debian: etcd-server), a large list, one change to many
     /// watchers.
     Store {
@@ -290,6 +294,7 @@ fn main() -> anyhow::Result<()> {
             connections,
         } => policy::measure(policies, pods, runs, connections),
         What::Processes { services, runs } => processes::measure(services, runs),
+        What::Scale(plan) => scale::measure(&plan),
         What::Store {
             runs,
             seconds,

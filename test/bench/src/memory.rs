@@ -19,6 +19,11 @@ pub(crate) fn share_mb(pid: u32) -> Result<f64> {
     megabytes(pid, "smaps_rollup", "Pss:")
 }
 
+/// Resident memory without files, such as the program text or a mapped database.
+pub(crate) fn anonymous_mb(pid: u32) -> Result<f64> {
+    megabytes(pid, "status", "RssAnon:")
+}
+
 /// Peak resident memory.
 pub(crate) fn peak_mb(pid: u32) -> Result<f64> {
     megabytes(pid, "status", "VmHWM:")

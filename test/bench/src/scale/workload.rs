@@ -1,0 +1,98 @@
+//! Deployments with a Service each, created and deleted one after the other, as `kubectl` does with a folder.
+
+use anyhow::Result;
+use http::Method;
+use serde_json::{Value, json};
+
+use super::api::{Api, items, until};
+use super::kubelet::RunningPods;
+use super::objects;
+
+const REPLICAS: usize = 10;
+const DEPLOYMENTS_PER_NAMESPACE: usize = 30;
+/// Selects everything but the control plane's own objects.
+const OWN: &str = "fieldSelector=metadata.namespace%21%3Ddefault,metadata.namespace%21%3Dkube-system";
+const APPS: &str = "/apis/apps/v1";
+const CORE: &str = "/api/v1";
+const DISCOVERY: &str = "/apis/discovery.k8s.io/v1";
+
+pub(super) struct Workload {
+    api: Api,
+    /// The namespace and the name of each Deployment.
+    deployments: Vec<(String, String)>,
+}
+
+impl Workload {
+    /// Creates the namespaces.
+    pub(super) async fn prepare(api: Api, pods: usize) -> Result<Self> {
+        let mut deployments = Vec::new();
+        for number in 0..pods / REPLICAS {
+            let namespace = format!("shop-{}", number / DEPLOYMENTS_PER_NAMESPACE);
+            if number % DEPLOYMENTS_PER_NAMESPACE == 0 {
+                let object =
+                    json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
+                api.call(Method::POST, "/api/v1/namespaces", &object).await?;
+            }
+            deployments.push((namespace, format!("web-{number}")));
+        }
+        Ok(Self { api, deployments })
+    }
+
+    /// Returns when all pods run, and their Deployments and EndpointSlices say so.
+    pub(super) async fn roll_out(&self, running: RunningPods) -> Result<()> {
+        for (namespace, name) in &self.deployments {
+            let path = format!("{APPS}/namespaces/{namespace}/deployments");
+            self.api
+                .call(Method::POST, &path, &objects::deployment(name, REPLICAS))
+                .await?;
+            let path = format!("{CORE}/namespaces/{namespace}/services");
+            self.api
+                .call(Method::POST, &path, &objects::service(name))
+                .await?;
+        }
+
+        // Lists cost the server CPU time, so they wait for the kubelets.
+        let pods = self.deployments.len() * REPLICAS;
+        until("all pods run", async || Ok(running.count() >= pods)).await?;
+        until("all endpoints are ready", async || {
+            let list = self.api.get(&format!("{DISCOVERY}/endpointslices?{OWN}")).await?;
+            let slices = items(&list).iter();
+            let endpoints = slices.filter_map(|slice| slice["endpoints"].as_array()).flatten();
+            Ok(endpoints
+                .filter(|endpoint| endpoint["conditions"]["ready"] == true)
+                .count()
+                == pods)
+        })
+        .await?;
+        until("all Deployments are available", async || {
+            let list = self.api.get(&format!("{APPS}/deployments?{OWN}")).await?;
+            let mut deployments = items(&list).iter();
+            Ok(deployments.all(|deployment| deployment["status"]["availableReplicas"] == REPLICAS))
+        })
+        .await
+    }
+
+    /// Returns when the dependents are gone too. The namespaces stay, and so do their Events.
+    pub(super) async fn delete(&self, running: RunningPods) -> Result<()> {
+        for (namespace, name) in &self.deployments {
+            for (group, plural) in [(APPS, "deployments"), (CORE, "services")] {
+                let path = format!("{group}/namespaces/{namespace}/{plural}/{name}");
+                self.api.call(Method::DELETE, &path, &Value::Null).await?;
+            }
+        }
+
+        until("all pods have stopped", async || Ok(running.count() == 0)).await?;
+        for (group, plural) in [
+            (CORE, "pods"),
+            (APPS, "replicasets"),
+            (DISCOVERY, "endpointslices"),
+        ] {
+            until(&format!("all {plural} are gone"), async || {
+                let list = self.api.get(&format!("{group}/{plural}?{OWN}&limit=1")).await?;
+                Ok(items(&list).is_empty())
+            })
+            .await?;
+        }
+        Ok(())
+    }
+}
