@@ -48,9 +48,9 @@ impl Api {
         Ok(body.collect().await?.to_bytes().into())
     }
 
-    /// `path` has a query.
+    /// Begins with the existing objects, from the server's cache. `path` has a query.
     pub(super) async fn watch(&self, path: &str) -> Result<Events> {
-        let path = format!("{path}&watch=true&allowWatchBookmarks=true");
+        let path = format!("{path}&resourceVersion=0&watch=true&allowWatchBookmarks=true");
         Ok(Events {
             body: self.open(Method::GET, &path, &Value::Null).await?,
             buffer: Vec::new(),

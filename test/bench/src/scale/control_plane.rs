@@ -84,6 +84,8 @@ impl ControlPlane {
         let api_server = KubeApiserver::start_with(&[
             "--authorization-mode=Node,RBAC",
             "--enable-admission-plugins=NodeRestriction",
+            // With it, watches that begin with the existing objects fail unless etcd is 3.4.31 or later.
+            "--feature-gates=WatchList=false",
             &format!("--client-ca-file={}", certificate.display()),
         ])
         .await?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use futures::future::try_join4;
 use http::Method;
 use serde_json::{Value, json};
@@ -123,6 +123,7 @@ impl Kubelet {
         loop {
             let event = events.next().await?.context("the watch of the Node was closed")?;
             let event: Value = serde_json::from_slice(&event)?;
+            ensure!(event["type"] != "ERROR", "the watch of the Node failed: {event}");
             if let Some(cidr) = event["object"]["spec"]["podCIDR"].as_str() {
                 return Ok(cidr.trim_end_matches("/24").parse()?);
             }
@@ -146,7 +147,7 @@ impl Kubelet {
         }
     }
 
-    /// A watch without a revision begins with the existing pods, so a closed one is simply opened again.
+    /// A watch begins with the existing pods, so a closed one is simply opened again.
     async fn run_pods(&self) -> Result<()> {
         let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{}", self.name);
         let mut pods = Pods::new();
