@@ -44,32 +44,38 @@ const QUIET_BYTES_MAX: u64 = 64 << 10;
 /// The bytes of keys and values that were written to a log since it was opened.
 #[derive(Debug)]
 pub(crate) struct Activity {
-    total: u64,
-    /// The start of the current interval, and `total` at that time.
-    interval: (Instant, u64),
+    /// Written in intervals that were not quiet. A steady trickle does not count.
+    in_bursts: u64,
+    interval_start: Instant,
+    in_interval: u64,
 }
 
 impl Activity {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
-            total: 0,
-            interval: (now, 0),
+            in_bursts: 0,
+            interval_start: now,
+            in_interval: 0,
         }
     }
 
     pub(crate) fn record(&mut self, bytes: usize) {
-        self.total += bytes as u64;
+        self.in_interval += bytes as u64;
     }
 
     /// Whether a quiet interval has just followed many writes, in a store with `live` bytes of objects.
     pub(crate) fn is_burst_over(&mut self, live: u64, now: Instant) -> bool {
-        let (start, before) = self.interval;
-        if now.duration_since(start) < QUIET_INTERVAL {
+        if now.duration_since(self.interval_start) < QUIET_INTERVAL {
             return false;
         }
 
-        self.interval = (now, self.total);
-        self.total - before < QUIET_BYTES_MAX && self.total > BURST_BYTES_MIN.max(live / 2)
+        self.interval_start = now;
+        let written = std::mem::take(&mut self.in_interval);
+        if written >= QUIET_BYTES_MAX {
+            self.in_bursts += written;
+            return false;
+        }
+        self.in_bursts > BURST_BYTES_MIN.max(live / 2)
     }
 }
 
@@ -205,5 +211,15 @@ mod tests {
         assert!(!is_over(2, 0, 0), "too early to tell");
         assert!(!is_over(3, 1000, 100 << 20), "not worth rewriting a large store");
         assert!(is_over(4, 1000, 10 << 20));
+    }
+
+    #[test]
+    fn a_steady_trickle_is_no_burst() {
+        let start = Instant::now();
+        let mut activity = Activity::new(start);
+        for interval in 1..1000 {
+            activity.record(32 << 10);
+            assert!(!activity.is_burst_over(0, start + QUIET_INTERVAL * interval));
+        }
     }
 }

@@ -231,8 +231,10 @@ impl Disk {
         let (used, live) = (self.log.bytes, live + self.other_bytes);
         let may_retry = |failed: Instant| failed.elapsed() > COMPACTION_RETRY;
         let is_burst_over = self.log.activity.is_burst_over(live, Instant::now());
+        // A compaction that only frees memory must not take the space that writes need.
+        let frees_memory = is_burst_over && check_space(&self.log.file, live + 2 * FREE_MIN).is_ok();
         if self.compaction.is_none()
-            && (compaction::is_due(used, live) || is_burst_over)
+            && (compaction::is_due(used, live) || frees_memory)
             && self.compaction_failed.is_none_or(may_retry)
         {
             // The reserve is below that of writes, so that a disk which replaced data has filled can recover.

@@ -16,10 +16,12 @@ const EVENTS_MAX: usize = 8192;
 /// The maximum size of a history, in bytes.
 const BYTES_MAX: usize = 8 << 20;
 /// The maximum size of all histories together.
-const TOTAL_BYTES_MAX: usize = 24 << 20;
+const TOTAL_BYTES_MAX: usize = 12 << 20;
 /// The size up to which a history is kept at any age: about a hundred changes, which is the minimum of
 /// kube-apiserver's watch cache.
 const RESTING_BYTES_MAX: usize = 256 << 10;
+/// A history only gets this large if much was written since the changes that are old enough to be trimmed.
+const BURST_BYTES_MIN: usize = 2 * RESTING_BYTES_MAX;
 /// The approximate size of an event's allocations, without its path and values.
 const EVENT_OVERHEAD_BYTES: usize = 256;
 
@@ -106,15 +108,19 @@ impl History {
         }
     }
 
-    /// Removes the changes up to `old` that were made while the history was more than small. Nothing of a
-    /// burst remains: its last changes would keep pages all over the heap resident.
+    /// Removes changes up to `old` until the history has its resting size. Nothing of a burst remains: its
+    /// last changes would keep pages all over the heap resident.
     pub(crate) fn trim(&mut self, old: u64) {
-        if self.bytes > RESTING_BYTES_MAX
+        if self.bytes > BURST_BYTES_MIN
             && let Some(last) = self.events.back()
         {
             self.expiring = last.revision;
         }
         self.remove_up_to(old.min(self.expiring));
+
+        while self.bytes > RESTING_BYTES_MAX && self.events.front().is_some_and(|e| e.revision <= old) {
+            self.remove_oldest();
+        }
     }
 
     /// Removes all changes up to `floor`.
@@ -240,6 +246,17 @@ mod tests {
         history.trim(2000);
         assert_eq!(history.after(1000).unwrap().count(), 1);
         assert!(history.events.capacity() < 8);
+    }
+
+    #[test]
+    fn a_quiet_collection_always_has_its_last_changes() {
+        let mut history = History::new(0);
+        for revision in 1..=1000 {
+            history.push(event(revision, 1000));
+            history.trim(revision);
+            assert!(history.after(revision.saturating_sub(200)).is_ok());
+            assert!(history.bytes <= RESTING_BYTES_MAX);
+        }
     }
 
     #[test]

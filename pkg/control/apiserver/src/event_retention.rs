@@ -2,6 +2,7 @@
 //!
 //! Kubernetes guarantees no retention for Events ("best-effort, supplemental data"). Beyond a limit, the
 //! namespace with the most loses its oldest ones, so that one tenant cannot displace those of another.
+//! Warnings go last.
 
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::sync::Arc;
@@ -14,10 +15,14 @@ use svcnet_api::{ApiError, Kind, Reason};
 use svcnet_runtime::backoff::Backoff;
 use svcnet_sort::CompactSort as _;
 use svcnet_store::Range;
+use tokio::time::Instant;
 
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(15);
+/// Short, because the memory of a peak does not all return to the kernel.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval of scans for the Events of deleted objects, while all Events are within their limit.
+const SCAN_INTERVAL: Duration = Duration::from_secs(15);
 /// The maximum size of all Events, in bytes. An Event has about 1 KiB.
 const ALL_BYTES_MAX: usize = 4 << 20;
 /// The maximum size of the Events about objects that no longer exist.
@@ -31,6 +36,7 @@ struct StoredEvent {
     path: Arc<str>,
     revision: u64,
     bytes: usize,
+    is_warning: bool,
     /// Whether the object that it is about no longer exists.
     is_orphaned: bool,
 }
@@ -53,12 +59,15 @@ pub(crate) async fn run(registry: Arc<Registry>) {
 
     let mut failures = Backoff::default();
     let mut checks = svcnet_runtime::ticks::every(CHECK_INTERVAL);
+    let mut last_scan = Instant::now();
     loop {
         checks.tick().await;
         let (_, bytes) = registry.store.size(registry.collection(kind));
-        if bytes <= ORPHANED_BYTES_MAX {
+        let is_scan_due = bytes > ORPHANED_BYTES_MAX && last_scan.elapsed() >= SCAN_INTERVAL;
+        if bytes <= ALL_BYTES_MAX && !is_scan_due {
             continue;
         }
+        last_scan = Instant::now();
 
         let scanned = registry.clone();
         let excess = svcnet_runtime::task::spawn_blocking(move || excess(stored_events(&scanned, kind)));
@@ -95,6 +104,7 @@ fn stored_events(registry: &Registry, kind: &Kind) -> Vec<StoredEvent> {
             path,
             revision: entry.revision,
             bytes: entry.value.len(),
+            is_warning: memchr::memmem::find(&entry.value, br#""type":"Warning""#).is_some(),
             is_orphaned: Subject::of(&entry.value).is_some_and(|subject| subject.is_gone(registry)),
         });
     }
@@ -111,14 +121,15 @@ fn excess(mut events: Vec<StoredEvent>) -> Vec<StoredEvent> {
     excess
 }
 
-/// Removes the oldest Event of the largest namespace until the rest fits. Returns the removed ones.
+/// Removes the oldest Event of the largest namespace, Warnings last, until the rest fits. Returns the removed
+/// ones.
 fn remove_beyond(events: &mut Vec<StoredEvent>, bytes_max: usize) -> Vec<StoredEvent> {
     let mut total: usize = events.iter().map(|event| event.bytes).sum();
     if total <= bytes_max {
         return Vec::new();
     }
 
-    events.compact_sort_by_key(|event| event.revision);
+    events.compact_sort_by_key(|event| (event.is_warning, event.revision));
     let mut by_namespace: BTreeMap<String, VecDeque<StoredEvent>> = BTreeMap::new();
     for event in events.drain(..) {
         let (namespace, _) = event.namespace_and_name();
@@ -191,6 +202,7 @@ mod tests {
             path: format!("{namespace}/{revision}").into(),
             revision,
             bytes: 1 << 10,
+            is_warning: false,
             is_orphaned,
         };
         revisions.map(event).collect()
@@ -201,6 +213,13 @@ mod tests {
         let all = [events("a", 0..3000, false), events("a", 5000..6000, true)];
         assert_eq!(excess(all.concat()), events("a", 5000..5488, true));
         assert_eq!(excess(events("a", 0..512, true)), []);
+    }
+
+    #[test]
+    fn normal_events_do_not_displace_warnings() {
+        let mut all = events("a", 0..514, true);
+        all[0].is_warning = true;
+        assert_eq!(excess(all), events("a", 1..3, true));
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub(crate) struct Plan {
     #[arg(long, value_delimiter = ',', default_value = "20,200", value_parser = clap::value_parser!(u8).range(1..=250))]
     nodes: Vec<u8>,
     /// Idle time before memory is measured, in seconds.
-    #[arg(long, default_value_t = 75)]
+    #[arg(long, default_value_t = 100)]
     settle_seconds: u64,
     /// Measures only svcnet.
     #[arg(long)]

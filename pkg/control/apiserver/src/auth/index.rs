@@ -18,6 +18,9 @@ const FOLLOW_INTERVAL: Duration = Duration::from_millis(250);
 /// Returns the keys under which an object is indexed, each with a value.
 pub(super) type Extract<V> = fn(&Value) -> Vec<(String, V)>;
 
+/// The values under a key, each with the path of its object. Most keys have one.
+type Values<V> = Vec<(Arc<str>, V)>;
+
 #[derive(Debug)]
 pub(super) struct Index<V> {
     store: Store,
@@ -30,8 +33,7 @@ pub(super) struct Index<V> {
 struct State<V> {
     /// `None` until the index is built.
     watcher: Option<Watcher>,
-    /// Values by key, then by object path.
-    values: BTreeMap<Arc<str>, HashMap<Arc<str>, V>>,
+    values: BTreeMap<Arc<str>, Values<V>>,
     /// The keys of each object, by its path.
     keys: BTreeMap<Arc<str>, Vec<Arc<str>>>,
 }
@@ -55,7 +57,7 @@ impl<V> Index<V> {
     pub(super) fn any(&self, key: &str, predicate: impl FnMut(&V) -> bool) -> bool {
         let state = self.current();
         let values = state.values.get(key);
-        values.is_some_and(|values| values.values().any(predicate))
+        values.is_some_and(|values| values.iter().map(|(_, value)| value).any(predicate))
     }
 
     pub(super) fn contains(&self, key: &str) -> bool {
@@ -152,11 +154,13 @@ impl<V> State<V> {
             return;
         };
 
-        let mut keys = Vec::new();
-        for (key, value) in extract(&object) {
+        let extracted = extract(&object);
+        let mut keys = Vec::with_capacity(extracted.len());
+        for (key, value) in extracted {
             let entry = self.values.entry(key.into());
             keys.push(entry.key().clone());
-            entry.or_default().insert(path.clone(), value);
+            let values = entry.or_insert_with(|| Vec::with_capacity(1));
+            values.push((path.clone(), value));
         }
         if !keys.is_empty() {
             self.keys.insert(path, keys);
@@ -168,7 +172,7 @@ impl<V> State<V> {
             let Some(values) = self.values.get_mut(&key) else {
                 continue;
             };
-            values.remove(path);
+            values.retain(|(other, _)| **other != *path);
             if values.is_empty() {
                 self.values.remove(&key);
             }

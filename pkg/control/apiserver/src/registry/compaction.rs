@@ -2,8 +2,8 @@
 //! exact revision.
 //!
 //! The store's history is separate from that. It is bounded by size, and by age only for kinds that change a
-//! lot. A watch of a kind that rarely changes can therefore resume at any age, as it can from kube-apiserver's
-//! watch cache.
+//! lot. A watch of a kind that rarely changes can therefore resume across its last hundred or so changes at
+//! any age, as it can from kube-apiserver's watch cache.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
@@ -20,9 +20,9 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
 /// kube-apiserver's default `--etcd-compaction-interval`.
 const SAMPLES_KEPT: usize = 5;
 const TRIM_INTERVAL: Duration = Duration::from_secs(5);
-/// The history of a busy kind stays for this many intervals: 30 s, which is the cap of the back-off with which
-/// client-go's informers resume a watch.
-const TRIM_SAMPLES_KEPT: usize = 6;
+/// The history of a busy kind stays for this many intervals: 75 s, as in kube-apiserver's watch cache. That
+/// exceeds the timeout of a list, so a client can watch from the revision of its slowest one.
+const TRIM_SAMPLES_KEPT: usize = 15;
 /// Further unfinished lists do not keep the history.
 const UNFINISHED_REVISIONS_MAX: usize = 1024;
 

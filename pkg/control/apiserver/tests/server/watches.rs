@@ -239,12 +239,12 @@ async fn the_history_of_a_busy_kind_is_freed_unless_a_list_needs_it() {
     const MAPS: &str = "/api/v1/namespaces/default/configmaps";
     let server = Running::start().await;
     let create = async |name: &str| {
-        let map = json!({"metadata": {"name": name}, "data": {"text": "x".repeat(200_000)}});
+        let map = json!({"metadata": {"name": name}, "data": {"text": "x".repeat(300_000)}});
         assert_eq!(server.post(MAPS, &map).await.0, 201);
     };
     // Only a watch that has expired begins with an error.
     let resumes_later = async |revision: &str| {
-        for _ in 0..10 {
+        for _ in 0..20 {
             tokio::time::pause();
             tokio::time::advance(std::time::Duration::from_secs(6)).await;
             tokio::time::resume();
