@@ -29,7 +29,7 @@ use crate::desired::{DesiredNode, Machine, desired, fault, is_managed_by_kubelet
 use crate::kubelet_certificate::KubeletCertificate;
 use crate::node_ownership::Owner;
 use crate::overlap::Overlap;
-use crate::plan::{Plan, plan};
+use crate::plan::{Operation, Plan, plan};
 use crate::restart;
 use crate::{heartbeat, host_ports};
 
@@ -174,6 +174,9 @@ impl NodeRole {
     }
 }
 
+/// After this time without a response, a starting node continues without the API server.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
+
 struct Registration {
     api: Api<Node>,
     changes: mpsc::Receiver<Change<Node>>,
@@ -239,6 +242,10 @@ impl Reconciler for Registration {
         self.desired.fault = taken.or_else(|| self.node.as_deref().and_then(fault));
         let plan = plan(&self.desired, self.node.as_deref());
         if owner == Owner::Unknown && !plan.0.is_empty() {
+            // A node that starts from its cache is ready, although its boot ID or its ports have changed.
+            if !plan.0.iter().any(Operation::is_essential) && self.is_server_down().await {
+                return Ok(());
+            }
             // Two hosts with the same name would overwrite each other's Node.
             return Err(SyncError::Waiting(
                 "waiting for the node's Lease, which shows whether another host uses this node name"
@@ -300,6 +307,14 @@ impl Registration {
             tracing::debug!(node, plan = applied.to_string(), "updated the Node");
         }
         Ok(denied)
+    }
+
+    async fn is_server_down(&self) -> bool {
+        match tokio::time::timeout(SERVER_TIMEOUT, self.api.get_opt(&self.desired.name)).await {
+            Ok(Ok(_)) => false,
+            Ok(Err(kube::Error::Api(status))) => status.code >= 500,
+            Ok(Err(_)) | Err(_) => true,
+        }
     }
 
     fn publish_facts(&mut self) {

@@ -1,7 +1,8 @@
 //! An agent with every feature restarts while the server is down: gracefully, and as after a power failure.
 
+use std::fs;
 use std::io::{Read as _, Write as _};
-use std::net::{TcpStream, UdpSocket};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -118,7 +119,7 @@ type Check = (&'static str, String, &'static str);
 #[test]
 fn every_feature_comes_back_without_the_api() {
     let lab = start(&[]);
-    restart_twice(&lab, &checks(&lab));
+    restart_twice(&lab, &checks(&lab, "172.30.0.12"));
 }
 
 #[test]
@@ -127,7 +128,11 @@ fn wireguard_and_the_userspace_proxy_come_back_without_the_api() {
     lab.set_proxy_mode("userspace");
     connect_laptop(&lab);
 
-    let mut checks = checks(&lab);
+    // In this mode the ingress does not get the node's ports 80 and 443, which ClusterIPs have too.
+    let ingress = until("the Ingress has an address", || {
+        lab.value("ingress/private", "{.status.loadBalancer.ingress[0].ip}")
+    });
+    let mut checks = checks(&lab, &ingress);
     checks.push(("n2", format!("{CURL} 127.0.0.1:10249/proxyMode"), "userspace"));
     checks.push(("client", format!("{CURL} 10.96.0.80"), "far"));
     restart_twice(&lab, &checks);
@@ -168,11 +173,11 @@ fn connect_laptop(lab: &Lab) {
     lab.exec("client", &["sh", "-ec", &script]).text();
 }
 
-fn checks(lab: &Lab) -> Vec<Check> {
+fn checks(lab: &Lab, ingress: &str) -> Vec<Check> {
     let near = lab.pod_ip("near");
     let get = |arguments: &str| format!("{CURL} {arguments}");
     let dig = |arguments: &str| format!("{DIG} {arguments}");
-    let private = "-H 'Host: private.test' -w ' %{http_code} %header{x-team}' 172.30.0.12";
+    let private = format!("-H 'Host: private.test' -w ' %{{http_code}} %header{{x-team}}' {ingress}");
 
     vec![
         ("n2", get("127.0.0.1:10249/readyz"), "readyz check passed"),
@@ -210,22 +215,18 @@ fn checks(lab: &Lab) -> Vec<Check> {
         ("client", get("10.46.0.254"), "lived-in"),
         ("client", get("172.30.0.12:9180"), "lived-in"),
         // Ingresses, a Gateway, and ACME.
-        (
-            "client",
-            certificate("blog.lab.home.arpa", "172.30.0.12"),
-            "Pebble",
-        ),
+        ("client", certificate("blog.lab.home.arpa", ingress), "Pebble"),
         (
             "client",
             certificate("front.lab.home.arpa", "172.30.0.168"),
             "Pebble",
         ),
         ("client", get("172.30.0.168:9280"), "lived-in"),
-        ("client", get(private), " 401"),
+        ("client", get(&private), " 401"),
         ("client", get(&format!("-u anna:word {private}")), " 200 blue"),
         (
             "client",
-            get("172.30.0.12/.well-known/acme-challenge/token"),
+            get(&format!("{ingress}/.well-known/acme-challenge/token")),
             "the-response",
         ),
         // LAN names.
@@ -250,6 +251,9 @@ fn restart_twice(lab: &Lab, checks: &[Check]) {
     await_checks(lab, "with the API", checks);
     let kill = |node| lab.lab(&["node", "stop"], &[node, "--signal", "KILL", "--keep-pods"]);
     kill("n1").text();
+    // The agent cannot report this port in its Node, which must not keep it from becoming ready.
+    let node = NetNs::open(&lab.namespace("n2")).unwrap();
+    let _program = node.run(|| TcpListener::bind("0.0.0.0:31999")).unwrap().unwrap();
 
     while_querying_the_zone(lab, || {
         lab.lab(&["node", "stop"], &["n2", "--keep-pods"]).text();
@@ -259,9 +263,25 @@ fn restart_twice(lab: &Lab, checks: &[Check]) {
 
     kill("n2").text();
     lab.exec("n2", &["sh", "-c", FLUSH_KERNEL]).text();
-    std::fs::remove_dir_all(format!("/run/svcnet/labs/{}/nodes/n2/run", lab.name())).unwrap();
+    empty_run_directory(lab);
     start_agent(lab);
     await_checks(lab, "after a power failure", checks);
+}
+
+/// Keeps the files of the lab's container runtime, because its pods keep running.
+fn empty_run_directory(lab: &Lab) {
+    let directory = format!("/run/svcnet/labs/{}/nodes/n2/run", lab.name());
+    for entry in fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        if ["kubelet", "containers"].iter().any(|name| path.ends_with(name)) {
+            continue;
+        }
+        if path.is_dir() {
+            fs::remove_dir_all(path).unwrap();
+        } else {
+            fs::remove_file(path).unwrap();
+        }
+    }
 }
 
 /// Returns when the new process has replaced the keeper, whose answers would prove nothing.
