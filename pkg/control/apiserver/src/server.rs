@@ -9,7 +9,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 use tokio_util::sync::CancellationToken;
 
 use crate::aggregation::Aggregator;
-use crate::auth::{SigningKey, Tokens};
+use crate::auth::{SigningKey, TokenSubjects, Tokens};
 use crate::config::{Config, Installer, Page};
 use crate::http::drain::VirtualConnections;
 use crate::http::measurements::Measurements;
@@ -28,6 +28,7 @@ pub(crate) struct Server {
     pub(crate) tokens: Arc<Tokens>,
     /// Signs the tokens of ServiceAccounts.
     pub(crate) signing_key: SigningKey,
+    pub(crate) token_subjects: TokenSubjects,
     pub(crate) in_flight: InFlight,
     pub(crate) measurements: Measurements,
     pub(crate) standbys: Standbys,
@@ -70,6 +71,7 @@ impl Server {
 
         Ok(Self {
             audit: config.audit.clone().map(Audit::open).transpose()?,
+            token_subjects: TokenSubjects::default(),
             in_flight: InFlight::new(config.limits),
             measurements: Measurements::new(),
             standbys: Standbys::default(),

@@ -46,7 +46,7 @@ impl VirtualAddress {
         self.connections.abort();
     }
 
-    /// Closes the connections to the address gracefully, in about ten seconds at most, and leaves new ones
+    /// Closes the connections to the address gracefully, in about six seconds at most, and leaves new ones
     /// unanswered from then on. The server must still be running.
     pub async fn drain(&self) {
         let gates = std::mem::take(&mut *self.gates.lock().unwrap_or_else(PoisonError::into_inner));

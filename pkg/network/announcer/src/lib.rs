@@ -69,6 +69,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, anyhow, bail};
 use k8s_openapi::api::core::v1::Node;
 use svcnet_handover::{Handover, Part};
+use svcnet_runtime::cache::SecretKind;
 use svcnet_runtime::events::Recorder;
 use svcnet_runtime::servers::MovedNodes;
 use svcnet_runtime::{Change, Context, Scope};
@@ -108,6 +109,8 @@ impl Announcer {
                 config.interval
             );
         }
+        context.cache().keep_secrets(SecretKind::BgpPassword);
+
         let informers = &context.informers;
         let advertised = watch::Sender::default();
         Ok(Self {

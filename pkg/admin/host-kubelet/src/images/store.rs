@@ -233,6 +233,15 @@ impl Store {
         let Ok(directory) = File::open(&self.directory) else {
             return Ok(());
         };
+
+        // The system call cannot be interrupted. A stop waits for threads, but not for a child process.
+        let mut sync = Command::new("sync");
+        sync.arg("-f").arg(&self.directory).stdin(Stdio::null());
+        match subprocess::output(&mut sync, IMPORT_TIMEOUT).await {
+            Ok(_) => return Ok(()),
+            Err(error) => tracing::debug!(%error, "cannot run sync, syncing in this process"),
+        }
+
         let synced = tokio::task::spawn_blocking(move || nix::unistd::syncfs(directory)).await?;
         synced.with_context(|| format!("sync {}", self.directory.display()))
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use svcnet_files::PRIVATE;
 
-use super::{Cache, sync_directory};
+use super::{Cache, off_the_workers, sync_directory};
 use crate::task::{spawn, spawn_blocking};
 
 /// How often a disk that has failed is tried again.
@@ -48,25 +48,30 @@ impl CacheFile {
     }
 
     /// Replaces the content. If that fails, the old content is discarded, and a task retries while this handle
-    /// exists. Must be called in the runtime.
+    /// exists. Must be called in the runtime. Blocks the calling task, and takes a thread meanwhile.
     pub fn store(&self, content: Vec<u8>) {
-        let mut unwritten = self.unwritten();
         if self.read().as_ref() == Some(&content) {
             return;
         }
 
-        if self.write(&content) {
-            *unwritten = None;
-        } else if unwritten.replace(content).is_none() {
-            spawn(retry(Arc::downgrade(&self.0)));
-        }
+        off_the_workers(|| {
+            let mut unwritten = self.unwritten();
+            if self.write(&content) {
+                *unwritten = None;
+            } else if unwritten.replace(content).is_none() {
+                spawn(retry(Arc::downgrade(&self.0)));
+            }
+        });
     }
 
+    /// Blocks like [`Self::store`].
     pub fn remove(&self) {
-        let mut unwritten = self.unwritten();
-        *unwritten = None;
-        self.0.cache.discard(&self.0.path);
-        self.0.cache.0.problems.forget(&self.0.path);
+        off_the_workers(|| {
+            let mut unwritten = self.unwritten();
+            *unwritten = None;
+            self.0.cache.discard(&self.0.path);
+            self.0.cache.0.problems.forget(&self.0.path);
+        });
     }
 
     /// Returns whether it succeeded.

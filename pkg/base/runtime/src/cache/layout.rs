@@ -38,6 +38,11 @@ impl SecretKind {
         }
     }
 
+    pub(super) fn is_kind_of(self, path: &Path) -> bool {
+        let name = path.file_name().unwrap_or_default();
+        name.to_string_lossy().starts_with(self.prefix())
+    }
+
     /// Whether this is the name of a file that caches such an object.
     pub fn is_file_name(name: &str) -> bool {
         Self::ALL.iter().any(|kind| name.starts_with(kind.prefix()))
@@ -141,6 +146,12 @@ impl Layout {
         files_in(&self.secrets, SecretKind::is_file_name)
     }
 
+    /// The former layout, unless an agent or server uses it. Only earlier releases record no owner.
+    pub(super) fn former(&self) -> Option<&Self> {
+        let former = self.former.as_deref();
+        former.filter(|former| !former.owner_file().exists())
+    }
+
     /// Failures show when a file is written.
     pub(super) fn create_directories(&self) {
         let is_new = !self.objects.exists();
@@ -149,10 +160,8 @@ impl Layout {
             _ = fs::create_dir_all(markers);
         }
 
-        // Only earlier releases record no owner.
-        if let Some(former) = &self.former
+        if let Some(former) = self.former()
             && is_new
-            && !former.owner_file().exists()
         {
             copy_into(&self.objects, former.object_files());
             copy_into(&self.secrets, former.volatile_files());

@@ -8,7 +8,8 @@
 //! - **A failed write discards the file**, and is retried. A file that cannot be removed gets a marker in the
 //!   run directory. Markers do not survive a reboot, after which a read-only cache is not used at all.
 //! - **Files that no role uses are discarded** once the server responds: they would miss all changes until
-//!   their feature is enabled again.
+//!   their feature is enabled again. Secrets stay until their role knows which ones it needs.
+//! - **Journals that an earlier release has left behind after a rollback are discarded.**
 //! - **The cache records its owner**, and is discarded when the node joins another cluster.
 //! - **Each directory has one writer.** A role that runs alone has subdirectories of its own.
 //!
@@ -18,6 +19,7 @@
 mod file;
 mod layout;
 mod problems;
+mod rollback;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -28,11 +30,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use svcnet_files::PRIVATE;
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 pub use self::file::CacheFile;
 pub(crate) use self::file::RETRY_INTERVAL;
 pub use self::layout::{Layout, Owner, SecretKind, state_directory};
 use self::problems::Problems;
+use self::rollback::{Writer, has_earlier_journal};
 use crate::Health;
 
 /// The cache of one process. Cheap to clone.
@@ -56,6 +60,9 @@ struct State {
     outdated: BTreeSet<PathBuf>,
     /// Whether the files that no role uses have yet to be discarded.
     needs_sweep: bool,
+    is_swept: bool,
+    /// The kinds whose roles do not know yet which files they need.
+    kept_secrets: Vec<SecretKind>,
     /// Whether the whole cache was discarded at the start.
     was_rejected: bool,
     is_exhaustive: bool,
@@ -73,6 +80,10 @@ impl Cache {
 
         let objection = match &recorded {
             Some(recorded) if *recorded != owner => Some("it belongs to another cluster or node"),
+            // The sweep has removed the files that were there at the first upgrade.
+            Some(_) if layout.former().is_some_and(has_earlier_journal) => {
+                Some("an earlier release has run since it was written")
+            }
             _ if !has_kept_markers && is_read_only(layout.objects()) => {
                 Some("its file system is read-only, so it may have missed changes")
             }
@@ -84,14 +95,18 @@ impl Cache {
         }
 
         let files = layout.files();
+        let was_rolled_back = recorded.is_some() && has_earlier_journal(layout);
         *cache.lock() = State {
             needs_sweep: true,
             was_rejected: objection.is_some(),
-            is_exhaustive: recorded.is_some() || files.is_empty(),
+            is_exhaustive: !was_rolled_back && (recorded.is_some() || files.is_empty()),
             ..State::default()
         };
         for path in files {
             cache.discard_if_outdated(&path);
+            if was_rolled_back && Writer::of(&path) == Some(Writer::Current) {
+                cache.discard(&path);
+            }
         }
 
         if recorded.as_ref() != Some(&owner) {
@@ -125,6 +140,24 @@ impl Cache {
         CacheFile::new(self.clone(), self.0.layout.secret_file(kind, namespace, name))
     }
 
+    /// Keeps the unused files of a kind until [`Self::sweep_secrets`]. Call it before the watches start.
+    pub fn keep_secrets(&self, kind: SecretKind) {
+        self.lock().kept_secrets.push(kind);
+    }
+
+    /// Ends [`Self::keep_secrets`], when the role has the handles that it needs. The other files of the kind
+    /// are discarded once the server has responded. Further calls do nothing.
+    pub fn sweep_secrets(&self, kind: SecretKind) {
+        let mut state = self.lock();
+        let is_due = state.is_swept && state.kept_secrets.contains(&kind);
+        state.kept_secrets.retain(|kept| *kept != kind);
+        drop(state);
+
+        if is_due {
+            off_the_workers(|| self.discard_unused(|path| kind.is_kind_of(path)));
+        }
+    }
+
     /// A file in another directory, which stays when no role uses it. Call this once for each path.
     pub fn file_at(&self, path: PathBuf) -> CacheFile {
         self.discard_if_outdated(&path);
@@ -147,7 +180,32 @@ impl Cache {
         if !std::mem::take(&mut state.needs_sweep) {
             return;
         }
+        state.is_swept = true;
+        drop(state);
 
+        self.discard_unused(|_| true);
+        self.remove_former_files();
+    }
+
+    /// Nothing updates them, so a role that is added later, or a rollback, would start from a frozen state.
+    fn remove_former_files(&self) {
+        let Some(former) = self.0.layout.former() else {
+            return;
+        };
+
+        let files = former.files();
+        for path in &files {
+            if let Err(error) = svcnet_files::remove(path) {
+                tracing::warn!(path = %path.display(), %error, "cannot remove a cache file of an earlier release");
+            }
+        }
+        if !files.is_empty() {
+            _ = sync_directory(former.objects());
+        }
+    }
+
+    fn discard_unused(&self, is_selected: impl Fn(&Path) -> bool) {
+        let mut state = self.lock();
         let drafts: BTreeSet<PathBuf> = state
             .in_use
             .keys()
@@ -155,7 +213,9 @@ impl Cache {
             .collect();
         let mut has_discarded = false;
         for path in self.0.layout.files() {
-            if !state.in_use.contains_key(&path) && !drafts.contains(&path) {
+            let is_used = state.in_use.contains_key(&path) || drafts.contains(&path);
+            let is_kept = state.kept_secrets.iter().any(|kind| kind.is_kind_of(&path));
+            if is_selected(&path) && !is_used && !is_kept {
                 self.remove_or_mark(&mut state, &path);
                 has_discarded = true;
             }
@@ -240,6 +300,17 @@ impl Cache {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Passes the worker's other tasks, such as the renewal of Leases, to another thread while `work` waits for
+/// the disk. A runtime with one thread cannot do that.
+fn off_the_workers(work: impl FnOnce()) {
+    let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
+    if matches!(flavor, Ok(RuntimeFlavor::MultiThread)) {
+        tokio::task::block_in_place(work);
+    } else {
+        work();
     }
 }
 

@@ -197,3 +197,83 @@ async fn a_role_that_runs_alone_has_its_own_files_and_inherits_those_of_earlier_
     host.start().sweep();
     assert_eq!(text(&host.open(dns).file("a")).unwrap(), "earlier");
 }
+
+#[tokio::test]
+async fn files_of_earlier_releases_are_removed_unless_an_agent_owns_them() {
+    let host = Host::new();
+    let dns = Layout::of_role(&host.data().join("cache"), &host.run(), "dns");
+    host.layout().create_directories();
+    fs::write(host.data().join("cache/a"), "earlier").unwrap();
+    fs::write(host.run().join("ingress-secret_ns_a.json"), "earlier").unwrap();
+
+    let cache = host.open(dns.clone());
+    let inherited = cache.file("a");
+    cache.sweep();
+    assert_eq!(text(&inherited).unwrap(), "earlier");
+    assert_eq!(host.layout().files(), [] as [PathBuf; 0]);
+
+    host.start().file("a").store("agent".into());
+    host.open(dns).sweep();
+    assert_eq!(text(&host.start().file("a")).unwrap(), "agent");
+}
+
+#[tokio::test]
+async fn secrets_stay_until_their_role_is_ready_and_the_server_responds() {
+    for is_server_first in [true, false] {
+        let host = Host::new();
+        let cache = host.start();
+        password(&cache).store("needed".into());
+        cache
+            .secret_file(SecretKind::BgpPassword, "ns", "unused")
+            .store("old".into());
+
+        let cache = host.start();
+        cache.keep_secrets(SecretKind::BgpPassword);
+        if is_server_first {
+            cache.sweep();
+            assert_eq!(host.layout().files().len(), 2);
+        }
+
+        let needed = password(&cache);
+        cache.sweep_secrets(SecretKind::BgpPassword);
+        if !is_server_first {
+            assert_eq!(host.layout().files().len(), 2);
+            cache.sweep();
+        }
+        assert_eq!(text(&needed).unwrap(), "needed");
+        assert_eq!(host.layout().files().len(), 1);
+    }
+}
+
+#[tokio::test]
+async fn journals_that_missed_a_rollback_are_discarded() {
+    let host = Host::new();
+    host.start().file("new.journal").store("#0\n".into());
+    assert!(host.start().is_exhaustive());
+
+    fs::write(host.data().join("cache/old.journal"), "+a 1\n").unwrap();
+    let cache = host.start();
+    assert!(!cache.is_exhaustive());
+    assert_eq!(text(&cache.file("new.journal")), None);
+    assert_eq!(text(&cache.file("old.journal")).unwrap(), "+a 1\n");
+}
+
+#[tokio::test]
+async fn a_role_that_runs_alone_discards_its_files_after_a_rollback() {
+    let host = Host::new();
+    let dns = Layout::of_role(&host.data().join("cache"), &host.run(), "dns");
+    host.open(dns.clone()).file("a.journal").store("#0\n".into());
+
+    fs::write(host.data().join("cache/a.journal"), "+a 1\n").unwrap();
+    assert_eq!(text(&host.open(dns).file("a.journal")), None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn other_tasks_run_during_disk_work() {
+    let task = tokio::spawn(async {
+        let (sender, receiver) = std::sync::mpsc::channel();
+        tokio::spawn(async move { sender.send(()) });
+        off_the_workers(|| receiver.recv_timeout(Duration::from_secs(60)).unwrap());
+    });
+    task.await.unwrap();
+}

@@ -1,4 +1,4 @@
-//! Resolves the host names of API servers without the C library, because a static binary cannot use the
+//! Resolves the host names of API servers and webhooks without the C library, because a static binary cannot use the
 //! host's NSS modules.
 
 use std::collections::HashMap;

@@ -5,7 +5,7 @@
 //! since the previous one, so it reflects all acknowledged writes, and an index that is never used costs
 //! nothing. For a collection that changes all the time, [`Index::follow`] does that work in the background.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -17,6 +17,9 @@ const FOLLOW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns the keys under which an object is indexed, each with a value.
 pub(super) type Extract<V> = fn(&Value) -> Vec<(String, V)>;
+
+/// The values under a key, each with the path of its object. Most keys have one.
+type Values<V> = Vec<(Arc<str>, V)>;
 
 #[derive(Debug)]
 pub(super) struct Index<V> {
@@ -30,10 +33,9 @@ pub(super) struct Index<V> {
 struct State<V> {
     /// `None` until the index is built.
     watcher: Option<Watcher>,
-    /// Values by key, then by object path.
-    values: HashMap<Arc<str>, HashMap<Arc<str>, V>>,
+    values: BTreeMap<Arc<str>, Values<V>>,
     /// The keys of each object, by its path.
-    keys: HashMap<Arc<str>, Vec<Arc<str>>>,
+    keys: BTreeMap<Arc<str>, Vec<Arc<str>>>,
 }
 
 impl<V> Index<V> {
@@ -45,8 +47,8 @@ impl<V> Index<V> {
             extract,
             state: Mutex::new(State {
                 watcher: None,
-                values: HashMap::new(),
-                keys: HashMap::new(),
+                values: BTreeMap::new(),
+                keys: BTreeMap::new(),
             }),
         }
     }
@@ -55,11 +57,19 @@ impl<V> Index<V> {
     pub(super) fn any(&self, key: &str, predicate: impl FnMut(&V) -> bool) -> bool {
         let state = self.current();
         let values = state.values.get(key);
-        values.is_some_and(|values| values.values().any(predicate))
+        values.is_some_and(|values| values.iter().map(|(_, value)| value).any(predicate))
     }
 
     pub(super) fn contains(&self, key: &str) -> bool {
         self.any(key, |_| true)
+    }
+
+    /// Applies recent changes if the index is built, so that it drops deleted objects without a lookup.
+    pub(super) fn refresh(&self) {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if !self.apply_changes(&mut state) {
+            state.clear();
+        }
     }
 
     /// Keeps the index up to date until the store is closed, so that no lookup has many changes to apply.
@@ -119,9 +129,7 @@ impl<V> Index<V> {
 
     /// On failure the index is empty, which grants nothing, and the next lookup tries again.
     fn rebuild(&self, state: &mut State<V>) {
-        state.watcher = None;
-        state.values.clear();
-        state.keys.clear();
+        state.clear();
 
         let Some(collection) = self.collection else { return };
         let Ok(snapshot) = self.store.list(collection, &Range::default(), None) else {
@@ -135,16 +143,24 @@ impl<V> Index<V> {
 }
 
 impl<V> State<V> {
+    fn clear(&mut self) {
+        self.watcher = None;
+        self.values.clear();
+        self.keys.clear();
+    }
+
     fn insert(&mut self, path: Arc<str>, object: &[u8], extract: Extract<V>) {
         let Ok(object) = serde_json::from_slice(object) else {
             return;
         };
 
-        let mut keys = Vec::new();
-        for (key, value) in extract(&object) {
+        let extracted = extract(&object);
+        let mut keys = Vec::with_capacity(extracted.len());
+        for (key, value) in extracted {
             let entry = self.values.entry(key.into());
             keys.push(entry.key().clone());
-            entry.or_default().insert(path.clone(), value);
+            let values = entry.or_insert_with(|| Vec::with_capacity(1));
+            values.push((path.clone(), value));
         }
         if !keys.is_empty() {
             self.keys.insert(path, keys);
@@ -156,7 +172,7 @@ impl<V> State<V> {
             let Some(values) = self.values.get_mut(&key) else {
                 continue;
             };
-            values.remove(path);
+            values.retain(|(other, _)| **other != *path);
             if values.is_empty() {
                 self.values.remove(&key);
             }
@@ -211,6 +227,8 @@ mod tests {
         assert!(index.contains("blue") && !index.contains("green"));
         assert_eq!(PARSED.load(Ordering::Relaxed), 101);
         balls.delete("7", revision("7").unwrap()).await.unwrap();
+        index.refresh();
+        assert_eq!(index.state.lock().unwrap().keys.len(), 99);
         assert!(!index.contains("blue") && index.contains("red"));
 
         paint("8", "white").await;

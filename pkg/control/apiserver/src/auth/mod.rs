@@ -17,6 +17,7 @@ pub(crate) mod node;
 pub(crate) mod rbac;
 mod revoked;
 mod signing_key;
+mod token_subjects;
 mod tokens;
 
 pub(crate) use attributes::{
@@ -29,4 +30,5 @@ pub(crate) use identity::{
 };
 pub(crate) use revoked::{CertificateSubject, Issue, Revocation};
 pub(crate) use signing_key::SigningKey;
+pub(crate) use token_subjects::TokenSubjects;
 pub(crate) use tokens::{COLLECTION as TOKEN_COLLECTION, NewToken, TokenCheck, Tokens};

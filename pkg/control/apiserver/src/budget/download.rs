@@ -126,8 +126,7 @@ impl Download {
             return;
         }
 
-        // A debt beyond the client's own part would delay all others.
-        let share = pool.charge(&self.allowance.client, bytes.min(pool.amount_max()));
+        let share = pool.charge(&self.allowance.client, bytes);
         self.reservation = Reservation::default();
         self.hold(Grant::Bytes(bytes, share));
     }

@@ -14,7 +14,7 @@ use svcnet_store::Entry;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::Lane;
-use super::memory::Reservation;
+use super::memory::{Grant, Reservation};
 use crate::object::weight;
 
 /// The copies of an object that a write holds at its peak: the body, the stored object, the new one, and one
@@ -48,6 +48,8 @@ struct Inner {
 #[derive(Debug, Default)]
 struct State {
     is_offloaded: bool,
+    /// See [`Job::note_commit`].
+    is_committed: bool,
     /// The JSON that was parsed since the job last yielded, in bytes.
     parsed: usize,
     /// The revision of the stored object for whose write memory is reserved.
@@ -83,7 +85,9 @@ impl Job {
     async fn drive<T>(&self, mut future: Pin<&mut (dyn Future<Output = T> + Send + '_)>) -> T {
         loop {
             let is_offloaded = self.state().is_offloaded;
-            let turn = if is_offloaded {
+            // Others may be waiting for the overdraft, so its one holder does not queue.
+            let holds_overdraft = self.state().reservation.is_overdraft();
+            let turn = if is_offloaded && !holds_overdraft {
                 Some(self.0.lane.turns.take(&self.0.client, 1).await)
             } else {
                 None
@@ -139,18 +143,29 @@ impl Job {
 
     /// Reserves a total of `bytes` if there is room now.
     pub(crate) fn try_reserve(&self, bytes: usize) -> bool {
-        let reservation = &mut self.state().reservation;
+        let State {
+            reservation,
+            is_committed,
+            ..
+        } = &mut *self.state();
         let missing = reservation.missing(bytes);
         if missing == 0 {
             return true;
         }
 
         let Inner { lane, client, .. } = &*self.0;
-        let Some(grant) = lane.jobs.try_take(client, reservation.bytes(), missing) else {
-            return false;
+        let grant = match lane.jobs.try_take(client, reservation.bytes(), missing) {
+            Some(grant) => grant,
+            None if *is_committed => Grant::Bytes(missing, lane.jobs.pool.charge(client, missing)),
+            None => return false,
         };
         reservation.add(grant);
         true
+    }
+
+    /// From now on the job is not refused, because its client would repeat a write that has succeeded.
+    pub(crate) fn note_commit(&self) {
+        self.state().is_committed = true;
     }
 
     pub(crate) fn reserved(&self) -> usize {

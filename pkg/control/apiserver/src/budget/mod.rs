@@ -148,6 +148,15 @@ impl Lane {
 }
 
 impl Allowance {
+    /// A second allowance of the same client, for its Leases: they must not queue behind its other requests.
+    #[must_use]
+    pub(crate) fn for_heartbeats(self) -> Self {
+        Self {
+            client: format!("{}\0heartbeats", self.client).into(),
+            ..self
+        }
+    }
+
     /// Counts a request whose URL and headers take `head_bytes`.
     pub(crate) fn request(&self, head_bytes: usize) -> Result<Share, ApiError> {
         self.upload(REQUEST_BYTES + head_bytes)

@@ -163,6 +163,8 @@ impl Pool {
 
     /// Counts memory that is already allocated. If the client has no room for it, its next requests wait.
     pub(super) fn charge(&self, client: &Arc<str>, amount: usize) -> Share {
+        // A debt beyond the client's own part would delay all others.
+        let amount = amount.min(self.amount_max());
         self.grant(&mut self.state(), Holder::new(client, amount), amount)
     }
 

@@ -97,6 +97,21 @@ async fn a_stalled_download_is_disconnected_only_when_it_is_in_the_way() {
     reserved.unwrap();
 }
 
+#[test]
+fn heartbeats_and_committed_writes_pass_a_full_allowance() {
+    let budget = Budget::new(Limits::default());
+    let operator = allowance(&budget, "operator");
+    let jobs: Vec<Job> = (0..400).map(|_| operator.job()).collect();
+    let admitted = jobs.iter().filter(|job| job.try_reserve(64 << 10)).count();
+    assert!(admitted < jobs.len());
+
+    assert!(operator.clone().for_heartbeats().job().try_reserve(64 << 10));
+    let written = operator.job();
+    assert!(!written.try_reserve(64 << 10));
+    written.note_commit();
+    assert!(written.try_reserve(64 << 10));
+}
+
 /// The runtime has one worker, and there are more blocked jobs than turns.
 #[test]
 fn offloaded_jobs_block_neither_the_runtime_nor_nodes() {

@@ -123,7 +123,7 @@ fn check(server: &Server, claims: &Arc<Value>, now: Timestamp) -> TokenCheck {
         let claimed = &objects[claim];
         // The node claim in a pod's token is informational.
         let is_bound = claimed.is_object() && (kind != "Node" || objects["pod"].is_null());
-        let is_valid = |object: Value| {
+        let is_valid = |object: Arc<Value>| {
             kind != "Pod" || has_identity(&object) && !is_node_revoked(server, claims, &object)
         };
         is_bound && !claimed_object(server, kind, namespace, claimed, now).is_some_and(is_valid)
@@ -165,7 +165,7 @@ fn claimed_object(
     namespace: &str,
     claimed: &Value,
     now: Timestamp,
-) -> Option<Value> {
+) -> Option<Arc<Value>> {
     let (_, object) = stored(server, kind, namespace, claimed.text("name"))?;
     let deleted = meta_text(&object, "deletionTimestamp").parse::<Timestamp>().ok();
     let exists = meta_text(&object, "uid") == claimed.text("uid")
@@ -214,11 +214,13 @@ async fn changed(watcher: &mut Option<Watcher>) -> Option<()> {
     watcher.as_mut()?.changed().await.ok()
 }
 
-fn stored(server: &Server, kind: &str, namespace: &str, name: &str) -> Option<(&'static Kind, Value)> {
+/// The fields of a stored object that tokens depend on.
+fn stored(server: &Server, kind: &str, namespace: &str, name: &str) -> Option<(&'static Kind, Arc<Value>)> {
     let kind = by_kind("v1", kind)?;
     let namespace = if kind.namespaced { namespace } else { "" };
-    let entry = server.registry.get(kind, namespace, name)?;
-    Some((kind, object::parse(&entry).ok()?))
+    let key = server.registry.key(kind, namespace, name);
+    let entry = server.registry.store.get(&key)?;
+    Some((kind, server.token_subjects.read(key, &entry)?))
 }
 
 /// Answers a TokenRequest.

@@ -4,11 +4,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 use svcnet_api::{ApiError, Reason};
-use svcnet_store::{Entry, ListError, Range};
+use svcnet_store::{Entry, ListError, Range, Snapshot};
 
 use super::selection::Selection;
 use crate::budget::{Allowance, Download, Job};
-use crate::http::{Query, RequestInfo};
+use crate::http::{Query, RequestInfo, yaml};
 use crate::registry::Registry;
 use crate::registry::catalog::CustomKind;
 
@@ -17,8 +17,8 @@ const CONTINUE_EXPIRED: &str = "The provided continue parameter is too old to di
     Continuing with the provided token results in an inconsistent list - objects that were created, modified, or deleted \
     between the time the first chunk was returned and now may show up in the list.";
 
-/// What a scan reserves for its references to the stored objects. This limits the concurrent scans of a client.
-const SCAN_BYTES: usize = 128 << 10;
+/// The memory of a scan for each object: its references in the snapshot, and in the page.
+const SCANNED_BYTES: usize = 96;
 /// The objects that are converted at a time, before a selector reads them.
 const SLICE_LENGTH: usize = 256;
 /// The memory of a response for each object, besides its text.
@@ -31,8 +31,17 @@ pub(super) struct Lister<'a> {
     pub(super) custom: Option<&'a CustomKind>,
     pub(super) selection: &'a Selection,
     pub(super) allowance: &'a Allowance,
-    /// Whether the response is rendered from the objects, instead of consisting of their stored bytes.
-    pub(super) is_rendered: bool,
+    pub(super) output: Output,
+}
+
+/// What a response consists of, in the order of its cost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Output {
+    /// The bytes of the objects, which it shares with the store.
+    Stored,
+    /// JSON that is about as long.
+    Rendered,
+    Yaml,
 }
 
 /// A part of a list. The default is all of it, at the current revision.
@@ -90,6 +99,19 @@ impl Window {
             allows_lookup: revision.is_none(),
         })
     }
+
+    /// Keeps the history for the next pages of a list. Clients ask for a single object to learn whether there are
+    /// any, and rarely continue.
+    pub(super) fn track_pagination(&self, registry: &Registry, page: &Page) {
+        if self.limit == Some(1) {
+            return;
+        }
+        match (&self.after, &page.more_after) {
+            (None, Some(_)) => registry.unfinished_lists.begin(page.revision),
+            (Some(_), None) => registry.unfinished_lists.finish(page.revision),
+            _ => {}
+        }
+    }
 }
 
 impl Page {
@@ -137,14 +159,46 @@ impl Lister<'_> {
 
     fn cost(&self, download: &Download, page: &Page) -> usize {
         let entries = &page.entries;
-        let mut bytes = entries.iter().map(|entry| entry.value.len()).sum();
+        let text: usize = entries.iter().map(|entry| entry.value.len()).sum();
+        let bytes = text + (entries.len() + 1) * ITEM_BYTES;
         let is_converted = self
             .custom
             .is_some_and(|custom| !entries.iter().all(|entry| custom.is_current(entry)));
-        if !self.is_rendered && !is_converted {
-            bytes = download.cost_of_stored(bytes);
+        match self.output {
+            Output::Stored if !is_converted => download.cost_of_stored(bytes),
+            Output::Stored | Output::Rendered => bytes,
+            Output::Yaml => bytes * yaml::GROWTH_MAX,
         }
-        bytes + (entries.len() + 1) * ITEM_BYTES
+    }
+
+    /// The objects to scan. A scan with selectors keeps them while it waits for its turns.
+    async fn snapshot(&self, job: &Job, window: &Window) -> Result<Snapshot, ApiError> {
+        let mut range = Range {
+            after: window.after.clone(),
+            ..Range::default()
+        };
+        if !self.info.namespace.is_empty() {
+            range.namespace = Some(self.info.namespace.clone());
+        }
+        if self.selection.is_everything() {
+            range.limit = window.limit;
+            return self.list(&range, window);
+        }
+
+        let snapshot = self.list(&range, window)?;
+        let bytes = snapshot.entries.len() * SCANNED_BYTES;
+        if job.try_reserve(bytes) {
+            return Ok(snapshot);
+        }
+        drop(snapshot);
+        job.reserve(bytes).await?;
+        self.list(&range, window)
+    }
+
+    fn list(&self, range: &Range, window: &Window) -> Result<Snapshot, ApiError> {
+        let place = self.registry.place(self.info.kind);
+        let listed = self.registry.list_at(&place, range, window.revision);
+        listed.map_err(|error| list_error(error, window.after.as_deref()))
     }
 
     async fn select(&self, job: &Job, window: &Window) -> Result<Page, ApiError> {
@@ -157,21 +211,7 @@ impl Lister<'_> {
             return self.look_up(job, name).await;
         }
 
-        job.reserve(SCAN_BYTES).await?;
-        let mut range = Range {
-            after: window.after.clone(),
-            ..Range::default()
-        };
-        if !info.namespace.is_empty() {
-            range.namespace = Some(info.namespace.clone());
-        }
-        if self.selection.is_everything() {
-            range.limit = window.limit;
-        }
-        let listed = self
-            .registry
-            .list_at(&self.registry.place(info.kind), &range, window.revision);
-        let snapshot = listed.map_err(|error| list_error(error, window.after.as_deref()))?;
+        let snapshot = self.snapshot(job, window).await?;
         let (paths, mut entries): (Vec<_>, Vec<_>) = snapshot.entries.into_iter().unzip();
 
         let mut page = Page {

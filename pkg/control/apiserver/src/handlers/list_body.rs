@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use svcnet_api::columns::IncludeObject;
 use svcnet_api::{ApiError, Kind};
 
+use super::list::Output;
 use super::table;
 use crate::budget::Job;
 use crate::http::response::{self, ChunkedBody};
@@ -59,9 +60,14 @@ impl<'a> ListForm<'a> {
         }
     }
 
-    /// Whether objects are decoded and written again. Otherwise they are neither parsed nor copied.
-    pub(super) fn is_rendered(&self) -> bool {
-        self.form != Form::Plain || self.is_yaml || self.kind.is_view()
+    pub(super) fn output(&self) -> Output {
+        if self.is_yaml {
+            Output::Yaml
+        } else if self.form != Form::Plain || self.kind.is_view() {
+            Output::Rendered
+        } else {
+            Output::Stored
+        }
     }
 
     /// The response with these stored objects.
@@ -78,7 +84,7 @@ impl<'a> ListForm<'a> {
             kind.api_version(),
             kind.kind
         );
-        let is_rendered = self.is_rendered();
+        let is_rendered = self.output() != Output::Stored;
         let now = Timestamp::now().as_second();
 
         let mut pieces = VecDeque::with_capacity(3 * objects.len() + 2);

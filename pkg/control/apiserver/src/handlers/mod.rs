@@ -264,7 +264,12 @@ async fn limit(
     };
     let address = connection.from.map(|from| from.ip());
     let permit = server.in_flight.enter(client, address, what)?;
-    let allowance = allowance(&server, &connection, &caller);
+    let mut allowance = allowance(&server, &connection, &caller);
+    if info
+        .is_some_and(|info| info.kind.volatile && matches!(info.verb, "get" | "create" | "update" | "patch"))
+    {
+        allowance = allowance.for_heartbeats();
+    }
     let permit = permit.charged(&allowance, &request)?;
     let permit = Arc::new(permit.measured(server.measurements.begin(labels)));
     // A tunnel outlives its response, and keeps the permit.

@@ -358,6 +358,7 @@ impl Call {
 
     /// The result of a write. A custom resource is in the requested version.
     async fn served(&self, done: &WriteResult) -> Result<Bytes, ApiError> {
+        self.server.registry.budget.job().note_commit();
         // What was just written has the current defaults.
         let revision = if done.outcome == Outcome::Deleted {
             0

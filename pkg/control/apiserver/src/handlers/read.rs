@@ -8,7 +8,7 @@ use svcnet_api::selector::{FieldSelector, LabelSelector};
 use svcnet_api::{ApiError, Kind, names};
 use svcnet_store::Entry;
 
-use super::list::{Lister, Window, reached_revision};
+use super::list::{Lister, Output, Window, reached_revision};
 use super::list_body::ListForm;
 pub(super) use super::list_body::remove_type;
 use super::selection::Selection;
@@ -123,15 +123,16 @@ pub(crate) async fn list(
         custom,
         selection: &selection,
         allowance,
-        is_rendered: form.is_rendered(),
+        output: form.output(),
     };
 
     let (mut page, mut download) = lister.page(&window).await?;
+    window.track_pagination(registry, &page);
     lister.serve(&mut page).await?;
     let metadata = page.metadata();
     let objects = page.entries.into_iter().map(|entry| entry.value).collect();
     let response = form.render(&registry.budget.job(), objects, &metadata).await?;
-    if form.is_rendered() {
+    if form.output() != Output::Stored {
         download.settle(response::length(&response));
     }
     Ok(response::hold(response, download))

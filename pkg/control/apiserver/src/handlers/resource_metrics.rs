@@ -2,6 +2,7 @@
 //! metrics-server. If a remote APIService has this group version, its requests do not reach these routes.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -9,7 +10,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
 use futures::future::join_all;
-use http::{HeaderMap, Uri};
+use http::request::Parts;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use svcnet_api::columns::IncludeObject;
@@ -22,6 +23,7 @@ use super::proxy::usage::{Kubelets, Outcome, Summary, Usage};
 use super::{method_not_allowed, read, table};
 use crate::aggregation::{METRICS, Resource};
 use crate::auth::{Attributes, Caller};
+use crate::budget::Allowance;
 use crate::http::errors::{self, not_found};
 use crate::http::response::{self, notes};
 use crate::http::{AuditTrail, ErrorResponse, Form, ObjectRef, Query, negotiate};
@@ -71,15 +73,15 @@ async fn handle(
     Extension(caller): Extension<Caller>,
     Extension(trail): Extension<AuditTrail>,
     Extension(query): Extension<Query>,
-    uri: Uri,
-    headers: HeaderMap,
+    Extension(allowance): Extension<Allowance>,
+    Parts { uri, headers, .. }: Parts,
 ) -> Result<Response, ErrorResponse> {
     let subject = Subject::parse(uri.path()).ok_or_else(not_found)?;
     subject.authorize(&server, &caller, &trail, &query)?;
     negotiate::acceptable(&headers)?;
 
     // Only what is needed is kept of each object while the kubelets respond.
-    let selected = subject.select(&server, &query)?;
+    let selected = allowance.job().run(pin!(subject.select(&server, &query))).await?;
     let mut pending = BTreeMap::new();
     for (node, _) in &selected {
         pending
@@ -167,11 +169,14 @@ impl Subject {
     }
 
     /// The node and the metrics' metadata of each selected node or running pod.
-    fn select(&self, server: &Server, query: &Query) -> Result<Vec<(String, Value)>, ApiError> {
+    async fn select(&self, server: &Server, query: &Query) -> Result<Vec<(String, Value)>, ApiError> {
         let (kind, registry) = (self.kind, &server.registry);
+        let job = registry.budget.job();
         if !self.name.is_empty() {
             let entry = registry.get(kind, &self.namespace, &self.name);
-            let object = object::parse(&entry.ok_or_else(|| ApiError::not_found(kind, &self.name))?)?;
+            let entry = entry.ok_or_else(|| ApiError::not_found(kind, &self.name))?;
+            job.prepare_read(&entry.value).await?;
+            let object = object::parse(&entry)?;
             return Ok(self.place(&object).into_iter().collect());
         }
 
@@ -187,9 +192,17 @@ impl Subject {
             None => FieldSelector::everything(),
         };
         let namespace = Some(self.namespace.as_str()).filter(|namespace| !namespace.is_empty());
-        let objects = registry.objects(Some(kind), namespace);
-        let selected = objects.filter(|object| labels.matches_object(object) && fields.matches(object));
-        Ok(selected.filter_map(|object| self.place(&object)).collect())
+        let mut selected = Vec::new();
+        for entry in registry.entries(kind, namespace) {
+            job.prepare_read(&entry.value).await?;
+            if let Ok(object) = object::parse(&entry)
+                && labels.matches_object(&object)
+                && fields.matches(&object)
+            {
+                selected.extend(self.place(&object));
+            }
+        }
+        Ok(selected)
     }
 
     fn place(&self, object: &Value) -> Option<(String, Value)> {

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::list::{self, Lister, Window};
+use super::list::{self, Lister, Output, Window};
 use super::selection::Selection;
 use super::watch_events::{Encoder, error_event};
 use super::{accounts, table};
@@ -114,7 +114,11 @@ pub(crate) async fn watch(
             custom: custom.as_ref(),
             selection: &selection,
             allowance: &client.allowance,
-            is_rendered: encoder.is_rendered(),
+            output: if encoder.is_rendered() {
+                Output::Rendered
+            } else {
+                Output::Stored
+            },
         };
         let (page, download) = match lister.page(&Window::default()).await {
             Ok(found) => found,

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use super::syn_filter::syn_filter;
 
 /// Timeout for draining in-flight requests at shutdown.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long slow clients may hold back new ones at first. A SYN is retransmitted after a second.
+/// How long slow clients may hold back new ones at a time. A SYN is retransmitted after a second.
 const HOLD_TIMEOUT: Duration = Duration::from_millis(700);
 /// How long an idle HTTP/1 connection stays open. Its client may be sending a request, and cannot be told to
 /// stop except in a response.
@@ -129,6 +129,12 @@ impl VirtualConnections {
     pub(crate) async fn drain(&self, gates: &[Gate]) {
         let begun = Instant::now();
         self.hold_back(gates);
+        if !is_local(self.address) {
+            // Connections from when this server held the address cannot finish.
+            self.abort();
+            return;
+        }
+
         self.current().closing.cancel();
         let is_drained = self.until(gates, begun + HOLD_TIMEOUT, BTreeSet::is_empty).await;
         if is_drained {
@@ -149,7 +155,7 @@ impl VirtualConnections {
         self.hold_back(gates);
         first.abort.cancel();
         self.current().closing.cancel();
-        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        let deadline = Instant::now() + HOLD_TIMEOUT;
         let has_second_ended = self.until(gates, deadline, |open| open.is_subset(&slow)).await;
 
         if !has_first_ended || !has_second_ended {
@@ -202,4 +208,10 @@ impl VirtualConnections {
     fn current(&self) -> MutexGuard<'_, Generation> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Whether this host has the address. True if that is unknown, as with `ip_nonlocal_bind`.
+fn is_local(address: IpAddr) -> bool {
+    let bound = UdpSocket::bind((address, 0));
+    !bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }

@@ -18,8 +18,8 @@ pub(crate) const MEDIA_TYPE: &str = "application/yaml";
 
 /// Indentation makes a deeply nested document up to a hundred times longer. Beyond this factor it is written in
 /// YAML's flow style, which is JSON.
-const GROWTH_MAX: usize = 4;
-/// Shorter documents may grow by any factor.
+pub(crate) const GROWTH_MAX: usize = 4;
+/// Shorter documents that are not items of a list may grow by any factor.
 const SHORT_BYTES: usize = 64 << 10;
 
 /// Converts a JSON response. Without an allowance, it is a short error or health check.
@@ -59,7 +59,7 @@ async fn within_budget(allowance: &Allowance, json: &[u8]) -> Result<Option<Stri
 fn from_json(json: &[u8]) -> Option<String> {
     let value: Value = serde_json::from_slice(json).ok()?;
     let yaml = unlimited(&value);
-    if has_grown_too_much(&yaml, json.len()) {
+    if yaml.len() > SHORT_BYTES.max(json.len() * GROWTH_MAX) {
         return Some(format!("{value}\n"));
     }
     Some(yaml)
@@ -69,11 +69,9 @@ fn from_json(json: &[u8]) -> Option<String> {
 pub(crate) fn list_item(item: Value) -> String {
     let list = Value::Array(vec![item]);
     let yaml = unlimited(&list);
-    if yaml.len() > SHORT_BYTES {
-        let json = list[0].to_string();
-        if has_grown_too_much(&yaml, json.len()) {
-            return format!("- {json}\n");
-        }
+    let json = list[0].to_string();
+    if yaml.len() > json.len() * GROWTH_MAX {
+        return format!("- {json}\n");
     }
     yaml
 }
@@ -87,10 +85,6 @@ pub(crate) fn unlimited(value: &Value) -> String {
         Value::Array(items) => items.iter().map(|item| format!("- {item}\n")).collect(),
         other => format!("{other}\n"),
     })
-}
-
-fn has_grown_too_much(yaml: &str, json_length: usize) -> bool {
-    yaml.len() > SHORT_BYTES.max(json_length * GROWTH_MAX)
 }
 
 #[cfg(test)]

@@ -13,7 +13,8 @@ mod response;
 mod target;
 mod trust;
 
-use std::net::SocketAddr;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,8 +27,9 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::ServerName;
+use svcnet_runtime::resolve;
 use svcnet_store::Store;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -194,10 +196,8 @@ impl Outbound {
         let addresses = match route {
             Route::Endpoints(addresses) => addresses.clone(),
             Route::Host(host, port) => {
-                let found = lookup_host((host.as_str(), *port)).await;
-                found
-                    .map_err(|error| format!("dial tcp: lookup {host}: {error}"))?
-                    .collect()
+                let found = lookup(host, *port).await;
+                found.map_err(|error| format!("dial tcp: lookup {host}: {error}"))?
             }
         };
         let (peer, stream) = dial::first(&addresses).await.map_err(|failure| match failure {
@@ -215,6 +215,16 @@ impl Outbound {
         }
         message
     }
+}
+
+/// Avoids the C library's resolver, whose thread would delay a stop while a name server is silent.
+async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(address) = host.parse::<IpAddr>() {
+        return Ok(vec![SocketAddr::new(address, port)]);
+    }
+
+    let found = resolve::lookup(host).await?;
+    Ok(found.map(|address| SocketAddr::new(address.ip(), port)).collect())
 }
 
 fn describe(error: &hyper::Error) -> String {

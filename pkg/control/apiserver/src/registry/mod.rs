@@ -76,6 +76,7 @@ pub(crate) struct Registry {
     quotas: quota::Quotas,
     /// Lists at earlier revisions have expired ([`compaction`]).
     oldest_listable: AtomicU64,
+    pub(crate) unfinished_lists: compaction::UnfinishedLists,
 }
 
 /// The collections to open the store with.
@@ -127,6 +128,7 @@ impl Registry {
             quotas: quota::Quotas::default(),
             aggregated: garbage_collector::AggregatedObjects::default(),
             oldest_listable: AtomicU64::new(0),
+            unfinished_lists: compaction::UnfinishedLists::default(),
         }
     }
 

@@ -10,6 +10,7 @@ pub mod fuzzing;
 #[cfg(test)]
 mod incremental_tests;
 mod message;
+mod passwords;
 mod session;
 mod stale;
 mod tables;
@@ -20,7 +21,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use svcnet_api::metallb::bgp::Peer;
+use svcnet_api::metallb::bgp::{Password, Peer};
 use svcnet_api::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 use svcnet_runtime::ops::series::{Counter, Gauge, Labels};
@@ -30,6 +31,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use self::desired::{Address, Desired};
+use self::passwords::CachedPasswords;
 use self::session::Session;
 use self::stale::Stale;
 pub(crate) use self::tables::{DesiredTable, Shared};
@@ -61,6 +63,7 @@ pub(crate) struct Speaker {
     desired: Arc<Shared<DesiredTable>>,
     advertised: watch::Sender<Advertised>,
     sessions: BTreeMap<String, Running>,
+    passwords: CachedPasswords,
     /// Notified after each change of a session's status.
     changed: Arc<Notify>,
     /// The problems that were logged.
@@ -78,6 +81,7 @@ impl Speaker {
             desired,
             advertised,
             sessions: BTreeMap::new(),
+            passwords: CachedPasswords::default(),
             changed: Arc::default(),
             problems: Vec::new(),
         }
@@ -106,6 +110,8 @@ impl Speaker {
         loop {
             self.stop_outdated().await;
             self.apply(has_ingress);
+            let secrets = self.password_secrets();
+            self.passwords.retain(&self.context.cache(), &secrets);
             tokio::select! {
                 () = self.desired.changed() => {}
                 () = self.changed.notified() => {}
@@ -170,6 +176,21 @@ impl Speaker {
 
         self.report_sessions(desired.problems());
         self.report_addresses(desired, stale_addresses);
+    }
+
+    /// Includes the Secrets of sessions that have yet to stop, because those may still write their files.
+    fn password_secrets(&self) -> BTreeSet<String> {
+        let table = self.desired.lock();
+        let desired = table.desired.sessions.values().map(|session| &session.peer);
+        let running = self.sessions.values().map(|running| &running.peer);
+
+        let mut secrets = BTreeSet::new();
+        for peer in desired.chain(running) {
+            if let Some(Password::Secret(name)) = &peer.password {
+                secrets.insert(name.clone());
+            }
+        }
+        secrets
     }
 
     fn start(&self, peer: &Peer, routes: Routes) -> Running {

@@ -14,7 +14,7 @@ use kube::api::{ApiResource, DynamicObject};
 use svcnet_api::metallb::bgp::{Password, Peer, RemoteAsn};
 use svcnet_api::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::backoff::Backoff;
-use svcnet_runtime::cache::{CacheFile, SecretKind};
+use svcnet_runtime::cache::CacheFile;
 use svcnet_runtime::ops::series::Counter;
 use svcnet_runtime::{Context, ResourceName, if_any};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::connection::{Connection, Failure};
 use super::message::{self, Afi, Message, Notification, Open, Restart, Sender};
+use super::passwords;
 use super::stale::Stale;
 use super::tables::{Routes, Shared, State, Status};
 
@@ -118,8 +119,7 @@ impl Session {
         let Some(Password::Secret(name)) = &self.peer.password else {
             return None;
         };
-        let cache = self.context.cache();
-        Some(cache.secret_file(SecretKind::BgpPassword, NAMESPACE_METALLB, name))
+        Some(passwords::file(&self.context.cache(), name))
     }
 
     /// Reads a Secret before each attempt. While the API server is down, the last password is used.

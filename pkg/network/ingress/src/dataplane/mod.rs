@@ -38,7 +38,7 @@ mod upgrade;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -74,6 +74,9 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// The interval at which idle connections to backends are checked.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(30);
+/// The time from a new table until the state of deleted routes is freed. This scans all routes and series, and
+/// takes locks that requests need, so one scan covers all changes of this period.
+const FORGET_DELAY: Duration = Duration::from_secs(3);
 /// How long idle connections stay open after the next process has taken over. Closing one loses a request
 /// that the client is sending at that moment, so active clients get `Connection: close` with their next
 /// response instead.
@@ -176,9 +179,18 @@ impl Server {
             drained: CancellationToken::new(),
             handover,
         });
-        let workers = (0..config.threads.max(1))
+        let workers: Vec<_> = (0..config.threads.max(1))
             .map(|index| Worker::start(&shared, index == 0))
             .collect::<io::Result<_>>()?;
+
+        let (runtime, _) = &workers[0];
+        let weak = workers.iter().map(|(_, worker)| Arc::downgrade(worker)).collect();
+        runtime.spawn(forget_deleted(
+            Arc::downgrade(&shared),
+            weak,
+            shared.changes.subscribe(),
+        ));
+
         Ok(Self {
             shared,
             workers,
@@ -190,21 +202,8 @@ impl Server {
     pub fn publish(&self, table: impl Into<Arc<Table>>) {
         let table = table.into();
         telemetry::reloaded(&self.shared.pod.key.name, &table.defaults);
-        self.shared.table.store(table.clone());
+        self.shared.table.store(table);
         self.shared.changes.send_replace(());
-        self.forget_deleted(&table);
-    }
-
-    /// Frees the metrics and caches of routes that the table lacks. A request in flight may add some again,
-    /// until the role's next periodic sync.
-    fn forget_deleted(&self, table: &Table) {
-        let live = LiveRoutes::of(table);
-        for (_, worker) in &self.workers {
-            worker.metrics.retain(&live);
-        }
-        self.shared.mirrors.retain(&live);
-        self.shared.auth_cache.retain(&live);
-        self.shared.limits.retain(&live, Instant::now());
     }
 
     /// Updates the metrics about this process.
@@ -251,6 +250,32 @@ impl Server {
     /// Like [`drained`](Self::drained), without borrowing the server.
     pub(crate) fn when_drained(&self) -> impl Future<Output = ()> + use<> {
         self.shared.drained.clone().cancelled_owned()
+    }
+}
+
+/// Frees the metrics and caches of deleted routes shortly after each change. A request in flight may add some
+/// again, until the role's next periodic sync.
+async fn forget_deleted(shared: Weak<Shared>, workers: Vec<Weak<Worker>>, mut changes: watch::Receiver<()>) {
+    while changes.changed().await.is_ok() {
+        tokio::time::sleep(FORGET_DELAY).await;
+        changes.mark_unchanged();
+        let Some(shared) = shared.upgrade() else {
+            return;
+        };
+
+        let table = shared.table.load_full();
+        let live = LiveRoutes::of(&table);
+        // The newer table may have routes that this one lacks. Its change starts another round.
+        if !Arc::ptr_eq(&table, &shared.table.load()) {
+            continue;
+        }
+
+        for worker in workers.iter().filter_map(Weak::upgrade) {
+            worker.metrics.retain(&live);
+        }
+        shared.mirrors.retain(&live);
+        shared.auth_cache.retain(&live);
+        shared.limits.retain(&live, Instant::now());
     }
 }
 

@@ -425,12 +425,9 @@ impl Metrics {
     }
 }
 
-/// A backend can respond with any number up to 999. Unregistered ones count for their class, except those that
-/// nginx, proxies and frameworks commonly send.
+/// A backend can respond with any number up to 999. Those beyond HTTP's range count for their class.
 fn status_label(status: StatusCode) -> StatusCode {
-    let is_common =
-        matches!(status.as_u16(), 419 | 420 | 440 | 444 | 449 | 494..=499 | 509 | 520..=530 | 598 | 599);
-    if is_common || status.canonical_reason().is_some() {
+    if status.as_u16() < 600 {
         return status;
     }
     StatusCode::from_u16(status.as_u16() / 100 * 100).unwrap_or(status)

@@ -17,10 +17,10 @@ use svcnet_api::read::service::{self, TargetPort};
 use svcnet_api::types::{Family, ObjectKey, Protocol};
 use svcnet_runtime::Index;
 
-use crate::nginx::annotations::Annotations;
+use crate::nginx::annotations::{Annotations, Effect, Finding};
 use crate::routing::defaults::Defaults;
 use crate::routing::path::PathMatch;
-use crate::routing::regex::Regex;
+use crate::routing::regex::{Regex, budget};
 use crate::view::gateway::{LABEL_GATEWAY, SERVICE_PREFIX};
 
 pub use crate::routing::secret::{Secret, Users};
@@ -248,6 +248,10 @@ impl Ingress {
     }
 
     pub fn of(object: &networking::Ingress) -> Self {
+        budget::for_object(|| Self::read(object))
+    }
+
+    fn read(object: &networking::Ingress) -> Self {
         let spec = object.spec.clone().unwrap_or_default();
         let metadata = &object.metadata;
         let annotations = metadata.annotations.clone().unwrap_or_default();
@@ -264,13 +268,23 @@ impl Ingress {
             .into_iter()
             .flatten()
             .filter_map(|address| address.ip.clone().or(address.hostname.clone()));
-        let annotations = Annotations::parse(&annotations, metadata.namespace.as_deref().unwrap_or_default());
+        let mut annotations =
+            Annotations::parse(&annotations, metadata.namespace.as_deref().unwrap_or_default());
         let regexes = annotations.settings.use_regex || annotations.settings.rewrite_target.is_some();
-        let rules = spec.rules.unwrap_or_default();
+
+        let mut too_large = None;
+        let mut rules = Vec::new();
+        for rule in spec.rules.unwrap_or_default() {
+            rules.push(Rule::of(rule, regexes, &mut too_large));
+        }
+        if let Some(reason) = too_large {
+            close_paths(&mut annotations, &reason);
+        }
+
         Self {
             created: metadata.creation_timestamp.as_ref().map(|time| time.0),
             class,
-            rules: rules.into_iter().map(|rule| Rule::of(rule, regexes)).collect(),
+            rules,
             default_backend: spec.default_backend.and_then(BackendRef::of),
             tls: spec.tls.unwrap_or_default().into_iter().map(Tls::of).collect(),
             annotations,
@@ -280,8 +294,25 @@ impl Ingress {
     }
 }
 
+/// Refuses the annotation that turns the paths into patterns, so that they return 503.
+fn close_paths(annotations: &mut Annotations, reason: &str) {
+    let name = if annotations.settings.use_regex {
+        "use-regex"
+    } else {
+        "rewrite-target"
+    };
+    let effect = Effect::refused(format!("spec.rules.http.paths.path: {reason}"), true);
+
+    annotations.findings.retain(|finding| finding.name != name);
+    annotations.findings.push(Finding {
+        name: name.to_string(),
+        effect,
+    });
+}
+
 impl Rule {
-    fn of(rule: networking::IngressRule, regexes: bool) -> Self {
+    /// `too_large` receives the reason for the first path that exceeds the budget of the Ingress.
+    fn of(rule: networking::IngressRule, regexes: bool, too_large: &mut Option<String>) -> Self {
         let paths = rule.http.map(|http| http.paths).unwrap_or_default();
         let path = |path: networking::HTTPIngressPath| {
             let kind = match path.path_type.as_str() {
@@ -294,7 +325,7 @@ impl Rule {
                 .path
                 .filter(|path| !path.is_empty())
                 .unwrap_or_else(|| "/".to_string());
-            let matcher = matcher(&path, kind, regexes);
+            let matcher = matcher(&path, kind, regexes, too_large);
             Some(Path {
                 path,
                 kind,
@@ -311,11 +342,23 @@ impl Rule {
 
 /// Compiles a path. With `use-regex`, Exact and Prefix paths are regexes only if they look like one, to
 /// support manifests written before path types were validated.
-fn matcher(path: &str, kind: PathType, regexes: bool) -> Result<PathMatch, String> {
+fn matcher(
+    path: &str,
+    kind: PathType,
+    regexes: bool,
+    too_large: &mut Option<String>,
+) -> Result<PathMatch, String> {
     let special = path.contains(['(', ')', '[', ']', '{', '}', '*', '+', '?', '|', '\\', '^', '$']);
     Ok(match kind {
         _ if regexes && (special || kind == PathType::ImplementationSpecific) => {
-            PathMatch::Regex(Regex::new(path, true)?)
+            match Regex::uncharged(path, true)?.charged() {
+                Ok(regex) => PathMatch::Regex(regex),
+                // Without a route, the requests would fall through to a path that may be less protected.
+                Err(reason) => {
+                    too_large.get_or_insert(reason);
+                    PathMatch::Regex(Regex::covering(path)?)
+                }
+            }
         }
         PathType::Exact => PathMatch::Exact(path.to_string()),
         PathType::Prefix => PathMatch::Prefix(path.strip_suffix('/').unwrap_or(path).to_string()),

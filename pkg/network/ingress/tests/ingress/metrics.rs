@@ -84,7 +84,7 @@ fn series_go_with_their_route_and_stay_while_it_is_idle() {
         w.cluster.ingress("idle", &[], &["idle.test Prefix /kept a"]);
         w.apply();
         until(|| series("preview").is_empty());
-        assert_eq!(requests("idle"), ["/kept 200 1"]);
+        until(|| requests("idle") == ["/kept 200 1"]);
     });
 }
 
@@ -95,13 +95,13 @@ fn arbitrary_status_codes_share_a_series() {
         w.cluster.endpoints("a", "http", &[("10.244.0.3", true, true)]);
         w.cluster.ingress("codes", &[], &["codes.test Prefix / a"]);
         w.apply();
-        let codes = std::sync::Mutex::new([418, 499, 701, 799].into_iter());
+        let codes = std::sync::Mutex::new([460, 561, 701, 799].into_iter());
         pod(C, move |_| {
             let code = codes.lock().unwrap().next().unwrap();
             format!("HTTP/1.1 {code} X\r\nContent-Length: 0\r\n\r\n")
         });
 
         (0..4).for_each(|_| get(w, "codes.test", "/"));
-        until(|| requests("codes") == ["/ 418 1", "/ 499 1", "/ 700 2"]);
+        until(|| requests("codes") == ["/ 460 1", "/ 561 1", "/ 700 2"]);
     });
 }

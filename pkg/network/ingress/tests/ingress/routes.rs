@@ -332,6 +332,23 @@ fn regexes_affect_only_their_own_ingress() {
 }
 
 #[test]
+fn patterns_beyond_the_budget_close_their_ingress() {
+    let rules: Vec<String> = (0..10)
+        .map(|number| format!("w.test ImplementationSpecific /p{number}/(?:(?:1{{1000}}){{20}})? a"))
+        .collect();
+    let rules: Vec<&str> = rules.iter().map(String::as_str).collect();
+    let mut cluster = Cluster::new();
+    cluster.ingress("w", &[("use-regex", "true")], &rules);
+    cluster.ingress("open", &[], &["w.test Prefix / b"]);
+
+    let urls = ["http://w.test/p0/", "http://w.test/P9/", "http://w.test/other"];
+    assert_eq!(cluster.get(&urls), "503 503 b");
+    let problems = cluster.problems("w");
+    assert!(problems.contains("spec.rules.http.paths.path"), "{problems}");
+    assert!(problems.contains("split the object"), "{problems}");
+}
+
+#[test]
 fn a_restriction_that_cannot_be_served_closes_its_paths() {
     let url = &["http://w.test/"];
     assert_eq!(

@@ -9,6 +9,7 @@ mod directory;
 mod queue;
 mod record;
 mod release;
+mod removal;
 mod storage_path;
 
 use std::collections::BTreeSet;
@@ -200,7 +201,9 @@ impl VolumeDirectories {
         let mut interval = ticks::every(RELEASE_INTERVAL);
         loop {
             interval.tick().await;
-            release::delete_released(&context.client, &context.node_name, &context.data_dir).await;
+            let shutdown = context.shutdown.clone();
+            let must_stop = move || shutdown.is_cancelled();
+            release::delete_released(&context.client, &context.node_name, &context.data_dir, must_stop).await;
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Deletes the directories of released volumes, which a kubelet never does.
 
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
 use kube::api::{DeleteParams, Preconditions};
 use kube::core::Request;
@@ -11,10 +11,17 @@ use svcnet_runtime::task::spawn_blocking;
 
 use super::api::{VOLUMES, get};
 use super::record::{self, Record};
+use super::removal::remove_tree;
 use super::storage_path::volume_name;
 
-/// Deletes the directories whose claims were deleted, and then their volumes.
-pub(super) async fn delete_released(client: &kube::Client, node: &str, data_dir: &Path) {
+/// Deletes the directories whose claims were deleted, and then their volumes. A large directory would delay a
+/// restart, so `must_stop` leaves the rest to the next process.
+pub(super) async fn delete_released(
+    client: &kube::Client,
+    node: &str,
+    data_dir: &Path,
+    must_stop: impl Fn() -> bool + Clone + Send + 'static,
+) {
     let dir = data_dir.to_path_buf();
     // An unreadable record is reported when a volume is prepared.
     let listed = spawn_blocking(move || Record::read(&dir).unwrap_or_default().list(&dir)).await;
@@ -29,7 +36,8 @@ pub(super) async fn delete_released(client: &kube::Client, node: &str, data_dir:
 
         let shown = path.display().to_string();
         let dir = data_dir.to_path_buf();
-        match spawn_blocking(move || delete_directory(&dir, &path)).await {
+        let must_stop = must_stop.clone();
+        match spawn_blocking(move || delete_directory(&dir, &path, must_stop)).await {
             Ok(Ok(())) => {
                 tracing::info!(path = shown, "deleted the directory of a deleted claim");
                 // An older server refuses this, and deletes the volume itself after a delay.
@@ -38,6 +46,7 @@ pub(super) async fn delete_released(client: &kube::Client, node: &str, data_dir:
                 }
             }
             Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {}
+            Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => return,
             Ok(Err(error)) => {
                 tracing::warn!(path = shown, %error, "cannot delete the directory of a deleted claim")
             }
@@ -58,8 +67,8 @@ fn can_delete(volume: &WholeObject, node: &str, path: &Path) -> bool {
         && volume.path.is_some_and(|own| Path::new(&own) == path)
 }
 
-fn delete_directory(data_dir: &Path, path: &Path) -> io::Result<()> {
-    fs::remove_dir_all(record::location(data_dir, path))?;
+fn delete_directory(data_dir: &Path, path: &Path, must_stop: impl Fn() -> bool) -> io::Result<()> {
+    remove_tree(&record::location(data_dir, path), must_stop)?;
     Record::update(data_dir, |record| _ = record.volumes.remove(path))
 }
 
@@ -78,6 +87,7 @@ async fn delete_volume(client: &kube::Client, volume: WholeObject) -> Result<(),
 #[cfg(test)]
 mod tests {
     use std::convert::Infallible;
+    use std::fs;
     use std::sync::{Arc, Mutex};
 
     use kube::client::Body;
@@ -128,7 +138,11 @@ mod tests {
             }
 
             let (client, deleted) = api(parent);
-            delete_released(&client, "n1", data.path()).await;
+            delete_released(&client, "n1", data.path(), || true).await;
+            assert_eq!(record::directories(data.path()).len(), 2);
+            assert!(deleted.lock().unwrap().is_empty());
+
+            delete_released(&client, "n1", data.path(), || false).await;
 
             assert_eq!(record::directories(data.path()), [root.join("pvc-Bound_a_b")]);
             assert_eq!(*deleted.lock().unwrap(), [format!("{VOLUMES}/pvc-Released")]);

@@ -23,6 +23,7 @@ use svcnet_api::wellknown::{
 use svcnet_api::{Fields as _, metallb};
 use svcnet_store::{Key, Range, Store};
 
+pub(crate) use self::pod::MARKERS;
 pub(crate) use self::pod::has_identity;
 use self::references::Reference;
 pub(super) use self::restriction::restrict;
@@ -107,6 +108,10 @@ impl NodeAuthorizer {
 
     pub(super) async fn follow_pods(&self) {
         self.pods.follow().await;
+    }
+
+    pub(super) fn refresh(&self) {
+        self.volumes.refresh();
     }
 
     /// Whether the node has the permission. The error is the reason for the denial, if there is a specific

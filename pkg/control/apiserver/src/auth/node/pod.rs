@@ -11,7 +11,7 @@ use svcnet_api::wellknown::{ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS, LABE
 use super::references;
 
 /// Either annotation marks a Pod that represents a workload started locally on a node.
-const MARKERS: [&str; 2] = [ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS];
+pub(crate) const MARKERS: [&str; 2] = [ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS];
 
 /// Volume sources that refer to an object of the API, other than by the name of a Secret or ConfigMap.
 const REFERRING_VOLUMES: [(&str, &str); 4] = [

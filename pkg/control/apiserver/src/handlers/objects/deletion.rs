@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use svcnet_api::{ApiError, Kind, Reason};
 
 use super::{Call, request_body};
-use crate::handlers::list::{Lister, Window};
+use crate::handlers::list::{Lister, Output, Window};
 use crate::handlers::list_body::ListForm;
 use crate::handlers::selection::Selection;
 use crate::http::{Query, response};
@@ -50,7 +50,7 @@ impl Call {
             selection: &selection,
             allowance: &self.allowance,
             // Deleted objects are no longer shared with the store.
-            is_rendered: true,
+            output: form.output().max(Output::Rendered),
         };
         let (mut page, download) = lister.page(&Window::of(registry, &self.query)?).await?;
         lister.serve(&mut page).await?;

@@ -38,6 +38,11 @@ impl Call {
             deletion.uid = meta_text(&pod, "uid").to_string();
         }
         let budgets = by_resource("policy", "v1", "poddisruptionbudgets");
+        if let Some(kind) = budgets {
+            for entry in registry.entries(kind, Some(&info.namespace)) {
+                registry.budget.job().prepare_read(&entry.value).await?;
+            }
+        }
         let all = registry.objects(budgets, Some(&info.namespace));
         if let Decision::Takes(name) = decide(&pod, all)?
             && let Some(kind) = budgets

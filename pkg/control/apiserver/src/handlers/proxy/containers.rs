@@ -8,9 +8,11 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::response::Response;
 use form_urlencoded::Serializer;
+use futures::StreamExt as _;
 use http::{Method, Request, StatusCode, header};
 use serde_json::Value;
 use svcnet_api::{ApiError, Fields as _, Kind, Reason};
+use tokio_util::sync::CancellationToken;
 
 use super::agent_logs::{self, Runner};
 use super::kubelet::{self, TlsVerification};
@@ -53,14 +55,12 @@ pub(in crate::handlers) async fn serve(
         };
     }
 
+    let closing = client.connection.closing.begun.clone();
     let runner = Runner::of(&pod);
     if let Some(route) = runner.and_then(Runner::log_route).filter(|_| reads) {
         let options = path.split_once('?').map_or("", |(_, options)| options);
-        return log(
-            info.kind,
-            agent_logs::request(server, route, &pod, options).await?,
-        )
-        .await;
+        let response = agent_logs::request(server, route, &pod, options).await?;
+        return log(info.kind, query, response, closing).await;
     }
     if runner == Some(Runner::Ingress) && info.subresource == "portforward" && ingress_pod::is_genuine(&pod) {
         return ingress_pod::forward(server, &pod, client, &request);
@@ -90,7 +90,7 @@ pub(in crate::handlers) async fn serve(
         return Err(kubelet::distrust(&upstream));
     }
     if reads {
-        return log(info.kind, response).await;
+        return log(info.kind, query, response, closing).await;
     }
     notes(&mut response).is_forwarded = true;
     Ok(response)
@@ -105,10 +105,20 @@ fn plain(request: Request<Body>) -> Request<Body> {
     plain
 }
 
-/// Streams the log, or returns the kubelet's message as an error.
-async fn log(kind: &Kind, response: Response) -> Result<Response, ApiError> {
+/// Streams the log, or returns the kubelet's message as an error. A followed log ends at `closing`.
+async fn log(
+    kind: &Kind,
+    query: &Query,
+    response: Response,
+    closing: CancellationToken,
+) -> Result<Response, ApiError> {
     if response.status().is_success() {
-        let mut text = Response::new(response.into_body());
+        let mut body = response.into_body();
+        if query.flag("follow") {
+            body = Body::from_stream(body.into_data_stream().take_until(closing.cancelled_owned()));
+        }
+
+        let mut text = Response::new(body);
         let plain = header::HeaderValue::from_static("text/plain");
         text.headers_mut().insert(header::CONTENT_TYPE, plain);
         notes(&mut text).is_output = true;
@@ -285,6 +295,21 @@ mod tests {
         let refused = asked("log", "tailLines=-1", &pod).unwrap_err();
         assert!(refused.contains("tailLines: Invalid value: -1"), "{refused}");
         assert!(asked("log", "sinceSeconds=5&sinceTime=2026-01-01T00%3A00%3A00Z", &pod).is_err());
+    }
+
+    #[tokio::test]
+    async fn only_a_followed_log_ends_when_its_connection_closes() {
+        let kind = by_resource("", "v1", "pods").unwrap();
+        let closing = CancellationToken::new();
+        closing.cancel();
+
+        for (query, expected) in [("follow=true", ""), ("", "line")] {
+            let query = Query::parse(Some(query));
+            let response = Response::new(Body::from("line"));
+            let response = log(kind, &query, response, closing.clone()).await.unwrap();
+            let text = axum::body::to_bytes(response.into_body(), usize::MAX).await;
+            assert_eq!(text.unwrap(), expected);
+        }
     }
 
     #[test]

@@ -41,14 +41,17 @@ impl Match {
         let path = given["path"]["value"].as_str().unwrap_or("/");
         let matcher = match given["path"].text("type") {
             "Exact" => PathMatch::Exact(path.to_string()),
-            "RegularExpression" => PathMatch::Regex(whole(path)?),
+            "RegularExpression" => PathMatch::Regex(whole("path", path)?),
             _ => PathMatch::Prefix(path.trim_end_matches('/').to_string()),
         };
         let mut query: Vec<(String, TextMatch)> = Vec::new();
         for parameter in given.list("queryParams") {
             // If a name has several entries, the first one wins.
             if query.iter().all(|(name, _)| name != parameter.text("name")) {
-                query.push((parameter.text("name").to_string(), TextMatch::of(parameter)?));
+                query.push((
+                    parameter.text("name").to_string(),
+                    TextMatch::of("queryParams", parameter)?,
+                ));
             }
         }
         Ok(Self {
@@ -74,12 +77,11 @@ impl Match {
         let is_regex = method.text("type") == "RegularExpression";
         let matcher = match (service, name) {
             ("", "") => PathMatch::Prefix(String::new()),
-            _ if is_regex => PathMatch::Regex(whole(&format!(
-                "/(?:{})/(?:{})",
-                pattern(service),
-                pattern(name)
-            ))?),
-            ("", name) => PathMatch::Regex(whole(&format!("/[^/]+/{name}"))?),
+            _ if is_regex => PathMatch::Regex(whole(
+                "method",
+                &format!("/(?:{})/(?:{})", pattern(service), pattern(name)),
+            )?),
+            ("", name) => PathMatch::Regex(whole("method", &format!("/[^/]+/{name}"))?),
             (service, "") => PathMatch::Prefix(format!("/{service}")),
             _ => PathMatch::Exact(shown.clone()),
         };
@@ -128,23 +130,25 @@ fn headers(given: &Value) -> Result<Vec<(HeaderName, TextMatch)>, String> {
             .map_err(|_| format!("{text:?} is not a valid header name"))?;
         // Header names are case-insensitive. The first entry wins.
         if found.iter().all(|(known, _)| *known != name) {
-            found.push((name, TextMatch::of(header)?));
+            found.push((name, TextMatch::of("headers", header)?));
         }
     }
     Ok(found)
 }
 
 /// Compiles a pattern that must match the whole text.
-fn whole(pattern: &str) -> Result<Regex, String> {
+fn whole(field: &str, pattern: &str) -> Result<Regex, String> {
     // Compiled separately first, so that an unbalanced parenthesis cannot close the group.
-    Regex::new(pattern, false)?;
-    Regex::new(&format!("^(?:{pattern})$"), false)
+    Regex::uncharged(pattern, false)?;
+    Regex::uncharged(&format!("^(?:{pattern})$"), false)?
+        .charged()
+        .map_err(|reason| format!("matches.{field}: {reason}"))
 }
 
 impl TextMatch {
-    fn of(given: &Value) -> Result<Self, String> {
+    fn of(field: &str, given: &Value) -> Result<Self, String> {
         Ok(match given.text("type") {
-            "RegularExpression" => Self::Regex(whole(given.text("value"))?),
+            "RegularExpression" => Self::Regex(whole(field, given.text("value"))?),
             _ => Self::Exact(given.text("value").to_string()),
         })
     }

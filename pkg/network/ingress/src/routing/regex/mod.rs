@@ -1,5 +1,6 @@
 //! Case-insensitive path patterns, matched in linear time.
 
+pub(crate) mod budget;
 mod look_around;
 
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use regex_automata::nfa::thompson::pikevm::PikeVM;
 use regex_automata::nfa::thompson::{self, NFA};
 use regex_automata::util::syntax;
 use regex_automata::{Anchored, Input};
-use svcnet_regex::{Allowance, ByteSyntax, Cached};
+use svcnet_regex::ByteSyntax;
 
 use self::look_around::LookAround;
 
@@ -20,17 +21,15 @@ const SOURCE_BYTES_MAX: usize = 16 << 10;
 /// Each search allocates 16 bytes for each pair of a state and the start or end of a group.
 const SEARCH_CELLS_MAX: usize = 256 << 10;
 
-/// A pattern without large repetition counts takes less than this, and is always kept.
-const KEPT_BYTES: usize = 2048;
-const KEPT_BYTES_PER_SOURCE_BYTE: usize = 64;
-/// For all larger patterns of the process.
-static LARGE_PATTERNS: Allowance = Allowance::new(16 << 20);
+/// A pattern without large repetition counts takes less than this. Only the excess is charged to the budget,
+/// because the size of the object bounds the rest.
+const FREE_BYTES: usize = 2048;
+const FREE_BYTES_PER_SOURCE_BYTE: usize = 64;
 
 #[derive(Debug, Clone)]
 pub struct Regex {
     pattern: String,
-    case_insensitive: bool,
-    engine: Arc<Cached<Engine>>,
+    engine: Arc<Engine>,
 }
 
 #[derive(Debug)]
@@ -51,16 +50,42 @@ pub type Captures = Vec<String>;
 impl Regex {
     /// Backreferences are not supported: they cannot be matched in linear time.
     pub fn new(pattern: &str, case_insensitive: bool) -> Result<Self, String> {
+        Self::uncharged(pattern, case_insensitive)?.charged()
+    }
+
+    /// Compiles a pattern without charging the object's budget.
+    pub(crate) fn uncharged(pattern: &str, case_insensitive: bool) -> Result<Self, String> {
         let engine = Engine::new(pattern, case_insensitive)
             .map_err(|reason| format!("{pattern:?} is not a supported regular expression: {reason}"))?;
-        let excess = engine
-            .bytes()
-            .saturating_sub(KEPT_BYTES + KEPT_BYTES_PER_SOURCE_BYTE * pattern.len());
         Ok(Self {
             pattern: pattern.to_string(),
-            case_insensitive,
-            engine: Arc::new(Cached::new(engine, excess, &LARGE_PATTERNS)),
+            engine: Arc::new(engine),
         })
+    }
+
+    /// Fails if the pattern exceeds what is left of the object's budget.
+    pub(crate) fn charged(self) -> Result<Self, String> {
+        let free = FREE_BYTES + FREE_BYTES_PER_SOURCE_BYTE * self.pattern.len();
+        budget::charge(self.engine.bytes().saturating_sub(free))
+            .map_err(|reason| format!("{:?} is too large: {reason}", self.pattern))?;
+        Ok(self)
+    }
+
+    /// A small pattern that matches, from the start and in any case, at least all that `pattern` matches.
+    pub(crate) fn covering(pattern: &str) -> Result<Self, String> {
+        // An alternative may start with anything.
+        if pattern.contains('|') {
+            return Self::uncharged("", true);
+        }
+
+        let pattern = pattern.strip_prefix('^').unwrap_or(pattern);
+        let rest = pattern.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "/-_".contains(c));
+        let mut literal = pattern[..pattern.len() - rest.len()].to_string();
+        // A quantifier may make the last character optional, also after an empty `\Q\E`.
+        if rest.starts_with(['?', '*', '{', '\\']) {
+            literal.pop();
+        }
+        Self::uncharged(&literal, true)
     }
 
     pub fn pattern(&self) -> &str {
@@ -69,18 +94,12 @@ impl Regex {
 
     /// Matches anywhere in the text.
     pub fn is_match(&self, text: &str) -> bool {
-        self.with_engine(|engine| engine.is_match(text)) == Some(true)
+        self.engine.is_match(text)
     }
 
     /// Matches from the start of the text, not necessarily to its end.
     pub fn captures(&self, text: &str) -> Option<Captures> {
-        self.with_engine(|engine| engine.captures(text))?
-    }
-
-    /// Never `None`, because the pattern has compiled before.
-    fn with_engine<R>(&self, search: impl FnOnce(&Engine) -> R) -> Option<R> {
-        self.engine
-            .with(|| Engine::new(&self.pattern, self.case_insensitive).ok(), search)
+        self.engine.captures(text)
     }
 }
 
@@ -237,18 +256,27 @@ mod tests {
     }
 
     #[test]
-    fn large_patterns_share_an_allowance() {
-        let all: Vec<Regex> = (0..50)
-            .map(|_| Regex::new("/(?:a{1000}){20}|/b", false).unwrap())
-            .collect();
-        let last = all.last().unwrap();
-        assert!(!last.engine.is_kept());
-        assert!(last.is_match("/b") && last.captures("/a").is_none());
-        assert!(
-            Regex::new("/api/v[0-9]+(/|$)(.*)", true)
-                .unwrap()
-                .engine
-                .is_kept()
-        );
+    fn large_patterns_share_the_budget_of_their_object() {
+        const LARGE: &str = "/(?:a{1000}){20}|/b";
+
+        for _object in 0..2 {
+            budget::for_object(|| {
+                assert!(Regex::new(LARGE, false).unwrap().is_match("/b"));
+                let error = (0..10).find_map(|_| Regex::new(LARGE, false).err()).unwrap();
+                assert!(error.contains("split the object"), "{error}");
+
+                for _ in 0..2000 {
+                    Regex::new("/api/v[0-9]+(/|$)(.*)", true).unwrap();
+                }
+            });
+        }
+        assert!(Regex::new(LARGE, false).is_ok());
+    }
+
+    #[test]
+    fn a_covering_pattern_is_the_certain_start() {
+        for (pattern, start) in [("^/a/[0-9]{9}", "/a/"), ("/ab{0,9}", "/a"), ("/a|/b", "")] {
+            assert_eq!(Regex::covering(pattern).unwrap().pattern(), start);
+        }
     }
 }

@@ -5,6 +5,7 @@ pub mod listener_set;
 pub mod rule;
 pub mod tls_policy;
 
+use crate::routing::regex::budget;
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
@@ -463,11 +464,10 @@ impl Object<Route> {
                 .iter()
                 .map(|parent| Parent::of(parent, own))
                 .collect(),
-            rules: spec
-                .list("rules")
-                .iter()
-                .map(|rule| Rule::of(kind, rule, own))
-                .collect(),
+            rules: budget::for_object(|| {
+                let rules = spec.list("rules").iter();
+                rules.map(|rule| Rule::of(kind, rule, own)).collect()
+            }),
         };
         Self::new(object, keep_status, route)
     }

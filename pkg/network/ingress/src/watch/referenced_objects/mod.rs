@@ -19,12 +19,16 @@ use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::CAUSE_SECRET_NOT_REFERENCED;
 use svcnet_runtime::cache::{Cache, CacheFile, SecretKind};
 use svcnet_runtime::ops::shrink::Shrink as _;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::view::{self, View};
 
 const QUEUE_LENGTH: usize = 64;
+const CACHED_KINDS: [SecretKind; 2] = [SecretKind::IngressSecret, SecretKind::IngressConfigMap];
+
+/// All objects arrive at once when a process starts, and each write takes a thread.
+static WRITES: Semaphore = Semaphore::const_new(4);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Name {
@@ -62,6 +66,12 @@ pub(crate) struct ReferencedObjects {
 
 impl ReferencedObjects {
     pub(crate) fn new(client: kube::Client, cache: Option<Cache>) -> Self {
+        if let Some(cache) = &cache {
+            for kind in CACHED_KINDS {
+                cache.keep_secrets(kind);
+            }
+        }
+
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         Self {
             client,
@@ -89,6 +99,12 @@ impl ReferencedObjects {
                     AbortOnDropHandle::new(svcnet_runtime::task::spawn(watch)),
                 );
                 self.unavailable.insert(name.clone(), Unavailable::Awaited);
+            }
+        }
+
+        if let Some(cache) = &self.cache {
+            for kind in CACHED_KINDS {
+                cache.sweep_secrets(kind);
             }
         }
 
@@ -297,6 +313,7 @@ async fn follow(client: kube::Client, name: Name, file: Option<CacheFile>, sende
         let is_revoked = unavailable.is_none() && found.is_err();
         unavailable = found.as_ref().err().copied();
         if let Some(file) = &file {
+            let _permit = WRITES.acquire().await;
             save(file, found.as_ref().ok());
         }
         if sender.send((name.clone(), found)).await.is_err() {
