@@ -74,7 +74,7 @@ struct SecurityFlags {
     #[arg(long, value_name = "COUNT", default_value = "4000", value_parser = positive)]
     max_watches: usize,
     /// Maximum memory of one decoded object; a write may need five times as much
-    #[arg(long, value_name = "MEGABYTES", default_value = "24", value_parser = positive)]
+    #[arg(long, value_name = "MEGABYTES", default_value = "20", value_parser = positive)]
     max_object_memory: usize,
     /// Timeout of requests other than watches; clients can request a shorter one
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = request_timeout)]

@@ -64,8 +64,8 @@ impl fmt::Debug for dyn Installer {
 pub const CERTIFICATES_LAST: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// Default for the memory that one object may need when decoded, in bytes (`--max-object-memory`). The
-/// CustomResourceDefinitions of Argo Workflows, which are among the largest objects in use, need 10 MiB.
-pub(crate) const OBJECT_MEMORY_MAX: usize = 24 << 20;
+/// CustomResourceDefinitions of Argo Workflows, which are among the largest objects in use, need 12 MiB.
+pub(crate) const OBJECT_MEMORY_MAX: usize = 20 << 20;
 
 #[derive(Clone)]
 pub struct Config {

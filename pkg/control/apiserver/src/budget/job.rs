@@ -30,6 +30,9 @@ const TURN_BYTES: usize = 256 << 10;
 /// A job that reserves more than this many bytes is offloaded. The write of an ordinary pod needs a third.
 const INLINE_MEMORY_MAX: usize = 1 << 20;
 
+/// After a job that has reserved this many bytes, free memory is returned to the kernel.
+const TRIM_BYTES_MIN: usize = 4 << 20;
+
 tokio::task_local! {
     static CURRENT: Job;
 }
@@ -264,8 +267,8 @@ impl Job {
         state.covered = None;
         drop(state);
 
-        // The next holder of the overdraft may allocate in another arena of the C library.
-        if is_offloaded && reservation.is_overdraft() {
+        // The next large job may allocate in another arena of the C library.
+        if is_offloaded && (reservation.is_overdraft() || reservation.bytes() >= TRIM_BYTES_MIN) {
             svcnet_netlink::memory::trim_heap();
         }
     }

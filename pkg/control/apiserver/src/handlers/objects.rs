@@ -329,7 +329,8 @@ impl Call {
         if is_unstored {
             body_cost::reserve_for_unstored(&job, media, body, self.stored()).await
         } else {
-            body_cost::reserve_for_object(&job, media, body, budget.weight_max(), || self.stored()).await
+            let weight_max = object::size::weight_max(self.info.kind, budget.weight_max());
+            body_cost::reserve_for_object(&job, media, body, weight_max, || self.stored()).await
         }
     }
 

@@ -13,6 +13,24 @@ const ESCAPE_FACTOR_MAX: usize = 6;
 /// The tag of a protobuf field, and its length or a small value.
 const FIELD_BYTES: usize = 2;
 
+/// Pods and workloads get this fraction of the limit of weight. The controllers in the server's process copy
+/// their specs too, for several objects at a time.
+const WORKLOAD_DIVISOR: usize = 4;
+
+/// The limit of weight for a kind.
+pub(crate) fn weight_max(kind: &Kind, configured: usize) -> usize {
+    let has_pod_spec = match kind.group {
+        "apps" | "batch" => true,
+        "" => matches!(kind.plural, "pods" | "podtemplates" | "replicationcontrollers"),
+        _ => false,
+    };
+    if has_pod_spec {
+        configured / WORKLOAD_DIVISOR
+    } else {
+        configured
+    }
+}
+
 /// Refuses an object that exceeds a limit. One that an earlier release has stored may stay as large as it is.
 pub(crate) fn check(
     kind: &Kind,
@@ -60,7 +78,7 @@ pub(crate) fn too_heavy(weight_max: usize) -> ApiError {
         format!(
             "Request entity too large: the object has so many fields and items that it needs more than {} MiB when \
              decoded; split it, or raise the server's --max-object-memory",
-            weight_max >> 20
+            weight_max as f64 / f64::from(1 << 20)
         ),
     )
 }

@@ -2,7 +2,7 @@
 //! mutating admission.
 
 use serde_json::Value;
-use svcnet_api::ApiError;
+use svcnet_api::{ApiError, Kind};
 
 use super::attempt::{Attempt, Stored};
 use super::catalog::CustomKind;
@@ -64,7 +64,7 @@ impl Registry {
         let mut is_edited = custom.is_some() && request.subresource.is_empty()
             || old.is_some_and(|old| counts(request, old, &new));
         rules::default(request, custom, &mut new, old)?;
-        self.check_growth(old, &new)?;
+        self.check_growth(request.kind, old, &new)?;
         track_fields(request, custom, before, &mut new)?;
         object::check_depth(&new)?;
         self.set_built_in(request, old, &mut new)?;
@@ -82,7 +82,7 @@ impl Registry {
                     is_edited = counts(request, &object::parse_bytes(unpatched.as_bytes())?, &new);
                 }
                 rules::default(request, custom, &mut new, old)?;
-                self.check_growth(old, &new)?;
+                self.check_growth(request.kind, old, &new)?;
                 object::check_depth(&new)?;
                 // As in Kubernetes, built-in admission also applies to what webhooks have added.
                 self.set_built_in(request, old, &mut new)?;
@@ -100,8 +100,9 @@ impl Registry {
 
     /// Defaults and patches can make an object much heavier than the request. This stops such an object before
     /// it is copied, and has the budget cover it.
-    fn check_growth(&self, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {
-        let weight = size::check_weight(old, new, self.budget.weight_max(), WEIGHT_SLACK)?;
+    fn check_growth(&self, kind: &Kind, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {
+        let weight_max = size::weight_max(kind, self.budget.weight_max());
+        let weight = size::check_weight(old, new, weight_max, WEIGHT_SLACK)?;
         // A write that holds its lock cannot wait. The reservation has room for the usual defaults.
         let job = self.budget.job();
         if weight > job.reserved().max(WEIGHT_SLACK) && !job.try_reserve(weight * WRITE_COPIES) {

@@ -437,7 +437,7 @@ impl Registry {
     /// Refuses an object that is too large. As in kube-apiserver, a write other than an apply rather loses the
     /// managed fields.
     fn fit(&self, request: &WriteRequest, old: Option<&Value>, new: &mut Value) -> Result<(), ApiError> {
-        let weight_max = self.budget.weight_max();
+        let weight_max = size::weight_max(request.kind, self.budget.weight_max());
         let Err(too_large) = size::check(request.kind, old, new, weight_max) else {
             return Ok(());
         };

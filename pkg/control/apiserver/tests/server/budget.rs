@@ -135,7 +135,7 @@ async fn an_object_beyond_the_limit_can_be_read_shrunk_and_deleted() {
     assert_eq!(server.post(DEPLOYMENTS, &object).await.0, 201);
     let dir = server.stop().await;
     let restarted = ApiServer::start(config(dir.path())).await.unwrap();
-    let server = Running::run(dir, restarted.with_object_memory_max(MIB));
+    let server = Running::run(dir, restarted.with_object_memory_max(4 * MIB));
     let big = format!("{DEPLOYMENTS}/big");
 
     let (_, mut stored) = server.get(&big).await;

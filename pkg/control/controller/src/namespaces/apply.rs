@@ -5,20 +5,18 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
-use kube::api::{DeleteParams, DynamicObject, ListParams, ObjectList, PostParams, Preconditions};
+use kube::api::PostParams;
 use kube::core::{ApiResource, Status};
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 use svcnet_runtime::reason;
 
 use super::conditions::RemainingContent;
+use super::content::Content;
 use super::discovery::{Discovered, is_pod};
 use super::{FINALIZER, Plan};
 use crate::requests::{ignore_not_found, merge_status};
 use crate::versioned_index::Version;
-
-/// Objects in one page of a list.
-const PAGE: u32 = 500;
 
 pub(super) async fn apply(client: &Client, plan: &Plan) -> Result<(), kube::Error> {
     let discovered = discover(client).await?;
@@ -98,17 +96,13 @@ async fn empty(
     kind: &ApiResource,
     remaining: &mut RemainingContent,
 ) -> Result<(), kube::Error> {
-    let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, kind);
+    let content = Content::new(client, namespace, kind);
     let mut was_empty = true;
-    let mut next = Some(ListParams::default().limit(PAGE));
-    while let Some(page) = next_page(&api, &mut next).await? {
-        for object in page.items {
+    let mut pages = content.pages();
+    while let Some(objects) = pages.next().await? {
+        for object in objects {
             was_empty = false;
-            let params = DeleteParams::background().preconditions(Preconditions {
-                uid: object.uid(),
-                resource_version: None,
-            });
-            ignore_not_found(api.delete(&object.name_any(), &params).await)?;
+            ignore_not_found(content.delete(&object).await)?;
         }
     }
     if was_empty {
@@ -116,39 +110,16 @@ async fn empty(
     }
 
     // The response of an extension API server to a deletion need not say whether the object is gone.
-    let mut next = Some(ListParams::default().limit(PAGE));
-    while let Some(page) = next_page(&api, &mut next).await? {
-        for object in page.items {
+    let mut pages = content.pages();
+    while let Some(objects) = pages.next().await? {
+        for object in objects {
             *remaining.objects.entry(resource(kind)).or_default() += 1;
-            for finalizer in object.finalizers() {
-                *remaining.finalizers.entry(finalizer.clone()).or_default() += 1;
+            for finalizer in object.metadata.finalizers.unwrap_or_default() {
+                *remaining.finalizers.entry(finalizer).or_default() += 1;
             }
         }
     }
     Ok(())
-}
-
-/// Requests the page that `next` describes, and advances `next`. Returns `None` after the last page.
-async fn next_page(
-    api: &Api<DynamicObject>,
-    next: &mut Option<ListParams>,
-) -> Result<Option<ObjectList<DynamicObject>>, kube::Error> {
-    let Some(params) = next.take() else {
-        return Ok(None);
-    };
-    let page = match api.list(&params).await {
-        Ok(page) => page,
-        // The kind was removed after discovery, or its backend cannot list it. Kubernetes skips both.
-        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 405) => return Ok(None),
-        Err(error) => return Err(error),
-    };
-
-    if let Some(token) = &page.metadata.continue_
-        && !token.is_empty()
-    {
-        *next = Some(params.continue_token(token));
-    }
-    Ok(Some(page))
 }
 
 async fn finalize(namespaces: &Api<Namespace>, mut namespace: Namespace) -> Result<(), kube::Error> {

@@ -3,6 +3,7 @@
 
 mod apply;
 mod conditions;
+mod content;
 mod discovery;
 
 use std::collections::BTreeMap;

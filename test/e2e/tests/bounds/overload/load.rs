@@ -322,6 +322,8 @@ impl<'a> Load<'a> {
             self.tally.accept(name, reply.length);
         } else if reply.is_busy() {
             back_off().await;
+        } else if reply.status == 413 && name == format!("{:?}", Action::SmallApply) {
+            // The first apply gives every field an owner, for which an object at the limit has no room.
         } else {
             self.tally.fail(name, reply.summary());
         }

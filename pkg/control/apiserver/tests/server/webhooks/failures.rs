@@ -49,10 +49,10 @@ async fn bad_responses_follow_the_failure_policy() {
     let heavy_patch = json!([{"op": "add", "path": "/x", "value": maps}]);
     for (reply, expected) in [
         (json!({"uid": "other"}), "expected response.uid="),
-        (json!({"x": maps}), "more than 24 MiB when decoded"),
+        (json!({"x": maps}), "more than 20 MiB when decoded"),
         (
             json!({"patch": STANDARD.encode(heavy_patch.to_string()), "patchType": "JSONPatch"}),
-            "more than 24 MiB when decoded",
+            "more than 20 MiB when decoded",
         ),
         (json!({"allowed": "yes"}), "response.allowed has the wrong type"),
         (
