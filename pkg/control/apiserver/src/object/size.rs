@@ -10,6 +10,8 @@ use super::weight;
 const OBJECT_BYTES_MAX: usize = 3 << 19;
 /// JSON escapes a byte as at most six.
 const ESCAPE_FACTOR_MAX: usize = 6;
+/// The weight of a status with some dozen conditions and containers.
+const SMALL_STATUS_WEIGHT_MAX: usize = 256 << 10;
 /// The tag of a protobuf field, and its length or a small value.
 const FIELD_BYTES: usize = 2;
 
@@ -38,11 +40,27 @@ pub(crate) fn check(
     new: &Value,
     weight_max: usize,
 ) -> Result<(), ApiError> {
-    let weight = check_weight(old, new, weight_max, 0)?;
-    if weight <= OBJECT_BYTES_MAX / ESCAPE_FACTOR_MAX {
-        return Ok(());
+    let weight = weight::of(new);
+    if weight > OBJECT_BYTES_MAX / ESCAPE_FACTOR_MAX {
+        check_size(kind, old, new)?;
     }
+    if weight > weight_max {
+        check_weight(old, new, weight_max, 0)?;
+    }
+    Ok(())
+}
 
+/// Whether a write changes only a small status. That is allowed at any size, so that a controller can still
+/// report on an object at or beyond a limit.
+pub(crate) fn is_small_status_change(old: &Value, new: &Value) -> bool {
+    let is_kept = |field: &&str| old["metadata"][*field] == new["metadata"][*field];
+    let has_same_metadata = ["annotations", "finalizers", "labels", "ownerReferences"]
+        .iter()
+        .all(is_kept);
+    has_same_metadata && weight::of(&new["status"]) <= SMALL_STATUS_WEIGHT_MAX
+}
+
+fn check_size(kind: &Kind, old: Option<&Value>, new: &Value) -> Result<(), ApiError> {
     let size = stored_size(kind, new);
     if size <= OBJECT_BYTES_MAX || old.is_some_and(|old| size <= stored_size(kind, old)) {
         return Ok(());
@@ -50,8 +68,8 @@ pub(crate) fn check(
     Err(ApiError::new(
         Reason::RequestEntityTooLarge,
         format!(
-            "Request entity too large: the object has {size} bytes, and the limit is {OBJECT_BYTES_MAX}; split it, \
-             or keep its data in a volume"
+            "Request entity too large: the object has {size} bytes, and the limit is {OBJECT_BYTES_MAX} (a larger \
+             one that is already stored can only shrink); split it, or keep its data in a volume"
         ),
     ))
 }
@@ -77,7 +95,7 @@ pub(crate) fn too_heavy(weight_max: usize) -> ApiError {
         Reason::RequestEntityTooLarge,
         format!(
             "Request entity too large: the object has so many fields and items that it needs more than {} MiB when \
-             decoded; split it, or raise the server's --max-object-memory",
+             decoded; split it, or raise the server's --max-object-memory (pods and workloads get a quarter of it)",
             weight_max as f64 / f64::from(1 << 20)
         ),
     )

@@ -441,6 +441,11 @@ impl Registry {
         let Err(too_large) = size::check(request.kind, old, new, weight_max) else {
             return Ok(());
         };
+        // The owners of other writes are limited in number, so these cannot add up.
+        let is_status_update = request.subresource == "status" && !request.applies;
+        if is_status_update && old.is_some_and(|old| size::is_small_status_change(old, new)) {
+            return Ok(());
+        }
         if request.applies || object::metadata(new).remove("managedFields").is_none() {
             return Err(too_large);
         }

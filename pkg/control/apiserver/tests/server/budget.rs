@@ -138,7 +138,7 @@ async fn an_object_beyond_the_limit_can_be_read_shrunk_and_deleted() {
     let server = Running::run(dir, restarted.with_object_memory_max(4 * MIB));
     let big = format!("{DEPLOYMENTS}/big");
 
-    let (_, mut stored) = server.get(&big).await;
+    assert_eq!(server.get(&big).await.0, 200);
     let grown = deployment(json!(vec!["x"; 11_000]));
     let table = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
     assert_eq!(
@@ -151,6 +151,14 @@ async fn an_object_beyond_the_limit_can_be_read_shrunk_and_deleted() {
             .await,
         "--max-object-memory",
     );
+
+    let status =
+        json!({"status": {"conditions": [{"type": "ReplicaFailure", "status": "True"}]}}).to_string();
+    let (code, mut stored) = server
+        .http(Method::PATCH, &format!("{big}/status"), MERGE, status)
+        .await;
+    assert_eq!(code, 200);
+    assert!(stored["metadata"]["managedFields"].is_array());
 
     stored["spec"]["template"]["spec"]["containers"][0]["command"] = json!(vec!["x"; 9000]);
     assert_eq!(server.put(&big, &stored).await.0, 200);
