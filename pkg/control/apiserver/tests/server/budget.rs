@@ -176,31 +176,29 @@ async fn stalled_uploads_use_up_only_their_own_clients_allowance() {
     let client = Client::anonymous(&server);
     let (_, alice) = admin.token(json!({"role": "admin", "user": "alice"})).await;
     let (_, bob) = admin.token(json!({"role": "admin", "user": "bob"})).await;
-    let mut stalled = Vec::new();
-    for _ in 0..3 {
-        let mut stream = client.stream("127.0.0.1").await.unwrap();
-        let head = format!(
-            "POST {CONFIG_MAPS} HTTP/1.1\r\nauthorization: Bearer {alice}\r\nhost: x\r\ncontent-length: 1900000\r\n\r\n"
-        );
-        stream.write_all(head.as_bytes()).await.unwrap();
-        stalled.push(stream);
-    }
-
     let path = format!("{CONFIG_MAPS}?dryRun=All");
     let object = |length: usize| json!({"metadata": {"name": "a"}, "data": {"a": "x".repeat(length)}});
     let large = object(700_000);
-    let until = async |expected: u16| {
-        let start = Instant::now();
-        while client.send(Method::POST, &path, &alice, &large).await.0 != expected {
-            assert!(start.elapsed() < SOON, "never {expected}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    until(429).await;
+    let head = format!(
+        "POST {CONFIG_MAPS} HTTP/1.1\r\nauthorization: Bearer {alice}\r\nhost: x\r\ncontent-length: 700000\r\n\r\n"
+    );
+
+    // Eight fill the allowance. One that arrives during the probe may itself be refused.
+    let mut stalled = Vec::new();
+    while client.send(Method::POST, &path, &alice, &large).await.0 != 429 {
+        assert!(stalled.len() < 100, "never refused");
+        let mut stream = client.stream("127.0.0.1").await.unwrap();
+        stream.write_all(head.as_bytes()).await.unwrap();
+        stalled.push(stream);
+    }
     assert_eq!(client.send(Method::POST, &path, &alice, &object(10)).await.0, 201);
     assert_eq!(client.send(Method::POST, &path, &bob, &large).await.0, 201);
     drop(stalled);
-    until(201).await;
+    let start = Instant::now();
+    while client.send(Method::POST, &path, &alice, &large).await.0 != 201 {
+        assert!(start.elapsed() < SOON, "the uploads that ended still count");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
 }
 
 /// The watches hold more than the client's allowance, so they have to wait for each other.
