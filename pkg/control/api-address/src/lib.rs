@@ -54,7 +54,7 @@ pub struct ApiAddress {
 #[derive(Debug)]
 pub struct Departure(Stages);
 
-/// Stands in for a server that was not given: any heartbeat counts.
+/// The default if no server was configured. It accepts every heartbeat.
 struct Unauthenticated;
 
 impl ApiAddress {

@@ -20,14 +20,14 @@ use crate::object::weight;
 /// The copies of an object that a write holds at its peak: the body, the stored object, the new one, and one
 /// that is being derived from it.
 pub(crate) const WRITE_COPIES: usize = 4;
-/// The same for converting, selecting or rendering an object.
+/// The copies of an object that converting, selecting or rendering it holds at its peak.
 const READ_COPIES: usize = 3;
-/// How much JSON a job may parse on the runtime's threads, in bytes. That takes about 0.1 ms, and its memory is
+/// How much JSON a job may parse on the runtime's threads, in bytes. The memory for that is
 /// not reserved, because only one such object for each thread exists at a time.
 const INLINE_BYTES_MAX: usize = 16 << 10;
 /// How much JSON a job parses in one turn, in bytes.
 const TURN_BYTES: usize = 256 << 10;
-/// A job that reserves more than this many bytes is offloaded. The write of an ordinary pod needs a third.
+/// A job that reserves more than this many bytes is offloaded.
 const INLINE_MEMORY_MAX: usize = 1 << 20;
 
 /// After a job that has reserved this many bytes, free memory is returned to the kernel.
