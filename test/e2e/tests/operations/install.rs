@@ -134,12 +134,15 @@ fn refusals(host: &mut Machine) {
     host.run("cmp next /run/bin/svcnet && cmp kept.yaml /etc/svcnet/config.yaml");
 }
 
-/// An upgrade is killed after it has started a broken version. Its repetition still returns to the good one.
+/// An upgrade to a broken version is killed, and leaves the service stopped. Its repetition still returns to
+/// the good version.
 fn interrupted_upgrade(host: &mut Machine) {
     host.run(
-        "./next install server --binary broken --disable dns >killed 2>&1 & installer=$!
+        "setsid ./next install server --binary broken --disable dns >killed 2>&1 & installer=$!
         until grep -q restarting killed; do kill -0 $installer || break; sleep 0.1; done
-        kill -KILL $installer; wait $installer; cmp broken /run/bin/svcnet",
+        kill -KILL $installer; wait $installer
+        while kill -0 -$installer 2>/dev/null; do sleep 0.1; done
+        systemctl stop svcnet-server; cmp broken /run/bin/svcnet",
     );
 
     let (good, said) = host.try_run("./next upgrade --binary broken --ready-timeout 3s");

@@ -61,7 +61,9 @@ pub(super) async fn apply(host: &Host, request: &InstallRequest, prepared: &Prep
         .any(|operation| matches!(operation, ServiceOperation::Restart(_)));
     if let Err(Failure::Service { unit, error }) = &outcome {
         show_logs(host, desired, *unit);
-        if is_restarted && checkpoint::covers(&checkpoint, *unit) {
+        // An interrupted run may have stopped the service, so that this one only starts it.
+        let is_replaced = is_restarted || observed.was_interrupted;
+        if is_replaced && checkpoint::covers(&checkpoint, *unit) {
             let failure = format!("{unit} did not become ready (its log is above): {error:#}");
             return Err(roll_back(host, &mut record, &checkpoint, &failure));
         }
