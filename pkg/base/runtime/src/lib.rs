@@ -39,7 +39,7 @@ pub use reconcile::node_fields::{NodeCondition, NodePart, one_node};
 pub use reconcile::reconciler::{Reconciler, SyncError, Trigger, reconcile};
 pub use reconcile::{controller, events, leader};
 pub use watch::deletions::RecentDeletions;
-pub use watch::encoded::watch_json;
+pub use watch::encoded::watch_text;
 pub use watch::index::{Index, Update};
 pub use watch::informer::{Change, Informers, ResourceName, Scope, last_known};
 pub use watch::interned::{Interned, SharedKey, SharedLabels};

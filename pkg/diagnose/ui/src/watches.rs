@@ -13,7 +13,7 @@ use kube::runtime::watcher::{self, Event};
 use serde_json::Value;
 use svcnet_api::meta;
 use svcnet_api::types::ObjectKey;
-use svcnet_runtime::{lenient, reason, watch_json};
+use svcnet_runtime::{lenient, reason, watch_text};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
@@ -182,7 +182,7 @@ impl Watch {
     /// Lists and watches until the first error. The watcher renews its request every five minutes, and the
     /// server then checks the user's permissions again.
     async fn follow(&self) -> watcher::Result<()> {
-        let mut events = watch_json(self.client.clone(), &self.kind.resource, self.kind.namespace);
+        let mut events = watch_text(self.client.clone(), &self.kind.resource, self.kind.namespace);
         let mut listed = BTreeMap::new();
         while let Some(event) = events.try_next().await? {
             match event {
@@ -216,10 +216,6 @@ impl Watch {
     /// Returns no object if it is undecodable. It then keeps its last good state, and the agents report it.
     fn decode(&self, json: &str) -> (ObjectKey, Option<Object>) {
         let mut object: Value = serde_json::from_str(json).unwrap_or_default();
-        // Managed fields take half of an object's memory.
-        if let Some(metadata) = object["metadata"].as_object_mut() {
-            metadata.remove("managedFields");
-        }
         // The items of a list may lack their type.
         let resource = &self.kind.resource;
         if !resource.kind.is_empty() {

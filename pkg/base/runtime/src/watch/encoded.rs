@@ -14,10 +14,11 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
 use crate::client::lenient;
+use crate::watch::object_text::ObjectText;
 use crate::watch::undecodable::PLACEHOLDER_VERSION;
 use crate::watch::whole_object::dynamic_resource;
 
-/// An object in JSON.
+/// An object in JSON, without its managed fields.
 #[derive(Debug, Clone)]
 pub(crate) struct Encoded {
     json: Box<str>,
@@ -54,9 +55,10 @@ pub(crate) fn watch(
     watcher(api, config).boxed()
 }
 
-/// Lists and watches a kind, in one namespace or in all, and yields its objects as JSON text. Unlike
-/// [`Informers`](crate::Informers), it passes errors to the caller, who must delay retries.
-pub fn watch_json(
+/// Lists and watches a kind, in one namespace or in all, and yields its objects as JSON text, without
+/// managed fields. Unlike [`Informers`](crate::Informers), it passes errors to the caller, who must delay
+/// retries.
+pub fn watch_text(
     client: kube::Client,
     resource: &ApiResource,
     namespace: Option<&str>,
@@ -77,15 +79,13 @@ pub fn watch_json(
 
 impl<'de> Deserialize<'de> for Encoded {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // Not as `RawValue`: that fails if the object precedes the type of its event.
-        let object = Value::deserialize(deserializer)?;
-        let version = object["metadata"]["resourceVersion"].as_str();
+        let text = ObjectText::read(deserializer)?;
         let metadata = ObjectMeta {
-            resource_version: version.map(str::to_string),
+            resource_version: text.resource_version,
             ..ObjectMeta::default()
         };
         Ok(Self {
-            json: object.to_string().into(),
+            json: text.json,
             metadata,
         })
     }

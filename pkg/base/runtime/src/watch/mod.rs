@@ -8,6 +8,7 @@ pub mod informer;
 pub mod interned;
 pub(crate) mod journal;
 pub(crate) mod kinds;
+mod object_text;
 pub mod refusals;
 pub(crate) mod trim;
 pub mod undecodable;

@@ -1,12 +1,13 @@
 //! Watches each kind once for all roles of a process, and stores the last known objects on disk.
 
 mod settling;
+mod shared_pods;
 
 use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -184,7 +185,7 @@ impl Informers {
     /// so a running watch cannot get new subscribers.
     pub fn subscribe<K: Watched>(&self, scope: Scope) -> mpsc::Receiver<Change<K>> {
         let (sender, receiver) = mpsc::channel::<Change<K>>(QUEUE_LENGTH);
-        let mut subscriptions = self.subscriptions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut subscriptions = self.subscriptions();
         let (senders, _) = subscriptions
             .entry((TypeId::of::<K>(), scope))
             .or_insert_with(|| (Box::new(Vec::<mpsc::Sender<Change<K>>>::new()), K::watch));
@@ -196,11 +197,19 @@ impl Informers {
 
     /// Starts the watches for all subscriptions since the last start.
     pub fn start(&self) {
-        let subscriptions =
-            std::mem::take(&mut *self.subscriptions.lock().unwrap_or_else(PoisonError::into_inner));
+        // A journal belongs to the watch of one type.
+        if self.cache.is_none() {
+            self.share_pod_watch();
+        }
+
+        let subscriptions = std::mem::take(&mut *self.subscriptions());
         for ((_, scope), (senders, watch)) in subscriptions {
             watch(senders, scope, self);
         }
+    }
+
+    fn subscriptions(&self) -> MutexGuard<'_, HashMap<(TypeId, Scope), Subscription>> {
+        self.subscriptions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn watch<K>(&self, senders: Vec<mpsc::Sender<Change<K>>>, scope: &Scope)

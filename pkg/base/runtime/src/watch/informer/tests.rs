@@ -4,7 +4,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Service;
 use kube::client::Body;
 use serde_json::{Value, json};
-use svcnet_api::types::ObjectKey;
+use svcnet_api::types::{ObjectKey, Pod, PodWithRequests};
 
 use super::*;
 use crate::cache::tests::Host;
@@ -176,4 +176,35 @@ async fn a_journal_that_missed_a_change_is_not_replayed_and_is_written_again() {
     assert_eq!(agent.next().await, ["a:80", "b:81"]);
     let mut restarted = Subscriber::with(Some(host.start()), |_| None);
     assert_eq!(restarted.next().await, ["a:80", "b:81"]);
+}
+
+#[tokio::test]
+async fn both_types_of_pods_come_from_one_watch() {
+    let pod = json!({"metadata": {"namespace": "ns", "name": "a", "resourceVersion": "1"}});
+    // A second watch would get an event instead of a list.
+    let mut responses = [list(std::slice::from_ref(&pod)), event("DELETED", pod)].into_iter();
+    let server = tower::service_fn(move |_: http::Request<Body>| {
+        let response = responses.next();
+        async move {
+            match response {
+                Some(text) => Ok::<_, Infallible>(http::Response::new(Body::from(text.into_bytes()))),
+                None => std::future::pending().await,
+            }
+        }
+    });
+    let informers = Informers::new(kube::Client::new(server, "ns"), None, CancellationToken::new());
+    let mut plain = informers.subscribe::<Pod>(Scope::default());
+    let mut with_requests = informers.subscribe::<PodWithRequests>(Scope::default());
+
+    informers.start();
+
+    let received = async {
+        assert!(matches!(plain.recv().await, Some(Change::Reset(pods)) if pods.len() == 1));
+        assert!(matches!(plain.recv().await, Some(Change::Delete(pod)) if pod.name_any() == "a"));
+        assert!(matches!(with_requests.recv().await, Some(Change::Reset(pods)) if pods.len() == 1));
+        assert!(matches!(with_requests.recv().await, Some(Change::Delete(_))));
+    };
+    tokio::time::timeout(Duration::from_secs(60), received)
+        .await
+        .unwrap();
 }

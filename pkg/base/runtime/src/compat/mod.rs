@@ -3,6 +3,10 @@
 
 #![allow(deprecated)]
 
+mod watch_json;
+
+pub use self::watch_json::watch_json;
+
 #[deprecated = "renamed to `ComponentStatus`"]
 pub type Part = crate::ComponentStatus;
 
