@@ -1,7 +1,7 @@
 //! The recent changes of a collection, for watches and for lists at an older revision.
 //!
 //! A history is bounded in three ways: by itself, together with all others ([`limit_total`]), and by age once
-//! it is more than small ([`History::trim`]).
+//! it is more than small ([`trim_all`]).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,6 +20,8 @@ const TOTAL_BYTES_MAX: usize = 12 << 20;
 /// The size up to which a history is kept at any age: about a hundred changes, which is the minimum of
 /// kube-apiserver's watch cache.
 const RESTING_BYTES_MAX: usize = 256 << 10;
+/// The size up to which all histories together are kept at any age.
+const RESTING_TOTAL_BYTES_MAX: usize = 1 << 20;
 /// A history only gets this large if much was written since the changes that are old enough to be trimmed.
 const BURST_BYTES_MIN: usize = 2 * RESTING_BYTES_MAX;
 /// The approximate size of an event's allocations, without its path and values.
@@ -90,6 +92,23 @@ pub(crate) fn limit_total<'a>(histories: impl Iterator<Item = &'a mut History>) 
     }
 }
 
+/// Trims each history up to `old`. If too much of that age remains in all, the histories with the most lose it.
+pub(crate) fn trim_all<'a>(histories: impl Iterator<Item = &'a mut History>, old: u64) {
+    let mut resting = Vec::new();
+    for history in histories {
+        history.trim(old);
+        resting.push((history.bytes_up_to(old), history));
+    }
+
+    let mut total: usize = resting.iter().map(|(bytes, _)| bytes).sum();
+    while total > RESTING_TOTAL_BYTES_MAX
+        && let Some((bytes, largest)) = resting.iter_mut().max_by_key(|(bytes, _)| *bytes)
+    {
+        largest.remove_up_to(old);
+        total -= std::mem::take(bytes);
+    }
+}
+
 impl History {
     pub(crate) fn new(floor: u64) -> Self {
         Self {
@@ -110,7 +129,7 @@ impl History {
 
     /// Removes changes up to `old` until the history has its resting size. Nothing of a burst remains: its
     /// last changes would keep pages all over the heap resident.
-    pub(crate) fn trim(&mut self, old: u64) {
+    fn trim(&mut self, old: u64) {
         if self.bytes > BURST_BYTES_MIN
             && let Some(last) = self.events.back()
         {
@@ -127,6 +146,11 @@ impl History {
     pub(crate) fn compact(&mut self, floor: u64) {
         self.remove_up_to(floor);
         self.floor = self.floor.max(floor);
+    }
+
+    fn bytes_up_to(&self, revision: u64) -> usize {
+        let events = self.events.iter().take_while(|event| event.revision <= revision);
+        events.map(|event| event.cost()).sum()
     }
 
     fn remove_up_to(&mut self, revision: u64) {
@@ -257,6 +281,24 @@ mod tests {
             assert!(history.after(revision.saturating_sub(200)).is_ok());
             assert!(history.bytes <= RESTING_BYTES_MAX);
         }
+    }
+
+    #[test]
+    fn old_changes_of_many_collections_are_limited_together() {
+        let mut histories: Vec<History> = (0..60).map(|_| History::new(0)).collect();
+        histories[0].push(event(1, 1000));
+        for revision in 2..=5000 {
+            histories[1 + usize::try_from(revision % 59).unwrap()].push(event(revision, 1000));
+        }
+        // Recent changes do not count.
+        histories[1].push(event(5001, 4 << 20));
+
+        trim_all(histories.iter_mut(), 5000);
+
+        let old: usize = histories.iter().map(|history| history.bytes_up_to(5000)).sum();
+        assert!((RESTING_TOTAL_BYTES_MAX / 2..=RESTING_TOTAL_BYTES_MAX).contains(&old));
+        assert_eq!(histories[0].after(0).unwrap().count(), 1);
+        assert_eq!(histories[1].after(5000).unwrap().count(), 1);
     }
 
     #[test]

@@ -279,9 +279,9 @@ impl Store {
     /// Frees the history that bursts of changes have left, up to a revision that watchers have had time to
     /// reach. Collections that rarely change keep theirs. Call it regularly.
     pub fn trim_history(&self, revision: u64) {
-        for table in &mut self.shared.write().tables {
-            table.history.trim(revision);
-        }
+        let mut state = self.shared.write();
+        let histories = state.tables.iter_mut().map(|table| &mut table.history);
+        crate::history::trim_all(histories, revision);
     }
 
     /// The number of objects in a collection, and the total size of their values in bytes.

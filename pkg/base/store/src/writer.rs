@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
@@ -19,6 +19,11 @@ use crate::write::{Committed, Write};
 /// The limits of one flush: number of writes, and bytes.
 const ROUND_MAX: usize = 1024;
 const ROUND_BYTES_MAX: usize = 4 << 20;
+
+/// The longest time for which a flush waits for more writes.
+const GATHER_MAX: Duration = Duration::from_millis(2);
+/// A flush does not wait if this many writes are queued.
+const GATHERED_ENOUGH: usize = 8;
 
 pub(crate) type Answer = oneshot::Sender<Result<Vec<Committed>, CommitError>>;
 
@@ -77,6 +82,14 @@ pub(crate) fn stored_size(path: &str, entry: &Entry) -> u64 {
     (path.len() + entry.value.len() + OVERHEAD) as u64
 }
 
+/// Waits for more writes if some have arrived during a flush, because a flush takes more processor time than a
+/// write. It waits no longer than that flush took, and never for a single writer.
+fn gather(requests: &mpsc::Receiver<Request>, last_flush: Duration) {
+    if (1..GATHERED_ENOUGH).contains(&requests.len()) {
+        std::thread::sleep(last_flush.min(GATHER_MAX));
+    }
+}
+
 impl Writer {
     pub(crate) fn run(mut self, mut requests: mpsc::Receiver<Request>) {
         let mut closing = None;
@@ -111,7 +124,10 @@ impl Writer {
                     requests.try_recv().ok()
                 };
             }
+
+            let begun = Instant::now();
             self.finish(round);
+            gather(&requests, begun.elapsed());
         }
         // Close the files and release the lock before acknowledging the close.
         drop(self);
