@@ -28,6 +28,8 @@ pub fn configure_allocator() {
             libc::mallopt(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES);
             libc::mallopt(libc::M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES);
             libc::mallopt(libc::M_ARENA_MAX, arenas);
+            // Fast bins do not merge neighbouring free blocks, which fragments the heap.
+            libc::mallopt(libc::M_MXFAST, 0);
         }
     }
 }
