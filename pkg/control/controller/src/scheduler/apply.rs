@@ -27,7 +27,8 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
                 let text = format!("Successfully assigned {}/{} to {node}", pod.namespace, pod.name);
                 writer
                     .recorder
-                    .normal(reference::<Pod>(&pod, uid), SCHEDULED, text);
+                    .normal(reference::<Pod>(&pod, &uid), SCHEDULED, text);
+                writer.stored.push(Event::Bound(pod, uid));
             }
         }
         Plan::Report { pod, uid, why } => {

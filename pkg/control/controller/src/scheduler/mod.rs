@@ -44,6 +44,8 @@ pub(crate) enum Event {
     Volume(Change<WholeObject>),
     Class(Change<WholeObject>),
     Namespace(Change<Namespace>),
+    /// This scheduler has bound the pod with this uid. The watch may not have reported that yet.
+    Bound(ObjectKey, String),
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -189,6 +191,16 @@ impl SchedulerController {
         }
         if is_room {
             self.waiting.keys().for_each(|pod| mark(pod.clone()));
+        }
+    }
+
+    /// Keeps a pod on its assumed node. Another plan could choose a different one, and its binding would fail.
+    fn observe_binding(&mut self, pod: &ObjectKey, bound_uid: &str) {
+        if let Some(state) = self.pods.get(pod)
+            && let Placement::Waits { uid, .. } = &state.place
+            && uid == bound_uid
+        {
+            self.waiting.remove(pod);
         }
     }
 
@@ -351,6 +363,7 @@ impl Controller for SchedulerController {
                 }
             }
             Event::Pod(change) => self.observe_pods(change, mark),
+            Event::Bound(pod, uid) => self.observe_binding(&pod, &uid),
             Event::Lease(Change::Apply(lease)) => self.kube_scheduler = renewed(&lease),
             Event::Lease(Change::Reset(leases)) => {
                 self.leases_listed = true;
@@ -369,6 +382,9 @@ impl Controller for SchedulerController {
     }
 
     fn plan(&mut self, pod: &ObjectKey) -> Option<Plan> {
+        if !self.waiting.contains_key(pod) {
+            return None;
+        }
         let PodState { facts, place } = self.pods.get(pod)?.clone();
         let Placement::Waits { uid, constraints } = place else {
             return None;

@@ -189,3 +189,17 @@ proptest::proptest! {
         proptest::prop_assert_eq!(stepwise.assignments, fresh.assignments);
     }
 }
+
+#[test]
+fn a_pod_is_bound_once_although_the_watch_is_late() {
+    let mut controller = controller(&[node("n1", "v1.34.3")], &[pod("a", "", "Pending")]);
+    let key = ObjectKey::new("default", "a");
+    assert_eq!(planned(&mut controller, "a").unwrap(), "bind pod default/a to n1");
+
+    controller.observe(Event::Bound(key.clone(), "a predecessor".into()), &mut |_| {});
+    assert!(planned(&mut controller, "a").is_some());
+
+    controller.observe(Event::Bound(key, "a".into()), &mut |_| {});
+    assert_eq!(planned(&mut controller, "a"), None);
+    assert_eq!(controller.usage[&node_key("n1")].pods, 1);
+}
