@@ -6,7 +6,7 @@
 mod installed;
 mod interner;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde_json::Value;
@@ -33,7 +33,7 @@ struct State {
     /// By name. Definitions of built-in kinds are left out.
     installed: BTreeMap<String, Arc<Installed>>,
     /// The storage version's kind of each definition, including those deleted since the start.
-    last_stored: BTreeMap<String, &'static Kind>,
+    last_stored: HashMap<&'static str, &'static Kind>,
     interner: Interner,
     /// Counts the changes of what is served.
     revision: u64,
@@ -154,7 +154,8 @@ impl Catalog {
                     .last_stored
                     .iter()
                     .filter(|(_, kind)| (kind.group, kind.kind) == (group, name));
-                let (_, kind) = named.max_by_key(|(resource, _)| state.installed.contains_key(*resource))?;
+                let (_, kind) = named
+                    .max_by_key(|(resource, _)| (state.installed.contains_key(**resource), **resource))?;
                 Some(*kind)
             })
     }
@@ -258,7 +259,10 @@ impl State {
             self.revision += 1;
         }
         if let Some(storage) = installed.storage() {
-            self.last_stored.insert(name.to_string(), storage.kind());
+            match self.last_stored.get_mut(name) {
+                Some(kind) => *kind = storage.kind(),
+                None => _ = self.last_stored.insert(self.interner.name(name), storage.kind()),
+            }
         }
         self.installed.insert(name.to_string(), installed);
     }
