@@ -81,6 +81,19 @@ impl FieldSelector {
             .map(|t| t.value.as_str())
     }
 
+    /// The dotted paths of the fields that [`matches`](Self::matches) reads.
+    pub fn paths(&self) -> Vec<&str> {
+        let mut paths = Vec::new();
+        for term in &self.terms {
+            paths.push(term.field.as_str());
+            // See `field_value`.
+            if term.field == "source" {
+                paths.push("reportingComponent");
+            }
+        }
+        paths
+    }
+
     pub fn matches(&self, object: &Value) -> bool {
         self.terms
             .iter()

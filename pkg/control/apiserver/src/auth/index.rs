@@ -12,10 +12,12 @@ use std::time::Duration;
 use serde_json::Value;
 use svcnet_store::{Collection, Range, Store, Watcher};
 
+use crate::object::projection;
+
 /// Minimum interval of background updates. An object that changes repeatedly within it is parsed once.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Returns the keys under which an object is indexed, each with a value.
+/// Returns the keys under which an object is indexed, each with a value. The object has no managed fields.
 pub(super) type Extract<V> = fn(&Value) -> Vec<(String, V)>;
 
 /// The values under a key, each with the path of its object. Most keys have one.
@@ -150,7 +152,7 @@ impl<V> State<V> {
     }
 
     fn insert(&mut self, path: Arc<str>, object: &[u8], extract: Extract<V>) {
-        let Ok(object) = serde_json::from_slice(object) else {
+        let Ok(object) = projection::without_managed_fields(object) else {
             return;
         };
 

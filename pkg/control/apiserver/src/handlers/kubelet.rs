@@ -1,11 +1,13 @@
 //! Warns about Pods that no kubelet will start, as svcnet itself runs no containers, and recognizes kubelets.
 
+use std::sync::LazyLock;
+
 use http::HeaderMap;
 use http::header::USER_AGENT;
-use serde_json::Value;
 use svcnet_api::registry::by_resource;
 use svcnet_api::{Kind, wellknown};
 
+use crate::object::projection::Projection;
 use crate::object::text;
 use crate::registry::Registry;
 
@@ -14,6 +16,10 @@ use crate::registry::Registry;
 const NO_KUBELET_WARNING: &str = "svcnet runs no containers: this Pod stays Pending. Containers are started by a kubelet (`install.sh server \
                             --with-kubelet`), or by containerd, CRI-O or podman, whose Pods appear by themselves. To run a process as a pod: `svcnet pod run NAME`, in a \
                             lab `svcnet lab pod run NAME --node n2`";
+
+static NODE_NAME: LazyLock<Projection> = LazyLock::new(|| Projection::of_paths(["spec.nodeName"]));
+static KUBELET_VERSION: LazyLock<Projection> =
+    LazyLock::new(|| Projection::of_paths(["status.nodeInfo.kubeletVersion"]));
 
 /// Whether the client is a kubelet: `kubelet/v1.33.2 (linux/amd64) kubernetes/…`. An agent of the same node
 /// has the same identity.
@@ -27,9 +33,22 @@ pub(super) fn warning(registry: &Registry, kind: &Kind, new: &[u8]) -> Option<St
     if !kind.graceful {
         return None;
     }
-    let pod: Value = serde_json::from_slice(new).ok()?;
-    let is_kubelet = |node: Value| wellknown::is_kubelet(text(&node, "/status/nodeInfo/kubeletVersion"));
-    let waits = text(&pod, "/spec/nodeName").is_empty();
-    let mut nodes = registry.objects(by_resource("", "v1", "nodes"), None);
-    (waits && !nodes.any(is_kubelet)).then(|| NO_KUBELET_WARNING.to_string())
+
+    let pod = NODE_NAME.decode(new).ok()?;
+    if !text(&pod, "/spec/nodeName").is_empty() {
+        return None;
+    }
+
+    let mut nodes = registry.entries(by_resource("", "v1", "nodes")?, None);
+    if nodes.any(|node| has_kubelet(&node.value)) {
+        return None;
+    }
+    Some(NO_KUBELET_WARNING.to_string())
+}
+
+fn has_kubelet(node: &[u8]) -> bool {
+    let Ok(node) = KUBELET_VERSION.decode(node) else {
+        return false;
+    };
+    wellknown::is_kubelet(text(&node, "/status/nodeInfo/kubeletVersion"))
 }

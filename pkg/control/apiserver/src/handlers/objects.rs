@@ -35,7 +35,7 @@ use crate::http::{
 };
 use crate::object::decode::{self, FieldValidation};
 use crate::object::owner_references::{self, DuplicateSource};
-use crate::object::{self, managed, patch, warnings};
+use crate::object::{self, managed, patch, projection, warnings};
 use crate::registry::catalog::CustomKind;
 use crate::registry::interception::Operation;
 use crate::registry::{AdmissionNotes, Outcome, WriteRequest, WriteResult, no_revision, no_uid};
@@ -434,7 +434,7 @@ impl Call {
         let request = self.request(&options);
         let done = self.server.registry.create(request, object).await?;
         if generates {
-            let created: Value = serde_json::from_slice(&done.object).unwrap_or_default();
+            let created = projection::identity(&done.object).unwrap_or_default();
             self.trail.set_name(object::meta_text(&created, "name"));
         }
         self.written(&done, warnings).await

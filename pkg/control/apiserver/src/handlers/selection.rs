@@ -1,9 +1,6 @@
 //! The label and field selectors of a list or watch.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
-use serde::Deserialize;
 use serde_json::Value;
 use svcnet_api::selector::{FieldSelector, LabelSelector};
 use svcnet_api::wellknown::ANNOTATION_NOT_FOR_KUBELETS;
@@ -11,6 +8,7 @@ use svcnet_api::{ApiError, Kind};
 
 use crate::budget::Job;
 use crate::http::{Query, RequestInfo};
+use crate::object::projection::Projection;
 use crate::object::required_text::RequiredText;
 
 /// The label and field selectors of a request.
@@ -19,6 +17,7 @@ pub(crate) struct Selection {
     labels: LabelSelector,
     fields: FieldSelector,
     required_text: Option<RequiredText>,
+    projection: Projection,
     /// The kind that the selectors refer to, if objects are stored as another one.
     view: Option<&'static Kind>,
     /// Whether to omit Pods that kubelets must not start.
@@ -40,12 +39,15 @@ impl Selection {
             }
             None => FieldSelector::everything(),
         };
+        let for_kubelet = info.is_by_kubelet && kind.graceful;
+
         Ok(Self {
+            projection: projection(kind, &labels, &fields, for_kubelet),
             labels,
             required_text: RequiredText::of(&fields, kind),
             fields,
             view: Some(kind).filter(|kind| kind.is_view()),
-            for_kubelet: info.is_by_kubelet && kind.graceful,
+            for_kubelet,
         })
     }
 
@@ -86,26 +88,30 @@ impl Selection {
         Ok(self.matches_bytes(stored))
     }
 
-    /// For label selectors, which are the most frequent, only the labels are parsed.
     fn matches_bytes(&self, bytes: &Bytes) -> bool {
-        if self.fields.is_everything() && !self.for_kubelet {
-            let labels = serde_json::from_slice::<Labelled>(bytes);
-            return labels.is_ok_and(|object| self.labels.matches_labels(object.metadata.labels.as_ref()));
-        }
-        serde_json::from_slice(bytes).is_ok_and(|object| match self.view {
+        let Ok(object) = self.projection.decode(bytes) else {
+            return false;
+        };
+        match self.view {
             Some(kind) => self.matches(&kind.to_served(object)),
             None => self.matches(&object),
-        })
+        }
     }
 }
 
-/// An object of which only the labels are parsed.
-#[derive(Debug, Deserialize)]
-struct Labelled {
-    metadata: Labels,
-}
+/// The stored fields that a selection depends on.
+fn projection(kind: &Kind, labels: &LabelSelector, fields: &FieldSelector, for_kubelet: bool) -> Projection {
+    // A view has other field names than the stored kind.
+    if kind.is_view() {
+        return Projection::Everything;
+    }
 
-#[derive(Debug, Deserialize)]
-struct Labels {
-    labels: Option<BTreeMap<String, String>>,
+    let mut projection = Projection::of_paths(fields.paths());
+    if !labels.is_everything() {
+        projection.add(&["metadata", "labels"]);
+    }
+    if for_kubelet {
+        projection.add(&["metadata", "annotations", ANNOTATION_NOT_FOR_KUBELETS]);
+    }
+    projection
 }

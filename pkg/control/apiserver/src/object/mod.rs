@@ -9,6 +9,7 @@ pub(crate) mod managed;
 pub(crate) mod owner_references;
 pub(crate) mod patch;
 pub(crate) mod pod_security;
+pub(crate) mod projection;
 pub(crate) mod protobuf;
 pub(crate) mod required_text;
 pub(crate) mod scale;
@@ -26,6 +27,9 @@ const SUFFIX_LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const SUFFIX_LENGTH: usize = 5;
 /// Length of the prefix of a generated name.
 const GENERATE_MAX: usize = 63 - SUFFIX_LENGTH;
+
+/// The bytes that are allocated at first for each half of a template, which suffices for most objects.
+const TEMPLATE_CAPACITY: usize = 4096;
 
 /// Maximum nesting depth of a stored object: that of a definition whose schema has the maximum of 56 levels,
 /// with a rule at the last one. `fieldsV1` may hold anything, and clients cannot read lists that nest deeper
@@ -63,38 +67,55 @@ pub(crate) fn parse(entry: &Entry) -> Result<Value, ApiError> {
 }
 
 pub(crate) fn parse_bytes(stored: &[u8]) -> Result<Value, ApiError> {
-    serde_json::from_slice(stored).map_err(|e| ApiError::internal(format!("a stored object is damaged: {e}")))
+    serde_json::from_slice(stored).map_err(damaged)
+}
+
+/// The error for a stored object that cannot be decoded.
+pub(crate) fn damaged(error: serde_json::Error) -> ApiError {
+    ApiError::internal(format!("a stored object is damaged: {error}"))
 }
 
 /// The object's bytes, with a placeholder for the revision that the store assigns.
 pub(crate) fn template(object: &Value) -> Template {
     let empty = Map::new();
     let fields = object.as_object().unwrap_or(&empty);
-    let mut before = String::from("{");
+    let metadata = object["metadata"].as_object().unwrap_or(&empty);
+
+    let mut before = Vec::with_capacity(TEMPLATE_CAPACITY);
+    before.push(b'{');
     for name in ["apiVersion", "kind"] {
         if let Some(value) = fields.get(name) {
-            before.push_str(&format!("\"{name}\":{value},"));
+            write_entry(&mut before, name, value);
+            before.push(b',');
         }
     }
-    before.push_str("\"metadata\":{");
-    for (name, value) in fields
-        .get("metadata")
-        .and_then(Value::as_object)
-        .unwrap_or(&empty)
-    {
+    before.extend_from_slice(br#""metadata":{"#);
+    for (name, value) in metadata {
         if name != "resourceVersion" {
-            before.push_str(&format!("{}:{value},", Value::from(name.as_str())));
+            write_entry(&mut before, name, value);
+            before.push(b',');
         }
     }
-    before.push_str("\"resourceVersion\":\"");
-    let mut after = String::from("\"}");
+    before.extend_from_slice(br#""resourceVersion":""#);
+
+    let mut after = Vec::with_capacity(TEMPLATE_CAPACITY);
+    after.extend_from_slice(br#""}"#);
     for (name, value) in fields {
         if !matches!(name.as_str(), "apiVersion" | "kind" | "metadata") {
-            after.push_str(&format!(",{}:{value}", Value::from(name.as_str())));
+            after.push(b',');
+            write_entry(&mut after, name, value);
         }
     }
-    after.push('}');
-    Template::new(before.into_bytes(), after.into_bytes())
+    after.push(b'}');
+
+    Template::new(before, after)
+}
+
+fn write_entry(json: &mut Vec<u8>, name: &str, value: &Value) {
+    // Writing these types to a `Vec` cannot fail.
+    _ = serde_json::to_writer(&mut *json, name);
+    json.push(b':');
+    _ = serde_json::to_writer(json, value);
 }
 
 /// `metadata`, which is created if it is missing.

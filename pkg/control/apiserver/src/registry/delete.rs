@@ -10,6 +10,7 @@
 //! never started (`status.startTime`), and otherwise [`OVERDUE`] after the grace period.
 
 use std::pin::pin;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
@@ -20,15 +21,20 @@ use svcnet_api::{ApiError, Fields as _, Kind, Operation, Reason};
 use svcnet_store::{Change, Write};
 
 use super::attempt::{Attempt, Stop};
+use super::commit::GUARD_TRIES;
 use super::garbage_collector::Propagation;
 use super::update::{bump_generation, metadata_generation, preconditions};
-use super::write::{GUARD_TRIES, Outcome, WriteRequest, WriteResult};
-use super::{Registry, interception, rules};
+use super::{Outcome, Registry, WriteRequest, WriteResult, interception, rules};
+use crate::object::projection::Projection;
 use crate::object::{self, text};
 
 /// How long after the grace period the server waits for confirmation of the deletion of a pod without a
 /// kubelet.
 const OVERDUE: SignedDuration = SignedDuration::from_secs(15);
+
+/// The fields of a Node that the deletion of its pods depends on.
+static NODE_FIELDS: LazyLock<Projection> =
+    LazyLock::new(|| Projection::of_paths(["status.conditions", "status.nodeInfo.kubeletVersion"]));
 
 /// `metav1.DeleteOptions`, from the body or the query of a deletion.
 #[derive(Debug, Clone, Default)]
@@ -284,11 +290,12 @@ impl Registry {
         }
     }
 
-    /// The Node that a pod is bound to, if it exists.
+    /// The [`NODE_FIELDS`] of the Node that a pod is bound to, if it exists.
     fn node_of(&self, pod: &Value) -> Result<Option<Value>, ApiError> {
         let nodes = by_resource("", "v1", "nodes");
         let entry = nodes.and_then(|nodes| self.get(nodes, "", text(pod, "/spec/nodeName")));
-        entry.as_ref().map(object::parse).transpose()
+        let node = entry.map(|entry| NODE_FIELDS.decode(&entry.value));
+        node.transpose().map_err(object::damaged)
     }
 
     async fn delete_unconfirmed(&self, kind: &'static Kind, object: &Value) {

@@ -3,9 +3,10 @@
 use serde_json::Value;
 use svcnet_api::{ApiError, FieldError, FieldPath};
 
+use super::WriteRequest;
 use super::attempt::Stored;
+use super::commit::MODIFIED;
 use super::delete::DeleteOptions;
-use super::write::{MODIFIED, WriteRequest};
 use crate::object;
 
 /// Sets the object's namespace to that of the URL. It is cleared for cluster-scoped objects, on which many
@@ -81,8 +82,9 @@ pub(super) fn prepare(request: &WriteRequest, stored: &Stored, mut wanted: Value
 fn merged(request: &WriteRequest, old: &Value, mut wanted: Value) -> Value {
     match request.subresource.as_str() {
         "status" | "approval" => {
-            let mut new = old.clone();
+            let mut new = clone_without(old, &["metadata", "status"]);
             if request.kind.is_custom() {
+                copy(&mut new, old, "metadata");
                 // A status write changes only the managed fields in a custom resource's metadata.
                 take(&mut new["metadata"], &mut wanted["metadata"], "managedFields");
             } else {
@@ -121,6 +123,14 @@ fn merged(request: &WriteRequest, old: &Value, mut wanted: Value) -> Value {
             wanted
         }
     }
+}
+
+fn clone_without(object: &Value, omitted: &[&str]) -> Value {
+    let fields = object.as_object().into_iter().flatten();
+    fields
+        .filter(|(name, _)| !omitted.contains(&name.as_str()))
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect()
 }
 
 fn same_ephemeral_containers(old: &Value, new: &Value) -> Result<(), FieldError> {

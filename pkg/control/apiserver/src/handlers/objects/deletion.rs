@@ -9,7 +9,7 @@ use crate::handlers::list::{Lister, Output, Window};
 use crate::handlers::list_body::ListForm;
 use crate::handlers::selection::Selection;
 use crate::http::{Query, response};
-use crate::object::{self, decode};
+use crate::object::{self, decode, projection};
 use crate::registry::{DeleteOptions, Outcome, WriteRequest};
 
 impl Call {
@@ -59,8 +59,9 @@ impl Call {
         let mut deleted = Vec::new();
         for entry in page.entries {
             job.prepare_read(&entry.value).await?;
+            let identity = projection::identity(&entry.value).map_err(object::damaged)?;
             let request = WriteRequest {
-                name: object::meta_text(&object::parse(&entry)?, "name").to_string(),
+                name: object::meta_text(&identity, "name").to_string(),
                 ..request.clone()
             };
             match registry.delete(request, &options).await {
@@ -98,7 +99,7 @@ fn delete_parameters(query: &Query) -> Result<Value, ApiError> {
 
 /// The response to a deletion after which the object is gone.
 fn deletion_status(kind: &Kind, name: &str, object: &[u8]) -> Value {
-    let object: Value = serde_json::from_slice(object).unwrap_or_default();
+    let object = projection::identity(object).unwrap_or_default();
     let uid = object::meta_text(&object, "uid");
     let mut details = json!({"name": name, "kind": kind.plural, "uid": uid});
     if !kind.group.is_empty() {

@@ -47,6 +47,11 @@ pub(crate) fn compare(old: &Value, new: &Value, schema: Option<Shape>) -> Compar
 
 fn compare_at(both: [Option<&Value>; 2], schema: Option<Shape>, at: &mut Path, found: &mut Comparison) {
     let [old, new] = both;
+    // Most of an object is unchanged, and this is much faster than the walk below.
+    if old == new {
+        return;
+    }
+
     let leaf = match shape(schema, both) {
         MergeType::Leaf => true,
         // Both are empty: only their presence can differ.
@@ -56,7 +61,7 @@ fn compare_at(both: [Option<&Value>; 2], schema: Option<Shape>, at: &mut Path, f
     match (old, new) {
         (None, Some(_)) => found.added.insert(at),
         (Some(_), None) => found.removed.insert(at),
-        (Some(old), Some(new)) if leaf && old != new => found.modified.insert(at),
+        (Some(_), Some(_)) if leaf => found.modified.insert(at),
         _ => {}
     }
     // An untyped field can change from a map to a leaf, or back. The map's entries are then removed or added.

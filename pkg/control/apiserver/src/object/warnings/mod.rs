@@ -12,6 +12,7 @@ mod service;
 
 use std::cell::LazyCell;
 use std::collections::HashSet;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use serde_json::Value;
@@ -21,6 +22,7 @@ use self::metallb::{of_metallb, of_pool};
 use self::pod::of_pod;
 use self::secret::of_secret;
 use self::service::of_service;
+use super::projection::{self, Projection};
 
 /// Finalizers that need no domain.
 const STANDARD_FINALIZERS: [&str; 3] = ["kubernetes", "orphan", "foregroundDeletion"];
@@ -40,6 +42,10 @@ const MANAGED_BY: [(&str, &str); 3] = [
 const TOTAL_MAX: usize = 4096;
 /// kube-apiserver's limit on each warning, applied if the total is too long.
 const ITEM_MAX: usize = 256;
+
+/// What the warnings after a write of the status depend on.
+static STATUS_FIELDS: LazyLock<Projection> =
+    LazyLock::new(|| Projection::of_paths(["metadata.labels", "status"]));
 
 /// Returns the warnings about an object as a whole. The flag is true for a new object.
 type Rule = fn(&Value, bool) -> Vec<String>;
@@ -68,7 +74,13 @@ pub(crate) fn of(kind: &Kind, subresource: &str, before: Option<&Bytes>, written
     if rule.is_none() && !custom && rows.peek().is_none() {
         return Vec::new();
     }
-    let Ok(object) = serde_json::from_slice::<Value>(written) else {
+
+    let decoded = if whole {
+        projection::without_managed_fields(written)
+    } else {
+        STATUS_FIELDS.decode(written)
+    };
+    let Ok(object) = decoded else {
         return Vec::new();
     };
     // Controllers write canonical addresses.
@@ -81,7 +93,7 @@ pub(crate) fn of(kind: &Kind, subresource: &str, before: Option<&Bytes>, written
         warnings.extend(rule(&object, before.is_none()));
     }
     // Parsed only if a row needs it.
-    let before = LazyCell::new(|| serde_json::from_slice(before?).ok());
+    let before = LazyCell::new(|| projection::without_managed_fields(before?).ok());
     let sets = |row: &&fields::Row| fields::sets(row, &before, &object);
     warnings.extend(rows.filter(sets).flat_map(|row| fields::warnings(row, &object)));
     warnings

@@ -1,0 +1,169 @@
+//! Creates objects: chooses the name and the identity, and detects duplicates.
+
+use serde_json::Value;
+use svcnet_api::{ApiError, Reason};
+
+use super::attempt::{Attempt, Stop};
+use super::commit::GUARD_TRIES;
+use super::mutation::clear_server_fields;
+use super::update::{name_mismatch, set_namespace};
+use super::write::{has_revision, revision_on_create};
+use super::{Registry, WriteRequest, WriteResult, interception, namespace};
+use crate::object;
+
+/// Maximum attempts to generate an unused name.
+const GENERATE_TRIES: usize = 8;
+
+/// A new object, for any number of attempts. Later ones decode it from text, which takes a fraction of the memory
+/// of a copy.
+struct Draft {
+    first: Option<Value>,
+    text: Vec<u8>,
+}
+
+impl Draft {
+    fn new(object: Value) -> Self {
+        Self {
+            text: serde_json::to_vec(&object).unwrap_or_default(),
+            first: Some(object),
+        }
+    }
+
+    fn take(&mut self) -> Result<Value, ApiError> {
+        match self.first.take() {
+            Some(object) => Ok(object),
+            None => serde_json::from_slice(&self.text).map_err(ApiError::internal),
+        }
+    }
+}
+
+impl Registry {
+    pub(crate) async fn create(&self, request: WriteRequest, new: Value) -> Result<WriteResult, ApiError> {
+        let job = self.budget.job();
+        job.run(Box::pin(self.create_with_name(request, new)).as_mut())
+            .await
+    }
+
+    /// Creates an object with its own name, or with a generated one.
+    async fn create_with_name(
+        &self,
+        mut request: WriteRequest,
+        mut new: Value,
+    ) -> Result<WriteResult, ApiError> {
+        if let Some(why) = request.kind.always_empty {
+            return Err(ApiError::new(Reason::MethodNotAllowed, why));
+        }
+        set_namespace(&request, &mut new)?;
+        let prefix = object::meta_text(&new, "generateName").to_string();
+        let mut given = object::meta_text(&new, "name").to_string();
+        if !request.name.is_empty() && !given.is_empty() && given != request.name {
+            return Err(name_mismatch(&given, &request.name));
+        }
+        if given.is_empty() {
+            given.clone_from(&request.name);
+        }
+        let generates = given.is_empty() && !prefix.is_empty();
+        let mut new = Draft::new(new);
+        for _ in 0..GENERATE_TRIES {
+            request.name = if generates {
+                object::generated_name(&prefix)
+            } else {
+                given.clone()
+            };
+            match self.create_named(&request, !generates, &mut new).await {
+                Err(error) if error.reason == Reason::AlreadyExists && generates => {}
+                done => return done,
+            }
+        }
+        Err(ApiError::already_exists(request.kind, &request.name))
+    }
+
+    async fn create_named(
+        &self,
+        request: &WriteRequest,
+        is_named: bool,
+        draft: &mut Draft,
+    ) -> Result<WriteResult, ApiError> {
+        let uid = uuid::Uuid::new_v4().to_string();
+        let now = object::now();
+        for _ in 0..GUARD_TRIES {
+            let mut new = draft.take()?;
+            clear_server_fields(request, &mut new);
+            let metadata = object::metadata(&mut new);
+            metadata.insert("name".to_string(), request.name.as_str().into());
+            metadata.insert("uid".to_string(), uid.as_str().into());
+            metadata.insert("creationTimestamp".to_string(), now.as_str().into());
+            if request.kind.generation {
+                metadata.insert("generation".to_string(), 1.into());
+            }
+
+            match self.create_once(request, is_named, new).await {
+                Err(Stop::Conflict) => self.catch_up().await?,
+                done => return done.map_err(Stop::into_error),
+            }
+        }
+        Err(ApiError::new(
+            Reason::ServiceUnavailable,
+            "the namespace keeps changing; try again",
+        ))
+    }
+
+    async fn create_once(
+        &self,
+        request: &WriteRequest,
+        is_named: bool,
+        new: Value,
+    ) -> Result<WriteResult, Stop> {
+        let guards = namespace::guard(self, request)?;
+        let mut attempt = Attempt::begin(self, request, interception::Operation::Create).await?;
+        attempt.guards.extend(guards);
+        if attempt
+            .custom
+            .as_ref()
+            .is_some_and(|custom| custom.installed.definition.is_terminating)
+        {
+            let why = "create not allowed while custom resource definition is terminating";
+            return Err(ApiError::forbidden(request.kind, &request.name, why).into());
+        }
+        let vacant = |attempt: &Attempt<'_>, name: &str| match self.store.get(&attempt.key) {
+            Some(entry) => {
+                let mut error = ApiError::already_exists(request.kind, name);
+                if object::parse(&entry)
+                    .is_ok_and(|old| !object::meta_text(&old, "deletionTimestamp").is_empty())
+                {
+                    error.message.insert_str(0, "object is being deleted: ");
+                }
+                Err(error)
+            }
+            None => Ok(()),
+        };
+        if let Err(duplicate) = vacant(&attempt, &request.name) {
+            if attempt.custom.is_none() && !has_revision(request, &new) {
+                return Err(duplicate.into());
+            }
+            // As in Kubernetes, the other errors of a duplicate take precedence.
+            let new = self.mutate(request, &attempt, None, is_named, new).await?;
+            self.check(request, &attempt, None, &new).await?;
+            if has_revision(request, &new) {
+                self.review(request, &attempt, None, &new).await?;
+                self.within_quota(request, None, &new).await?;
+                return Err(revision_on_create().into());
+            }
+            return Err(duplicate.into());
+        }
+
+        let new = self.mutate(request, &attempt, None, is_named, new).await?;
+        let name = object::meta_text(&new, "name");
+        let renamed = (name != request.name).then(|| WriteRequest {
+            name: name.to_string(),
+            ..request.clone()
+        });
+        if let Some(renamed) = &renamed {
+            // Only a webhook changes the name, so no lock is held.
+            attempt.key = self.key(request.kind, &request.namespace, &renamed.name);
+            vacant(&attempt, &renamed.name)?;
+        }
+        self.finish(renamed.as_ref().unwrap_or(request), attempt, None, new)
+            .await
+    }
+}
