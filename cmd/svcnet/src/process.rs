@@ -249,23 +249,31 @@ impl Process {
         dirs: &Directories,
         cache: Option<Layout>,
     ) -> anyhow::Result<Context> {
-        let record = HostRecord {
-            data_dirs: [dirs.data_dir.clone()].into(),
-            run_dirs: [dirs.run_dir.clone()].into(),
-            ..HostRecord::default()
-        };
-        record.save(&dirs.data_dir);
         let client = connect::client(kubeconfig).await?;
-        let mut informers = Informers::new(client.clone(), None, self.shutdown.clone());
+        let mut context = self.context_with(client, node, dirs);
         if let Some(layout) = cache {
             let dir = dirs.cache();
             svcnet_files::private_directory(&dir)
                 .with_context(|| format!("create {}, readable by root only", dir.display()))?;
             let owner =
                 Owner::of(kubeconfig, node).with_context(|| format!("read {}", kubeconfig.display()))?;
-            informers = informers.with_cache(Cache::open(layout, owner, &self.health));
+            let cache = Cache::open(layout, owner, &self.health);
+            context.informers = context.informers.with_cache(cache);
         }
-        Ok(Context {
+        Ok(context)
+    }
+
+    /// Like [`context`](Self::context), with an existing client and without a cache.
+    pub(crate) fn context_with(&self, client: kube::Client, node: &str, dirs: &Directories) -> Context {
+        let record = HostRecord {
+            data_dirs: [dirs.data_dir.clone()].into(),
+            run_dirs: [dirs.run_dir.clone()].into(),
+            ..HostRecord::default()
+        };
+        record.save(&dirs.data_dir);
+
+        let informers = Informers::new(client.clone(), None, self.shutdown.clone());
+        Context {
             node_name: node.to_string(),
             informers: informers.reporting_to(&self.health),
             client,
@@ -273,7 +281,7 @@ impl Process {
             shutdown: self.shutdown.clone(),
             data_dir: dirs.data_dir.clone(),
             run_dir: dirs.run_dir.clone(),
-        })
+        }
     }
 
     pub(crate) fn spawn<E>(

@@ -144,6 +144,7 @@ async fn start(
     let server = server.with_disabled(args.agent.disabled());
     let server = super::publisher::attach(server, &dirs.data_dir, Some(&args.agent));
     let controller_config = server.controller_kubeconfig().to_path_buf();
+    let controller_client = server.controller_client();
     let agent_config = server.agent_kubeconfig().to_path_buf();
     let admin_config = server.admin_kubeconfig().to_path_buf();
     let snapshots = Box::new(server.snapshots());
@@ -152,12 +153,12 @@ async fn start(
     apiserver::serve(process, server, detected)?;
     // Controllers and agent have credentials of their own. The controllers need no journal: the server is in
     // this process.
-    let ctx = process.context(&controller_config, &name, dirs, None).await?;
+    let ctx = process.context_with(controller_client, &name, dirs);
     start_controllers(process, args, &ctx, allocator, features)?;
     args.snapshots.start(process, &ctx, snapshots);
     process.spawn("manifests", AutoDeploy::new(admin_config.clone(), &ctx).run());
     if let Some((address, server)) = args.api_address.zip(virtual_address) {
-        // A separate connection, on which no watch can delay its health checks.
+        // Its health checks must pass through the listener, as the requests of other clients do.
         let ctx = process.context(&controller_config, &name, dirs, None).await?;
         api_address::start(process, address, server, &ctx);
     }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::auth::{CertificateSubject, NODE_PREFIX};
+use crate::auth::{CONTROLLER_USER, CertificateSubject, GROUP_CONTROLLERS, NODE_PREFIX};
 use crate::pki::{self, ClientName, LOCAL_AGENT, write_kubeconfig};
 use crate::server::Server;
 
@@ -62,8 +62,8 @@ impl Kubeconfigs {
             ),
             (
                 "controller",
-                "system:svcnet-controller",
-                "system:controller",
+                CONTROLLER_USER,
+                GROUP_CONTROLLERS,
                 &self.controller,
                 &here,
             ),

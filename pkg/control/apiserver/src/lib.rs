@@ -66,7 +66,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::auth::{SigningKey, TOKEN_COLLECTION, Tokens};
+use crate::auth::{CONTROLLER_USER, GROUP_CONTROLLERS, SigningKey, TOKEN_COLLECTION, Tokens, User};
 pub use crate::config::{
     AuditConfig, CERTIFICATES_LAST, Config, IngressSecrets, Installer, Limits, Page, RenderMetrics,
 };
@@ -75,7 +75,7 @@ pub use crate::data_dir::{
 };
 pub use crate::datastore::wait_for_datastore;
 pub use crate::handlers::VERSION;
-use crate::http::connections;
+use crate::http::{connections, in_process};
 use crate::kubeconfigs::Kubeconfigs;
 use crate::pki::{Authority, ClusterKeys, Serving, Token};
 use crate::records::Records;
@@ -329,7 +329,13 @@ impl ApiServer {
         &self.kubeconfigs.admin
     }
 
-    /// The kubeconfig of the controllers in this process.
+    /// A client for the controllers in this process, which needs no connection. Must be called in the runtime.
+    pub fn controller_client(&self) -> kube::Client {
+        let user = User::new(CONTROLLER_USER, [GROUP_CONTROLLERS.to_string()]);
+        in_process::client(handlers::router(&self.server), user)
+    }
+
+    /// A kubeconfig with the identity of the controllers.
     pub fn controller_kubeconfig(&self) -> &Path {
         &self.kubeconfigs.controller
     }

@@ -11,6 +11,7 @@ use crate::pki;
 
 pub(crate) const GROUP_ADMINS: &str = "system:masters";
 pub(crate) const GROUP_CONTROLLERS: &str = "system:controller";
+pub(crate) const CONTROLLER_USER: &str = "system:svcnet-controller";
 pub(crate) const GROUP_NODES: &str = "system:nodes";
 /// Group of read-only users.
 pub(crate) const GROUP_VIEWERS: &str = "svcnet:viewers";

@@ -26,7 +26,8 @@ pub(crate) use attributes::{
 pub(crate) use authenticate::{Caller, authenticate};
 pub(crate) use authorizer::Authorizer;
 pub(crate) use identity::{
-    Account, NODE_PREFIX, Role, TokenHeld, User, account_user, from_certificate, is_reserved_group,
+    Account, CONTROLLER_USER, GROUP_CONTROLLERS, NODE_PREFIX, Role, TokenHeld, User, account_user,
+    from_certificate, is_reserved_group,
 };
 pub(crate) use revoked::{CertificateSubject, Issue, Revocation};
 pub(crate) use signing_key::SigningKey;

@@ -273,7 +273,9 @@ where
     } = frontend;
     let connection = Arc::new(connection);
     let shared = connection.clone();
-    let service = router.map_request(move |request| prepare(request, shared.clone()));
+    let service = router.map_request(move |request: Request<Incoming>| {
+        prepare(request.map(RequestBody::new), shared.clone())
+    });
     let responding = connection.clone();
     let service = service.map_response(move |response| responding.closing.mark_last(response));
     let http =
@@ -309,9 +311,8 @@ where
 }
 
 /// Attaches the connection to a request, and strips trailing slashes from its path, which routes do not have.
-fn prepare(request: Request<Incoming>, connection: Arc<Connection>) -> Request<RequestBody> {
+pub(super) fn prepare<B>(mut request: Request<B>, connection: Arc<Connection>) -> Request<B> {
     connection.closing.note_request(request.version());
-    let mut request = request.map(RequestBody::new);
     request.extensions_mut().insert(connection);
     // The path after `proxy` belongs to the pod.
     if request_info::proxied(request.uri().path()).is_some() {

@@ -8,6 +8,7 @@ mod deadline;
 pub(crate) mod drain;
 mod encoding;
 pub(crate) mod errors;
+pub(crate) mod in_process;
 mod limits;
 pub(crate) mod measurements;
 pub(crate) mod negotiate;

@@ -7,8 +7,10 @@ use axum::Extension;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use http::header::{CACHE_CONTROL, VARY};
-use http::{HeaderValue, Method};
+use http::header::{CACHE_CONTROL, DATE, VARY};
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimePrinter;
 
 use super::audit::{self, AUDIT_ID};
 use super::encoding::Encoding;
@@ -62,10 +64,24 @@ pub(crate) async fn pipeline(
             encoding.apply(response, notes).await
         }
     };
-    if let Ok(id) = HeaderValue::from_str(&id) {
-        response.headers_mut().insert(AUDIT_ID, id);
+
+    let headers = response.headers_mut();
+    insert_unindexed(headers, AUDIT_ID, &id);
+    if !headers.contains_key(DATE)
+        && let Ok(now) = DateTimePrinter::new().timestamp_to_rfc9110_string(&Timestamp::now())
+    {
+        insert_unindexed(headers, DATE, &now);
     }
     response
+}
+
+/// Sets a header that differs in each response. HTTP/2 would keep the last values in the compression table of
+/// each connection, which takes 17 kB.
+fn insert_unindexed(headers: &mut HeaderMap, name: HeaderName, value: &str) {
+    if let Ok(mut value) = HeaderValue::from_str(value) {
+        value.set_sensitive(true);
+        headers.insert(name, value);
+    }
 }
 
 /// The method as a metric label. Unknown methods share one value, which bounds cardinality.

@@ -30,6 +30,7 @@ mod graceful;
 mod harness;
 mod health;
 mod hooks;
+mod in_process;
 mod install;
 mod kinds;
 mod kubectl;

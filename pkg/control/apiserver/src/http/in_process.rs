@@ -1,0 +1,38 @@
+//! A client whose requests reach the routes without a connection.
+//!
+//! The controllers in the server's process send most of its requests, a hundred at a time during a rollout. TLS
+//! and sockets would take a tenth of the server's processor time, and 90 kB for each concurrent request.
+//! Authorization, admission, limits and the audit log apply as they do to any other client.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use axum::Router;
+use axum::response::Response;
+use http::header::USER_AGENT;
+use http::{HeaderValue, Request};
+use kube::client::Body;
+use tokio_util::task::AbortOnDropHandle;
+use tower::{BoxError, ServiceExt as _};
+
+use super::connections::{Connection, prepare};
+use crate::auth::User;
+
+/// As in svcnet's other clients. Its first word is the manager of the written fields.
+const AGENT: HeaderValue = HeaderValue::from_static(concat!("svcnet/", env!("CARGO_PKG_VERSION")));
+
+/// Must be called in the runtime.
+pub(crate) fn client(router: Router, user: User) -> kube::Client {
+    let service = tower::service_fn(move |request| send(router.clone(), user.clone(), request));
+    kube::Client::new(service, "default")
+}
+
+async fn send(router: Router, user: User, mut request: Request<Body>) -> Result<Response, BoxError> {
+    request.headers_mut().entry(USER_AGENT).or_insert(AGENT);
+    let connection = Connection::new(user, Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))));
+    let request = prepare(request, Arc::new(connection));
+
+    // A handler may block its task, and the caller's task has other work, such as renewing a Lease.
+    let handler = AbortOnDropHandle::new(svcnet_runtime::task::spawn(router.oneshot(request)));
+    Ok(handler.await??)
+}
