@@ -10,7 +10,7 @@ use svcnet_api::types::{ObjectKey, Pod};
 use svcnet_runtime::controller::Writer;
 use svcnet_runtime::{ResourceName, WholeObject, lenient};
 
-use crate::kind::{Key, Kind, api_version};
+use crate::kind::{Key, Kind, POD, api_version};
 use crate::operation::{Operation, Plan};
 use crate::scale::{self, message};
 use crate::view::Event;
@@ -21,7 +21,7 @@ const PARALLEL_MAX: usize = 32;
 
 pub(crate) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
     let about = about(&plan.key, &plan.uid);
-    if plan.operations.contains(&Operation::Confirm)
+    if plan.operations.iter().any(needs_live_owner)
         && let Some(newer) = owner_deletion(&plan, &writer.client).await?
     {
         writer.stored.push(newer);
@@ -78,6 +78,16 @@ pub(crate) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
     Ok(())
 }
 
+/// The watches may report that the garbage collector has deleted a dependent before they report the deletion of
+/// its owner. A replacement would start containers only to stop them again.
+fn needs_live_owner(operation: &Operation) -> bool {
+    match operation {
+        Operation::Confirm => true,
+        Operation::Create { resource, .. } => *resource == POD || *resource == Kind::ReplicaSet.resource(),
+        _ => false,
+    }
+}
+
 /// Reads the owner again, and returns an event if it is deleted or terminating.
 async fn owner_deletion(plan: &Plan, client: &kube::Client) -> Result<Option<Event>, kube::Error> {
     let (resource, ObjectKey { namespace, name }) = (plan.key.kind.resource(), &plan.key.object);
@@ -86,7 +96,9 @@ async fn owner_deletion(plan: &Plan, client: &kube::Client) -> Result<Option<Eve
     match client.request::<Value>(request).await {
         Ok(object) if object["metadata"]["uid"] == plan.uid.as_str() => {
             let is_terminating = object["metadata"]["deletionTimestamp"].is_string();
-            is_terminating.then(|| decode(resource, object)).transpose()
+            is_terminating
+                .then(|| decode(resource, &object.to_string()))
+                .transpose()
         }
         Err(kube::Error::Api(status)) if status.code != 404 => Err(kube::Error::Api(status)),
         Ok(_) | Err(kube::Error::Api(_)) => Ok(Some(Event::Gone(
@@ -158,7 +170,7 @@ async fn execute(client: &kube::Client, operation: &Operation) -> Result<Option<
             // While the object is terminating, the response contains it with its deletion timestamp.
             match client.request::<Value>(request).await {
                 Ok(answer) if answer["metadata"]["deletionTimestamp"].is_string() => {
-                    decode(*resource, answer).map(Some)
+                    decode(*resource, &answer.to_string()).map(Some)
                 }
                 Ok(_) => Ok(Some(Event::Gone(*resource, key.clone(), uid.clone()))),
                 Err(kube::Error::Api(status)) if status.code == 404 => {
@@ -182,16 +194,15 @@ async fn send(
     request: Result<http::Request<Vec<u8>>, kube::core::request::Error>,
 ) -> Result<Event, kube::Error> {
     let request = request.map_err(kube::Error::BuildRequest)?;
-    decode(resource, client.request::<Value>(request).await?)
+    decode(resource, &client.request_text(request).await?)
 }
 
-fn decode(resource: ResourceName, object: Value) -> Result<Event, kube::Error> {
-    let object = object.to_string();
+fn decode(resource: ResourceName, json: &str) -> Result<Event, kube::Error> {
     let event = if let Some(kind) = Kind::named(resource.kind) {
-        let object: WholeObject = lenient::from_str(&object).map_err(kube::Error::SerdeError)?;
+        let object: WholeObject = lenient::from_str(json).map_err(kube::Error::SerdeError)?;
         Event::Stored(kind, Box::new(object), false)
     } else {
-        let pod: Pod = lenient::from_str(&object).map_err(kube::Error::SerdeError)?;
+        let pod: Pod = lenient::from_str(json).map_err(kube::Error::SerdeError)?;
         Event::StoredPod(Box::new(pod), false)
     };
     Ok(event)
@@ -244,5 +255,58 @@ fn about(key: &Key, uid: &str) -> ObjectReference {
         name: Some(name),
         uid: Some(uid.to_string()),
         ..ObjectReference::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use kube::client::Body;
+    use svcnet_runtime::events::Recorder;
+
+    use super::*;
+
+    /// Applies the creation of a pod while the API has this owner. Returns the methods of the requests.
+    async fn create_pod(owner: Option<Value>) -> Vec<String> {
+        let (sender, requests) = std::sync::mpsc::channel();
+        let server = tower::service_fn(move |request: http::Request<Body>| {
+            sender.send(request.method().to_string()).unwrap();
+            let missing = json!({"kind": "Status", "status": "Failure", "code": 404});
+            let code = if owner.is_some() { 200 } else { 404 };
+            let body = Body::from(owner.clone().unwrap_or(missing).to_string().into_bytes());
+            let response = http::Response::builder().status(code).body(body).unwrap();
+            std::future::ready(Ok::<_, Infallible>(response))
+        });
+        let mut writer = Writer {
+            client: kube::Client::new(server, "default"),
+            recorder: Recorder::new("test").0,
+            stored: Vec::new(),
+        };
+        let plan = Plan {
+            key: Key {
+                kind: Kind::ReplicaSet,
+                object: ObjectKey::new("default", "web"),
+            },
+            uid: "1".to_string(),
+            operations: vec![Operation::create_pod(
+                json!({"metadata": {"namespace": "default"}}),
+            )],
+        };
+
+        apply(plan, &mut writer).await.unwrap();
+        requests.try_iter().collect()
+    }
+
+    #[tokio::test]
+    async fn pods_are_created_only_for_an_owner_that_still_exists() {
+        let live = json!({"metadata": {"uid": "1"}});
+        assert_eq!(create_pod(Some(live)).await, ["GET", "POST"]);
+
+        let recreated = json!({"metadata": {"uid": "2"}});
+        let terminating = json!({"metadata": {"uid": "1", "deletionTimestamp": "2026-01-01T00:00:00Z"}});
+        for owner in [None, Some(recreated), Some(terminating)] {
+            assert_eq!(create_pod(owner).await, ["GET"]);
+        }
     }
 }

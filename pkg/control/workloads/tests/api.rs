@@ -1,4 +1,4 @@
-//! The controllers against the real API server, over loopback. The tests take the place of kubelets.
+//! The controllers against the real API server. The tests take the place of kubelets.
 
 #![allow(
     clippy::unwrap_used,
@@ -16,7 +16,7 @@ use kube::api::{
 use kube::core::GroupVersionKind;
 use serde_json::{Value, json};
 use svcnet_apiserver::ApiServer;
-use svcnet_runtime::{Context, Health, Informers, connect};
+use svcnet_runtime::{Context, Health, Informers};
 use tempfile::TempDir;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -55,7 +55,7 @@ impl Cluster {
             metrics: None,
         };
         let server = ApiServer::start(config).await.unwrap();
-        let client = connect::client(server.controller_kubeconfig()).await.unwrap();
+        let client = server.controller_client();
         tokio::spawn(server.run(stop.clone()));
         let context = Context {
             node_name: "server".to_string(),
