@@ -9,8 +9,10 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::response::Response;
+use bytes::Bytes;
 use http::header::USER_AGENT;
 use http::{HeaderValue, Request};
+use http_body_util::BodyExt as _;
 use kube::client::Body;
 use tokio_util::task::AbortOnDropHandle;
 use tower::{BoxError, ServiceExt as _};
@@ -34,5 +36,11 @@ async fn send(router: Router, user: User, mut request: Request<Body>) -> Result<
 
     // A handler may block its task, and the caller's task has other work, such as renewing a Lease.
     let handler = AbortOnDropHandle::new(svcnet_runtime::task::spawn(router.oneshot(request)));
-    Ok(handler.await??)
+    Ok(handler.await??.map(copied))
+}
+
+/// A chunk holds its share of the memory budget, and a client keeps the last one of a watch until the next.
+fn copied(body: axum::body::Body) -> axum::body::Body {
+    let copies = body.map_frame(|frame| frame.map_data(|chunk| Bytes::copy_from_slice(&chunk)));
+    axum::body::Body::new(copies)
 }

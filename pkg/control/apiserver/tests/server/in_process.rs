@@ -43,7 +43,8 @@ async fn it_is_treated_like_the_controllers_certificate() {
     }
 
     let roles = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
-    let role = json!({"metadata": {"name": "a"}});
+    let everything = json!({"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]});
+    let role = json!({"metadata": {"name": "a"}, "rules": [everything]});
     assert_eq!(post(&in_process, roles, &role).await, Err(403));
 
     let endpoints: Api<Endpoints> = Api::namespaced(in_process, "default");

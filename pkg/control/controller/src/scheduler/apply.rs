@@ -28,7 +28,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
                 writer
                     .recorder
                     .normal(reference::<Pod>(&pod, &uid), SCHEDULED, text);
-                writer.stored.push(Event::Bound(pod, uid));
+                writer.stored.push(Event::Bound { pod, uid, node });
             }
         }
         Plan::Report { pod, uid, why } => {

@@ -44,8 +44,12 @@ pub(crate) enum Event {
     Volume(Change<WholeObject>),
     Class(Change<WholeObject>),
     Namespace(Change<Namespace>),
-    /// This scheduler has bound the pod with this uid. The watch may not have reported that yet.
-    Bound(ObjectKey, String),
+    /// This scheduler has bound a pod. The watch may not have reported that yet.
+    Bound {
+        pod: ObjectKey,
+        uid: String,
+        node: String,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -194,14 +198,20 @@ impl SchedulerController {
         }
     }
 
-    /// Keeps a pod on its assumed node. Another plan could choose a different one, and its binding would fail.
-    fn observe_binding(&mut self, pod: &ObjectKey, bound_uid: &str) {
-        if let Some(state) = self.pods.get(pod)
-            && let Placement::Waits { uid, .. } = &state.place
-            && uid == bound_uid
-        {
-            self.waiting.remove(pod);
+    /// Counts a pod on its node. Another plan could choose a different one, and its binding would fail.
+    fn observe_binding(&mut self, pod: &ObjectKey, bound_uid: &str, node: &str) {
+        let Some(state) = self.pods.get(pod) else {
+            return;
+        };
+        if !matches!(&state.place, Placement::Waits { uid, .. } if uid == bound_uid) {
+            return;
         }
+
+        // A change of the pod during the request has released its assumed node.
+        let facts = state.facts.clone();
+        self.unassign(pod, Some(&facts));
+        self.assume(pod, SharedKey::of(&node_key(node)), &facts);
+        self.waiting.remove(pod);
     }
 
     /// Marks the waiting pods that have a claim for which `is_affected` holds.
@@ -363,7 +373,7 @@ impl Controller for SchedulerController {
                 }
             }
             Event::Pod(change) => self.observe_pods(change, mark),
-            Event::Bound(pod, uid) => self.observe_binding(&pod, &uid),
+            Event::Bound { pod, uid, node } => self.observe_binding(&pod, &uid, &node),
             Event::Lease(Change::Apply(lease)) => self.kube_scheduler = renewed(&lease),
             Event::Lease(Change::Reset(leases)) => {
                 self.leases_listed = true;

@@ -190,16 +190,24 @@ proptest::proptest! {
     }
 }
 
+fn bound(pod: &str, uid: &str, node: &str) -> Event {
+    Event::Bound {
+        pod: ObjectKey::new("default", pod),
+        uid: uid.to_string(),
+        node: node.to_string(),
+    }
+}
+
 #[test]
 fn a_pod_is_bound_once_although_the_watch_is_late() {
     let mut controller = controller(&[node("n1", "v1.34.3")], &[pod("a", "", "Pending")]);
-    let key = ObjectKey::new("default", "a");
     assert_eq!(planned(&mut controller, "a").unwrap(), "bind pod default/a to n1");
 
-    controller.observe(Event::Bound(key.clone(), "a predecessor".into()), &mut |_| {});
+    controller.observe(bound("a", "a predecessor", "n1"), &mut |_| {});
     assert!(planned(&mut controller, "a").is_some());
 
-    controller.observe(Event::Bound(key, "a".into()), &mut |_| {});
+    controller.observe(Event::Pod(Change::Apply(asking("a", "", "1m"))), &mut |_| {});
+    controller.observe(bound("a", "a", "n1"), &mut |_| {});
     assert_eq!(planned(&mut controller, "a"), None);
     assert_eq!(controller.usage[&node_key("n1")].pods, 1);
 }
