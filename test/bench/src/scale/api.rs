@@ -6,15 +6,22 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use http::{Method, StatusCode};
 use http_body_util::BodyExt as _;
-use kube::client::Body;
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
+use kube::client::{Body, ConfigExt as _};
+use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
+use tower::ServiceBuilder;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const POLL_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The delay after the server has refused a request with 429.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// One connection.
+/// One HTTP/2 connection for all requests, as a kubelet has. svcnet's own client would open a second one after
+/// a minute.
 #[derive(Clone)]
 pub(super) struct Api {
     client: kube::Client,
@@ -29,8 +36,25 @@ pub(super) struct Events {
 
 impl Api {
     pub(super) async fn connect(kubeconfig: &Path, user_agent: &'static str) -> Result<Self> {
+        let kubeconfig = Kubeconfig::read_from(kubeconfig)?;
+        let config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
+        let mut tls = config.rustls_client_config()?;
+        tls.alpn_protocols = vec![b"h2".to_vec()];
+
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        let http = Client::builder(TokioExecutor::new())
+            .http2_only(true)
+            .build::<_, Body>(HttpsConnector::from((tcp, tls)));
+        let service = ServiceBuilder::new()
+            .layer(config.base_uri_layer())
+            .option_layer(config.auth_layer()?)
+            .map_err(tower::BoxError::from)
+            .service(http);
+
         Ok(Self {
-            client: svcnet_runtime::connect::client(kubeconfig).await?,
+            client: kube::Client::new(service, config.default_namespace),
             user_agent,
         })
     }
@@ -70,8 +94,6 @@ impl Api {
             let request = http::Request::builder()
                 .method(&method)
                 .uri(path)
-                // The client shares an HTTP/2 connection among lists. Kubelets do so for all requests.
-                .extension("list")
                 .header("content-type", content_type)
                 .header("user-agent", self.user_agent);
             let response = self.client.send(request.body(body)?).await;
