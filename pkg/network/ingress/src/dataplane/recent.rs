@@ -32,10 +32,22 @@ pub struct RecentLines(Arc<Mutex<Ring>>);
 
 #[derive(Default)]
 struct Ring {
-    lines: VecDeque<(Timestamp, Stored)>,
+    lines: VecDeque<Line>,
+    /// The texts of all lines. Separately allocated ones would keep pages all over the heap resident.
+    texts: VecDeque<u8>,
     /// The sequence number of the oldest line.
     first: u64,
-    bytes: usize,
+    /// The bytes that were removed from the front of `texts`.
+    removed: u64,
+}
+
+struct Line {
+    time: Timestamp,
+    /// Without its text.
+    stored: Stored,
+    /// Where the text begins, counting the removed bytes too.
+    start: u64,
+    length: usize,
 }
 
 #[derive(Clone)]
@@ -145,12 +157,11 @@ fn truncated(text: &str) -> &str {
 }
 
 impl Stored {
-    fn bytes(&self) -> usize {
-        let text = match self {
-            Self::Compact(compact) => &compact.texts,
+    fn text_mut(&mut self) -> &mut String {
+        match self {
+            Self::Compact(compact) => &mut compact.texts,
             Self::Formatted(text) => text,
-        };
-        size_of::<(Timestamp, Self)>() + text.capacity()
+        }
     }
 
     fn into_text(self, time: Timestamp) -> String {
@@ -161,22 +172,49 @@ impl Stored {
     }
 }
 
+impl Ring {
+    fn bytes(&self) -> usize {
+        self.lines.len() * size_of::<Line>() + self.texts.len()
+    }
+
+    fn push(&mut self, time: Timestamp, stored: Stored, text: &str) {
+        while self.bytes() + size_of::<Line>() + text.len() > BYTES_MAX
+            && let Some(oldest) = self.lines.pop_front()
+        {
+            self.texts.drain(..oldest.length);
+            self.removed += oldest.length as u64;
+            self.first += 1;
+        }
+
+        self.lines.push_back(Line {
+            time,
+            stored,
+            start: self.removed + self.texts.len() as u64,
+            length: text.len(),
+        });
+        self.texts.extend(text.as_bytes());
+    }
+
+    /// A copy of a line, with its text.
+    fn restore(&self, line: &Line) -> (Timestamp, Stored) {
+        let start = usize::try_from(line.start - self.removed).unwrap_or_default();
+        let text = self.texts.range(start..start + line.length).copied().collect();
+
+        let mut stored = line.stored.clone();
+        *stored.text_mut() = String::from_utf8(text).unwrap_or_default();
+        (line.time, stored)
+    }
+}
+
 impl RecentLines {
     fn lock(&self) -> MutexGuard<'_, Ring> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn push(&self, line: Stored) {
+    pub(super) fn push(&self, mut line: Stored) {
         let now = Timestamp::now();
-        let mut ring = self.lock();
-        ring.bytes += line.bytes();
-        while ring.bytes > BYTES_MAX
-            && let Some((_, oldest)) = ring.lines.pop_front()
-        {
-            ring.bytes -= oldest.bytes();
-            ring.first += 1;
-        }
-        ring.lines.push_back((now, line));
+        let text = std::mem::take(line.text_mut());
+        self.lock().push(now, line, &text);
     }
 
     /// Streams batches of timestamped lines: the last `tail` lines, or all. With `follow`, the stream
@@ -209,7 +247,8 @@ impl RecentLines {
         *next += missed;
         let offset = usize::try_from(next.saturating_sub(ring.first)).unwrap_or(usize::MAX);
         let count = usize::try_from(end - *next).map_or(BATCH_MAX, |left| left.min(BATCH_MAX));
-        let stored: Vec<_> = ring.lines.iter().skip(offset).take(count).cloned().collect();
+        let wanted = ring.lines.iter().skip(offset).take(count);
+        let stored: Vec<_> = wanted.map(|line| ring.restore(line)).collect();
         drop(ring);
 
         *next += stored.len() as u64;
@@ -260,7 +299,7 @@ mod tests {
         push(&recent, 0..3);
         let (slow, mut followed) = (recent.read(None, false), Box::pin(recent.read(None, true)));
         push(&recent, 3..50_000);
-        let used: usize = recent.lock().lines.iter().map(|(_, line)| line.bytes()).sum();
+        let used = recent.lock().bytes();
         assert!((BYTES_MAX / 2..=BYTES_MAX).contains(&used), "{used}");
 
         let gap = |missed| format!("svcnet: {missed} lines were dropped before they could be read");
