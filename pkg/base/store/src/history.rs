@@ -24,6 +24,8 @@ const RESTING_BYTES_MAX: usize = 256 << 10;
 const RESTING_TOTAL_BYTES_MAX: usize = 1 << 20;
 /// A history only gets this large if much was written since the changes that are old enough to be trimmed.
 const BURST_BYTES_MIN: usize = 2 * RESTING_BYTES_MAX;
+/// More recent changes than this are a burst too, however small they are.
+const BURST_EVENTS_MIN: usize = 200;
 /// The approximate size of an event's allocations, without its path and values.
 const EVENT_OVERHEAD_BYTES: usize = 256;
 
@@ -130,7 +132,8 @@ impl History {
     /// Removes changes up to `old` until the history has its resting size. Nothing of a burst remains: its
     /// last changes would keep pages all over the heap resident.
     fn trim(&mut self, old: u64) {
-        if self.bytes > BURST_BYTES_MIN
+        let recent = self.events.len() - self.events.partition_point(|event| event.revision <= old);
+        if (self.bytes > BURST_BYTES_MIN || recent > BURST_EVENTS_MIN)
             && let Some(last) = self.events.back()
         {
             self.expiring = last.revision;
@@ -270,6 +273,19 @@ mod tests {
         history.trim(2000);
         assert_eq!(history.after(1000).unwrap().count(), 1);
         assert!(history.events.capacity() < 8);
+    }
+
+    #[test]
+    fn a_burst_of_small_changes_expires_too() {
+        let mut history = History::new(0);
+        for revision in 1..=300 {
+            history.push(event(revision, 10));
+        }
+
+        history.trim(0);
+        assert_eq!(history.after(0).unwrap().count(), 300);
+        history.trim(300);
+        assert!(history.events.is_empty());
     }
 
     #[test]

@@ -19,7 +19,7 @@ const GROWTH_KIB: u64 = 16 << 10;
 const CHECKS_PER_INSPECTION: u32 = 3;
 /// The heap is not inspected while the process is within this much of its smallest size.
 const SLACK_KIB: u64 = 2 << 10;
-/// The minimum of freed memory that is worth returning: this much, and at least 1/32 of the allocated memory.
+/// The minimum of freed memory that is worth returning: this much, and at least 1/128 of the allocated memory.
 /// It is small because a few scattered blocks keep many pages resident.
 const FREED_KIB: u64 = 128;
 
@@ -91,8 +91,8 @@ impl Heap {
     /// which includes what was allocated and freed between two inspections.
     fn has_free_memory(&mut self, held: u64, allocated: u64) -> bool {
         self.allocated_max = self.allocated_max.max(allocated);
-        let has_fallen = self.allocated_max - allocated > FREED_KIB.max(allocated / 32);
-        let has_grown = held > self.trimmed + SLACK_KIB.max(self.trimmed / 16);
+        let has_fallen = self.allocated_max - allocated > FREED_KIB.max(allocated / 128);
+        let has_grown = held > self.trimmed + SLACK_KIB.max(self.trimmed / 64);
         has_fallen || has_grown
     }
 }
@@ -159,7 +159,7 @@ mod tests {
             allocated_max: 90_000,
             ..Heap::default()
         };
-        assert!(!heap.has_free_memory(100_000, 89_000));
+        assert!(!heap.has_free_memory(100_000, 89_500));
         assert!(!heap.has_free_memory(101_000, 95_000));
         assert!(heap.has_free_memory(101_000, 90_000), "below the peak");
 

@@ -20,6 +20,7 @@ const DURATION_BOUNDS: [f64; 23] = [
     0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0,
     20.0, 30.0, 45.0, 60.0,
 ];
+const BUCKETS_MAX: usize = DURATION_BOUNDS.len() + 1;
 const SLI_BOUNDS: &[f64] = DURATION_BOUNDS.split_at(2).1;
 /// From 30 minutes to 360 days.
 const EXPIRY_BOUNDS: [f64; 14] = [
@@ -105,8 +106,8 @@ pub(crate) struct Sample {
 #[derive(Debug, Clone)]
 pub(crate) struct Histogram {
     pub(crate) bounds: &'static [f64],
-    /// The values of each bucket, and those above the last bound. Empty until the first value.
-    pub(crate) counts: Vec<u64>,
+    /// Inline, because separate allocations would keep pages all over the heap resident.
+    counts: [u64; BUCKETS_MAX],
     pub(crate) sum: f64,
 }
 
@@ -114,13 +115,17 @@ impl Histogram {
     fn new(bounds: &'static [f64]) -> Self {
         Self {
             bounds,
-            counts: Vec::new(),
+            counts: [0; BUCKETS_MAX],
             sum: 0.0,
         }
     }
 
+    /// One for each bound, and one for the values above the last.
+    pub(crate) fn counts(&self) -> &[u64] {
+        &self.counts[..=self.bounds.len()]
+    }
+
     fn record(&mut self, value: f64) {
-        self.counts.resize(self.bounds.len() + 1, 0);
         self.counts[self.bounds.partition_point(|bound| *bound < value)] += 1;
         self.sum += value;
     }

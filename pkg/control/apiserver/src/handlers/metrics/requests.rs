@@ -110,13 +110,13 @@ fn write_terminations(text: &mut String, name: &str, labels: &Labels, series: &S
 }
 
 fn write_histogram(text: &mut String, name: &str, labels: &str, histogram: &Histogram) {
-    if histogram.counts.is_empty() {
+    if histogram.counts().iter().all(|count| *count == 0) {
         return;
     }
 
     let comma = if labels.is_empty() { "" } else { "," };
     let mut total = 0;
-    for (index, count) in histogram.counts.iter().enumerate() {
+    for (index, count) in histogram.counts().iter().enumerate() {
         total += count;
         let bound = histogram
             .bounds
