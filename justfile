@@ -1,4 +1,4 @@
-# An index of tasks. Each one calls a script that also works without just; docs/testing.md describes them.
+# An index of tasks. Each one calls a script that also works without just; test/README.md describes them.
 
 set positional-arguments
 
