@@ -2,7 +2,7 @@
 
 In a template, `$int` is any expression of that type, and `$bool:x=int` one in which the variable `x` is bound.
 Go iterates over maps in random order, so no template exposes the order of a map.
-The templates also avoid the defects of Kubernetes that docs/custom-resources.md lists.
+The templates also avoid the defects of Kubernetes that test/conformance/suites/README.md lists.
 """
 
 

@@ -139,7 +139,8 @@ def tightened(random: Random, valid: Json) -> Json:
         for schema in schemas.nested(one["schema"]["openAPIV3Schema"])[1:]:
             if "type" in schema and random.random() < 0.25:
                 keyword = random.choice(schemas.KEYWORDS[schema["type"]])
-                # When such an object becomes atomic, only svcnet updates its owners (docs/custom-resources.md).
+                # When such an object becomes atomic, only svcnet updates its owners
+                # (test/conformance/suites/README.md).
                 is_untyped = schema.get(PRESERVE) and "properties" not in schema
                 if not (is_untyped and "x-kubernetes-map-type" in keyword):
                     schema |= deepcopy(keyword)

@@ -149,7 +149,7 @@ def schema_errors(answer: Answer, steps: dict[int, Step]) -> Outcomes:
 
 
 def reason(message: str) -> str:
-    """Without the rule that the error repeats. svcnet stops at the first syntax error (docs/custom-resources.md)."""
+    """Without the rule that the error repeats. svcnet stops at the first syntax error."""
     if "Syntax error" in message:
         return "a syntax error"
     return without_go_names(CONTEXT.sub("", message))

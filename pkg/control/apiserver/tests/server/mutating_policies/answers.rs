@@ -76,7 +76,7 @@ async fn mutations_and_errors_are_those_of_kubernetes() {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-/// docs/admission.md lists them.
+/// test/conformance/suites/README.md lists them.
 #[tokio::test]
 async fn mutations_that_kubernetes_cannot_convert_are_applied() {
     let answers: Value = serde_json::from_str(include_str!("answers.json")).unwrap();
