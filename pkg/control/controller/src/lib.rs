@@ -22,6 +22,7 @@ mod node_addresses;
 mod node_lifecycle;
 mod nodes;
 mod orphans;
+mod packed_version;
 mod pods;
 mod requests;
 mod scheduler;

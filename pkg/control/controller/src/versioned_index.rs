@@ -37,18 +37,43 @@ impl Version {
     }
 }
 
+/// The form in which an index keeps a [`Version`].
+pub(crate) trait StoredVersion: Clone + PartialEq {
+    fn from_metadata(meta: &ObjectMeta) -> Self;
+
+    /// Whether the uids are equal.
+    fn is_same_object(&self, other: &Self) -> bool;
+
+    /// See [`Version::is_newer_than`].
+    fn is_after(&self, other: &Self) -> bool;
+}
+
+impl StoredVersion for Version {
+    fn from_metadata(meta: &ObjectMeta) -> Self {
+        Self::of(meta)
+    }
+
+    fn is_same_object(&self, other: &Self) -> bool {
+        self.uid == other.uid
+    }
+
+    fn is_after(&self, other: &Self) -> bool {
+        self.is_newer_than(other)
+    }
+}
+
 #[derive(Debug, Clone, PartialEq)]
-struct Versioned<V> {
-    version: Version,
+struct Versioned<V, S> {
+    version: S,
     value: V,
 }
 
-pub(crate) struct VersionedIndex<V> {
-    index: Index<Versioned<V>>,
+pub(crate) struct VersionedIndex<V, S = Version> {
+    index: Index<Versioned<V, S>>,
     deleted: RecentDeletions,
 }
 
-impl<V> Default for VersionedIndex<V> {
+impl<V, S> Default for VersionedIndex<V, S> {
     fn default() -> Self {
         Self {
             index: Index::default(),
@@ -57,7 +82,7 @@ impl<V> Default for VersionedIndex<V> {
     }
 }
 
-impl<V: Clone + PartialEq> VersionedIndex<V> {
+impl<V: Clone + PartialEq, S: StoredVersion> VersionedIndex<V, S> {
     /// Like [`Index::take`], for changes from both watches and responses. Every new revision is an update.
     pub(crate) fn take<K>(&mut self, change: Change<K>, reduce: impl Fn(&K) -> Option<V>) -> Vec<Update<V>>
     where
@@ -65,8 +90,9 @@ impl<V: Clone + PartialEq> VersionedIndex<V> {
     {
         if let Change::Delete(object) = &change {
             let uid = Version::of(object.meta()).uid;
+            let version = S::from_metadata(object.meta());
             let known = self.get(&ObjectKey::of(object.meta()));
-            let is_replaced = known.is_some_and(|(version, _)| version.uid != uid);
+            let is_replaced = known.is_some_and(|(known, _)| !known.is_same_object(&version));
             self.deleted.insert(&uid);
             if is_replaced {
                 return Vec::new();
@@ -74,17 +100,18 @@ impl<V: Clone + PartialEq> VersionedIndex<V> {
         }
         let deleted = &self.deleted;
         let updates = self.index.take_with(change, |object, known| {
-            let version = Version::of(object.meta());
-            let is_late = !version.uid.is_empty() && deleted.contains(&version.uid)
+            let version = S::from_metadata(object.meta());
+            let uid = object.meta().uid.as_deref().unwrap_or_default();
+            let is_late = !uid.is_empty() && deleted.contains(uid)
                 || known.is_some_and(|known| {
-                    known.version.uid == version.uid && known.version.is_newer_than(&version)
+                    known.version.is_same_object(&version) && known.version.is_after(&version)
                 });
             if is_late {
                 return known.cloned();
             }
             reduce(object).map(|value| Versioned { version, value })
         });
-        let update = |update: Update<Versioned<V>>| Update {
+        let update = |update: Update<Versioned<V, S>>| Update {
             key: update.key,
             old: update.old.map(|old| old.value),
         };
@@ -92,7 +119,7 @@ impl<V: Clone + PartialEq> VersionedIndex<V> {
     }
 }
 
-impl<V> VersionedIndex<V> {
+impl<V, S> VersionedIndex<V, S> {
     pub(crate) fn is_synced(&self) -> bool {
         self.index.is_synced()
     }
@@ -102,7 +129,7 @@ impl<V> VersionedIndex<V> {
         self.index.is_unknown(key)
     }
 
-    pub(crate) fn get(&self, key: &ObjectKey) -> Option<(&Version, &V)> {
+    pub(crate) fn get(&self, key: &ObjectKey) -> Option<(&S, &V)> {
         let entry = self.index.get(key)?;
         Some((&entry.version, &entry.value))
     }

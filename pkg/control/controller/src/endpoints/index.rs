@@ -2,10 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use svcnet_api::types::ObjectKey;
+use svcnet_runtime::SharedKey;
+
 #[derive(Debug, Default)]
 pub(super) struct LabelIndex {
-    /// Names by namespace, then by `key=value` (a label contains no `=`).
-    namespaces: BTreeMap<String, BTreeMap<String, BTreeSet<String>>>,
+    /// Objects by namespace, then by `key=value` (a label contains no `=`). Other indexes have the same keys,
+    /// so they need no memory of their own.
+    namespaces: BTreeMap<String, BTreeMap<String, BTreeSet<SharedKey>>>,
 }
 
 type Pair<'a> = (&'a String, &'a String);
@@ -17,9 +21,10 @@ impl LabelIndex {
         name: &str,
         labels: impl IntoIterator<Item = Pair<'a>>,
     ) {
+        let object = SharedKey::of(&ObjectKey::new(namespace, name));
         for pair in labels {
             let lists = self.namespaces.entry(namespace.to_string()).or_default();
-            lists.entry(entry(pair)).or_default().insert(name.to_string());
+            lists.entry(entry(pair)).or_default().insert(object.clone());
         }
     }
 
@@ -32,12 +37,14 @@ impl LabelIndex {
         let Some(lists) = self.namespaces.get_mut(namespace) else {
             return;
         };
+
+        let object = ObjectKey::new(namespace, name);
         for pair in labels {
             let key = entry(pair);
             let Some(names) = lists.get_mut(&key) else {
                 continue;
             };
-            names.remove(name);
+            names.remove(&object);
             if names.is_empty() {
                 lists.remove(&key);
             }
@@ -72,7 +79,7 @@ impl LabelIndex {
             return BTreeSet::new();
         };
         let lists = labels.into_iter().filter_map(|pair| lists.get(&entry(pair)));
-        lists.flatten().map(String::as_str).collect()
+        lists.flatten().map(|object| object.name.as_str()).collect()
     }
 
     /// Candidates for names with all of the labels: those with the rarest one.
@@ -82,10 +89,10 @@ impl LabelIndex {
         labels: impl IntoIterator<Item = Pair<'a>>,
     ) -> impl Iterator<Item = &str> {
         let lists = self.namespaces.get(namespace);
-        let found: Option<Vec<&BTreeSet<String>>> =
+        let found: Option<Vec<&BTreeSet<SharedKey>>> =
             labels.into_iter().map(|pair| lists?.get(&entry(pair))).collect();
         let rarest = found.and_then(|lists| lists.into_iter().min_by_key(|names| names.len()));
-        rarest.into_iter().flatten().map(String::as_str)
+        rarest.into_iter().flatten().map(|object| object.name.as_str())
     }
 }
 

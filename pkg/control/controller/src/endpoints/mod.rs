@@ -28,6 +28,7 @@ use svcnet_runtime::events::{Recorder, reference};
 use svcnet_runtime::{Change, Index, Informers, Scope, Update};
 
 use crate::multimap::remove_member;
+use crate::packed_version::PackedVersion;
 use crate::pods::node_key;
 use crate::versioned_index::VersionedIndex;
 
@@ -49,7 +50,7 @@ pub(crate) enum Event {
 pub(crate) struct EndpointsController {
     recorder: Recorder,
     services: VersionedIndex<Service>,
-    pods: VersionedIndex<Pod>,
+    pods: VersionedIndex<Pod, PackedVersion>,
     places: Index<NodeZone>,
     shares: ZoneCapacity,
     endpoints: VersionedIndex<Endpoints>,

@@ -1,5 +1,6 @@
 //! Services, Pods, Endpoints and EndpointSlices, reduced to the fields that matter for endpoints.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -108,12 +109,16 @@ pub(super) struct Hints {
     pub(super) nodes: Vec<String>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct PodPort {
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct PodPort {
     name: String,
     protocol: Protocol,
     number: i32,
 }
+
+/// The named ports of a pod, which are the same in all pods of a workload.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct PodPorts(Vec<PodPort>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Pod {
@@ -125,9 +130,9 @@ pub(super) struct Pod {
     /// When `ready` last changed.
     pub(super) ready_since: Option<Timestamp>,
     pub(super) terminating: bool,
-    pub(super) hostname: Option<String>,
-    pub(super) subdomain: Option<String>,
-    pub(super) ports: Vec<PodPort>,
+    /// Boxed, because few pods have them.
+    pub(super) hostname_and_subdomain: Option<Box<(String, String)>>,
+    ports: Interned<PodPorts>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -141,7 +146,7 @@ pub(super) struct Port {
 /// The object that an address belongs to, nearly always a pod.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Target {
-    pub(super) kind: String,
+    pub(super) kind: Cow<'static, str>,
     pub(super) namespace: String,
     pub(super) name: String,
     pub(super) uid: String,
@@ -224,6 +229,13 @@ impl Internable for Target {
     }
 }
 
+impl Internable for PodPorts {
+    fn pool() -> &'static Pool<Self> {
+        static POOL: Pool<PodPorts> = Pool::empty();
+        &POOL
+    }
+}
+
 /// Collects without spare capacity, for lists that are kept.
 pub(super) fn collect_exactly<T>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut list = Vec::from_iter(items);
@@ -247,7 +259,7 @@ impl Service {
                 object.metadata.annotations.as_ref(),
             ),
             families: service::families(object),
-            ports: service::ports(object).map(ServicePort::new).collect(),
+            ports: collect_exactly(service::ports(object).map(ServicePort::new)),
         }
     }
 
@@ -279,6 +291,7 @@ impl ServicePort {
             TargetPort::Number(number) => *number,
             TargetPort::Name(name) => {
                 pod.ports
+                    .0
                     .iter()
                     .find(|port| port.name == *name && port.protocol == self.protocol)?
                     .number
@@ -298,7 +311,6 @@ impl Pod {
         let meta = &object.metadata;
         let ready = pod::ready(object);
         let names = pod::hostname_and_subdomain(object);
-        let (hostname, subdomain) = names.map(|(a, b)| (a.to_string(), b.to_string())).unzip();
         // Only needed for lookups by name.
         let ports = pod::ports(object).filter_map(|port| {
             Some(PodPort {
@@ -308,7 +320,7 @@ impl Pod {
             })
         });
         let target = Target {
-            kind: "Pod".to_string(),
+            kind: Cow::Borrowed("Pod"),
             namespace: meta.namespace.clone().unwrap_or_default(),
             name: meta.name.clone().unwrap_or_default(),
             uid: meta.uid.clone().unwrap_or_default(),
@@ -323,9 +335,8 @@ impl Pod {
                 .and_then(|condition| condition.last_transition_time.as_ref())
                 .map(|time| time.0),
             terminating: meta.deletion_timestamp.is_some(),
-            hostname,
-            subdomain,
-            ports: collect_exactly(ports),
+            hostname_and_subdomain: names.map(|(a, b)| Box::new((a.to_string(), b.to_string()))),
+            ports: Interned::of(&PodPorts(ports.collect())),
         }
     }
 
@@ -338,7 +349,7 @@ impl Pod {
 
     /// The pod's hostname, if the Service is its subdomain.
     pub(super) fn hostname_in(&self, service: &Service) -> Option<String> {
-        let is_subdomain = self.subdomain.as_deref() == Some(service.name.as_str());
-        self.hostname.clone().filter(|_| is_subdomain)
+        let (hostname, subdomain) = self.hostname_and_subdomain.as_deref()?;
+        (*subdomain == service.name).then(|| hostname.clone())
     }
 }

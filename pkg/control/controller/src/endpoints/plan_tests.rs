@@ -262,8 +262,7 @@ fn finished_pods_and_pods_without_an_address_are_no_endpoints() {
 fn headless_services_are_marked_and_give_pods_their_names() {
     let mut held = Held::default();
     let mut named = pod("a", "10.244.1.5", true, 80);
-    named.hostname = Some("web-0".to_string());
-    named.subdomain = Some("nginx".to_string());
+    named.hostname_and_subdomain = Some(Box::new(("web-0".to_string(), "nginx".to_string())));
     held.converge(&desired(
         &service(json!({"clusterIP": "None", "ports": []})),
         &[named],

@@ -1,5 +1,7 @@
 //! Converts EndpointSlices and Endpoints from and to API objects.
 
+use std::borrow::Cow;
+
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
@@ -27,9 +29,11 @@ impl Slice {
         let mut foreign = ForeignMetadata::of(&object.metadata);
         let own = foreign.owners.extract_if(.., |owner| is_source(owner, &service));
         let own: Vec<OwnerReference> = own.collect();
+        foreign.owners.shrink_to_fit();
+
         let slice = Self {
             family: Family::parse(&object.address_type)?,
-            ports: object.ports.iter().flatten().map(Port::from_slice).collect(),
+            ports: collect_exactly(object.ports.iter().flatten().map(Port::from_slice)),
             endpoints: collect_exactly(
                 object
                     .endpoints
@@ -131,7 +135,10 @@ impl Hints {
 impl Target {
     fn from_object(object: &core::ObjectReference) -> Self {
         Self {
-            kind: object.kind.clone().unwrap_or_default(),
+            kind: match object.kind.as_deref() {
+                Some("Pod") => Cow::Borrowed("Pod"),
+                other => Cow::Owned(other.unwrap_or_default().to_string()),
+            },
             namespace: object.namespace.clone().unwrap_or_default(),
             name: object.name.clone().unwrap_or_default(),
             uid: object.uid.clone().unwrap_or_default(),
@@ -139,7 +146,7 @@ impl Target {
     }
 
     fn to_object(&self) -> core::ObjectReference {
-        let text = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+        let text = |text: &str| Some(text.to_string()).filter(|text| !text.is_empty());
         core::ObjectReference {
             kind: text(&self.kind),
             namespace: text(&self.namespace),
@@ -219,7 +226,7 @@ impl Endpoints {
         let subset = |subset: &core::EndpointSubset| Subset {
             ready: addresses(&subset.addresses),
             not_ready: addresses(&subset.not_ready_addresses),
-            ports: subset.ports.iter().flatten().map(Port::from_subset).collect(),
+            ports: collect_exactly(subset.ports.iter().flatten().map(Port::from_subset)),
         };
         Self {
             subsets: collect_exactly(object.subsets.iter().flatten().map(subset)),
@@ -301,5 +308,10 @@ fn annotations_of(metadata: &ObjectMeta) -> Labels {
     let mut annotations = metadata.annotations.clone().unwrap_or_default();
     annotations.remove(ANNOTATION_TRIGGER_TIME);
     annotations.remove(ANNOTATION_LAST_APPLIED);
+
+    // An emptied map keeps its node of 560 bytes.
+    if annotations.is_empty() {
+        return Labels::new();
+    }
     annotations
 }

@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::multimap::remove_member;
+use crate::packed_version::PackedVersion;
 use crate::pods::{Key, node_key, node_of};
 use crate::versioned_index::{Version, VersionedIndex};
 
@@ -105,7 +106,7 @@ pub(crate) struct NodeLifecycleController {
     /// When nodes with pods were deleted.
     deleted: BTreeMap<ObjectKey, Instant>,
     leases_listed: bool,
-    pods: VersionedIndex<PodState>,
+    pods: VersionedIndex<PodState, PackedVersion>,
     pods_on: BTreeMap<ObjectKey, BTreeSet<SharedKey>>,
 }
 
@@ -199,19 +200,24 @@ impl NodeLifecycleController {
     fn plan_pod(&self, key: &ObjectKey) -> Option<Plan> {
         let now = Instant::now();
         let (version, state) = self.pods.get(key)?;
-        let (pod, version) = (key.clone(), version.clone());
+        let pod = key.clone();
         match (self.verdict(&state.node, now), state.ready) {
-            (None, Ready::Yes) if self.is_deleted(&state.node, now) => {
-                Some(Plan::PodNotReady { pod, version })
-            }
+            (None, Ready::Yes) if self.is_deleted(&state.node, now) => Some(Plan::PodNotReady {
+                pod,
+                version: version.unpack(),
+            }),
             // A node that is up will soon be ready again itself: its runtime determines the state of its
             // pods.
             (Some((verdict, Ready::Revoked)), Ready::Yes) if verdict != LeaseStatus::Alive => {
-                Some(Plan::PodNotReady { pod, version })
+                Some(Plan::PodNotReady {
+                    pod,
+                    version: version.unpack(),
+                })
             }
-            (Some((LeaseStatus::Alive, Ready::Yes | Ready::No)), Ready::Revoked) => {
-                Some(Plan::PodReady { pod, version })
-            }
+            (Some((LeaseStatus::Alive, Ready::Yes | Ready::No)), Ready::Revoked) => Some(Plan::PodReady {
+                pod,
+                version: version.unpack(),
+            }),
             _ => None,
         }
     }
