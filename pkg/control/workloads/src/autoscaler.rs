@@ -33,7 +33,7 @@ pub(crate) fn plan(view: &View, autoscaler: &Autoscaler, now: Timestamp) -> Outc
     }
 
     let target = scale::Target {
-        namespace: autoscaler.meta.namespace.clone(),
+        namespace: autoscaler.meta.key.namespace.clone(),
         api_version: reference.api_version.clone(),
         kind: reference.kind.clone(),
         name: reference.name.clone(),
@@ -124,7 +124,7 @@ fn scalable_kind(target: &Target) -> Option<Kind> {
 /// The workload to scale, and its current size.
 fn target<'a>(view: &'a View, autoscaler: &Autoscaler, kind: Kind) -> Option<(&'a Meta, i32)> {
     let target = &autoscaler.spec.scale_target_ref;
-    let key = ObjectKey::new(&autoscaler.meta.namespace, &target.name);
+    let key = ObjectKey::new(&autoscaler.meta.key.namespace, &target.name);
     let (meta, size) = match kind {
         Kind::Deployment => view
             .deployments

@@ -30,13 +30,13 @@ enum UnknownScale {
 
 pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
     let mut outcome = Outcome::default();
-    let pods = view.pods.in_namespace(&budget.meta.namespace);
+    let pods = view.pods.in_namespace(&budget.meta.key.namespace);
     let pods: Vec<&PodView> = pods
         .filter(|pod| budget.spec.selector.matches(&pod.meta.labels))
         .collect();
     let disrupted_pods = disrupted(budget, &pods, now, &mut outcome);
     let healthy = pods.iter().filter(|pod| {
-        !pod.meta.is_terminating && !disrupted_pods.contains_key(&pod.meta.name) && pod.is_ready()
+        !pod.meta.is_terminating && !disrupted_pods.contains_key(&pod.meta.key.name) && pod.is_ready()
     });
     let current_healthy = count(healthy.count());
     let (expected_pods, desired_healthy, failure) = match expected(view, budget, &pods, &mut outcome) {
@@ -86,7 +86,7 @@ fn disrupted(
 ) -> BTreeMap<String, Time> {
     let mut disrupted = budget.status.disrupted_pods.clone();
     let remaining = pods.iter().filter(|pod| !pod.meta.is_terminating);
-    let remaining: HashSet<&String> = remaining.map(|pod| &pod.meta.name).collect();
+    let remaining: HashSet<&String> = remaining.map(|pod| &pod.meta.key.name).collect();
     disrupted.retain(|name, at| {
         remaining.contains(name) && at.0.saturating_add(EVICTION_MAX).is_ok_and(|end| end > now)
     });
@@ -149,8 +149,8 @@ fn controller_scale<'a>(
     owner: &Owner,
     outcome: &mut Outcome,
 ) -> Result<(&'a str, i32), UnknownScale> {
-    let not_found = || UnknownScale::Failed(format!("found no controllers for pod {:?}", pod.meta.name));
-    let key = ObjectKey::new(&pod.meta.namespace, &owner.name);
+    let not_found = || UnknownScale::Failed(format!("found no controllers for pod {:?}", pod.meta.key.name));
+    let key = ObjectKey::new(&pod.meta.key.namespace, &owner.name);
     let found = match owner.built_in_kind() {
         Some(Kind::ReplicaSet) => view
             .replica_sets
@@ -187,7 +187,7 @@ fn controller_scale<'a>(
     if let Some(parent) = &controller.owner
         && let Some(deployment) = view
             .deployments
-            .get(&ObjectKey::new(&controller.namespace, &parent.name))
+            .get(&ObjectKey::new(&controller.key.namespace, &parent.name))
         && deployment.meta.uid == parent.uid
     {
         controller = &deployment.meta;

@@ -37,7 +37,7 @@ impl Controller<'_> {
             return (claimed, operations);
         }
         let mut adoptions = Vec::new();
-        for object in objects.orphans_in(&self.meta.namespace) {
+        for object in objects.orphans_in(&self.meta.key.namespace) {
             let meta = object.meta();
             // The Pods of the built-in ingress match the selector of a suspended ingress-nginx DaemonSet.
             let is_agent = meta.annotation(ANNOTATION_MIRROR) == Some("svcnet");

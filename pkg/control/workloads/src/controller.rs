@@ -46,7 +46,7 @@ impl WorkloadController {
         let meta = self.view.meta(key);
         let (uid, mut outcome) =
             match meta.and_then(|meta| Some((meta.uid.clone(), meta.undecodable.clone()?))) {
-                Some((uid, error)) => (uid, self.report_undecodable(key, error)),
+                Some((uid, error)) => (uid, self.report_undecodable(key, error.into())),
                 None => {
                     if meta.is_none() {
                         self.view.refusals.remove(key);

@@ -84,8 +84,9 @@ impl<'a> History<'a> {
         let (mut revisions, operations) = controller.claim(Kind::ControllerRevision.resource(), objects);
         outcome.operations.extend(operations);
         revisions.retain(|revision| revision.meta.undecodable.is_none());
-        revisions
-            .compact_sort_by_key(|revision| (revision.number, revision.meta.created, &revision.meta.name));
+        revisions.compact_sort_by_key(|revision| {
+            (revision.number, revision.meta.created, &revision.meta.key.name)
+        });
         Self { revisions }
     }
 
@@ -93,7 +94,7 @@ impl<'a> History<'a> {
         self.revisions
             .iter()
             .copied()
-            .find(|revision| revision.meta.name == name)
+            .find(|revision| revision.meta.key.name == name)
     }
 
     /// The revision of `template`, which gets the highest number. If none has it yet, one with this name and
@@ -110,7 +111,7 @@ impl<'a> History<'a> {
         let next = last.saturating_add(1);
         let Some(revision) = self.with_template(template).next_back() else {
             let meta = controller.meta;
-            if objects.get(&ObjectKey::new(&meta.namespace, &name)).is_some() {
+            if objects.get(&ObjectKey::new(&meta.key.namespace, &name)).is_some() {
                 return CurrentRevision::Collision;
             }
             let mut annotations = meta.annotations.to_value();
@@ -133,7 +134,7 @@ impl<'a> History<'a> {
         // no pod restarts.
         let meta = &revision.meta;
         if revision.is_abbreviated
-            && meta.name == name
+            && meta.key.name == name
             && meta.finalizers.is_empty()
             && !controller.meta.is_terminating
         {
@@ -169,7 +170,7 @@ impl<'a> History<'a> {
                 .get(label)
                 .map(String::as_str)
                 .unwrap_or_default();
-            !used.contains(revision.meta.name.as_str()) && !used.contains(hash)
+            !used.contains(revision.meta.key.name.as_str()) && !used.contains(hash)
         };
         let unused: Vec<_> = self.revisions.iter().filter(is_unused).collect();
         let surplus = unused.len().saturating_sub(limit);
@@ -180,7 +181,7 @@ impl<'a> History<'a> {
 }
 
 fn create(controller: &Controller<'_>, mut metadata: Value, template: &Template, number: i64) -> Operation {
-    metadata["namespace"] = json!(controller.meta.namespace);
+    metadata["namespace"] = json!(controller.meta.key.namespace);
     metadata["ownerReferences"] = json!([controller.reference()]);
     let object = json!({"metadata": metadata, "data": data(template), "revision": number});
     Operation::create(Kind::ControllerRevision, object)

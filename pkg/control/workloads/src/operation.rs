@@ -60,7 +60,7 @@ impl Operation {
     pub(crate) fn delete_pod(pod: &Meta) -> Self {
         Self::Delete {
             resource: POD,
-            key: ObjectKey::new(&pod.namespace, &pod.name),
+            key: pod.key.to_value(),
             uid: pod.uid.clone(),
             event: "Deleted pod: ",
         }
@@ -77,7 +77,7 @@ impl Operation {
     pub(crate) fn delete(kind: Kind, meta: &Meta) -> Self {
         Self::Delete {
             resource: kind.resource(),
-            key: ObjectKey::new(&meta.namespace, &meta.name),
+            key: meta.key.to_value(),
             uid: meta.uid.clone(),
             event: "",
         }
@@ -86,10 +86,10 @@ impl Operation {
     /// A patch that is conditional on the observed state: the server rejects it if the object has changed.
     pub(crate) fn patch(resource: ResourceName, meta: &Meta, mut patch: Value) -> Self {
         patch["metadata"]["uid"] = json!(meta.uid);
-        patch["metadata"]["resourceVersion"] = json!(meta.revision);
+        patch["metadata"]["resourceVersion"] = json!(meta.revision.to_string());
         Self::Patch {
             resource,
-            key: ObjectKey::new(&meta.namespace, &meta.name),
+            key: meta.key.to_value(),
             is_status: false,
             patch,
         }
@@ -97,11 +97,11 @@ impl Operation {
 
     /// A conditional patch of annotations through `status`, which does not increment the generation.
     pub(crate) fn annotate_through_status(kind: Kind, meta: &Meta, annotations: Value) -> Self {
-        let mut patch = json!({"metadata": {"uid": meta.uid, "resourceVersion": meta.revision}});
+        let mut patch = json!({"metadata": {"uid": meta.uid, "resourceVersion": meta.revision.to_string()}});
         patch["metadata"]["annotations"] = annotations;
         Self::Patch {
             resource: kind.resource(),
-            key: ObjectKey::new(&meta.namespace, &meta.name),
+            key: meta.key.to_value(),
             is_status: true,
             patch,
         }
@@ -112,11 +112,11 @@ impl Operation {
     pub(crate) fn status(kind: Kind, meta: &Meta, status: Value) -> Self {
         let mut metadata = json!({"uid": meta.uid});
         if status.get("conditions").is_some() {
-            metadata["resourceVersion"] = json!(meta.revision);
+            metadata["resourceVersion"] = json!(meta.revision.to_string());
         }
         Self::Patch {
             resource: kind.resource(),
-            key: ObjectKey::new(&meta.namespace, &meta.name),
+            key: meta.key.to_value(),
             is_status: true,
             patch: json!({"metadata": metadata, "status": status}),
         }
@@ -126,7 +126,7 @@ impl Operation {
     pub(crate) fn exact_status(kind: Kind, meta: &Meta, status: Value) -> Self {
         let mut operation = Self::status(kind, meta, status);
         if let Self::Patch { patch, .. } = &mut operation {
-            patch["metadata"]["resourceVersion"] = json!(meta.revision);
+            patch["metadata"]["resourceVersion"] = json!(meta.revision.to_string());
         }
         operation
     }

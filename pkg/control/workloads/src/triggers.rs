@@ -89,14 +89,14 @@ fn mark_sets_of_claim(view: &View, claim: &ObjectKey, mark: &mut dyn FnMut(Key))
         return;
     };
     for set in view.stateful_sets.in_namespace(&claim.namespace) {
-        if prefix.ends_with(&set.meta.name) {
+        if prefix.ends_with(&set.meta.key.name) {
             mark(key_of(Kind::StatefulSet, &set.meta));
         }
     }
 }
 
 fn changed_pod(view: &View, pod: &PodView, mark: &mut dyn FnMut(Key)) {
-    let (meta, namespace) = (&pod.meta, &pod.meta.namespace);
+    let (meta, namespace) = (&pod.meta, &pod.meta.key.namespace);
     match &meta.owner {
         Some(owner) => {
             mark_owner(namespace, owner, mark);
@@ -120,7 +120,7 @@ fn changed_pod(view: &View, pod: &PodView, mark: &mut dyn FnMut(Key)) {
             }
         }
     }
-    for claim in &pod.claims {
+    for claim in &pod.details().claims {
         mark(Key {
             kind: Kind::PersistentVolumeClaim,
             object: ObjectKey::new(namespace, claim),
@@ -160,7 +160,7 @@ fn adopters(view: &View, kind: Kind, orphan: &Meta, mark: &mut dyn FnMut(Key)) {
         _ => &[],
     };
     for kind in kinds {
-        selecting(view, *kind, &orphan.namespace, &orphan.labels, mark);
+        selecting(view, *kind, &orphan.key.namespace, &orphan.labels, mark);
     }
 }
 
@@ -204,6 +204,6 @@ fn selecting(view: &View, kind: Kind, namespace: &str, labels: &Labels, mark: &m
 fn key_of(kind: Kind, meta: &Meta) -> Key {
     Key {
         kind,
-        object: ObjectKey::new(&meta.namespace, &meta.name),
+        object: meta.key.to_value(),
     }
 }

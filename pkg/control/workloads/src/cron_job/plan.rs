@@ -41,11 +41,11 @@ fn reference(job: &Job) -> Reference {
     let resource = Kind::Job.resource();
     Reference {
         kind: resource.kind.to_string(),
-        namespace: job.meta.namespace.clone(),
-        name: job.meta.name.clone(),
+        namespace: job.meta.key.namespace.clone(),
+        name: job.meta.key.name.clone(),
         uid: job.meta.uid.clone(),
         api_version: api_version(resource),
-        resource_version: job.meta.revision.clone(),
+        resource_version: job.meta.revision.to_string(),
     }
 }
 
@@ -95,7 +95,7 @@ fn clean_up(cron: &CronJob, jobs: &[&Job], outcome: &mut Outcome) {
             .iter()
             .filter(|job| job.result().is_some() && job.has_succeeded() == succeeded);
         let mut finished: Vec<_> = finished.filter(|job| !job.meta.is_terminating).collect();
-        finished.compact_sort_by_key(|job| Reverse((job.started_at(), &job.meta.name)));
+        finished.compact_sort_by_key(|job| Reverse((job.started_at(), &job.meta.key.name)));
         for job in finished.into_iter().skip(limit) {
             delete(job, outcome);
         }
@@ -105,7 +105,7 @@ fn clean_up(cron: &CronJob, jobs: &[&Job], outcome: &mut Outcome) {
 fn delete(job: &Job, outcome: &mut Outcome) {
     outcome.add(Operation::Delete {
         resource: Kind::Job.resource(),
-        key: ObjectKey::new(&job.meta.namespace, &job.meta.name),
+        key: job.meta.key.to_value(),
         uid: job.meta.uid.clone(),
         event: "Deleted job ",
     });
@@ -139,10 +139,10 @@ fn start(
     let Some(due) = schedule.last(earliest.map_or(last, |earliest| earliest.max(last)), now, &zone) else {
         return;
     };
-    let name = format!("{}-{}", cron.meta.name, due.as_second() / 60);
+    let name = format!("{}-{}", cron.meta.key.name, due.as_second() / 60);
     if view
         .jobs
-        .get(&ObjectKey::new(&cron.meta.namespace, &name))
+        .get(&ObjectKey::new(&cron.meta.key.namespace, &name))
         .is_some()
     {
         status.last_schedule_time = Some(Time(due));
@@ -181,7 +181,7 @@ fn create(cron: &CronJob, name: String, due: Timestamp, zone: &TimeZone) -> Oper
     let resource = Kind::CronJob.resource();
     let owner = controller_reference(&api_version(resource), resource.kind, &cron.meta);
     let mut job = json!({
-        "metadata": {"name": name, "namespace": cron.meta.namespace, "ownerReferences": [owner]},
+        "metadata": {"name": name, "namespace": cron.meta.key.namespace, "ownerReferences": [owner]},
         "spec": template["spec"],
     });
     for field in ["labels", "annotations"] {

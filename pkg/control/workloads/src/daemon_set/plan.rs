@@ -39,7 +39,7 @@ pub(crate) fn plan(view: &View, set: &DaemonSet, now: Timestamp) -> Outcome {
     let hash = name_hash(set.spec.template.text(), set.status.collision_count);
     let mut labels = set.spec.template.labels();
     labels.insert(LABEL_HASH.to_string(), hash.clone());
-    let identity = (format!("{}-{hash}", set.meta.name), json!(labels));
+    let identity = (format!("{}-{hash}", set.meta.key.name), json!(labels));
     let revision = match history.current(
         &controller,
         &set.spec.template,
@@ -81,7 +81,7 @@ pub(crate) fn plan(view: &View, set: &DaemonSet, now: Timestamp) -> Outcome {
     }
     let limit = usize::try_from(set.spec.revision_history_limit.unwrap_or(10)).unwrap_or(usize::MAX);
     let mut used = used;
-    used.insert(&revision.meta.name);
+    used.insert(&revision.meta.key.name);
     history.truncate(limit, &used, LABEL_HASH, &mut outcome);
     let available = claimed
         .iter()
@@ -129,7 +129,7 @@ impl<'a> Rollout<'a> {
         for on_node in by_node.values_mut() {
             on_node
                 .pods
-                .compact_sort_by_key(|pod| (pod.node.is_empty(), pod.meta.created, &pod.meta.name));
+                .compact_sort_by_key(|pod| (pod.node.is_empty(), pod.meta.created, &pod.meta.key.name));
         }
         by_node
     }
@@ -182,7 +182,7 @@ impl<'a> Rollout<'a> {
             return;
         }
         if pod.phase == Phase::Failed {
-            let (namespace, name) = (&pod.meta.namespace, &pod.meta.name);
+            let (namespace, name) = (&pod.meta.key.namespace, &pod.meta.key.name);
             let message =
                 format!("Found failed daemon pod {namespace}/{name} on node {node}, will try to kill it");
             outcome.add(Operation::warning("FailedDaemonPod", message));
@@ -195,8 +195,8 @@ impl<'a> Rollout<'a> {
         let mut pod = set
             .spec
             .template
-            .pod(&set.meta.namespace, set.controller().reference());
-        pod["metadata"]["generateName"] = json!(format!("{}-", set.meta.name));
+            .pod(&set.meta.key.namespace, set.controller().reference());
+        pod["metadata"]["generateName"] = json!(format!("{}-", set.meta.key.name));
         pod["metadata"]["labels"][LABEL_HASH] = json!(self.hash);
         if let Some(generation) = set.meta.annotation(ANNOTATION_GENERATION) {
             pod["metadata"]["labels"][LABEL_GENERATION] = json!(generation);

@@ -27,7 +27,7 @@ pub(super) struct Sets<'a> {
 
 impl<'a> Sets<'a> {
     fn of(deployment: &Deployment, mut sets: Vec<&'a ReplicaSet>) -> Self {
-        sets.compact_sort_by_key(|set| (set.meta.created, &set.meta.name));
+        sets.compact_sort_by_key(|set| (set.meta.created, &set.meta.key.name));
         let is_new = |set: &&ReplicaSet| {
             let template = &set.spec.template;
             match template.labels().get(LABEL_HASH) {
@@ -51,7 +51,7 @@ impl<'a> Sets<'a> {
     /// The ReplicaSets that should have pods, newest last.
     fn active(&self) -> Vec<&'a ReplicaSet> {
         let mut active: Vec<_> = self.all().filter(|set| set.spec.replicas > 0).collect();
-        active.compact_sort_by_key(|set| (set.meta.created, &set.meta.name));
+        active.compact_sort_by_key(|set| (set.meta.created, &set.meta.key.name));
         active
     }
 }
@@ -144,7 +144,7 @@ fn revise(
             changed,
         ));
     }
-    progress.found(&new.meta.name);
+    progress.found(&new.meta.key.name);
     true
 }
 
@@ -158,10 +158,10 @@ fn create(
 ) {
     let (spec, meta) = (&deployment.spec, &deployment.meta);
     let hash = name_hash(spec.template.text(), deployment.status.collision_count);
-    let name = format!("{}-{hash}", meta.name);
+    let name = format!("{}-{hash}", meta.key.name);
     if view
         .replica_sets
-        .get(&ObjectKey::new(&meta.namespace, &name))
+        .get(&ObjectKey::new(&meta.key.namespace, &name))
         .is_some()
     {
         // The name is taken by a ReplicaSet with another template or owner.
@@ -169,7 +169,7 @@ fn create(
         return;
     }
     let template = spec.template.with_label(LABEL_HASH, &hash);
-    let mut selector = spec.given_selector.clone();
+    let mut selector = spec.given_selector();
     selector["matchLabels"][LABEL_HASH] = json!(hash);
     let replicas = desired::scaled_up(spec, Size::default(), &sizes(&sets.old));
     let revision = sets.next_revision();
@@ -177,7 +177,7 @@ fn create(
     annotations.extend(annotations::sizes(deployment));
     let object = json!({
         "metadata": {
-            "name": name, "namespace": meta.namespace, "labels": template.labels(), "annotations": annotations,
+            "name": name, "namespace": meta.key.namespace, "labels": template.labels(), "annotations": annotations,
             "ownerReferences": [deployment.controller().reference()],
         },
         "spec": {
@@ -279,7 +279,7 @@ fn resize(deployment: &Deployment, set: &ReplicaSet, replicas: i32, outcome: &mu
     let patch = json!({"metadata": {"annotations": recorded}, "spec": {"replicas": replicas}});
     outcome.add(Operation::patch(Kind::ReplicaSet.resource(), &set.meta, patch));
     if before != replicas {
-        outcome.add(scaled_event(&set.meta.name, before, replicas));
+        outcome.add(scaled_event(&set.meta.key.name, before, replicas));
     }
 }
 

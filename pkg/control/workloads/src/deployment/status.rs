@@ -163,10 +163,10 @@ impl<'a> Progress<'a> {
         if new.replicas == new.updated_replicas && reason == Some(NEW_SET_AVAILABLE) {
             return;
         }
-        let set = sets.new.map(|set| &set.meta.name).or(self.created.as_ref());
+        let set = sets.new.map(|set| &set.meta.key.name).or(self.created.as_ref());
         let subject = match set {
             Some(name) => format!("ReplicaSet \"{name}\""),
-            None => format!("Deployment \"{}\"", deployment.meta.name),
+            None => format!("Deployment \"{}\"", deployment.meta.key.name),
         };
         if is_complete(deployment, new) {
             self.set(

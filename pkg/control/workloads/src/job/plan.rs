@@ -28,7 +28,9 @@ const OWN_CONTROLLER: &str = "kubernetes.io/job-controller";
 /// Whether a pod has the finalizer of a Job that no longer exists.
 pub(crate) fn is_abandoned(view: &View, pod: &PodView) -> bool {
     let is_existing_job = |owner: &Owner| {
-        let job = view.jobs.get(&ObjectKey::new(&pod.meta.namespace, &owner.name));
+        let job = view
+            .jobs
+            .get(&ObjectKey::new(&pod.meta.key.namespace, &owner.name));
         job.is_some_and(|job| job.meta.uid == owner.uid)
     };
     has_finalizer(pod) && !pod.meta.owner.as_deref().is_some_and(is_existing_job)
@@ -301,7 +303,7 @@ fn manage(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, 
 
 /// When the next pod may start after consecutive failures.
 fn backoff(job: &Job, pods: &[&PodView]) -> Option<Timestamp> {
-    let end = |pod: &PodView| pod.finished.unwrap_or(pod.meta.created);
+    let end = |pod: &PodView| pod.details().finished.unwrap_or(pod.meta.created);
     let success = pods
         .iter()
         .filter(|pod| pod.phase == Phase::Succeeded)

@@ -48,22 +48,22 @@ pub(super) fn create(job: &Job, index: Option<(i32, i32)>) -> Operation {
     let mut pod = job
         .spec
         .template
-        .pod(&job.meta.namespace, job.controller().reference());
+        .pod(&job.meta.key.namespace, job.controller().reference());
     let mut finalizers = pod["metadata"]["finalizers"]
         .as_array()
         .cloned()
         .unwrap_or_default();
     finalizers.push(json!(FINALIZER));
     pod["metadata"]["finalizers"] = json!(finalizers);
-    let mut prefix = format!("{}-", job.meta.name);
+    let mut prefix = format!("{}-", job.meta.key.name);
     if let Some((index, failures)) = index {
-        prefix = format!("{}-{index}-", job.meta.name);
+        prefix = format!("{}-{index}-", job.meta.key.name);
         pod["metadata"]["annotations"][ANNOTATION_INDEX] = json!(index.to_string());
         pod["metadata"]["labels"][ANNOTATION_INDEX] = json!(index.to_string());
         if job.spec.backoff_limit_per_index.is_some() {
             pod["metadata"]["annotations"][ANNOTATION_FAILURES] = json!(failures.to_string());
         }
-        pod["spec"]["hostname"] = json!(format!("{}-{index}", job.meta.name));
+        pod["spec"]["hostname"] = json!(format!("{}-{index}", job.meta.key.name));
         for containers in ["initContainers", "containers"] {
             for container in pod["spec"][containers].as_array_mut().into_iter().flatten() {
                 add_variable(container);

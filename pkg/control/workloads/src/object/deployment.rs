@@ -1,6 +1,6 @@
 //! The fields of Deployments that the controllers read.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use svcnet_runtime::WholeObject;
 
@@ -28,9 +28,9 @@ pub(crate) struct Deployment {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Spec {
     pub(crate) replicas: i32,
-    /// The selector as the user wrote it.
-    #[serde(rename = "selector")]
-    pub(crate) given_selector: Value,
+    /// The selector as the user wrote it, in JSON: a `Value` takes 20 times the memory.
+    #[serde(rename = "selector", deserialize_with = "json_text")]
+    given_selector: Box<str>,
     #[serde(skip)]
     pub(crate) selector: Selector,
     pub(crate) template: Template,
@@ -84,7 +84,7 @@ impl Default for Spec {
     fn default() -> Self {
         Self {
             replicas: 1,
-            given_selector: Value::Null,
+            given_selector: "null".into(),
             selector: Selector::default(),
             template: Template::default(),
             strategy: Strategy::default(),
@@ -107,6 +107,10 @@ impl Default for RollingUpdate {
 }
 
 impl Spec {
+    pub(crate) fn given_selector(&self) -> Value {
+        serde_json::from_str(&self.given_selector).unwrap_or_default()
+    }
+
     pub(crate) fn recreates(&self) -> bool {
         self.strategy.type_ == "Recreate"
     }
@@ -123,6 +127,10 @@ impl Spec {
     }
 }
 
+fn json_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<str>, D::Error> {
+    Value::deserialize(deserializer).map(|value| value.to_string().into())
+}
+
 impl Entry for Deployment {
     fn meta(&self) -> &Meta {
         &self.meta
@@ -131,8 +139,11 @@ impl Entry for Deployment {
 
 impl FromObject for Deployment {
     fn of(mut meta: Meta, object: &WholeObject) -> Self {
-        let (mut spec, status): (Spec, _) = spec_and_status(&mut meta, object);
-        spec.selector = decode(&mut meta, "spec.selector", Some(&spec.given_selector));
+        let (mut spec, mut status): (Spec, Status) = spec_and_status(&mut meta, object);
+        spec.selector = decode(&mut meta, "spec.selector", Some(&spec.given_selector()));
+
+        // Decoding may leave room for more conditions than there are.
+        status.conditions.shrink_to_fit();
         Self { meta, spec, status }
     }
 }

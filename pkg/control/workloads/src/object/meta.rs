@@ -5,21 +5,22 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use serde_json::{Value, json};
+use svcnet_api::types::ObjectKey;
 use svcnet_runtime::interned::{Internable, Pool};
 use svcnet_runtime::undecodable::is_placeholder;
-use svcnet_runtime::{Interned, SharedLabels};
+use svcnet_runtime::{Interned, SharedKey, SharedLabels};
 
+use super::resource_version::ResourceVersion;
 use crate::kind::Kind;
 
 pub(crate) type Labels = BTreeMap<String, String>;
 
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Meta {
-    pub(crate) namespace: String,
-    pub(crate) name: String,
+    /// Shared with the indexes, which hold it anyway.
+    pub(crate) key: SharedKey,
     pub(crate) uid: String,
-    /// `resourceVersion`.
-    pub(crate) revision: String,
+    pub(crate) revision: ResourceVersion,
     pub(crate) generation: i64,
     pub(crate) created: Timestamp,
     /// Whether the object is being deleted.
@@ -28,9 +29,9 @@ pub(crate) struct Meta {
     pub(crate) annotations: SharedLabels,
     /// The owner that controls the object.
     pub(crate) owner: Option<Interned<Owner>>,
-    pub(crate) finalizers: Vec<String>,
+    pub(crate) finalizers: Box<[String]>,
     /// Why the object cannot be decoded. Its other fields then hold defaults, on which no controller may act.
-    pub(crate) undecodable: Option<String>,
+    pub(crate) undecodable: Option<Box<str>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,10 +46,9 @@ impl Meta {
     pub(crate) fn of(meta: &ObjectMeta) -> Self {
         let owners = meta.owner_references.iter().flatten();
         Self {
-            namespace: meta.namespace.clone().unwrap_or_default(),
-            name: meta.name.clone().unwrap_or_default(),
+            key: SharedKey::of(&ObjectKey::of(meta)),
             uid: meta.uid.clone().unwrap_or_default(),
-            revision: meta.resource_version.clone().unwrap_or_default(),
+            revision: ResourceVersion::of(meta.resource_version.as_deref().unwrap_or_default()),
             generation: meta.generation.unwrap_or_default(),
             created: meta
                 .creation_timestamp
@@ -62,8 +62,8 @@ impl Meta {
                 .filter(|owner| owner.controller == Some(true))
                 .map(|owner| Interned::of(&Owner::of(owner)))
                 .next(),
-            finalizers: meta.finalizers.clone().unwrap_or_default(),
-            undecodable: is_placeholder(meta).then(|| "invalid metadata".to_string()),
+            finalizers: meta.finalizers.as_deref().unwrap_or_default().into(),
+            undecodable: is_placeholder(meta).then(|| "invalid metadata".into()),
         }
     }
 
@@ -74,6 +74,12 @@ impl Meta {
     /// The number in an annotation.
     pub(crate) fn number(&self, annotation: &str) -> Option<i64> {
         self.annotation(annotation)?.parse().ok()
+    }
+}
+
+impl Default for Meta {
+    fn default() -> Self {
+        Self::of(&ObjectMeta::default())
     }
 }
 
@@ -102,7 +108,7 @@ impl Owner {
 /// An entry of `metadata.ownerReferences` that makes `meta` the controller of an object.
 pub(crate) fn controller_reference(api_version: &str, kind: &str, meta: &Meta) -> Value {
     json!({
-        "apiVersion": api_version, "kind": kind, "name": meta.name, "uid": meta.uid,
+        "apiVersion": api_version, "kind": kind, "name": meta.key.name, "uid": meta.uid,
         "controller": true, "blockOwnerDeletion": true,
     })
 }

@@ -11,6 +11,7 @@ pub(crate) mod meta;
 pub(crate) mod node;
 pub(crate) mod pod;
 pub(crate) mod replica_set;
+pub(crate) mod resource_version;
 pub(crate) mod revision;
 pub(crate) mod selector;
 pub(crate) mod stateful_set;
@@ -42,7 +43,8 @@ pub(crate) fn decode<T: DeserializeOwned + Default>(meta: &mut Meta, name: &str,
     };
     let decoded = T::deserialize(value).or_else(|_| T::deserialize(&lenient::normalized(value.clone())));
     decoded.unwrap_or_else(|error| {
-        meta.undecodable.get_or_insert_with(|| format!("{name}: {error}"));
+        meta.undecodable
+            .get_or_insert_with(|| format!("{name}: {error}").into());
         T::default()
     })
 }

@@ -29,16 +29,23 @@ pub(crate) struct PodView {
     pub(crate) meta: Meta,
     /// Empty until the pod has a node.
     pub(crate) node: String,
-    /// The node that an unscheduled DaemonSet pod targets.
-    pub(crate) target_node: String,
     pub(crate) phase: Phase,
     pub(crate) ready_since: Option<Timestamp>,
-    /// Names of the PersistentVolumeClaims that the pod mounts.
-    pub(crate) claims: Vec<String>,
     /// The highest restart count of any container.
     pub(crate) restarts: i32,
     /// The total restart count of all containers.
     pub(crate) restarts_total: i32,
+    /// Boxed, and `None` if it is empty, as for most pods.
+    details: Option<Box<Details>>,
+}
+
+/// The fields that few pods have.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Details {
+    /// The node that an unscheduled DaemonSet pod targets.
+    target_node: String,
+    /// Names of the PersistentVolumeClaims that the pod mounts.
+    pub(crate) claims: Vec<String>,
     /// When the last container exited, if the pod has finished.
     pub(crate) finished: Option<Timestamp>,
     /// Exit codes of terminated containers, by name. Only set for failed pods.
@@ -46,6 +53,14 @@ pub(crate) struct PodView {
     /// The status of each condition, by type. Only set for failed pods.
     pub(crate) conditions: BTreeMap<String, String>,
 }
+
+static NO_DETAILS: Details = Details {
+    target_node: String::new(),
+    claims: Vec::new(),
+    finished: None,
+    exit_codes: BTreeMap::new(),
+    conditions: BTreeMap::new(),
+};
 
 impl Entry for PodView {
     fn meta(&self) -> &Meta {
@@ -92,10 +107,9 @@ impl PodView {
                     .map(|condition| (condition.type_.clone(), condition.status.clone())),
             );
         }
+
         let spec = pod.spec.as_ref();
-        Self {
-            meta: Meta::of(&pod.metadata),
-            node: read::pod::node_name(pod).unwrap_or_default().to_string(),
+        let details = Details {
             target_node: spec.and_then(target_node).unwrap_or_default(),
             claims: spec
                 .into_iter()
@@ -103,6 +117,13 @@ impl PodView {
                 .map(str::to_string)
                 .collect(),
             finished: ended.filter(|_| is_finished),
+            exit_codes,
+            conditions: kept,
+        };
+
+        Self {
+            meta: Meta::of(&pod.metadata),
+            node: read::pod::node_name(pod).unwrap_or_default().to_string(),
             phase,
             ready_since: ready.map(|ready| {
                 let since = ready.last_transition_time.as_ref().map(|time| time.0);
@@ -110,15 +131,18 @@ impl PodView {
             }),
             restarts: restarts.unwrap_or_default(),
             restarts_total,
-            exit_codes,
-            conditions: kept,
+            details: (details != NO_DETAILS).then(|| Box::new(details)),
         }
+    }
+
+    pub(crate) fn details(&self) -> &Details {
+        self.details.as_deref().unwrap_or(&NO_DETAILS)
     }
 
     /// Where the pod runs, or where the scheduler has to put it.
     pub(crate) fn node_or_target(&self) -> &str {
         if self.node.is_empty() {
-            &self.target_node
+            &self.details().target_node
         } else {
             &self.node
         }

@@ -28,7 +28,7 @@ impl FromObject for Revision {
     fn of(mut meta: Meta, object: &WholeObject) -> Self {
         let number = decode(&mut meta, "revision", object.fields.get("revision"));
         let template = template_in(object).unwrap_or_else(|error| {
-            meta.undecodable = Some(format!("data.spec.template: {error}"));
+            meta.undecodable = Some(format!("data.spec.template: {error}").into());
             json!({})
         });
 

@@ -27,6 +27,9 @@ impl<'de> Deserialize<'de> for Selector {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let selector = Option::<meta::LabelSelector>::deserialize(deserializer)?;
         let selector = selector.as_ref().map(LabelSelector::try_from).transpose();
-        selector.map(Self).map_err(D::Error::custom)
+        let selector = selector.map_err(D::Error::custom)?;
+
+        // A clone has no spare capacity, which is most of the original.
+        Ok(Self(selector.as_ref().cloned()))
     }
 }

@@ -163,7 +163,7 @@ impl StatefulSet {
 
     /// The ordinal of a pod, if its name matches the set.
     pub(crate) fn ordinal(&self, pod: &str) -> Option<i32> {
-        let digits = pod.strip_prefix(&self.meta.name)?.strip_prefix('-')?;
+        let digits = pod.strip_prefix(&self.meta.key.name)?.strip_prefix('-')?;
         let is_number = !digits.is_empty() && digits.bytes().all(|digit| digit.is_ascii_digit());
         is_number.then(|| digits.parse().ok()).flatten()
     }

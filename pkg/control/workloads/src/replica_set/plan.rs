@@ -10,7 +10,6 @@ use crate::object::replica_set::{ReplicaSet, Status};
 use crate::object::status::{self, Condition, difference};
 use crate::operation::{Operation, Outcome};
 use crate::view::View;
-use svcnet_api::types::ObjectKey;
 
 /// Maximum number of pods that one plan deletes (`burstReplicas`).
 const BURST: usize = 500;
@@ -23,7 +22,7 @@ pub(crate) fn plan(view: &View, set: &ReplicaSet, now: Timestamp) -> Outcome {
     let active: Vec<&PodView> = claimed.iter().copied().filter(|pod| pod.is_active()).collect();
     let refusal = view.refusals.get(&Key {
         kind: set.kind,
-        object: ObjectKey::new(&set.meta.namespace, &set.meta.name),
+        object: set.meta.key.to_value(),
     });
     // A creation failure is irrelevant once enough pods exist, for example after a scale-down.
     let refusal = refusal.filter(|_| active.len() < desired_pods(set));
@@ -89,8 +88,8 @@ fn new_pod(set: &ReplicaSet) -> serde_json::Value {
     let mut pod = set
         .spec
         .template
-        .pod(&set.meta.namespace, set.controller().reference());
-    pod["metadata"]["generateName"] = json!(format!("{}-", set.meta.name));
+        .pod(&set.meta.key.namespace, set.controller().reference());
+    pod["metadata"]["generateName"] = json!(format!("{}-", set.meta.key.name));
     pod
 }
 

@@ -29,14 +29,14 @@ pub(crate) fn plan(view: &View, set: &StatefulSet, now: Timestamp) -> Outcome {
     outcome.operations = operations;
     let pods: Pods<'_> = claimed
         .into_iter()
-        .filter_map(|pod| Some((set.ordinal(&pod.meta.name)?, pod)))
+        .filter_map(|pod| Some((set.ordinal(&pod.meta.key.name)?, pod)))
         .collect();
     let history = History::of(&controller, &view.revisions, &mut outcome);
     let collisions = set.status.collision_count.unwrap_or_default();
     let hash = revision_hash(&history::hashed_data(&set.spec.template), collisions);
     let mut labels = set.spec.template.labels();
     labels.insert(LABEL_HASH.to_string(), hash.clone());
-    let identity = (format!("{}-{hash}", set.meta.name), serde_json::json!(labels));
+    let identity = (format!("{}-{hash}", set.meta.key.name), serde_json::json!(labels));
     let update = match history.current(
         &controller,
         &set.spec.template,
@@ -69,7 +69,7 @@ pub(crate) fn plan(view: &View, set: &StatefulSet, now: Timestamp) -> Outcome {
         rollout.take(&mut outcome);
     }
     let mut used: BTreeSet<&str> = pods.values().filter_map(|pod| revision_of(pod)).collect();
-    used.extend([current.meta.name.as_str(), update.meta.name.as_str()]);
+    used.extend([current.meta.key.name.as_str(), update.meta.key.name.as_str()]);
     let limit = usize::try_from(set.spec.revision_history_limit.unwrap_or(10)).unwrap_or(usize::MAX);
     history.truncate(limit, &used, LABEL_HASH, &mut outcome);
     let available = pods
@@ -121,7 +121,11 @@ impl Rollout<'_> {
                     false
                 }
                 Some(pod) if pod.is_finished() => {
-                    match self.view.pod_failures.retry_at(&self.set.meta, &pod.meta.name) {
+                    match self
+                        .view
+                        .pod_failures
+                        .retry_at(&self.set.meta, &pod.meta.key.name)
+                    {
                         _ if pod.meta.is_terminating => {}
                         Some(at) if at > self.now => outcome.again_at(at),
                         _ => pods::delete(self.set, &pod.meta, outcome),
@@ -223,7 +227,7 @@ impl Rollout<'_> {
             if unavailable >= most {
                 return;
             }
-            let is_old = revision_of(pod) != Some(&self.update.meta.name);
+            let is_old = revision_of(pod) != Some(&self.update.meta.key.name);
             if is_old && !pod.meta.is_terminating {
                 pods::delete(self.set, &pod.meta, outcome);
                 unavailable += 1;
@@ -245,7 +249,7 @@ fn status(
         i32::try_from(counted).unwrap_or(i32::MAX)
     };
     let of = |revision: &Revision| {
-        count(&|pod| !pod.meta.is_terminating && revision_of(pod) == Some(&revision.meta.name))
+        count(&|pod| !pod.meta.is_terminating && revision_of(pod) == Some(&revision.meta.key.name))
     };
     let mut status = Status {
         observed_generation: set.meta.generation,
@@ -256,8 +260,8 @@ fn status(
         }),
         current_replicas: of(current),
         updated_replicas: of(update),
-        current_revision: current.meta.name.clone(),
-        update_revision: update.meta.name.clone(),
+        current_revision: current.meta.key.name.clone(),
+        update_revision: update.meta.key.name.clone(),
         collision_count: Some(set.status.collision_count.unwrap_or_default()),
         conditions: set.status.conditions.clone(),
     };

@@ -23,7 +23,7 @@ pub(super) fn create(
     revision: &Revision,
     outcome: &mut Outcome,
 ) {
-    let (name, of) = (format!("{}-{ordinal}", set.meta.name), &set.meta.name);
+    let (name, of) = (format!("{}-{ordinal}", set.meta.key.name), &set.meta.key.name);
     let existing = existing_claims(view, set, ordinal);
     if existing
         .iter()
@@ -38,9 +38,9 @@ pub(super) fn create(
     create_claims(view, set, ordinal, outcome);
     let mut pod = revision
         .template()
-        .pod(&set.meta.namespace, set.controller().reference());
+        .pod(&set.meta.key.namespace, set.controller().reference());
     pod["metadata"]["name"] = json!(name);
-    pod["metadata"]["labels"][LABEL_REVISION] = json!(revision.meta.name);
+    pod["metadata"]["labels"][LABEL_REVISION] = json!(revision.meta.key.name);
     pod["metadata"]["labels"]["statefulset.kubernetes.io/pod-name"] = json!(name);
     pod["metadata"]["labels"]["apps.kubernetes.io/pod-index"] = json!(ordinal.to_string());
     pod["spec"]["hostname"] = json!(name);
@@ -62,7 +62,7 @@ pub(super) fn create(
 pub(super) fn delete(set: &StatefulSet, pod: &Meta, outcome: &mut Outcome) {
     outcome.add(Operation::Delete {
         resource: crate::kind::POD,
-        key: ObjectKey::new(&pod.namespace, &pod.name),
+        key: pod.key.to_value(),
         uid: pod.uid.clone(),
         event: "",
     });
@@ -70,7 +70,7 @@ pub(super) fn delete(set: &StatefulSet, pod: &Meta, outcome: &mut Outcome) {
         "SuccessfulDelete",
         format!(
             "delete Pod {} in StatefulSet {} successful",
-            pod.name, set.meta.name
+            pod.key.name, set.meta.key.name
         ),
     ));
 }
@@ -79,7 +79,7 @@ pub(super) fn delete(set: &StatefulSet, pod: &Meta, outcome: &mut Outcome) {
 fn claims(set: &StatefulSet, ordinal: i32) -> impl Iterator<Item = (&Value, &str, String)> {
     set.spec.volume_claim_templates.iter().map(move |template| {
         let name = template["metadata"]["name"].as_str().unwrap_or_default();
-        (template, name, format!("{name}-{}-{ordinal}", set.meta.name))
+        (template, name, format!("{name}-{}-{ordinal}", set.meta.key.name))
     })
 }
 
@@ -99,13 +99,13 @@ pub(super) fn create_claims(view: &View, set: &StatefulSet, ordinal: i32, outcom
     for (template, _, name) in claims(set, ordinal) {
         if view
             .claims
-            .get(&ObjectKey::new(&set.meta.namespace, &name))
+            .get(&ObjectKey::new(&set.meta.key.namespace, &name))
             .is_some()
         {
             continue;
         }
         let mut claim = json!({
-            "metadata": {"name": name, "namespace": set.meta.namespace}, "spec": template["spec"],
+            "metadata": {"name": name, "namespace": set.meta.key.namespace}, "spec": template["spec"],
         });
         for field in ["labels", "annotations"] {
             if !template["metadata"][field].is_null() {
@@ -124,7 +124,7 @@ pub(super) fn create_claims(view: &View, set: &StatefulSet, ordinal: i32, outcom
 
 /// The claims of a pod that exist.
 fn existing_claims<'a>(view: &'a View, set: &StatefulSet, ordinal: i32) -> Vec<&'a Claim> {
-    let keys = claims(set, ordinal).map(|(_, _, name)| ObjectKey::new(&set.meta.namespace, name));
+    let keys = claims(set, ordinal).map(|(_, _, name)| ObjectKey::new(&set.meta.key.namespace, name));
     keys.filter_map(|key| view.claims.get(&key)).collect()
 }
 

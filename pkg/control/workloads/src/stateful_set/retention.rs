@@ -28,7 +28,7 @@ pub(super) fn set_reference(set: &StatefulSet) -> Option<Value> {
 /// scaled down.
 pub(super) fn plan(set: &StatefulSet, pod: &Meta, is_surplus: bool, claim: &Claim, outcome: &mut Outcome) {
     let owners = claim.owners.iter();
-    let own: Vec<&OwnerReference> = owners.filter(|owner| is_own(owner, set, &pod.name)).collect();
+    let own: Vec<&OwnerReference> = owners.filter(|owner| is_own(owner, set, &pod.key.name)).collect();
     // The claim belongs to an earlier set or pod with the same name, and is left to the garbage collector.
     let is_stale = own
         .iter()
@@ -37,7 +37,7 @@ pub(super) fn plan(set: &StatefulSet, pod: &Meta, is_surplus: bool, claim: &Clai
         return;
     }
 
-    let desired = if has_other_controller(set, &pod.name, claim) {
+    let desired = if has_other_controller(set, &pod.key.name, claim) {
         None
     } else if is_surplus && set.spec.persistent_volume_claim_retention_policy.when_scaled == DELETE {
         Some(controller_reference("v1", "Pod", pod))
@@ -62,7 +62,7 @@ pub(super) fn plan(set: &StatefulSet, pod: &Meta, is_surplus: bool, claim: &Clai
     if !is_present && let Some(desired) = desired {
         // The reference may be missing because the set is being deleted with the policy `Orphan`.
         outcome.add(Operation::Confirm);
-        metadata["$setElementOrder/ownerReferences"] = after_others(set, &pod.name, claim, &desired);
+        metadata["$setElementOrder/ownerReferences"] = after_others(set, &pod.key.name, claim, &desired);
         changes.push(desired);
     }
     if changes.is_empty() {
@@ -73,7 +73,7 @@ pub(super) fn plan(set: &StatefulSet, pod: &Meta, is_surplus: bool, claim: &Clai
     let patch = json!({"metadata": metadata});
     let resource = Kind::PersistentVolumeClaim.resource();
     outcome.add(Operation::patch(resource, &claim.meta, patch));
-    report_conflict(set, &pod.name, claim, outcome);
+    report_conflict(set, &pod.key.name, claim, outcome);
 }
 
 /// The order that appends a reference, as Kubernetes does. A patch without an order would prepend it.
@@ -99,7 +99,7 @@ pub(super) fn report_conflict(set: &StatefulSet, pod: &str, claim: &Claim, outco
         let message = format!(
             "PersistentVolumeClaim {} has a conflicting OwnerReference that acts as a managing controller, the \
              retention policy is ignored for this claim",
-            claim.meta.name
+            claim.meta.key.name
         );
         outcome.add(Operation::warning("ConflictingController", message));
     }
@@ -112,7 +112,8 @@ fn has_other_controller(set: &StatefulSet, pod: &str, claim: &Claim) -> bool {
 
 /// Whether a reference names the set or the pod, with any uid.
 fn is_own(owner: &OwnerReference, set: &StatefulSet, pod: &str) -> bool {
-    let is_set = owner.api_version == "apps/v1" && owner.kind == "StatefulSet" && owner.name == set.meta.name;
+    let is_set =
+        owner.api_version == "apps/v1" && owner.kind == "StatefulSet" && owner.name == set.meta.key.name;
     is_set || is_pod(owner, pod)
 }
 

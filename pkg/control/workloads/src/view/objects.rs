@@ -58,6 +58,14 @@ impl<V: Entry> Objects<V> {
         if known.is_some_and(|known| known == &object || is_older(meta, known.meta())) {
             return None;
         }
+
+        // Most changes keep the owner, and so leave the indexes as they are.
+        if let Some(known) = self.entries.get_mut(key)
+            && known.meta().owner == meta.owner
+        {
+            return Some(Some(std::mem::replace(&mut **known, object)));
+        }
+
         let shared = SharedKey::of(key);
         let before = self.remove(key);
         match &meta.owner {
@@ -159,13 +167,14 @@ impl<V: Entry> Objects<V> {
 
 /// Whether a state of the same object was written before another one.
 fn is_older(meta: &Meta, known: &Meta) -> bool {
-    let revisions = (meta.revision.parse::<u64>(), known.revision.parse::<u64>());
-    meta.uid == known.uid && matches!(revisions, (Ok(new), Ok(known)) if new < known)
+    let revisions = (meta.revision.number(), known.revision.number());
+    meta.uid == known.uid && matches!(revisions, (Some(new), Some(known)) if new < known)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::object::resource_version::ResourceVersion;
 
     #[derive(Debug, Clone, PartialEq)]
     struct Object(Meta);
@@ -183,7 +192,7 @@ mod tests {
         });
         Object(Meta {
             uid: uid.to_string(),
-            revision: revision.to_string(),
+            revision: ResourceVersion::Number(revision),
             owner: owner.as_ref().map(svcnet_runtime::Interned::of),
             ..Meta::default()
         })

@@ -74,7 +74,7 @@ fn find_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
     for volume in volumes().filter(|volume| volume.spec.is_for(&claim.spec)) {
         let message = format!(
             "Cannot bind to volume {:?}, which is reserved for this claim: it is too small, has another volumeMode, or is being deleted",
-            volume.meta.name
+            volume.meta.key.name
         );
         outcome.add(Operation::warning("VolumeMismatch", message));
     }
@@ -156,7 +156,7 @@ fn rejected_volumes(view: &View, claim: &Claim) -> String {
         .filter(|volume| volume.spec.claim.is_none())
     {
         if let Some(mismatch) = claim.spec.mismatch(&volume.spec) {
-            examples.entry(mismatch).or_insert(&volume.meta.name);
+            examples.entry(mismatch).or_insert(&volume.meta.key.name);
         }
     }
     let reasons = examples
@@ -184,7 +184,7 @@ fn bind(claim: &Claim, volume: &Volume, outcome: &mut Outcome) {
             annotations[ANNOTATION_SELECTED_NODE] = json!(node);
         }
         let patch =
-            json!({"metadata": {"annotations": annotations}, "spec": {"volumeName": volume.meta.name}});
+            json!({"metadata": {"annotations": annotations}, "spec": {"volumeName": volume.meta.key.name}});
         return outcome.add(patch_claim(claim, patch));
     }
 

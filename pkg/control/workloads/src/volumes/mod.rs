@@ -28,8 +28,9 @@ const USAGE_CHECK_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 /// The node of an unfinished pod that mounts a claim.
 fn consumer_node<'a>(view: &'a View, claim: &ObjectKey) -> Option<&'a str> {
     let mut pods = view.pods.in_namespace(&claim.namespace);
-    let pod =
-        pods.find(|pod| !pod.node.is_empty() && pod.finished.is_none() && pod.claims.contains(&claim.name));
+    let pod = pods.find(|pod| {
+        !pod.node.is_empty() && pod.details().finished.is_none() && pod.details().claims.contains(&claim.name)
+    });
     pod.map(|pod| pod.node.as_str())
 }
 
@@ -43,7 +44,7 @@ pub(crate) fn plan_volume(view: &View, volume: &Volume, now: Timestamp) -> Outco
     let phase = match (reference, claim) {
         (None, _) => Phase::Available,
         (_, Some(claim)) if volume.spec.is_for(&claim.spec) => {
-            if ["", volume.meta.name.as_str()].contains(&claim.spec.volume_name.as_str()) {
+            if ["", volume.meta.key.name.as_str()].contains(&claim.spec.volume_name.as_str()) {
                 Phase::Bound
             } else if is_own {
                 Phase::Released

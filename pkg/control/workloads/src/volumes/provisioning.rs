@@ -125,7 +125,7 @@ fn new_volume(view: &View, claim: &Claim, class: &Class, node: &str) -> Operatio
         return Operation::warning("ProvisioningFailed", message);
     }
 
-    let directory = format!("{name}_{}_{}", meta.namespace, meta.name);
+    let directory = format!("{name}_{}_{}", meta.key.namespace, meta.key.name);
     let directory = directory.get(..FILE_NAME_BYTES_MAX).unwrap_or(&directory);
     let path = format!(
         "{}/{directory}",

@@ -64,9 +64,10 @@ impl FailurePolicy {
 
 impl FailureRule {
     pub(crate) fn matches(&self, pod: &PodView) -> Option<String> {
-        let name = format!("{}/{}", pod.meta.namespace, pod.meta.name);
+        let name = format!("{}/{}", pod.meta.key.namespace, pod.meta.key.name);
         if let Some(codes) = &self.on_exit_codes {
             let (container, code) = pod
+                .details()
                 .exit_codes
                 .iter()
                 .find(|(name, code)| codes.matches(name, **code))?;
@@ -74,7 +75,9 @@ impl FailureRule {
                 "Container {container} for pod {name} failed with exit code {code}"
             ));
         }
-        let has = |condition: &&PodCondition| pod.conditions.get(&condition.type_) == Some(&condition.status);
+        let has = |condition: &&PodCondition| {
+            pod.details().conditions.get(&condition.type_) == Some(&condition.status)
+        };
         let condition = self.on_pod_conditions.iter().find(has)?;
         Some(format!("Pod {name} has condition {}", condition.type_))
     }

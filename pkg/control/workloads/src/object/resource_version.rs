@@ -1,0 +1,56 @@
+//! `metadata.resourceVersion`, without an allocation if it is a number.
+
+use std::fmt;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ResourceVersion {
+    Number(u64),
+    /// Anything that a number would not print as.
+    Text(Box<str>),
+}
+
+impl ResourceVersion {
+    pub(crate) fn of(text: &str) -> Self {
+        match text.parse() {
+            Ok(number) if !text.starts_with(['0', '+']) => Self::Number(number),
+            _ => Self::Text(text.into()),
+        }
+    }
+
+    pub(crate) fn number(&self) -> Option<u64> {
+        match self {
+            Self::Number(number) => Some(*number),
+            Self::Text(text) => text.parse().ok(),
+        }
+    }
+}
+
+impl Default for ResourceVersion {
+    fn default() -> Self {
+        Self::of("")
+    }
+}
+
+impl fmt::Display for ResourceVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Number(number) => number.fmt(f),
+            Self::Text(text) => text.fmt(f),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_text_is_kept() {
+        for text in ["", "0", "7", "007", "+7", "-7", "x", "18446744073709551616"] {
+            let version = ResourceVersion::of(text);
+            assert_eq!(version.to_string(), text);
+            assert_eq!(version.number(), text.parse().ok());
+        }
+        assert_eq!(ResourceVersion::of("70"), ResourceVersion::Number(70));
+    }
+}
