@@ -3,7 +3,7 @@
 //!
 //! An index is built by its first lookup. Every lookup first applies the changes that the store has committed
 //! since the previous one, so it reflects all acknowledged writes, and an index that is never used costs
-//! nothing. For a collection that changes all the time, [`Index::follow`] does that work in the background.
+//! nothing. For a collection that changes all the time, [`Synced::follow`] does that work in the background.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,47 +23,74 @@ pub(super) type Extract<V> = fn(&Value) -> Vec<(String, V)>;
 /// The values under a key, each with the path of its object. Most keys have one.
 type Values<V> = Vec<(Arc<str>, V)>;
 
+/// What an index keeps of the objects of a collection.
+pub(super) trait Table {
+    /// Adds an object that is not in the table. It has no managed fields.
+    fn insert(&mut self, path: Arc<str>, object: &Value);
+    fn remove(&mut self, path: &str);
+    fn clear(&mut self);
+}
+
+/// A table that reflects a collection.
 #[derive(Debug)]
-pub(super) struct Index<V> {
+pub(super) struct Synced<T> {
     store: Store,
     collection: Option<Collection>,
-    extract: Extract<V>,
-    state: Mutex<State<V>>,
+    state: Mutex<State<T>>,
 }
 
 #[derive(Debug)]
-struct State<V> {
+struct State<T> {
     /// `None` until the index is built.
     watcher: Option<Watcher>,
+    table: T,
+}
+
+pub(super) type Index<V> = Synced<ByKey<V>>;
+
+#[derive(Debug)]
+pub(super) struct ByKey<V> {
+    extract: Extract<V>,
     values: BTreeMap<Arc<str>, Values<V>>,
     /// The keys of each object, by its path.
     keys: BTreeMap<Arc<str>, Vec<Arc<str>>>,
 }
 
 impl<V> Index<V> {
-    /// `resource` is the name of a collection, such as `roles.rbac.authorization.k8s.io`.
     pub(super) fn new(store: &Store, resource: &str, extract: Extract<V>) -> Self {
-        Self {
-            store: store.clone(),
-            collection: store.collection(resource),
+        let table = ByKey {
             extract,
-            state: Mutex::new(State {
-                watcher: None,
-                values: BTreeMap::new(),
-                keys: BTreeMap::new(),
-            }),
-        }
+            values: BTreeMap::new(),
+            keys: BTreeMap::new(),
+        };
+        Self::with_table(store, resource, table)
     }
 
     /// Whether a value under the key satisfies the predicate. The predicate must not use this index.
     pub(super) fn any(&self, key: &str, predicate: impl FnMut(&V) -> bool) -> bool {
         let state = self.current();
-        let values = state.values.get(key);
+        let values = state.table.values.get(key);
         values.is_some_and(|values| values.iter().map(|(_, value)| value).any(predicate))
     }
 
     pub(super) fn contains(&self, key: &str) -> bool {
         self.any(key, |_| true)
+    }
+}
+
+impl<T: Table> Synced<T> {
+    /// `resource` is the name of a collection, such as `roles.rbac.authorization.k8s.io`.
+    pub(super) fn with_table(store: &Store, resource: &str, table: T) -> Self {
+        Self {
+            store: store.clone(),
+            collection: store.collection(resource),
+            state: Mutex::new(State { watcher: None, table }),
+        }
+    }
+
+    /// Reads the up-to-date table. `read` must not use this index.
+    pub(super) fn read<R>(&self, read: impl FnOnce(&T) -> R) -> R {
+        read(&self.current().table)
     }
 
     /// Applies recent changes if the index is built, so that it drops deleted objects without a lookup.
@@ -89,7 +116,7 @@ impl<V> Index<V> {
         }
     }
 
-    fn current(&self) -> MutexGuard<'_, State<V>> {
+    fn current(&self) -> MutexGuard<'_, State<T>> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if !self.apply_changes(&mut state) {
             self.rebuild(&mut state);
@@ -98,7 +125,7 @@ impl<V> Index<V> {
     }
 
     /// Returns false if the index is not built, or has fallen behind the store's history.
-    fn apply_changes(&self, state: &mut State<V>) -> bool {
+    fn apply_changes(&self, state: &mut State<T>) -> bool {
         let Some(watcher) = &mut state.watcher else {
             return false;
         };
@@ -121,16 +148,16 @@ impl<V> Index<V> {
         }
 
         for (path, event) in latest {
-            state.remove(&path);
+            state.table.remove(&path);
             if !event.deleted {
-                state.insert(path, &event.value, self.extract);
+                state.insert(path, &event.value);
             }
         }
         true
     }
 
     /// On failure the index is empty, which grants nothing, and the next lookup tries again.
-    fn rebuild(&self, state: &mut State<V>) {
+    fn rebuild(&self, state: &mut State<T>) {
         state.clear();
 
         let Some(collection) = self.collection else { return };
@@ -139,24 +166,32 @@ impl<V> Index<V> {
         };
         state.watcher = self.store.watch(collection, snapshot.revision).ok();
         for (path, entry) in snapshot.entries {
-            state.insert(path, &entry.value, self.extract);
+            state.insert(path, &entry.value);
         }
     }
 }
 
-impl<V> State<V> {
+impl<T: Table> State<T> {
     fn clear(&mut self) {
         self.watcher = None;
+        self.table.clear();
+    }
+
+    fn insert(&mut self, path: Arc<str>, object: &[u8]) {
+        if let Ok(object) = projection::without_managed_fields(object) {
+            self.table.insert(path, &object);
+        }
+    }
+}
+
+impl<V> Table for ByKey<V> {
+    fn clear(&mut self) {
         self.values.clear();
         self.keys.clear();
     }
 
-    fn insert(&mut self, path: Arc<str>, object: &[u8], extract: Extract<V>) {
-        let Ok(object) = projection::without_managed_fields(object) else {
-            return;
-        };
-
-        let extracted = extract(&object);
+    fn insert(&mut self, path: Arc<str>, object: &Value) {
+        let extracted = (self.extract)(object);
         let mut keys = Vec::with_capacity(extracted.len());
         for (key, value) in extracted {
             let entry = self.values.entry(key.into());
@@ -230,7 +265,7 @@ mod tests {
         assert_eq!(PARSED.load(Ordering::Relaxed), 101);
         balls.delete("7", revision("7").unwrap()).await.unwrap();
         index.refresh();
-        assert_eq!(index.state.lock().unwrap().keys.len(), 99);
+        assert_eq!(index.state.lock().unwrap().table.keys.len(), 99);
         assert!(!index.contains("blue") && index.contains("red"));
 
         paint("8", "white").await;

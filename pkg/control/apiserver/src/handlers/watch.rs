@@ -126,11 +126,11 @@ pub(crate) async fn watch(
             Err(error) => return Ok(response::events(Body::from(error_event(&error)))),
         };
         from = page.revision;
-        initial = Some(Initial {
+        initial = Some(Box::new(Initial {
             entries: page.entries,
             download,
             marks_end,
-        });
+        }));
     } else if from == 0 {
         from = registry.store.revision();
     }
@@ -142,7 +142,7 @@ pub(crate) async fn watch(
         Err(error) => return Ok(response::events(Body::from(error_event(&gone(error))))),
     };
     let (chunks, receiver) = mpsc::channel(CHUNKS_MAX);
-    let watch = Watch {
+    let mut watch = Watch {
         server: server.clone(),
         watcher,
         kind: info.kind,
@@ -161,7 +161,10 @@ pub(crate) async fn watch(
             closing: client.closing,
         },
     };
-    svcnet_runtime::task::spawn(watch.run(client.user, initial));
+
+    // Borrowed, because the future of an `async fn` has room for two copies of each argument.
+    let user = client.user;
+    svcnet_runtime::task::spawn(async move { watch.run(&user, initial).await });
     Ok(response::events(response::stream(receiver)))
 }
 
@@ -198,20 +201,20 @@ async fn redefined(registry: &Registry, custom: Option<CustomKind>) {
 }
 
 impl Watch {
-    async fn run(mut self, user: User, initial: Option<Initial>) {
+    async fn run(&mut self, user: &User, initial: Option<Box<Initial>>) {
         let gauge = self.server.measurements.watches(self.kind);
         gauge.add(1.0);
-        if let Err(End::Failed(error)) = self.serve(&user, initial).await {
+        if let Err(End::Failed(error)) = self.serve(user, initial).await {
             self.encoder.error(&error);
             _ = self.flush(self.allowance.download()).await;
         }
         gauge.add(-1.0);
     }
 
-    async fn serve(&mut self, user: &User, initial: Option<Initial>) -> Result<(), End> {
+    async fn serve(&mut self, user: &User, initial: Option<Box<Initial>>) -> Result<(), End> {
         // Boxed, so that a watch does not keep the memory of this step.
         if let Some(initial) = initial {
-            Box::pin(self.send_initial(initial)).await?;
+            Box::pin(self.send_initial(*initial)).await?;
         }
 
         let server = self.server.clone();

@@ -209,9 +209,10 @@ async fn serve_connection(
     {
         tracing::warn!(address = %reached.ip(), reason = %error, "the server's certificate lacks an address of this host");
     }
-    let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream));
+    // Boxed, because the task would otherwise keep room for several copies of the TLS state.
+    let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, Box::pin(acceptor.accept(stream)));
     let mut stream = match connection.abort.run_until_cancelled(handshake).await {
-        Some(Ok(Ok(stream))) => stream,
+        Some(Ok(Ok(stream))) => Box::new(stream),
         Some(Ok(Err(error))) => {
             tracing::debug!(src.addr = %from, reason = %error, "TLS handshake failed");
             return;

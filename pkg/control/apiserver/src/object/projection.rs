@@ -1,6 +1,5 @@
 //! Decodes only some fields of a stored object. Skipping a field takes a fraction of the time to build it.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::LazyLock;
 
@@ -21,7 +20,8 @@ pub(crate) enum Projection {
     Everything,
     /// The named fields of a map, and all or none of the others.
     Map {
-        named: BTreeMap<String, Projection>,
+        /// There are few, and every watch with a selector keeps them: a map would allocate room for eleven.
+        named: Vec<(String, Projection)>,
         keeps_others: bool,
     },
 }
@@ -65,13 +65,20 @@ impl Projection {
 
         if matches!(self, Self::Nothing) {
             *self = Self::Map {
-                named: BTreeMap::new(),
+                named: Vec::new(),
                 keeps_others: false,
             };
         }
-        if let Self::Map { named, .. } = self {
-            named.entry(name.to_string()).or_default().add(rest);
+        let Self::Map { named, .. } = self else { return };
+        if let Some((_, field)) = named.iter_mut().find(|(other, _)| other == name) {
+            field.add(rest);
+            return;
         }
+
+        let mut field = Self::Nothing;
+        field.add(rest);
+        named.reserve_exact(1);
+        named.push((name.to_string(), field));
     }
 
     /// The result has at least the projected fields: if a path leads through anything but maps, it has all.
@@ -86,8 +93,8 @@ impl Projection {
     fn field(&self, name: &str) -> &Self {
         match self {
             Self::Nothing | Self::Everything => self,
-            Self::Map { named, keeps_others } => match named.get(name) {
-                Some(projection) => projection,
+            Self::Map { named, keeps_others } => match named.iter().find(|(other, _)| other == name) {
+                Some((_, projection)) => projection,
                 None if *keeps_others => &Self::Everything,
                 None => &Self::Nothing,
             },

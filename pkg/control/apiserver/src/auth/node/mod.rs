@@ -12,6 +12,7 @@ mod pod;
 mod references;
 mod restriction;
 mod token;
+mod used;
 
 use std::sync::LazyLock;
 
@@ -28,8 +29,9 @@ pub(crate) use self::pod::has_identity;
 use self::references::Reference;
 pub(super) use self::restriction::restrict;
 pub(super) use self::token::restrict_token;
+use self::used::UsedObjects;
 use super::attributes::{Attributes, TOKEN};
-use super::index::Index;
+use super::index::{Index, Synced};
 use super::rbac::{self, PolicyRule, READ};
 use crate::config::IngressSecrets;
 
@@ -80,8 +82,7 @@ static RULES: LazyLock<Vec<PolicyRule>> = LazyLock::new(|| {
 pub(super) struct NodeAuthorizer {
     store: Store,
     ingress: IngressSecrets,
-    /// The objects that pods refer to, by [`Reference::key`] with the pod's node.
-    pods: Index<()>,
+    pods: Synced<UsedObjects>,
     /// The namespace and name of the claim of each PersistentVolume, by [`Reference::key`] of the Secrets
     /// that a mount needs.
     volumes: Index<(String, String)>,
@@ -101,7 +102,7 @@ impl NodeAuthorizer {
         Self {
             store: store.clone(),
             ingress,
-            pods: Index::new(store, "pods", references::index_pod),
+            pods: Synced::with_table(store, "pods", UsedObjects::default()),
             volumes: Index::new(store, "persistentvolumes", references::index_volume),
         }
     }
@@ -164,7 +165,8 @@ impl NodeAuthorizer {
             namespace,
             name,
         };
-        self.pods.contains(&reference.key(node))
+        let key = reference.key();
+        self.pods.read(|used| used.contains(node, &key))
     }
 
     fn needs_secret(&self, node: &str, namespace: &str, name: &str) -> bool {
@@ -180,8 +182,8 @@ impl NodeAuthorizer {
             self.is_used(node, "persistentvolumeclaims", namespace, claim)
         };
 
-        self.pods.contains(&secret.key(node))
-            || self.volumes.any(&secret.key(""), is_mounted)
+        self.is_used(node, "secrets", namespace, name)
+            || self.volumes.any(&secret.key(), is_mounted)
             || self.ingress.may_read(node) && self.is_ingress_secret(namespace, name)
             || namespace == NAMESPACE_METALLB && self.is_bgp_password(name)
     }

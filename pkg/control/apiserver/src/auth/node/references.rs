@@ -30,27 +30,21 @@ pub(super) struct Reference<'a> {
 }
 
 impl Reference<'_> {
-    /// The key in an index. The lengths keep names that contain the separator from matching another key.
-    pub(super) fn key(&self, node: &str) -> String {
+    /// The key in an index. The length keeps names that contain the separator from matching another key.
+    pub(super) fn key(&self) -> String {
         let Self {
             resource,
             namespace,
             name,
         } = self;
-        format!(
-            "{resource}/{}/{node}/{}/{namespace}/{name}",
-            node.len(),
-            namespace.len()
-        )
+        format!("{resource}/{}/{namespace}/{name}", namespace.len())
     }
 }
 
-pub(super) fn index_pod(pod: &Value) -> Vec<(String, ())> {
-    let (spec, namespace) = (&pod["spec"], pod["metadata"].text("namespace"));
-    let node = spec.text("nodeName");
-    if node.is_empty() {
-        return Vec::new();
-    }
+/// The keys of the objects that a pod refers to.
+pub(super) fn of_pod(pod: &Value) -> Vec<String> {
+    let spec = &pod["spec"];
+    let namespace = pod["metadata"].text("namespace");
 
     let mut named: Vec<(&str, String)> = Vec::new();
     let mut add =
@@ -74,7 +68,7 @@ pub(super) fn index_pod(pod: &Value) -> Vec<(String, ())> {
             namespace,
             name,
         };
-        (reference.key(node), ())
+        reference.key()
     };
     named
         .iter()
@@ -104,7 +98,7 @@ pub(super) fn index_volume(volume: &Value) -> Vec<(String, (String, String))> {
             namespace: if namespace.is_empty() { &claim.0 } else { namespace },
             name,
         };
-        (reference.key(""), claim.clone())
+        (reference.key(), claim.clone())
     };
     secrets.filter(|(_, name)| !name.is_empty()).map(key).collect()
 }
@@ -199,9 +193,7 @@ mod tests {
             namespace: "shop",
             name,
         };
-        index_pod(&pod)
-            .iter()
-            .any(|(key, ())| *key == reference.key("n1"))
+        of_pod(&pod).contains(&reference.key())
     }
 
     #[test]

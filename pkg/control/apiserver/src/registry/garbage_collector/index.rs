@@ -1,5 +1,6 @@
 //! The index of owners and dependents.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
@@ -73,10 +74,50 @@ impl Ord for Id {
 /// Dependents by the uid of their owner, and the owners that each of them refers to.
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    dependents: BTreeMap<String, BTreeSet<Id>>,
-    named: BTreeMap<Id, Vec<String>>,
+    dependents: BTreeMap<Arc<str>, Dependents>,
+    named: BTreeMap<Id, Owners>,
     /// Owners held by a finalizer of the garbage collector, by uid.
     held: BTreeMap<String, Held>,
+}
+
+/// Many owners have one dependent, for which a set would allocate the room of eleven.
+#[derive(Debug)]
+enum Dependents {
+    One(Id),
+    Many(BTreeSet<Id>),
+}
+
+impl Dependents {
+    fn iter(&self) -> impl Iterator<Item = &Id> {
+        let (one, many) = match self {
+            Self::One(id) => (Some(id), None),
+            Self::Many(ids) => (None, Some(ids)),
+        };
+        one.into_iter().chain(many.into_iter().flatten())
+    }
+
+    fn insert(&mut self, id: Id) {
+        match self {
+            Self::One(first) => *self = Self::Many([first.clone(), id].into()),
+            Self::Many(ids) => _ = ids.insert(id),
+        }
+    }
+}
+
+/// The uids of an object's owners, shared with the keys of [`Index::dependents`]. Most objects have one.
+#[derive(Debug)]
+enum Owners {
+    One(Arc<str>),
+    Many(Box<[Arc<str>]>),
+}
+
+impl Owners {
+    fn uids(&self) -> &[Arc<str>] {
+        match self {
+            Self::One(uid) => std::slice::from_ref(uid),
+            Self::Many(uids) => uids,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -112,8 +153,8 @@ impl Index {
         let at = Id { resource, key };
         let mut touched: Vec<Id> = Vec::new();
         // Owners may have waited for this object.
-        let before = self.named.get(&at).into_iter().flatten();
-        touched.extend(before.filter_map(|uid| Some(self.held.get(uid)?.id.clone())));
+        let before = self.named.get(&at).into_iter().flat_map(Owners::uids);
+        touched.extend(before.filter_map(|uid| Some(self.held.get(&**uid)?.id.clone())));
         self.forget(&at);
 
         let was = self.held.remove(&meta.uid);
@@ -136,7 +177,7 @@ impl Index {
     }
 
     pub(super) fn dependents(&self, uid: &str) -> impl Iterator<Item = &Id> {
-        self.dependents.get(uid).into_iter().flatten()
+        self.dependents.get(uid).into_iter().flat_map(Dependents::iter)
     }
 
     /// Whether an object is being deleted with the policy `Orphan`.
@@ -160,10 +201,6 @@ impl Index {
     }
 
     fn put(&mut self, at: Id, meta: &Meta) {
-        let uids: Vec<String> = meta.owners.iter().map(|o| o.uid.clone()).collect();
-        for uid in &uids {
-            self.dependents.entry(uid.clone()).or_default().insert(at.clone());
-        }
         if meta.is_held() {
             let blocks = meta
                 .is_held_by(FOREGROUND)
@@ -177,18 +214,39 @@ impl Index {
                 },
             );
         }
-        if !uids.is_empty() {
-            self.named.insert(at, uids);
+
+        let owners = match meta.owners.as_slice() {
+            [] => return,
+            [owner] => Owners::One(self.link(&owner.uid, &at)),
+            owners => Owners::Many(owners.iter().map(|owner| self.link(&owner.uid, &at)).collect()),
+        };
+        self.named.insert(at, owners);
+    }
+
+    /// Adds a dependent of an owner, and returns the shared copy of the uid.
+    fn link(&mut self, uid: &str, at: &Id) -> Arc<str> {
+        let entry = self.dependents.entry(uid.into());
+        let shared = entry.key().clone();
+        match entry {
+            Entry::Occupied(entry) => entry.into_mut().insert(at.clone()),
+            Entry::Vacant(entry) => _ = entry.insert(Dependents::One(at.clone())),
         }
+        shared
     }
 
     fn forget(&mut self, at: &Id) {
-        for uid in self.named.remove(at).unwrap_or_default() {
-            if let Some(dependents) = self.dependents.get_mut(&uid) {
-                dependents.remove(at);
-                if dependents.is_empty() {
-                    self.dependents.remove(&uid);
-                }
+        let Some(owners) = self.named.remove(at) else {
+            return;
+        };
+
+        for uid in owners.uids() {
+            let is_last = match self.dependents.get_mut(uid) {
+                Some(Dependents::One(id)) => id == at,
+                Some(Dependents::Many(ids)) => ids.remove(at) && ids.is_empty(),
+                None => false,
+            };
+            if is_last {
+                self.dependents.remove(uid);
             }
         }
     }
