@@ -19,6 +19,8 @@ use crate::routing::table::Backend;
 
 /// The memory limit for all lines, about 3,000 typical lines.
 const BYTES_MAX: usize = 1 << 20;
+/// The step by which the buffer of texts grows.
+const GROWTH_BYTES: usize = 64 << 10;
 /// Longer fields are truncated, so that a few requests cannot evict all others.
 const FIELD_MAX: usize = 2048;
 /// The number of lines that a reader copies while it holds the lock, for which workers wait.
@@ -192,6 +194,11 @@ impl Ring {
             start: self.removed + self.texts.len() as u64,
             length: text.len(),
         });
+
+        // Doubling would exceed the limit.
+        if self.texts.capacity() - self.texts.len() < text.len() {
+            self.texts.reserve_exact(text.len().max(GROWTH_BYTES));
+        }
         self.texts.extend(text.as_bytes());
     }
 
@@ -291,6 +298,15 @@ mod tests {
         assert_eq!(all.concat().await.len(), 100);
         assert_eq!(texts(last.concat().await), ["98", "99"]);
         assert_eq!(texts(followed.next().await.unwrap()), ["100"]);
+    }
+
+    #[test]
+    fn long_lines_do_not_grow_the_buffer_beyond_the_limit() {
+        let recent = RecentLines::default();
+        for length in (120..4000).step_by(3) {
+            recent.push(Stored::Formatted("x".repeat(length)));
+        }
+        assert!(recent.lock().texts.capacity() <= BYTES_MAX + GROWTH_BYTES);
     }
 
     #[tokio::test]
