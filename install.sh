@@ -142,7 +142,7 @@ check_before_build() {
   while read -r name amount _; do
     case "$name" in MemTotal: | SwapTotal:) memory_kb=$((memory_kb + amount)) ;; esac
   done </proc/meminfo
-  [ "$memory_kb" -gt 3800000 ] || warn "the build needs 4 GB of memory: build on another machine, and name the binary in SVCNET_BIN"
+  [ "$memory_kb" -gt 4800000 ] || warn "the build needs 5 GB of memory: build on another machine, and name the binary in SVCNET_BIN"
 }
 
 build() {
