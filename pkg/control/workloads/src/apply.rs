@@ -79,7 +79,7 @@ pub(crate) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
 }
 
 /// The watches may report that the garbage collector has deleted a dependent before they report the deletion of
-/// its owner. A replacement would start containers only to stop them again.
+/// its owner. A replacement pod would be deleted right after its creation.
 fn needs_live_owner(operation: &Operation) -> bool {
     match operation {
         Operation::Confirm => true,

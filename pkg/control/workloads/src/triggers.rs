@@ -96,7 +96,8 @@ fn mark_sets_of_claim(view: &View, claim: &ObjectKey, mark: &mut dyn FnMut(Key))
 }
 
 fn changed_pod(view: &View, pod: &PodView, mark: &mut dyn FnMut(Key)) {
-    let (meta, namespace) = (&pod.meta, &pod.meta.key.namespace);
+    let meta = &pod.meta;
+    let namespace = &meta.key.namespace;
     match &meta.owner {
         Some(owner) => {
             mark_owner(namespace, owner, mark);

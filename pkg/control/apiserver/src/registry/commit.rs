@@ -13,8 +13,8 @@ use crate::object;
 /// Maximum delay after a conflict with another server's write.
 const CONFLICT_DELAY_MAX: Duration = Duration::from_millis(5);
 /// Maximum attempts of a write that conflicts with changes of its namespace, or with another server's writes
-/// of the same object. Each conflict means that another write succeeded, so this many indicate extreme
-/// contention.
+/// of the same object. Each conflict means that another write succeeded, so the limit is reached only under
+/// extreme contention.
 pub(super) const GUARD_TRIES: usize = 100;
 pub(super) const MODIFIED: &str =
     "the object has been modified; please apply your changes to the latest version and try again";

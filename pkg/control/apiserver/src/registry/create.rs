@@ -14,8 +14,8 @@ use crate::object;
 /// Maximum attempts to generate an unused name.
 const GENERATE_TRIES: usize = 8;
 
-/// A new object, for any number of attempts. Later ones decode it from text, which takes a fraction of the memory
-/// of a copy.
+/// A new object that can be retried. A retry decodes it from JSON, which needs much less memory than a cloned
+/// `Value`.
 struct Draft {
     first: Option<Value>,
     text: Vec<u8>,

@@ -182,7 +182,8 @@ impl<'a> Rollout<'a> {
             return;
         }
         if pod.phase == Phase::Failed {
-            let (namespace, name) = (&pod.meta.key.namespace, &pod.meta.key.name);
+            let namespace = &pod.meta.key.namespace;
+            let name = &pod.meta.key.name;
             let message =
                 format!("Found failed daemon pod {namespace}/{name} on node {node}, will try to kill it");
             outcome.add(Operation::warning("FailedDaemonPod", message));

@@ -23,7 +23,8 @@ pub(super) fn create(
     revision: &Revision,
     outcome: &mut Outcome,
 ) {
-    let (name, of) = (format!("{}-{ordinal}", set.meta.key.name), &set.meta.key.name);
+    let set_name = &set.meta.key.name;
+    let name = format!("{set_name}-{ordinal}");
     let existing = existing_claims(view, set, ordinal);
     if existing
         .iter()
@@ -55,7 +56,7 @@ pub(super) fn create(
     });
     outcome.add(Operation::normal(
         "SuccessfulCreate",
-        format!("create Pod {name} in StatefulSet {of} successful"),
+        format!("create Pod {name} in StatefulSet {set_name} successful"),
     ));
 }
 
