@@ -310,7 +310,6 @@ spec:
 
 /// What clients outside see of annotations, and what the flags of server and agents change.
 #[test]
-#[expect(clippy::too_many_lines, reason = "one scenario, step by step")]
 fn annotations_and_flags_work_end_to_end() {
     let certificate = "--default-ssl-certificate=default/wild";
     let flags = [

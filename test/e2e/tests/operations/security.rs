@@ -276,7 +276,6 @@ impl Drop for Agent<'_> {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "one scenario, step by step")]
 fn a_node_keeps_no_token_and_a_revoked_one_needs_one_of_its_own() {
     let lab = Lab::up(&["--nodes", "1"]);
     let dir = tempfile::tempdir().unwrap();

@@ -87,7 +87,6 @@ fn compact(etcd: &Etcd, revision: &str) {
     assert!(ran.text().contains("revision"), "{ran:?}");
 }
 
-#[expect(clippy::too_many_lines, reason = "one scenario, step by step")]
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_and_pages_recover_after_etcd_compacts() {
     let mut etcd = Etcd::start().await;

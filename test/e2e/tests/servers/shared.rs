@@ -213,7 +213,6 @@ async fn make(client: &kube::Client, name: &str, spec: Value) -> Result<String, 
     }
 }
 
-#[expect(clippy::too_many_lines, reason = "one scenario, step by step")]
 #[tokio::test(flavor = "multi_thread")]
 async fn allocations_at_one_server_hold_at_the_other() {
     let etcd = Etcd::start().await;

@@ -106,7 +106,6 @@ async fn the_certificate_has_all_names_of_the_server() {
 }
 
 #[tokio::test]
-#[expect(clippy::too_many_lines, reason = "one story, told in its order")]
 async fn a_node_joins_and_may_write_its_own_objects() {
     let server = Running::start().await;
     let token: svcnet_runtime::join::JoinToken = std::fs::read_to_string(server.path("data/token"))

@@ -299,7 +299,6 @@ fn ct(number: u32, direction: Option<&[u8]>) -> Expr {
 }
 
 /// Expressions that act, or compute with registers.
-#[expect(clippy::too_many_lines, reason = "a table: one entry for each expression")]
 fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Registers) -> Option<Statement> {
     use stmt::Statement as S;
     Some(Statement::Known(match name {
