@@ -59,66 +59,70 @@ pub fn table() -> Table {
 pub fn ruleset() -> Ruleset {
     let source = [Field::InLink, Field::EtherSaddr, Field::Saddr];
     let arp_source = [Field::InLink, Field::ArpSaddrEther, Field::ArpSaddrIp];
-    let (base, pod) = (|| Rule::new(BASE), || Rule::new(POD));
-    let ipv6 = || pod().ether_type(EtherType::Ip6);
-    let router = |type_| {
-        ipv6()
-            .icmpv6(type_)
-            .counter()
-            .drop()
-            .comment("pods must not act as routers")
-    };
-    let unspecified = |type_| {
-        ipv6()
-            .saddr_unspecified()
-            .icmpv6(type_)
-            .accept()
-            .comment("pods without an address yet")
-    };
     let rules = [
-        base()
+        Rule::new(BASE)
             .ether_type(EtherType::Ip)
             .in_set(Family::Ip, &source, "addresses")
             .accept()
             .comment("IPv4 from the pod's own address"),
-        base()
+        Rule::new(BASE)
             .in_set(Family::Ip, &[Field::InLink], "links")
             .goto(POD)
             .comment("other frames from pods"),
-        pod()
+        Rule::new(POD)
             .not_in_set(Family::Ip, &[Field::InLink, Field::EtherSaddr], "macs")
             .counter()
             .drop()
             .comment("spoofed MAC address"),
-        pod()
+        Rule::new(POD)
             .ether_type(EtherType::Arp)
             .in_set(Family::Ip, &arp_source, "addresses")
             .accept()
             .comment("ARP for the pod's own address"),
-        router(ROUTER_ADVERT),
-        router(REDIRECT),
-        ipv6()
+        drop_router_message(ROUTER_ADVERT),
+        drop_router_message(REDIRECT),
+        ipv6_rule()
             .icmpv6(NEIGHBOUR_ADVERT)
             .not_in_set(Family::Ip6, &[Field::InLink, Field::NdTarget], "targets6")
             .counter()
             .drop()
             .comment("spoofed neighbour advertisement"),
-        unspecified(NEIGHBOUR_SOLICIT),
-        unspecified(ROUTER_SOLICIT),
-        unspecified(MLD2_REPORT),
-        ipv6()
+        accept_unspecified_source(NEIGHBOUR_SOLICIT),
+        accept_unspecified_source(ROUTER_SOLICIT),
+        accept_unspecified_source(MLD2_REPORT),
+        ipv6_rule()
             .in_set(Family::Ip6, &source, "addresses6")
             .accept()
             .comment("IPv6 from the pod's own address"),
-        pod().counter().drop().comment("everything else"),
+        Rule::new(POD).counter().drop().comment("everything else"),
     ];
+
     let ruleset = SETS
         .into_iter()
-        .fold(Ruleset::new(table(), "svcnet anti-spoofing"), Ruleset::set);
-    let ruleset = ruleset
+        .fold(Ruleset::new(table(), "svcnet anti-spoofing"), Ruleset::set)
         .chain(Chain::base(BASE, ChainKind::Filter, Hook::Prerouting, PRIORITY))
         .chain(Chain::regular(POD));
     rules.into_iter().fold(ruleset, Ruleset::rule)
+}
+
+fn ipv6_rule() -> Rule {
+    Rule::new(POD).ether_type(EtherType::Ip6)
+}
+
+fn drop_router_message(icmp_type: u8) -> Rule {
+    ipv6_rule()
+        .icmpv6(icmp_type)
+        .counter()
+        .drop()
+        .comment("pods must not act as routers")
+}
+
+fn accept_unspecified_source(icmp_type: u8) -> Rule {
+    ipv6_rule()
+        .saddr_unspecified()
+        .icmpv6(icmp_type)
+        .accept()
+        .comment("pods without an address yet")
 }
 
 /// The link-local address that is derived from a MAC address (RFC 4291, appendix A).
@@ -135,19 +139,20 @@ fn desired<'a>(attachments: impl IntoIterator<Item = &'a Attachment>) -> Content
     } in attachments
     {
         let Some(mac) = *mac else { continue };
-        let key = || Concat::new().link(link);
-        contents.add("links", key());
-        contents.add("macs", key().ether(mac.octets()));
+        contents.add("links", Concat::new().link(link));
+        contents.add("macs", Concat::new().link(link).ether(mac.octets()));
+
         for address in addresses.iter().copied().chain([link_local(mac).into()]) {
-            let source = key().ether(mac.octets()).ip(address);
+            let source = Concat::new().link(link).ether(mac.octets()).ip(address);
             if address.is_ipv4() {
                 contents.add("addresses", source);
             } else {
                 contents.add("addresses6", source);
-                contents.add("targets6", key().ip(address));
+                contents.add("targets6", Concat::new().link(link).ip(address));
             }
         }
     }
+
     contents
 }
 
@@ -175,10 +180,12 @@ impl AntiSpoofing {
                 Contents::default()
             }
         };
+
         let changes = desired.changes_from(&current);
         for change in &changes {
             batch.change(&table(), change);
         }
+
         socket.commit(batch)?;
         self.current = Some(desired);
         Ok(changes.len())
@@ -189,6 +196,7 @@ impl AntiSpoofing {
         let Some(current) = &self.current else {
             return Ok(true);
         };
+
         let is_intact = holds(socket, current)?;
         if !is_intact {
             self.current = None;

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use svcnet_netlink::nft::{
-    Batch, Chain, Concat, Data, Element as NftElement, Error, Family, Fields, Rule, Socket, Verdict,
+    Batch, Chain, Concat, Data, Element as NftElement, Error, Family, Fields, Rule, Socket, Table, Verdict,
     comment_kept,
 };
 
@@ -21,29 +21,29 @@ fn append(plan: &Plan, batch: &mut Batch) {
 
 fn append_op(family: Family, op: &Operation, batch: &mut Batch) {
     let table = table(family);
-    let add = |batch: &mut Batch, set: &str, key: Concat| {
-        batch.add_element(&table, set, &NftElement::key(key.as_bytes()));
-    };
-    let delete = |batch: &mut Batch, set: &str, key: Concat| {
-        batch.delete_element(&table, set, key.as_bytes(), None);
-    };
-    let address_key = |address| Concat::new().ip(address);
+
     match op {
         Operation::AddSet(set) => layout::add_set(batch, family, set),
         Operation::DeleteSet(set) => batch.delete_set(&table, set),
-        Operation::AddElement(set, element) => add(batch, set, layout::element_key(*element)),
-        Operation::DeleteElement(set, element) => delete(batch, set, layout::element_key(*element)),
+        Operation::AddElement(set, element) => add_key(batch, &table, set, layout::element_key(*element)),
+        Operation::DeleteElement(set, element) => {
+            delete_key(batch, &table, set, layout::element_key(*element))
+        }
         Operation::AddChain(chain) => batch.add_chain(&table, &Chain::regular(chain.to_string())),
         Operation::FlushChain(chain) => batch.flush_chain(&table, chain),
         Operation::SetRules(chain) => {
-            layout::rules(family, chain).for_each(|rule| batch.add_rule(&table, &rule))
+            for rule in layout::rules(family, chain) {
+                batch.add_rule(&table, &rule);
+            }
         }
         Operation::DeleteChain(chain) => batch.delete_chain(&table, chain),
         Operation::Hook(direction) => {
             batch.add_chain(&table, &layout::base(*direction));
             batch.add_set(&table, &layout::drops_set(family, *direction));
-            let rules = layout::base_rules(family, *direction).into_iter();
-            for rule in rules.chain(layout::drops_rules(family, *direction)) {
+            for rule in layout::base_rules(family, *direction) {
+                batch.add_rule(&table, &rule);
+            }
+            for rule in layout::drops_rules(family, *direction) {
                 batch.add_rule(&table, &rule);
             }
         }
@@ -54,29 +54,41 @@ fn append_op(family: Family, op: &Operation, batch: &mut Batch) {
             batch.delete_set(&table, drops(*direction));
         }
         Operation::Isolate(direction, address) => {
-            add(batch, pods(*direction), address_key(*address));
-            add(batch, selves(*direction), layout::self_key(*address));
+            add_key(batch, &table, pods(*direction), Concat::new().ip(*address));
+            add_key(batch, &table, selves(*direction), layout::self_key(*address));
         }
         Operation::Unisolate(direction, address) => {
-            delete(batch, pods(*direction), address_key(*address));
-            delete(batch, selves(*direction), layout::self_key(*address));
+            delete_key(batch, &table, pods(*direction), Concat::new().ip(*address));
+            delete_key(batch, &table, selves(*direction), layout::self_key(*address));
         }
         Operation::Map(direction, address, chain) => {
-            let (key, verdict) = (address_key(*address), Verdict::Jump(chain.to_string()));
+            let key = Concat::new().ip(*address);
+            let verdict = Verdict::Jump(chain.to_string());
             let element = NftElement {
                 data: Data::Verdict(&verdict),
                 ..NftElement::key(key.as_bytes())
             };
             batch.add_element(&table, map(*direction), &element);
         }
-        Operation::Unmap(direction, address) => delete(batch, map(*direction), address_key(*address)),
+        Operation::Unmap(direction, address) => {
+            delete_key(batch, &table, map(*direction), Concat::new().ip(*address))
+        }
     }
+}
+
+fn add_key(batch: &mut Batch, table: &Table, set: &str, key: Concat) {
+    batch.add_element(table, set, &NftElement::key(key.as_bytes()));
+}
+
+fn delete_key(batch: &mut Batch, table: &Table, set: &str, key: Concat) {
+    batch.delete_element(table, set, key.as_bytes(), None);
 }
 
 /// Applies an incremental plan. Returns the size of the transaction in bytes.
 pub fn change(socket: &mut Socket, plan: &Plan) -> Result<usize, Error> {
     let mut batch = Batch::new();
     append(plan, &mut batch);
+
     let bytes = batch.len();
     socket.commit(batch)?;
     Ok(bytes)
@@ -90,6 +102,7 @@ pub fn rebuild(socket: &mut Socket, families: &[Family], plan: &Plan) -> Result<
         batch.remove_table(&table(*family));
         layout::ruleset(*family).create(&mut batch);
     }
+
     append(plan, &mut batch);
     let bytes = batch.len();
     socket.commit(batch)?;
@@ -103,6 +116,7 @@ pub fn holds(socket: &mut Socket, families: &[Family], entries: &BTreeSet<Entry>
             return Ok(false);
         }
     }
+
     Ok(true)
 }
 
@@ -122,22 +136,21 @@ struct Contents<'a> {
 impl<'a> Contents<'a> {
     fn desired(family: Family, entries: &'a BTreeSet<Entry>) -> Self {
         let mut contents = Self::default();
-        let directions = Direction::BOTH.into_iter();
-        for set in directions
-            .flat_map(|direction| [pods(direction), map(direction)])
-            .chain([RELAYS])
-        {
-            contents.sets.insert(set, BTreeMap::new());
+        contents.sets.insert(RELAYS, BTreeMap::new());
+        for direction in Direction::BOTH {
+            contents.sets.insert(pods(direction), BTreeMap::new());
+            contents.sets.insert(map(direction), BTreeMap::new());
+            contents.chains.insert(drops(direction), Vec::new());
         }
-        contents
-            .chains
-            .extend(Direction::BOTH.map(|direction| (drops(direction), Vec::new())));
-        let in_table = |entry: &&Entry| {
-            entry
+
+        for entry in entries {
+            if entry
                 .address()
-                .is_none_or(|address| Family::of(address) == family)
-        };
-        for entry in entries.iter().filter(in_table) {
+                .is_some_and(|address| Family::of(address) != family)
+            {
+                continue;
+            }
+
             match entry {
                 Entry::Set(set) => match set.content {
                     Content::Blocks(..) | Content::Ports(_) => _ = contents.uncompared_sets.insert(&set.name),
@@ -173,6 +186,7 @@ impl<'a> Contents<'a> {
                 }
             }
         }
+
         contents
     }
 
@@ -192,18 +206,20 @@ impl<'a> Contents<'a> {
         if !layout::ruleset(family).holds(socket, |chain| self.chains.contains_key(chain))? {
             return Ok(false);
         }
+
         let chains = socket.chains(&table)?;
-        let is_hooked = |direction: &Direction| {
-            let hook = layout::base(*direction)
+        for &direction in &self.hooked {
+            let hook = layout::base(direction)
                 .base
                 .map(|base| (base.hook as u32, base.priority));
-            chains
+            if !chains
                 .iter()
-                .any(|chain| chain.name == map(*direction) && chain.hook == hook)
-        };
-        if !self.hooked.iter().all(is_hooked) {
-            return Ok(false);
+                .any(|chain| chain.name == map(direction) && chain.hook == hook)
+            {
+                return Ok(false);
+            }
         }
+
         let mut rules: BTreeMap<String, Vec<Option<String>>> =
             chains.into_iter().map(|chain| (chain.name, Vec::new())).collect();
         for rule in socket.rules(&table)? {
@@ -216,6 +232,7 @@ impl<'a> Contents<'a> {
         {
             return Ok(false);
         }
+
         let names: BTreeSet<String> = socket.sets(&table)?.into_iter().collect();
         // The elements of `selves` are derived from the elements of `pods`.
         let selves = Direction::BOTH.map(selves);
@@ -229,18 +246,22 @@ impl<'a> Contents<'a> {
         if !names.iter().map(String::as_str).eq(desired) {
             return Ok(false);
         }
+
         for (set, desired) in &self.sets {
             if elements(socket, family, set)? != *desired {
                 return Ok(false);
             }
         }
+
         Ok(true)
     }
 }
 
 fn comments(rules: impl IntoIterator<Item = Rule>) -> Vec<Option<String>> {
-    let kept = |rule: Rule| rule.comment.as_deref().map(comment_kept).map(str::to_string);
-    rules.into_iter().map(kept).collect()
+    rules
+        .into_iter()
+        .map(|rule| rule.comment.as_deref().map(comment_kept).map(str::to_string))
+        .collect()
 }
 
 /// The elements of a set, or of a map with their verdicts.
@@ -250,15 +271,20 @@ fn elements(
     set: &str,
 ) -> Result<BTreeMap<Element, Option<Verdict>>, Error> {
     let found = RefCell::new(BTreeMap::new());
-    let restart = || found.borrow_mut().clear();
-    socket.elements(&table(family), set, restart, |element| {
-        let mut fields = Fields(element.key);
-        if let Some(address) = fields.ip(family == Family::Ip6) {
-            let port = fields.port();
-            found
-                .borrow_mut()
-                .insert(Element { address, port }, element.verdict());
-        }
-    })?;
+    socket.elements(
+        &table(family),
+        set,
+        || found.borrow_mut().clear(),
+        |element| {
+            let mut fields = Fields(element.key);
+            if let Some(address) = fields.ip(family == Family::Ip6) {
+                let port = fields.port();
+                found
+                    .borrow_mut()
+                    .insert(Element { address, port }, element.verdict());
+            }
+        },
+    )?;
+
     Ok(found.into_inner())
 }

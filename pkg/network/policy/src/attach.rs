@@ -81,8 +81,10 @@ impl Attacher {
     pub fn attach(&self, attachment: Attachment) -> Result<(), AttachError> {
         let (sender, result) = oneshot::channel();
         let link = attachment.link.clone();
-        let sent = self.requests.send(Request::Attach(attachment, sender));
-        sent.map_err(|_| AttachError::Ended)?;
+        self.requests
+            .send(Request::Attach(attachment, sender))
+            .map_err(|_| AttachError::Ended)?;
+
         let result = result.blocking_recv().unwrap_or(Err(AttachError::Ended));
         if result.is_err() {
             self.detach(&link);

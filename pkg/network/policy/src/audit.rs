@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use crate::model::{Direction, ObjectKey, Protocol};
-use crate::verdict::{Denied, Target, Verdict};
+use crate::verdict::{ConnectionEnd, Denied, Target, Verdict};
 use crate::view::View;
 
 /// The maximum number of clients listed in a line.
@@ -40,6 +40,7 @@ impl fmt::Display for Finding {
         if self.from.len() > NAMED_MAX {
             write!(f, " and {} more", self.from.len() - NAMED_MAX)?;
         }
+
         let policies: Vec<String> = self.policies.iter().map(ToString::to_string).collect();
         write!(
             f,
@@ -49,6 +50,7 @@ impl fmt::Display for Finding {
             self.direction,
             policies.join(", ")
         )?;
+
         match self.open {
             0 => Ok(()),
             1 => write!(f, " (1 connection)"),
@@ -59,47 +61,62 @@ impl fmt::Display for Finding {
 
 type Findings = BTreeMap<(Direction, String, String, Vec<ObjectKey>), (BTreeSet<String>, usize)>;
 
-fn note(into: &mut Findings, denied: Denied, from: String, to: String, port: String, open: usize) {
-    let found = into
+fn record(findings: &mut Findings, denied: Denied, from: String, to: String, port: String, open: usize) {
+    let (clients, connections) = findings
         .entry((denied.direction, to, port, denied.policies))
         .or_default();
-    found.0.insert(from);
-    found.1 += open;
+    clients.insert(from);
+    *connections += open;
 }
 
 fn list(findings: Findings) -> Vec<Finding> {
-    let finding = |((direction, to, port, policies), (from, open))| Finding {
-        direction,
-        to,
-        port,
-        policies,
-        from,
-        open,
-    };
-    findings.into_iter().map(finding).collect()
+    findings
+        .into_iter()
+        .map(|((direction, to, port, policies), (from, open))| Finding {
+            direction,
+            to,
+            port,
+            policies,
+            from,
+            open,
+        })
+        .collect()
+}
+
+fn end_name(end: ConnectionEnd<'_>) -> String {
+    match end.pod {
+        Some((key, _)) => key.to_string(),
+        None => end.address.to_string(),
+    }
+}
+
+fn pod_end<'a>(view: &'a View, key: &ObjectKey, address: IpAddr) -> ConnectionEnd<'a> {
+    ConnectionEnd {
+        address,
+        pod: view.pods.get_key_value(key),
+    }
 }
 
 /// The open connections that would be denied.
 pub fn flows(view: &View, flows: impl IntoIterator<Item = Flow>) -> Vec<Finding> {
     let mut findings = Findings::new();
     for flow in flows {
-        let (from, to) = (view.end(flow.from.ip()), view.end(flow.to.ip()));
+        let from = view.end(flow.from.ip());
+        let to = view.end(flow.to.ip());
         let target = Target {
             protocol: Protocol::from_number(flow.protocol),
             port: flow.to.port(),
         };
+
         if let Verdict::Denied(denied) = view.evaluate(from, to, target) {
-            let name = |end: crate::verdict::ConnectionEnd<'_>| {
-                end.pod
-                    .map_or_else(|| end.address.to_string(), |(key, _)| key.to_string())
+            let port = match target.protocol {
+                Some(protocol) => format!("{protocol} {}", target.port),
+                None => format!("protocol {} {}", flow.protocol, target.port),
             };
-            let protocol = target
-                .protocol
-                .map_or_else(|| format!("protocol {}", flow.protocol), |p| p.to_string());
-            let port = format!("{protocol} {}", flow.to.port());
-            note(&mut findings, denied, name(from), name(to), port, 1);
+            record(&mut findings, denied, end_name(from), end_name(to), port, 1);
         }
     }
+
     list(findings)
 }
 
@@ -110,32 +127,36 @@ pub fn pairs(before: &View, after: &View, ports: &BTreeMap<ObjectKey, Vec<(Proto
         let declared = ports.get(to).map(Vec::as_slice).unwrap_or_default();
         for address in &facts.addresses {
             for (from, other) in after.pods.iter().filter(|(from, _)| *from != to) {
-                let of_family = |a: &&std::net::IpAddr| a.is_ipv6() == address.is_ipv6();
-                let Some(source) = other.addresses.iter().find(of_family) else {
+                let Some(source) = other
+                    .addresses
+                    .iter()
+                    .find(|source| source.is_ipv6() == address.is_ipv6())
+                else {
                     continue;
                 };
+
                 for (protocol, port) in declared {
                     let target = Target {
                         protocol: Some(*protocol),
                         port: *port,
                     };
-                    let evaluate = |view: &View| {
-                        let end = |key, address| crate::verdict::ConnectionEnd {
-                            address,
-                            pod: view.pods.get_key_value(key),
-                        };
-                        view.evaluate(end(from, *source), end(to, *address), target)
+                    let client = pod_end(after, from, *source);
+                    let server = pod_end(after, to, *address);
+                    let Verdict::Denied(denied) = after.evaluate(client, server, target) else {
+                        continue;
                     };
-                    if let Verdict::Denied(denied) = evaluate(after)
-                        && evaluate(before).is_allowed()
-                    {
+
+                    let client = pod_end(before, from, *source);
+                    let server = pod_end(before, to, *address);
+                    if before.evaluate(client, server, target).is_allowed() {
                         let port = format!("{protocol} {port}");
-                        note(&mut findings, denied, from.to_string(), to.to_string(), port, 0);
+                        record(&mut findings, denied, from.to_string(), to.to_string(), port, 0);
                     }
                 }
             }
         }
     }
+
     list(findings)
 }
 

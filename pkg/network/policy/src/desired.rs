@@ -131,39 +131,41 @@ pub struct PodSets {
 impl PodSets {
     /// Adds a reference to the set, and returns whether the set is new.
     pub fn add(&mut self, set: &PodSet) -> bool {
-        let is_new = self.counts.add(set.name.clone());
-        if is_new {
-            match &set.members {
-                Members::Selected(selector) => {
-                    let selectors = self.selectors.entry(namespace(selector)).or_default();
-                    selectors.insert(set.name.clone(), Arc::clone(selector));
-                }
-                Members::NamedPort(protocol, port) => {
-                    self.ports.insert((*protocol, port.clone()), set.name.clone());
-                }
+        if !self.counts.add(set.name.clone()) {
+            return false;
+        }
+
+        match &set.members {
+            Members::Selected(selector) => {
+                let selectors = self.selectors.entry(namespace(selector)).or_default();
+                selectors.insert(set.name.clone(), Arc::clone(selector));
+            }
+            Members::NamedPort(protocol, port) => {
+                self.ports.insert((*protocol, port.clone()), set.name.clone());
             }
         }
-        is_new
+        true
     }
 
     /// Removes a reference to the set, and returns whether no policy uses it any more.
     pub fn remove(&mut self, set: &PodSet) -> bool {
-        let is_unused = self.counts.remove(&set.name);
-        if is_unused {
-            match &set.members {
-                Members::Selected(selector) => {
-                    let namespace = namespace(selector);
-                    if let Some(selectors) = self.selectors.get_mut(&namespace) {
-                        selectors.remove(&set.name);
-                        if selectors.is_empty() {
-                            self.selectors.remove(&namespace);
-                        }
+        if !self.counts.remove(&set.name) {
+            return false;
+        }
+
+        match &set.members {
+            Members::Selected(selector) => {
+                let namespace = namespace(selector);
+                if let Some(selectors) = self.selectors.get_mut(&namespace) {
+                    selectors.remove(&set.name);
+                    if selectors.is_empty() {
+                        self.selectors.remove(&namespace);
                     }
                 }
-                Members::NamedPort(protocol, port) => _ = self.ports.remove(&(*protocol, port.clone())),
             }
+            Members::NamedPort(protocol, port) => _ = self.ports.remove(&(*protocol, port.clone())),
         }
-        is_unused
+        true
     }
 
     /// The selectors of pods in one namespace, or with `None`, those that select namespaces too.
@@ -188,7 +190,6 @@ fn namespace(selector: &PodSelector) -> Option<String> {
 /// The sets of pods that a policy uses, each once.
 pub fn pod_sets(policy: &Policy) -> Vec<PodSet> {
     let mut sets = BTreeMap::new();
-    let mut add = |name: Name, members| _ = sets.insert(name.clone(), PodSet { name, members });
     for rule in Direction::BOTH
         .into_iter()
         .filter_map(|direction| policy.rules(direction))
@@ -196,37 +197,39 @@ pub fn pod_sets(policy: &Policy) -> Vec<PodSet> {
     {
         for peer in rule.peers.iter().flatten() {
             if let Peer::Pods(selector) = peer {
-                add(
-                    selector_name(selector),
-                    Members::Selected(Arc::new(selector.clone())),
-                );
+                let name = selector_name(selector);
+                let members = Members::Selected(Arc::new(selector.clone()));
+                sets.insert(name.clone(), PodSet { name, members });
             }
         }
+
         for port in rule.ports.iter().flatten() {
-            if let PortMatch::Named(name) = &port.at {
-                add(
-                    port_name(port.protocol, name),
-                    Members::NamedPort(port.protocol, name.clone()),
-                );
+            if let PortMatch::Named(named) = &port.at {
+                let name = port_name(port.protocol, named);
+                let members = Members::NamedPort(port.protocol, named.clone());
+                sets.insert(name.clone(), PodSet { name, members });
             }
         }
     }
+
     sets.into_values().collect()
 }
 
 pub fn policy_entries(key: &ObjectKey, policy: &Policy) -> Vec<Entry> {
-    let sets = pod_sets(policy).into_iter().map(|PodSet { name, members }| {
+    let mut entries = BTreeSet::new();
+    for PodSet { name, members } in pod_sets(policy) {
         let content = match members {
             Members::Selected(_) => Content::Pods,
             Members::NamedPort(..) => Content::NamedPorts,
         };
-        Entry::Set(Arc::new(SetSpec { name, content }))
-    });
-    let mut entries: BTreeSet<Entry> = sets.collect();
+        entries.insert(Entry::Set(Arc::new(SetSpec { name, content })));
+    }
+
     for direction in Direction::BOTH {
         let Some(rules) = policy.rules(direction) else {
             continue;
         };
+
         let mut specs = Vec::new();
         for rule in rules {
             let ports = port_matches(rule, &mut entries);
@@ -240,9 +243,11 @@ pub fn policy_entries(key: &ObjectKey, policy: &Policy) -> Vec<Entry> {
             }
         }
         specs.dedup();
+
         let name = chain_name(direction, key);
         entries.insert(Entry::Chain(Arc::new(ChainSpec { name, rules: specs })));
     }
+
     entries.into_iter().collect()
 }
 
@@ -259,7 +264,9 @@ fn peer_matches(
     let Some(peers) = &rule.peers else {
         return vec![(PeerMatch::Any, format!("{word} anywhere"))];
     };
-    let (mut matches, mut blocks) = (Vec::new(), Vec::new());
+
+    let mut matches = Vec::new();
+    let mut blocks = Vec::new();
     for peer in peers {
         match peer {
             Peer::Pods(selector) => {
@@ -271,17 +278,21 @@ fn peer_matches(
             Peer::Block(block) => blocks.push(block),
         }
     }
+
     if !blocks.is_empty() {
-        let [v4, v6] = [Family::Ip, Family::Ip6].map(|family| ranges::union(family, &blocks));
+        let v4 = ranges::union(Family::Ip, &blocks);
+        let v6 = ranges::union(Family::Ip6, &blocks);
         let name = hashed("blocks", &format!("{v4:?} {v6:?}"));
         let texts: Vec<String> = blocks.iter().map(ToString::to_string).collect();
         matches.push((
             PeerMatch::In(name.clone()),
             format!("{word} {}", texts.join(" or ")),
         ));
+
         let content = Content::Blocks(v4, v6);
         entries.insert(Entry::Set(Arc::new(SetSpec { name, content })));
     }
+
     matches
 }
 
@@ -291,9 +302,12 @@ fn port_matches(rule: &Rule, entries: &mut BTreeSet<Entry>) -> Vec<(PortsMatch, 
     let Some(ports) = &rule.ports else {
         return vec![(PortsMatch::Any, String::new())];
     };
+
     let mut matches = Vec::new();
     for protocol in Protocol::ALL {
-        let (mut any, mut numbers, mut names) = (false, Vec::new(), BTreeSet::new());
+        let mut any = false;
+        let mut numbers = Vec::new();
+        let mut names = BTreeSet::new();
         for port in ports.iter().filter(|port| port.protocol == protocol) {
             match &port.at {
                 PortMatch::Any => any = true,
@@ -301,19 +315,14 @@ fn port_matches(rule: &Rule, entries: &mut BTreeSet<Entry>) -> Vec<(PortsMatch, 
                 PortMatch::Named(name) => _ = names.insert(name),
             }
         }
+
         if any {
             matches.push((PortsMatch::Protocol(protocol), format!(", {protocol}")));
             continue;
         }
+
         ranges::merge(&mut numbers);
-        let spell = |(first, last): &(u16, u16)| {
-            if first == last {
-                first.to_string()
-            } else {
-                format!("{first}-{last}")
-            }
-        };
-        let texts: Vec<String> = numbers.iter().map(spell).collect();
+        let texts: Vec<String> = numbers.iter().copied().map(format_port_range).collect();
         let text = texts.join(",");
         let comment = format!(", {protocol} {text}");
         match numbers[..] {
@@ -326,15 +335,22 @@ fn port_matches(rule: &Rule, entries: &mut BTreeSet<Entry>) -> Vec<(PortsMatch, 
                 entries.insert(Entry::Set(Arc::new(SetSpec { name, content })));
             }
         }
-        let named = |name: &String| {
-            (
-                PortsMatch::Named(protocol, port_name(protocol, name)),
-                format!(", {protocol} {name}"),
-            )
-        };
-        matches.extend(names.into_iter().map(named));
+
+        for name in names {
+            let port = PortsMatch::Named(protocol, port_name(protocol, name));
+            matches.push((port, format!(", {protocol} {name}")));
+        }
     }
+
     matches
+}
+
+fn format_port_range((first, last): (u16, u16)) -> String {
+    if first == last {
+        first.to_string()
+    } else {
+        format!("{first}-{last}")
+    }
 }
 
 pub fn pod_entries(view: &View, sets: &PodSets, key: &ObjectKey, pod: &PodFacts) -> BTreeSet<Entry> {
@@ -342,29 +358,32 @@ pub fn pod_entries(view: &View, sets: &PodSets, key: &ObjectKey, pod: &PodFacts)
     if pod.addresses.is_empty() {
         return entries;
     }
-    let mut add_to = |set: &Name, port| {
-        let elements = pod.addresses.iter().map(|address| Element {
-            address: *address,
-            port,
-        });
-        entries.extend(elements.map(|element| Entry::Element(set.clone(), element)));
-    };
+
     for (set, selector) in sets.selectors(Some(&key.namespace)).chain(sets.selectors(None)) {
         if view.selects(selector, key, pod) {
-            add_to(set, None);
+            add_elements(&mut entries, set, pod, None);
         }
     }
+
     for port in &pod.ports {
         if let Some(set) = sets.ports.get(&(port.protocol, port.name.clone())) {
-            add_to(set, Some(port.number));
+            add_elements(&mut entries, set, pod, Some(port.number));
         }
     }
+
     if pod.local {
         for direction in Direction::BOTH {
             isolate(view, direction, key, pod, &mut entries);
         }
     }
+
     entries
+}
+
+fn add_elements(entries: &mut BTreeSet<Entry>, set: &Name, pod: &PodFacts, port: Option<u16>) {
+    for &address in &pod.addresses {
+        entries.insert(Entry::Element(set.clone(), Element { address, port }));
+    }
 }
 
 fn isolate(
@@ -374,8 +393,8 @@ fn isolate(
     pod: &PodFacts,
     entries: &mut BTreeSet<Entry>,
 ) {
-    let policies = view.isolating(key, pod, direction);
-    let mut chains: Vec<Name> = policies
+    let mut chains: Vec<Name> = view
+        .isolating(key, pod, direction)
         .map(|(policy, _)| chain_name(direction, policy))
         .collect();
     let chain = match &chains[..] {
@@ -392,8 +411,10 @@ fn isolate(
             name
         }
     };
-    let isolated = |address: &IpAddr| Entry::Isolated(direction, *address, Some(chain.clone()));
-    entries.extend(pod.addresses.iter().map(isolated));
+
+    for &address in &pod.addresses {
+        entries.insert(Entry::Isolated(direction, address, Some(chain.clone())));
+    }
 }
 
 fn short(direction: Direction) -> &'static str {
@@ -409,6 +430,7 @@ pub fn chain_name(direction: Direction, policy: &ObjectKey) -> Name {
     if full.len() <= NAME_LENGTH_MAX {
         return full.into();
     }
+
     // Names of objects are ASCII.
     hashed(full.get(..NAME_LENGTH_MAX - 17).unwrap_or_default(), &full)
 }

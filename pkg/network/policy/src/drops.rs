@@ -74,6 +74,7 @@ impl DenialLog {
         let Ok(mut denials) = self.0.try_lock() else {
             return;
         };
+
         if denials
             .pruned
             .is_none_or(|at| now.duration_since(at) > Duration::from_secs(1))
@@ -82,6 +83,7 @@ impl DenialLog {
             denials.latest.shrink_if_sparse();
             denials.pruned = Some(now);
         }
+
         if denials.latest.len() < DROPS_MAX as usize || denials.latest.contains_key(&denial) {
             denials.latest.insert(denial, now);
         }
@@ -90,11 +92,12 @@ impl DenialLog {
     /// The recent denials, each with its age.
     pub(crate) fn recent(&self, now: Instant) -> Vec<(Denial, Duration)> {
         let denials = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let aged = denials
+        denials
             .latest
             .iter()
-            .map(|(denial, at)| (*denial, now.duration_since(*at)));
-        aged.filter(|(_, age)| *age < RETENTION).collect()
+            .map(|(denial, at)| (*denial, now.duration_since(*at)))
+            .filter(|(_, age)| *age < RETENTION)
+            .collect()
     }
 }
 
@@ -107,8 +110,14 @@ impl RecentDrops {
                 Direction::Egress => denial.client,
                 Direction::Ingress => denial.server.ip(),
             };
-            let pod = view.end_at(isolated).pod.into_iter();
-            let policies = pod.flat_map(|(key, pod)| view.isolating(key, pod, denial.direction));
+            let policies = match view.end_at(isolated).pod {
+                Some((key, pod)) => view
+                    .isolating(key, pod, denial.direction)
+                    .map(|(policy, _)| policy.to_string())
+                    .collect(),
+                None => Vec::new(),
+            };
+
             self.drops.push(DroppedFlow {
                 client: denial.client,
                 is_from_ingress: denial.is_from_ingress,
@@ -116,7 +125,7 @@ impl RecentDrops {
                 protocol: denial.protocol,
                 is_egress: denial.direction == Direction::Egress,
                 age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
-                policies: policies.map(|(key, _)| key.to_string()).collect(),
+                policies,
             });
         }
     }
@@ -133,8 +142,13 @@ pub(crate) fn read_set(
         &layout::table(family),
         layout::drops(direction),
         || found.borrow_mut().clear(),
-        |element| found.borrow_mut().extend(decode(family, direction, element)),
+        |element| {
+            if let Some(denial) = decode(family, direction, element) {
+                found.borrow_mut().push(denial);
+            }
+        },
     );
+
     match read {
         // The set exists only while a pod is isolated in that direction.
         Err(error) if error.errno() != Some(Errno::ENOENT) => Err(error),
@@ -147,6 +161,7 @@ fn decode(family: Family, direction: Direction, element: ObservedElement<'_>) ->
     let client = fields.ip(family == Family::Ip6)?;
     let server = fields.ip(family == Family::Ip6)?;
     let protocol = Protocol::from_number(fields.proto()?)?;
+
     let denial = Denial {
         client,
         is_from_ingress: false,
@@ -154,10 +169,8 @@ fn decode(family: Family, direction: Direction, element: ObservedElement<'_>) ->
         protocol,
         direction,
     };
-    Some((
-        denial,
-        RETENTION.saturating_sub(Duration::from_millis(element.expires_ms?)),
-    ))
+    let age = RETENTION.saturating_sub(Duration::from_millis(element.expires_ms?));
+    Some((denial, age))
 }
 
 #[cfg(test)]

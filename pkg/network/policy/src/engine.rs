@@ -16,7 +16,7 @@ use crate::model::{Direction, Namespaces, ObjectKey, Policy};
 use crate::plan::{BaseChain, Delta, Isolation, Plan};
 use crate::ref_counts::RefCounts;
 use crate::shared::{IndexedView, SharedView};
-use crate::view::{Labels, NamedPort, PodFacts, View, of_namespace};
+use crate::view::{Labels, PodFacts, of_namespace};
 
 /// An address and the direction in which it is isolated.
 type IsolatedAddress = (Direction, IpAddr);
@@ -69,17 +69,13 @@ impl Engine {
 
     /// All desired entries.
     pub fn entries(&self) -> BTreeSet<Entry> {
-        let places = self
-            .isolated_places()
-            .into_iter()
-            .filter_map(|(direction, address)| {
-                Some(Entry::Isolated(
-                    direction,
-                    address,
-                    self.isolation((direction, address))?,
-                ))
-            });
-        self.shared_entries().cloned().chain(places).collect()
+        let mut entries: BTreeSet<Entry> = self.shared_entries().cloned().collect();
+        for (direction, address) in self.isolated_places() {
+            if let Some(chain) = self.isolation((direction, address)) {
+                entries.insert(Entry::Isolated(direction, address, chain));
+            }
+        }
+        entries
     }
 
     pub fn entry_count(&self) -> usize {
@@ -94,8 +90,10 @@ impl Engine {
 
     /// All entries except isolation entries.
     fn shared_entries(&self) -> impl Iterator<Item = &Entry> {
-        let entries = self.entries.0.keys();
-        entries.filter(|entry| !matches!(entry, Entry::Isolated(..)))
+        self.entries
+            .0
+            .keys()
+            .filter(|entry| !matches!(entry, Entry::Isolated(..)))
     }
 
     fn isolated_places(&self) -> BTreeSet<IsolatedAddress> {
@@ -120,16 +118,19 @@ impl Engine {
                 (true, true) | (false, false) => {}
             }
         }
+
         for (place, previous) in mem::take(&mut self.touched_places) {
             let isolation = self.isolation(place);
             if previous != isolation {
                 delta.isolation.insert(place, (previous, isolation));
             }
         }
+
         let hooked = self.isolating();
         let previous = mem::replace(&mut self.hooked, hooked);
         delta.hooked = &self.hooked - &previous;
         delta.unhooked = &previous - &self.hooked;
+
         Plan::of_delta(delta, &self.families)
     }
 
@@ -138,10 +139,12 @@ impl Engine {
         self.touched = HashMap::new();
         self.touched_places = HashMap::new();
         self.hooked = self.isolating();
-        let places = self.isolated_places().into_iter();
+
         let delta = Delta {
             added: self.shared_entries().cloned().collect(),
-            isolation: places
+            isolation: self
+                .isolated_places()
+                .into_iter()
                 .map(|place| (place, (None, self.isolation(place))))
                 .collect(),
             hooked: self.hooked.clone(),
@@ -157,19 +160,24 @@ impl Engine {
 
     /// The families and directions in which an address is isolated.
     fn isolating(&self) -> BTreeSet<BaseChain> {
-        let lowest = [
+        let lowest_addresses = [
             IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             IpAddr::V6(Ipv6Addr::UNSPECIFIED),
         ];
-        let places = Direction::BOTH
-            .into_iter()
-            .flat_map(|direction| lowest.map(|address| (direction, address)));
-        let isolating = places.filter_map(|(direction, lowest)| {
-            let (found, address, _) = self.isolated.range((direction, lowest, None)..).next()?;
-            let family = Family::of(lowest);
-            (*found == direction && Family::of(*address) == family).then_some((family, direction))
-        });
-        isolating.collect()
+
+        let mut chains = BTreeSet::new();
+        for direction in Direction::BOTH {
+            for lowest in lowest_addresses {
+                let family = Family::of(lowest);
+                if let Some((found, address, _)) = self.isolated.range((direction, lowest, None)..).next()
+                    && *found == direction
+                    && Family::of(*address) == family
+                {
+                    chains.insert((family, direction));
+                }
+            }
+        }
+        chains
     }
 
     pub(crate) fn is_isolated(&self, address: IpAddr) -> bool {
@@ -178,8 +186,12 @@ impl Engine {
     }
 
     fn isolation(&self, (direction, address): IsolatedAddress) -> Option<Isolation> {
-        let (d, a, chain) = self.isolated.range((direction, address, None)..).next()?;
-        ((*d, *a) == (direction, address)).then(|| chain.clone())
+        let (found_direction, found_address, chain) =
+            self.isolated.range((direction, address, None)..).next()?;
+        if *found_direction != direction || *found_address != address {
+            return None;
+        }
+        Some(chain.clone())
     }
 
     fn add(&mut self, entry: Entry) {
@@ -192,6 +204,7 @@ impl Engine {
         if !self.entries.add(entry.clone()) {
             return;
         }
+
         if let Entry::Isolated(direction, address, chain) = entry {
             self.touch_place((direction, address));
             self.isolated.insert((direction, address, chain));
@@ -204,6 +217,7 @@ impl Engine {
         if !self.entries.remove(entry) {
             return;
         }
+
         if let Entry::Isolated(direction, address, chain) = entry {
             self.touch_place((*direction, *address));
             self.isolated.remove(&(*direction, *address, chain.clone()));
@@ -223,8 +237,12 @@ impl Engine {
         previous: impl IntoIterator<Item = &'a Entry>,
         entries: impl IntoIterator<Item = &'a Entry>,
     ) {
-        entries.into_iter().for_each(|entry| self.add(entry.clone()));
-        previous.into_iter().for_each(|entry| self.remove(entry));
+        for entry in entries {
+            self.add(entry.clone());
+        }
+        for entry in previous {
+            self.remove(entry);
+        }
     }
 
     /// Sets a namespace; `None` removes it.
@@ -232,25 +250,28 @@ impl Engine {
         if self.view().namespaces.get(name) == labels.as_ref() {
             return;
         }
-        let selectors: Vec<_> = self
-            .pod_sets
-            .selectors(None)
-            .map(|(_, selector)| selector.clone())
-            .collect();
-        let matches = |view: &View| -> Vec<bool> {
-            selectors
-                .iter()
-                .map(|selector| view.selects_namespace(selector, name))
-                .collect()
-        };
-        let before = matches(&self.view());
+
+        let before = self.namespace_matches(name);
         self.view.write().set_namespace(name, labels);
-        if matches(&self.view()) != before {
-            let pods: Vec<ObjectKey> = of_namespace(&self.view().pods, name)
-                .map(|(key, _)| key.clone())
-                .collect();
-            pods.iter().for_each(|key| self.refresh(key));
+        if self.namespace_matches(name) == before {
+            return;
         }
+
+        let pods: Vec<ObjectKey> = of_namespace(&self.view().pods, name)
+            .map(|(key, _)| key.clone())
+            .collect();
+        for key in &pods {
+            self.refresh(key);
+        }
+    }
+
+    /// For each selector that has a namespace selector, whether it matches this namespace.
+    fn namespace_matches(&self, name: &str) -> Vec<bool> {
+        let view = self.view();
+        self.pod_sets
+            .selectors(None)
+            .map(|(_, selector)| view.selects_namespace(selector, name))
+            .collect()
     }
 
     /// Sets a pod; `None` removes it.
@@ -258,6 +279,7 @@ impl Engine {
         if self.view().pods.get(key) == pod.as_ref() {
             return;
         }
+
         self.view.write().set_pod(key, pod);
         self.refresh(key);
     }
@@ -267,6 +289,7 @@ impl Engine {
         if self.view().policies.get(key) == policy.as_ref() {
             return;
         }
+
         let before = self.view.write().set_policy(key, policy.clone());
         let entries = policy
             .as_ref()
@@ -277,6 +300,7 @@ impl Engine {
         if !entries.is_empty() {
             self.of_policies.insert(key.clone(), entries);
         }
+
         // Members of sets that are new or no longer needed.
         let mut affected = BTreeSet::new();
         for set in policy.iter().flat_map(pod_sets) {
@@ -289,69 +313,67 @@ impl Engine {
                 affected.extend(self.members(&set));
             }
         }
+
         // Pods that the policy starts or ceases to isolate.
-        let types = |policy: &Option<Policy>| {
-            policy
-                .as_ref()
-                .map(|p| Direction::BOTH.map(|d| p.rules(d).is_some()))
-        };
-        let same_types = types(&before) == types(&policy);
+        let same_types = before.as_ref().map(isolated_directions) == policy.as_ref().map(isolated_directions);
         let view = self.view();
         for (key, pod) in of_namespace(&view.pods, &key.namespace).filter(|(_, pod)| pod.local) {
-            let selects = |policy: &Policy| policy.selects.matches_labels(Some(&pod.labels));
-            let [was, is] = [&before, &policy].map(|policy| policy.as_ref().is_some_and(selects));
-            if was != is || is && !same_types {
+            let was_selected = selects(before.as_ref(), pod);
+            let is_selected = selects(policy.as_ref(), pod);
+            if was_selected != is_selected || is_selected && !same_types {
                 affected.insert(key.clone());
             }
         }
         drop(view);
-        affected.iter().for_each(|key| self.refresh(key));
+
+        for key in &affected {
+            self.refresh(key);
+        }
     }
 
     fn members(&self, set: &PodSet) -> Vec<ObjectKey> {
         let view = self.view();
-        let keys =
-            |pods: Vec<(&ObjectKey, &PodFacts)>| pods.into_iter().map(|(key, _)| key.clone()).collect();
         match &set.members {
             Members::Selected(selector) => {
                 let namespaces: Vec<&String> = match &selector.namespaces {
                     Namespaces::Own(namespace) => vec![namespace],
-                    Namespaces::Labelled(labels) => {
-                        let selected = view
-                            .namespaces
-                            .iter()
-                            .filter(|(_, own)| labels.matches_labels(Some(own)));
-                        selected.map(|(namespace, _)| namespace).collect()
-                    }
-                };
-                let pods = namespaces
-                    .into_iter()
-                    .flat_map(|namespace| of_namespace(&view.pods, namespace));
-                keys(
-                    pods.filter(|(_, pod)| selector.pods.matches_labels(Some(&pod.labels)))
-                        .collect(),
-                )
-            }
-            Members::NamedPort(protocol, name) => {
-                let is_port = |port: &NamedPort| port.name == *name && port.protocol == *protocol;
-                keys(
-                    view.pods
+                    Namespaces::Labelled(labels) => view
+                        .namespaces
                         .iter()
-                        .filter(|(_, pod)| pod.ports.iter().any(is_port))
+                        .filter(|(_, own)| labels.matches_labels(Some(own)))
+                        .map(|(namespace, _)| namespace)
                         .collect(),
-                )
+                };
+
+                namespaces
+                    .into_iter()
+                    .flat_map(|namespace| of_namespace(&view.pods, namespace))
+                    .filter(|(_, pod)| selector.pods.matches_labels(Some(&pod.labels)))
+                    .map(|(key, _)| key.clone())
+                    .collect()
             }
+            Members::NamedPort(protocol, name) => view
+                .pods
+                .iter()
+                .filter(|(_, pod)| {
+                    pod.ports
+                        .iter()
+                        .any(|port| port.name == *name && port.protocol == *protocol)
+                })
+                .map(|(key, _)| key.clone())
+                .collect(),
         }
     }
 
     /// Recomputes the entries of a pod.
     fn refresh(&mut self, key: &ObjectKey) {
         let view = self.view();
-        let pod = view.pods.get(key);
-        let entries = pod
-            .map(|pod| pod_entries(&view, &self.pod_sets, key, pod))
-            .unwrap_or_default();
+        let entries = match view.pods.get(key) {
+            Some(pod) => pod_entries(&view, &self.pod_sets, key, pod),
+            None => BTreeSet::new(),
+        };
         drop(view);
+
         let previous = self.of_pods.remove(key).unwrap_or_default();
         self.replace(previous.difference(&entries), entries.difference(&previous));
         if !entries.is_empty() {
@@ -362,9 +384,12 @@ impl Engine {
     /// Accepts connections from the relays of another node with these pod networks, which are empty if the
     /// node is gone.
     pub fn set_relays(&mut self, node: &str, networks: &[PodCidr]) {
-        let addresses = networks.iter().filter_map(|network| network.relay());
-        let element = |address| Entry::Element(RELAYS.into(), Element { address, port: None });
-        let entries: Vec<Entry> = addresses.map(element).collect();
+        let entries: Vec<Entry> = networks
+            .iter()
+            .filter_map(|network| network.relay())
+            .map(|address| Entry::Element(RELAYS.into(), Element { address, port: None }))
+            .collect();
+
         let previous = self.of_nodes.remove(node).unwrap_or_default();
         self.replace(&previous, &entries);
         if !entries.is_empty() {
@@ -391,4 +416,12 @@ impl Engine {
             }
         }
     }
+}
+
+fn isolated_directions(policy: &Policy) -> [bool; 2] {
+    Direction::BOTH.map(|direction| policy.rules(direction).is_some())
+}
+
+fn selects(policy: Option<&Policy>, pod: &PodFacts) -> bool {
+    policy.is_some_and(|policy| policy.selects.matches_labels(Some(&pod.labels)))
 }

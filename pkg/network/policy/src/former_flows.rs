@@ -14,6 +14,7 @@ pub(crate) fn delete(socket: &mut Socket, addresses: &[IpAddr]) -> Result<(), Er
         if !addresses.iter().any(|address| Family::of(*address) == family) {
             continue;
         }
+
         for entry in conntrack::list_of(socket, family, &protocols, |entry| involves(entry, addresses))? {
             conntrack::delete(socket, &entry)?;
         }

@@ -138,18 +138,19 @@ pub(crate) fn base(direction: Direction) -> Chain {
 }
 
 pub(crate) fn base_rules(family: Family, direction: Direction) -> [Rule; 2] {
-    let (pods, [own, _]) = (pods(direction), ends(direction));
+    let pods = pods(direction);
+    let [own, _] = ends(direction);
     let payload = match direction {
         Direction::Ingress => Field::Daddr,
         Direction::Egress => Field::Saddr,
     };
-    let rule = || Rule::new(map(direction));
+
     [
-        rule()
+        Rule::new(map(direction))
             .in_set(family, &[own], pods)
             .goto(pods)
             .comment("isolated pods"),
-        rule()
+        Rule::new(map(direction))
             .ct_none()
             .in_set(family, &[payload], pods)
             .goto(pods)
@@ -185,42 +186,17 @@ pub(crate) fn drops_rules(family: Family, direction: Direction) -> [Rule; 3] {
 
 /// The part of a table that does not depend on policies.
 pub fn ruleset(family: Family) -> Ruleset {
-    let relays = Set::of(RELAYS, address(family)).comment(
-        "relays of other nodes, which enforce policies \
-        themselves",
-    );
+    let relays =
+        Set::of(RELAYS, address(family)).comment("relays of other nodes, which enforce policies themselves");
     let mut ruleset = Ruleset::new(table(family), "svcnet NetworkPolicy").set(relays);
+
     for direction in [Direction::Egress, Direction::Ingress] {
-        let (pods, map, selves, [own, other]) = (
-            pods(direction),
-            map(direction),
-            selves(direction),
-            ends(direction),
-        );
+        let pods = pods(direction);
+        let map = map(direction);
+        let selves = selves(direction);
+        let [own, other] = ends(direction);
         let both = [Field::OriginalSaddr, Field::ReplySaddr];
-        let rule = || Rule::new(pods);
-        let from_relays = rule()
-            .in_set(family, &[other], RELAYS)
-            .accept()
-            .comment("relays of other nodes");
-        let rules = [
-            Some(rule().vmap(family, &[own], map).comment("the pod's policies")),
-            Some(from_relays).filter(|_| direction == Direction::Ingress),
-            Some(
-                rule()
-                    .from_this_host()
-                    .accept()
-                    .comment("from the pod's own node"),
-            ),
-            Some(
-                rule()
-                    .in_set(family, &both, selves)
-                    .accept()
-                    .comment("from the pod to itself"),
-            ),
-            Some(rule().jump(drops(direction)).comment("record the drop")),
-            Some(rule().counter().drop().comment("everything else")),
-        ];
+
         ruleset = ruleset
             .set(Set::of(pods, address(family)).comment("isolated pods of this node"))
             .set(Set::of(selves, two_addresses(family)).comment("isolated pods, each with itself"))
@@ -230,8 +206,35 @@ pub fn ruleset(family: Family) -> Ruleset {
             )
             .chain(Chain::regular(pods))
             .open_chain(Chain::regular(drops(direction)));
-        ruleset = rules.into_iter().flatten().fold(ruleset, Ruleset::rule);
+
+        let mut rules = vec![
+            Rule::new(pods)
+                .vmap(family, &[own], map)
+                .comment("the pod's policies"),
+        ];
+        if direction == Direction::Ingress {
+            rules.push(
+                Rule::new(pods)
+                    .in_set(family, &[other], RELAYS)
+                    .accept()
+                    .comment("relays of other nodes"),
+            );
+        }
+        rules.extend([
+            Rule::new(pods)
+                .from_this_host()
+                .accept()
+                .comment("from the pod's own node"),
+            Rule::new(pods)
+                .in_set(family, &both, selves)
+                .accept()
+                .comment("from the pod to itself"),
+            Rule::new(pods).jump(drops(direction)).comment("record the drop"),
+            Rule::new(pods).counter().drop().comment("everything else"),
+        ]);
+        ruleset = rules.into_iter().fold(ruleset, Ruleset::rule);
     }
+
     ruleset
 }
 
@@ -245,19 +248,14 @@ pub(crate) fn add_set(batch: &mut Batch, family: Family, spec: &SetSpec) {
     };
     let name = spec.name.to_string().into();
     batch.add_set(&table, &Set { name, ..set });
+
     let ranges: Vec<[Vec<u8>; 2]> = match &spec.content {
         Content::Pods | Content::NamedPorts => return,
         Content::Blocks(v4, v6) => {
-            let key = |number| {
-                Concat::new()
-                    .ip(ranges::address(family, number))
-                    .as_bytes()
-                    .to_vec()
-            };
             let ranges = if family == Family::Ip { v4 } else { v6 };
             ranges
                 .iter()
-                .map(|(first, last)| [*first, *last].map(key))
+                .map(|&(first, last)| [address_key(family, first), address_key(family, last)])
                 .collect()
         }
         Content::Ports(ports) => ports
@@ -265,11 +263,19 @@ pub(crate) fn add_set(batch: &mut Batch, family: Family, spec: &SetSpec) {
             .map(|(first, last)| [first, last].map(|port| port.to_be_bytes().to_vec()))
             .collect(),
     };
+
     batch.add_ranges(
         &table,
         &spec.name,
         ranges.iter().map(|[first, last]| (&first[..], &last[..])),
     );
+}
+
+fn address_key(family: Family, number: u128) -> Vec<u8> {
+    Concat::new()
+        .ip(ranges::address(family, number))
+        .as_bytes()
+        .to_vec()
 }
 
 pub(crate) fn element_key(element: Element) -> Concat {
@@ -300,10 +306,12 @@ fn rule(family: Family, chain: &str, spec: &RuleSpec) -> Rule {
             comment,
         } => (*direction, peer, port, comment),
     };
+
     if let PeerMatch::In(set) = peer {
         let [_, other] = ends(direction);
         rule = rule.in_set(family, &[other], set);
     }
+
     let rule = match port {
         PortsMatch::Any => rule,
         PortsMatch::Protocol(protocol) => rule.ct_protocol(protocol.number()),

@@ -10,7 +10,7 @@ use svcnet_api::manifest;
 use svcnet_api::{ApiError, Kind, registry, schema};
 
 pub use crate::compat::manifests::*;
-use crate::model::{ObjectKey, Policy};
+use crate::model::{ObjectKey, ParseError, Policy};
 use crate::view::View;
 
 const VERSION: &str = "networking.k8s.io/v1";
@@ -30,9 +30,11 @@ pub struct Manifests {
 pub fn read(text: &str, namespace: &str) -> anyhow::Result<Manifests> {
     let mut found = Manifests::default();
     for object in manifest::objects(text)? {
-        let (version, kind) = (object.api_version().to_string(), object.kind().to_string());
+        let version = object.api_version().to_string();
+        let kind = object.kind().to_string();
         let group = version.split('/').next().unwrap_or_default();
         let known = registry::by_kind(&version, &kind);
+
         match (known, kind.as_str()) {
             (Some(known), KIND) => {
                 let value = object.check(known, namespace)?;
@@ -40,9 +42,11 @@ pub fn read(text: &str, namespace: &str) -> anyhow::Result<Manifests> {
             }
             (Some(known), "Namespace") => {
                 let value = object.check(known, "")?;
-                let name = value["metadata"]["name"].as_str().unwrap_or_default().to_string();
-                let labels = BTreeMap::deserialize(&value["metadata"]["labels"]);
-                let mut labels: BTreeMap<String, String> = labels.unwrap_or_default();
+                let name = metadata_text(&value, "name").unwrap_or_default().to_string();
+                let mut labels: BTreeMap<String, String> = value
+                    .pointer("/metadata/labels")
+                    .and_then(|labels| BTreeMap::deserialize(labels).ok())
+                    .unwrap_or_default();
                 labels.insert(LABEL_NAME.to_string(), name.clone());
                 found.namespaces.insert(name, labels);
             }
@@ -54,21 +58,34 @@ pub fn read(text: &str, namespace: &str) -> anyhow::Result<Manifests> {
             _ => *found.skipped.entry(kind).or_default() += 1,
         }
     }
+
     Ok(found)
 }
 
 fn policy(kind: &Kind, value: &Value) -> anyhow::Result<(ObjectKey, Policy)> {
-    let text = |field: &str| value["metadata"][field].as_str().unwrap_or_default();
-    let key = ObjectKey::new(text("namespace"), text("name"));
+    let key = ObjectKey::new(
+        metadata_text(value, "namespace").unwrap_or_default(),
+        metadata_text(value, "name").unwrap_or_default(),
+    );
     let object =
         NetworkPolicy::deserialize(value).map_err(|error| schema::encode_error(kind, &error.to_string()))?;
+
     // The API server accepts these, although they are invalid.
-    let invalid = |problem| anyhow!("the NetworkPolicy {key}: {problem}");
-    let (policy, problems) = Policy::parse(&key.namespace, &object).map_err(invalid)?;
-    match problems.into_iter().next() {
-        Some(problem) => Err(invalid(problem)),
+    let (policy, problems) =
+        Policy::parse(&key.namespace, &object).map_err(|problem| invalid(&key, &problem))?;
+    match problems.first() {
+        Some(problem) => Err(invalid(&key, problem)),
         None => Ok((key, policy)),
     }
+}
+
+fn invalid(key: &ObjectKey, problem: &ParseError) -> anyhow::Error {
+    anyhow!("the NetworkPolicy {key}: {problem}")
+}
+
+/// A string field in the metadata of an object of any kind.
+pub(crate) fn metadata_text<'a>(object: &'a Value, field: &str) -> Option<&'a str> {
+    object.get("metadata")?.get(field)?.as_str()
 }
 
 impl Manifests {
@@ -76,14 +93,14 @@ impl Manifests {
     pub fn apply_to(self, view: &mut View) -> anyhow::Result<()> {
         view.namespaces.extend(self.namespaces);
         for (key, policy) in self.policies {
-            if !view.namespaces.contains_key(&key.namespace) {
-                let namespaces = registry::by_kind("v1", "Namespace");
-                if let Some(kind) = namespaces {
-                    return Err(ApiError::not_found(kind, &key.namespace).into());
-                }
+            if !view.namespaces.contains_key(&key.namespace)
+                && let Some(kind) = registry::by_kind("v1", "Namespace")
+            {
+                return Err(ApiError::not_found(kind, &key.namespace).into());
             }
             view.policies.insert(key, policy);
         }
+
         Ok(())
     }
 }

@@ -9,6 +9,9 @@ use svcnet_api::selector::{LabelSelector, SelectorError};
 use svcnet_api::types::legacy;
 pub use svcnet_api::types::{ObjectKey, Protocol};
 
+const POLICY_TYPE_INGRESS: &str = "Ingress";
+const POLICY_TYPE_EGRESS: &str = "Egress";
+
 /// The direction of traffic, as seen from the pods that a policy selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Direction {
@@ -123,37 +126,34 @@ impl Policy {
             };
             return Ok((policy, problems));
         };
-        let selects = spec.pod_selector.as_ref().map(LabelSelector::try_from);
-        let selects = selects.transpose()?.unwrap_or_default();
+
+        let selects = match &spec.pod_selector {
+            Some(selector) => LabelSelector::try_from(selector)?,
+            None => LabelSelector::default(),
+        };
         let types = spec.policy_types.as_deref().unwrap_or_default();
         let has_egress = spec.egress.as_ref().is_some_and(|rules| !rules.is_empty());
-        let isolates = |type_: &str, by_default: bool| {
-            if types.is_empty() {
-                by_default
-            } else {
-                types.iter().any(|t| t == type_)
-            }
-        };
-        type Fields<'a> = (
-            &'a Option<Vec<NetworkPolicyPeer>>,
-            &'a Option<Vec<NetworkPolicyPort>>,
-        );
-        let mut parse = |rules: Vec<Fields<'_>>| -> Vec<Rule> {
-            let rules = rules
-                .into_iter()
-                .map(|(peers, ports)| Rule::parse(namespace, peers, ports));
-            rules
-                .filter_map(|rule| rule.map_err(|error| problems.push(error)).ok())
-                .collect()
-        };
-        let ingress = spec
-            .ingress
-            .iter()
-            .flatten()
-            .map(|rule| (&rule.from, &rule.ports));
-        let ingress = isolates("Ingress", true).then(|| parse(ingress.collect()));
-        let egress = spec.egress.iter().flatten().map(|rule| (&rule.to, &rule.ports));
-        let egress = isolates("Egress", has_egress).then(|| parse(egress.collect()));
+
+        let mut ingress = None;
+        if types.is_empty() || types.iter().any(|name| name == POLICY_TYPE_INGRESS) {
+            let parsed = spec
+                .ingress
+                .iter()
+                .flatten()
+                .map(|rule| Rule::parse(namespace, &rule.from, &rule.ports));
+            ingress = Some(valid_rules(parsed, &mut problems));
+        }
+
+        let mut egress = None;
+        if (types.is_empty() && has_egress) || types.iter().any(|name| name == POLICY_TYPE_EGRESS) {
+            let parsed = spec
+                .egress
+                .iter()
+                .flatten()
+                .map(|rule| Rule::parse(namespace, &rule.to, &rule.ports));
+            egress = Some(valid_rules(parsed, &mut problems));
+        }
+
         let policy = Self {
             selects,
             ingress,
@@ -163,61 +163,97 @@ impl Policy {
     }
 }
 
+/// Returns the valid rules, and adds the errors of the others to `problems`.
+fn valid_rules(
+    parsed: impl Iterator<Item = Result<Rule, ParseError>>,
+    problems: &mut Vec<ParseError>,
+) -> Vec<Rule> {
+    let mut rules = Vec::new();
+    for result in parsed {
+        match result {
+            Ok(rule) => rules.push(rule),
+            Err(error) => problems.push(error),
+        }
+    }
+    rules
+}
+
 impl Rule {
     fn parse(
         namespace: &str,
         peers: &Option<Vec<NetworkPolicyPeer>>,
         ports: &Option<Vec<NetworkPolicyPort>>,
     ) -> Result<Self, ParseError> {
-        let peers = peers.as_ref().filter(|peers| !peers.is_empty());
-        let ports = ports.as_ref().filter(|ports| !ports.is_empty());
-        let peers = peers.map(|peers| peers.iter().map(|peer| Peer::parse(namespace, peer)).collect());
-        Ok(Self {
-            peers: peers.transpose()?,
-            ports: ports
-                .map(|ports| ports.iter().map(Port::parse).collect())
-                .transpose()?,
-        })
+        let peers = match peers.as_deref() {
+            None | Some([]) => None,
+            Some(peers) => Some(
+                peers
+                    .iter()
+                    .map(|peer| Peer::parse(namespace, peer))
+                    .collect::<Result<_, _>>()?,
+            ),
+        };
+        let ports = match ports.as_deref() {
+            None | Some([]) => None,
+            Some(ports) => Some(ports.iter().map(Port::parse).collect::<Result<_, _>>()?),
+        };
+
+        Ok(Self { peers, ports })
     }
 }
 
 impl Peer {
     fn parse(namespace: &str, peer: &NetworkPolicyPeer) -> Result<Self, ParseError> {
         if let Some(block) = &peer.ip_block {
-            let net = |text: &String| {
-                let net = legacy::network(text).map(|net| net.trunc());
-                net.ok_or_else(|| ParseError::Network(text.clone()))
-            };
-            let except = block.except.iter().flatten().map(net).collect::<Result<_, _>>()?;
+            let except = block
+                .except
+                .iter()
+                .flatten()
+                .map(|text| parse_network(text))
+                .collect::<Result<_, _>>()?;
             return Ok(Self::Block(Block {
-                net: net(&block.cidr)?,
+                net: parse_network(&block.cidr)?,
                 except,
             }));
         }
-        let pods = peer.pod_selector.as_ref().map(LabelSelector::try_from);
-        let namespaces = peer.namespace_selector.as_ref().map(LabelSelector::try_from);
-        Ok(Self::Pods(PodSelector {
-            namespaces: namespaces
-                .transpose()?
-                .map_or_else(|| Namespaces::Own(namespace.to_string()), Namespaces::Labelled),
-            pods: pods.transpose()?.unwrap_or_default(),
-        }))
+
+        let namespaces = match &peer.namespace_selector {
+            Some(selector) => Namespaces::Labelled(LabelSelector::try_from(selector)?),
+            None => Namespaces::Own(namespace.to_string()),
+        };
+        let pods = match &peer.pod_selector {
+            Some(selector) => LabelSelector::try_from(selector)?,
+            None => LabelSelector::default(),
+        };
+
+        Ok(Self::Pods(PodSelector { namespaces, pods }))
     }
+}
+
+fn parse_network(text: &str) -> Result<IpNet, ParseError> {
+    match legacy::network(text) {
+        Some(net) => Ok(net.trunc()),
+        None => Err(ParseError::Network(text.to_string())),
+    }
+}
+
+fn port_number(number: i32) -> Result<u16, ParseError> {
+    u16::try_from(number).map_err(|_| ParseError::Port(number))
 }
 
 impl Port {
     fn parse(port: &NetworkPolicyPort) -> Result<Self, ParseError> {
-        let protocol = Protocol::parse(port.protocol.as_deref());
-        let protocol =
-            protocol.ok_or_else(|| ParseError::Protocol(port.protocol.clone().unwrap_or_default()))?;
-        let number = |number: i32| u16::try_from(number).map_err(|_| ParseError::Port(number));
+        let protocol = Protocol::parse(port.protocol.as_deref())
+            .ok_or_else(|| ParseError::Protocol(port.protocol.clone().unwrap_or_default()))?;
         let at = match &port.port {
             None => PortMatch::Any,
             Some(IntOrString::String(name)) => PortMatch::Named(name.clone()),
             Some(IntOrString::Int(first)) => {
-                PortMatch::Range(number(*first)?, number(port.end_port.unwrap_or(*first))?)
+                let last = port.end_port.unwrap_or(*first);
+                PortMatch::Range(port_number(*first)?, port_number(last)?)
             }
         };
+
         Ok(Self { protocol, at })
     }
 }
@@ -229,6 +265,7 @@ impl fmt::Display for PodSelector {
         } else {
             write!(f, "pods {}", self.pods)?;
         }
+
         match &self.namespaces {
             Namespaces::Own(name) => write!(f, " in {name}"),
             Namespaces::Labelled(labels) if labels.is_everything() => f.write_str(" in any namespace"),

@@ -67,18 +67,15 @@ impl Plan {
 
     pub fn of_delta(delta: Delta, families: &[Family]) -> Self {
         // Operations for all tables, and for that of an address.
-        let (mut common, mut ops) = (Vec::new(), Vec::new());
-        let chains = |entries: &[Entry]| -> BTreeSet<Name> {
-            let names = entries.iter().filter_map(|entry| match entry {
-                Entry::Chain(chain) => Some(chain.name.clone()),
-                Entry::Set(_) | Entry::Element(..) | Entry::Isolated(..) => None,
-            });
-            names.collect()
-        };
-        let (added, removed) = (chains(&delta.added), chains(&delta.removed));
+        let mut common = Vec::new();
+        let mut ops = Vec::new();
+
+        let added = chain_names(&delta.added);
+        let removed = chain_names(&delta.removed);
         common.extend(added.difference(&removed).cloned().map(Operation::AddChain));
         common.extend(removed.iter().cloned().map(Operation::FlushChain));
         common.extend(removed.difference(&added).cloned().map(Operation::DeleteChain));
+
         for entry in delta.added {
             match entry {
                 Entry::Set(set) => common.push(Operation::AddSet(set)),
@@ -89,6 +86,7 @@ impl Plan {
                 Entry::Isolated(..) => {}
             }
         }
+
         for entry in delta.removed {
             match entry {
                 Entry::Set(set) => common.push(Operation::DeleteSet(set.name.clone())),
@@ -101,38 +99,50 @@ impl Plan {
                 Entry::Chain(_) | Entry::Isolated(..) => {}
             }
         }
+
         for ((direction, address), (previous, isolation)) in delta.isolation {
-            let mut push = |op| ops.push((Family::of(address), op));
+            let family = Family::of(address);
             match (&previous, &isolation) {
-                (None, Some(_)) => push(Operation::Isolate(direction, address)),
-                (Some(_), None) => push(Operation::Unisolate(direction, address)),
+                (None, Some(_)) => ops.push((family, Operation::Isolate(direction, address))),
+                (Some(_), None) => ops.push((family, Operation::Unisolate(direction, address))),
                 _ => {}
             }
-            let (previous, chain) = (previous.flatten(), isolation.flatten());
-            if previous != chain {
-                if previous.is_some() {
-                    push(Operation::Unmap(direction, address));
+
+            let previous_chain = previous.flatten();
+            let chain = isolation.flatten();
+            if previous_chain != chain {
+                if previous_chain.is_some() {
+                    ops.push((family, Operation::Unmap(direction, address)));
                 }
                 if let Some(chain) = chain {
-                    push(Operation::Map(direction, address, chain));
+                    ops.push((family, Operation::Map(direction, address, chain)));
                 }
             }
         }
-        let hooked = delta
-            .hooked
-            .into_iter()
-            .map(|(family, direction)| (family, Operation::Hook(direction)));
-        let unhooked = delta
-            .unhooked
-            .into_iter()
-            .map(|(family, direction)| (family, Operation::Unhook(direction)));
-        ops.extend(hooked.chain(unhooked));
+
+        for (family, direction) in delta.hooked {
+            ops.push((family, Operation::Hook(direction)));
+        }
+        for (family, direction) in delta.unhooked {
+            ops.push((family, Operation::Unhook(direction)));
+        }
         for family in families {
             ops.extend(common.iter().map(|op| (*family, op.clone())));
         }
+
         ops.compact_sort();
         Self { ops }
     }
+}
+
+fn chain_names(entries: &[Entry]) -> BTreeSet<Name> {
+    entries
+        .iter()
+        .filter_map(|entry| match entry {
+            Entry::Chain(chain) => Some(chain.name.clone()),
+            Entry::Set(_) | Entry::Element(..) | Entry::Isolated(..) => None,
+        })
+        .collect()
 }
 
 impl fmt::Display for Operation {

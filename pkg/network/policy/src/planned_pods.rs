@@ -8,7 +8,7 @@ use svcnet_api::manifest;
 use svcnet_api::read::pod;
 use svcnet_api::types::{Pod, PodCidr};
 
-use crate::manifests::{LABEL_NAME, Manifests};
+use crate::manifests::{LABEL_NAME, Manifests, metadata_text};
 use crate::model::{ObjectKey, Protocol};
 use crate::view::{PodFacts, View};
 
@@ -31,14 +31,18 @@ impl Target<'_> {
         text: &str,
         default: &str,
     ) -> anyhow::Result<BTreeMap<String, usize>> {
-        let used = manifests.policies.iter().map(|(key, _)| &key.namespace);
-        let new: BTreeSet<&String> = used
+        let new: BTreeSet<&String> = manifests
+            .policies
+            .iter()
+            .map(|(key, _)| &key.namespace)
             .filter(|name| !self.view.namespaces.contains_key(*name))
             .collect();
         let mut added = BTreeMap::new();
         for name in new {
-            let implicit = || [(LABEL_NAME.to_string(), name.clone())].into();
-            let labels = manifests.namespaces.get(name).cloned().unwrap_or_else(implicit);
+            let labels = match manifests.namespaces.get(name) {
+                Some(labels) => labels.clone(),
+                None => [(LABEL_NAME.to_string(), name.clone())].into(),
+            };
             self.view.namespaces.insert(name.clone(), labels);
             added.insert(name.clone(), 0);
         }
@@ -53,11 +57,10 @@ impl Target<'_> {
             .networks
             .first()
             .map(|network| network.net().addr().is_ipv6());
-        let networks = self
+        let mut free = self
             .networks
             .iter()
-            .filter(|network| Some(network.net().addr().is_ipv6()) == family);
-        let mut free = networks
+            .filter(|network| Some(network.net().addr().is_ipv6()) == family)
             .flat_map(|network| network.net().hosts().skip(2))
             .filter(|address| !taken.contains(address));
 
@@ -84,6 +87,7 @@ impl Target<'_> {
             self.view.pods.insert(key, facts);
             *count += 1;
         }
+
         Ok(added)
     }
 }
@@ -96,9 +100,9 @@ fn pod_of(kind: &str, object: &Value, default: &str) -> Option<Pod> {
         _ => object.pointer("/spec/template")?,
     };
     let metadata = json!({
-        "name": object["metadata"]["name"].as_str()?,
-        "namespace": object["metadata"]["namespace"].as_str().unwrap_or(default),
-        "labels": template["metadata"]["labels"],
+        "name": metadata_text(object, "name")?,
+        "namespace": metadata_text(object, "namespace").unwrap_or(default),
+        "labels": template.pointer("/metadata/labels"),
     });
 
     // Decode from text, as everywhere else: another source would add a second decoder to the binary.

@@ -28,15 +28,21 @@ impl Pods {
     /// The pod that must exist in the API before it may start.
     pub(crate) fn missing(&self, link: &str) -> Option<&ObjectKey> {
         let pod = self.attached.get(link)?.pod.as_ref()?;
-        (self.held.contains(link) && !pod.late).then_some(&pod.key)
+        if !self.held.contains(link) || pod.late {
+            return None;
+        }
+        Some(&pod.key)
     }
 
     /// Handles a Pod change, as seen from the node `node`.
     pub(crate) fn take(&mut self, engine: &mut Engine, change: Change<Pod>, node: &str) {
         for Update { key, old } in self.index.take(change, |pod| Some(PodFacts::of(pod, node))) {
-            match old.filter(|_| self.index.get(&key).is_none()) {
-                Some(old) => _ = self.deleted.insert(key.clone(), old),
-                None => _ = self.deleted.remove(&key),
+            if let Some(old) = old
+                && self.index.get(&key).is_none()
+            {
+                self.deleted.insert(key.clone(), old);
+            } else {
+                self.deleted.remove(&key);
             }
             self.update(engine, &key);
         }
@@ -45,6 +51,7 @@ impl Pods {
     pub(crate) fn attach(&mut self, engine: &mut Engine, attachment: Attachment) {
         let link = attachment.link.clone();
         self.detach(engine, &link);
+
         let key = attachment.pod.as_ref().map(|pod| pod.key.clone());
         self.attached.insert(link, attachment);
         if let Some(key) = key {
@@ -56,6 +63,7 @@ impl Pods {
         let Some(attachment) = self.attached.remove(link) else {
             return;
         };
+
         if self.held.remove(link) {
             engine.release(&attachment.addresses);
         }
@@ -68,11 +76,13 @@ impl Pods {
         let known = self.index.get(key).or_else(|| self.deleted.get(key));
         let mut facts = known.cloned();
         let mut is_attached = false;
+
         for attachment in self.attached.values() {
             let Some(pod) = attachment.pod.as_ref().filter(|pod| pod.key == *key) else {
                 continue;
             };
             is_attached = true;
+
             // Without a uid, the pod may never appear in the API. Then it has no labels.
             let is_known = pod
                 .uid
@@ -93,6 +103,7 @@ impl Pods {
                 engine.hold(&attachment.addresses);
             }
         }
+
         if !is_attached {
             self.deleted.remove(key);
             facts = self.index.get(key).cloned();

@@ -41,17 +41,26 @@ fn range(net: IpNet) -> Range {
 fn without(whole: Range, holes: &[IpNet]) -> Vec<Range> {
     let mut holes: Vec<Range> = holes.iter().map(|net| range(*net)).collect();
     merge(&mut holes);
-    let (mut left, mut rest) = (Vec::new(), Some(whole.0));
+
+    let mut left = Vec::new();
+    let (mut from, end) = whole;
     for (first, last) in holes {
-        let Some(from) = rest.filter(|from| *from <= whole.1) else {
+        if from > end {
             break;
-        };
-        if let Some(until) = first.checked_sub(1).filter(|until| *until >= from) {
-            left.push((from, until.min(whole.1)));
         }
-        rest = last.checked_add(1).map(|behind| behind.max(from));
+        if first > from {
+            left.push((from, end.min(first - 1)));
+        }
+
+        let Some(after_hole) = last.checked_add(1) else {
+            return left;
+        };
+        from = from.max(after_hole);
     }
-    left.extend(rest.filter(|from| *from <= whole.1).map(|from| (from, whole.1)));
+
+    if from <= end {
+        left.push((from, end));
+    }
     left
 }
 

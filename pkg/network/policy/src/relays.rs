@@ -8,11 +8,11 @@ use svcnet_api::{ingress_node, proxy_mode};
 /// The networks of another node whose relays are accepted. Empty if the node has neither relays nor an
 /// ingress, or if the networks are outside a verified cluster CIDR.
 pub(crate) fn accepted(node: &Node, range: Option<&CidrList>) -> Vec<PodCidr> {
-    let mut networks = if proxy_mode::relays(node) || ingress_node::serves(node) {
-        pod_cidrs(node)
-    } else {
-        Vec::new()
-    };
+    if !proxy_mode::relays(node) && !ingress_node::serves(node) {
+        return Vec::new();
+    }
+
+    let mut networks = pod_cidrs(node);
     networks.retain(|network| range.is_none_or(|range| range.covers(*network)));
     networks
 }

@@ -93,8 +93,11 @@ impl PolicyRole {
         let namespaces = informers.subscribe(Scope::default());
         let pods = informers.subscribe(Scope::default());
         let policies = informers.subscribe(Scope::default());
+
         let mut role = Self::fed(config, ctx, namespaces, pods, policies)?;
-        role.node_changes = config.relays.then(|| informers.subscribe(Scope::default()));
+        if config.relays {
+            role.node_changes = Some(informers.subscribe(Scope::default()));
+        }
         Ok(role)
     }
 
@@ -117,6 +120,7 @@ impl PolicyRole {
         component.not_ready("waiting for the cluster's namespaces, pods and NetworkPolicies");
         let engine = Engine::new(&config.families);
         let (attacher, requests) = Attacher::new(engine.shared_view());
+
         Ok(Self {
             node: ctx.node_name.clone(),
             component,
@@ -160,19 +164,23 @@ impl PolicyRole {
     pub async fn run(mut self) -> anyhow::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
-            .build();
-        let runtime = runtime.context("start the policy thread")?;
-        let (ended, has_ended) = oneshot::channel();
+            .build()
+            .context("start the policy thread")?;
+        let (exited, has_exited) = oneshot::channel();
         let generations = follow_generation(Socket::open()?, self.ruleset_changed.clone());
-        let work = move || {
-            let (component, shutdown) = (self.component.clone(), self.shutdown.clone());
-            runtime.block_on(reconcile(&mut self, &component, &shutdown));
-            _ = ended.send(());
-        };
-        let thread = std::thread::Builder::new().name("policy".into()).spawn(work);
-        thread.context("start the policy thread")?;
+
+        std::thread::Builder::new()
+            .name("policy".into())
+            .spawn(move || {
+                let component = self.component.clone();
+                let shutdown = self.shutdown.clone();
+                runtime.block_on(reconcile(&mut self, &component, &shutdown));
+                _ = exited.send(());
+            })
+            .context("start the policy thread")?;
+
         tokio::select! {
-            ended = has_ended => ended.map_err(|_| anyhow!("the policy thread exited unexpectedly")),
+            exited = has_exited => exited.map_err(|_| anyhow!("the policy thread exited unexpectedly")),
             never = generations => match never {},
         }
     }
@@ -181,7 +189,8 @@ impl PolicyRole {
 /// Signals each change of the node's rulesets within a second. It polls with the other timers of the process,
 /// so that the policy thread can sleep.
 async fn follow_generation(mut socket: Socket, changed: Arc<Notify>) -> Infallible {
-    let (mut ticks, mut known) = (svcnet_runtime::ticks::every(Duration::from_secs(1)), None);
+    let mut ticks = svcnet_runtime::ticks::every(Duration::from_secs(1));
+    let mut known = None;
     loop {
         ticks.tick().await;
         let generation = socket.generation().ok();
@@ -210,6 +219,7 @@ impl Reconciler for PolicyRole {
                 return Some(Trigger::Nothing);
             }
         }
+
         if self.is_listed() {
             // Relays do not depend on the kernel's tables.
             self.evaluator.publish();
@@ -228,6 +238,7 @@ impl Reconciler for PolicyRole {
         let changed = operations.and_then(|operations| Ok((operations, self.sync_antispoofing()?)));
         let failures = metrics::counter!("svcnet_policy_sync_failures_total");
         let (operations, pins) = changed.inspect_err(|_| failures.increment(1))?;
+
         if operations + pins > 0 {
             metrics::counter!("svcnet_policy_operations_total").increment((operations + pins) as u64);
             metrics::histogram!("svcnet_policy_sync_duration_seconds").record(start.elapsed());
@@ -239,6 +250,7 @@ impl Reconciler for PolicyRole {
                 "NetworkPolicies programmed"
             );
         }
+
         self.report();
         if self.is_restored {
             self.release_starting();
@@ -257,6 +269,7 @@ impl Reconciler for PolicyRole {
             }
             Err(error) => tracing::warn!(%error, "cannot check the nftables tables for NetworkPolicies"),
         }
+
         if matches!(self.antispoofing.is_intact(&mut self.socket), Ok(false)) {
             tracing::info!("another program changed the anti-spoofing table, rebuilding it");
             self.attachments_changed = true;
@@ -267,8 +280,10 @@ impl Reconciler for PolicyRole {
 
 impl PolicyRole {
     fn take_namespaces(&mut self, change: Change<Namespace>) {
-        let labels = |namespace: &Namespace| Some(namespace.metadata.labels.clone().unwrap_or_default());
-        for update in self.namespaces.take(change, labels) {
+        let updates = self.namespaces.take(change, |namespace| {
+            Some(namespace.metadata.labels.clone().unwrap_or_default())
+        });
+        for update in updates {
             let labels = self.namespaces.get(&update.key).cloned();
             self.engine.set_namespace(&update.key.name, labels);
         }
@@ -277,11 +292,13 @@ impl PolicyRole {
     fn take_policies(&mut self, change: Change<NetworkPolicy>) {
         self.has_policies |= matches!(change, Change::Reset(_));
         let known: Vec<ObjectKey> = self.engine.view().policies.keys().cloned().collect();
+
         for (key, object) in change.into_updates(known) {
             let Some(object) = object else {
                 self.engine.set_policy(&key, None);
                 continue;
             };
+
             match Policy::parse(&key.namespace, &object) {
                 Ok((policy, problems)) => {
                     for reason in problems {
@@ -299,16 +316,17 @@ impl PolicyRole {
     }
 
     fn take_nodes(&mut self, change: Change<Node>) {
-        let networks = |node: &Node| {
-            let is_own = node.metadata.name.as_ref() == Some(&self.node);
-            Some(if is_own {
-                pod_cidrs(node)
+        let updates = self.relays.take(change, |node| {
+            if node.metadata.name.as_ref() == Some(&self.node) {
+                Some(pod_cidrs(node))
             } else {
-                relays::accepted(node, self.range.as_ref())
-            })
-        };
-        for update in self.relays.take(change, networks) {
-            let (name, networks) = (&update.key.name, self.relays.get(&update.key));
+                Some(relays::accepted(node, self.range.as_ref()))
+            }
+        });
+
+        for update in updates {
+            let name = &update.key.name;
+            let networks = self.relays.get(&update.key);
             if *name != self.node {
                 self.engine
                     .set_relays(name, networks.map(Vec::as_slice).unwrap_or_default());
@@ -320,11 +338,15 @@ impl PolicyRole {
 
     /// Lets the pods start whose policies the kernel enforces.
     fn release_starting(&mut self) {
-        let is_ready = |pod: &mut PendingAttach| self.pods.missing(&pod.link).is_none();
-        let ready: Vec<PendingAttach> = self.starting.extract_if(.., is_ready).collect();
+        let ready: Vec<PendingAttach> = self
+            .starting
+            .extract_if(.., |pod| self.pods.missing(&pod.link).is_none())
+            .collect();
 
-        let addresses = ready.iter().flat_map(|pod| &pod.new_addresses).copied();
-        let isolated: Vec<IpAddr> = addresses
+        let isolated: Vec<IpAddr> = ready
+            .iter()
+            .flat_map(|pod| &pod.new_addresses)
+            .copied()
             .filter(|address| self.engine.is_isolated(*address))
             .collect();
         // A kernel may lack the netlink interface of conntrack, which must not keep pods from starting.
@@ -360,8 +382,9 @@ impl PolicyRole {
             Request::Detach(link) => self.pods.detach(&mut self.engine, &link),
             Request::Restore(all) => {
                 self.is_restored = true;
-                all.into_iter()
-                    .for_each(|attachment| self.pods.attach(&mut self.engine, attachment));
+                for attachment in all {
+                    self.pods.attach(&mut self.engine, attachment);
+                }
             }
         }
     }
@@ -371,6 +394,7 @@ impl PolicyRole {
         if !self.attachments_changed || !self.is_restored {
             return Ok(0);
         }
+
         let changed = match self
             .antispoofing
             .set(&mut self.socket, self.pods.attached.values())
@@ -383,6 +407,7 @@ impl PolicyRole {
             }
             changed => changed?,
         };
+
         self.attachments_changed = false;
         Ok(changed)
     }
@@ -393,6 +418,7 @@ impl PolicyRole {
             isolated: self.engine.isolated_count(),
             families: self.tables.families.iter().map(Family::to_string).collect(),
         };
+
         #[expect(clippy::cast_precision_loss, reason = "no cluster has 2^52 policies")]
         {
             metrics::gauge!("svcnet_policy_policies").set(facts.policies as f64);
@@ -403,7 +429,9 @@ impl PolicyRole {
 
     /// Fails the start of pods that have waited too long.
     fn expire(&mut self) {
-        let (now, is_listed) = (Instant::now(), self.is_listed());
+        let now = Instant::now();
+        let is_listed = self.is_listed();
+
         for pod in self.starting.extract_if(.., |pod| pod.deadline <= now) {
             let error = match self.pods.missing(&pod.link) {
                 _ if !is_listed => AttachError::NotListed,

@@ -41,6 +41,10 @@ impl IndexedView {
         }
     }
 
+    pub(crate) fn is_held(&self, address: IpAddr) -> bool {
+        self.held.0.contains_key(&address)
+    }
+
     /// Sets a namespace; `None` removes it.
     pub(crate) fn set_namespace(&mut self, name: &str, labels: Option<Labels>) {
         match labels {
@@ -60,6 +64,7 @@ impl IndexedView {
                 }
             }
         }
+
         if let Some(pod) = pod {
             for address in &pod.addresses {
                 self.pods_at.entry(*address).or_default().insert(key.clone());

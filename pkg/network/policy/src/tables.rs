@@ -49,6 +49,7 @@ impl Tables {
             self.state = State::Current;
             return Ok(0);
         }
+
         // After an error, the next sync rebuilds.
         let previous = std::mem::replace(&mut self.state, State::Broken);
         let plan = if previous == State::Current {
@@ -62,6 +63,7 @@ impl Tables {
             apply::rebuild(socket, &self.families, &plan)?;
             plan
         };
+
         self.state = State::Current;
         Ok(plan.ops.len())
     }
@@ -72,6 +74,7 @@ impl Tables {
         if self.state != State::Current || self.generation == Some(generation) {
             return Ok(true);
         }
+
         self.checks = self.checks.wrapping_add(1);
         let is_intact =
             if engine.entry_count() <= COMPARED_ENTRIES_MAX || self.checks.is_multiple_of(COMPARE_EVERY) {
@@ -79,6 +82,7 @@ impl Tables {
             } else {
                 self.has_first_rules(socket, engine)?
             };
+
         if is_intact {
             self.generation = Some(generation);
         } else {
@@ -109,6 +113,7 @@ impl Tables {
                 }
             }
         }
+
         Ok(true)
     }
 }

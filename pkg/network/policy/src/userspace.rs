@@ -60,7 +60,8 @@ impl Evaluator {
             }
         }
 
-        let (view, mut recent) = (self.0.view.read(), RecentDrops::default());
+        let view = self.0.view.read();
+        let mut recent = RecentDrops::default();
         for denials in &sources {
             recent.extend(denials, &view);
         }
@@ -79,6 +80,7 @@ impl Evaluator {
             protocol: Some(protocol),
             port: endpoint.port(),
         };
+
         if !view.policies.is_empty()
             && let Verdict::Denied(denied) = view.evaluate(from, to, target)
         {
@@ -92,15 +94,19 @@ impl Evaluator {
             self.0.denials.record(denial, Instant::now());
             return PolicyDecision::Denied;
         }
+
         // From any other address, the endpoint's node would apply the policies of a pod that is unknown here.
         let is_remote = to.pod.is_some_and(|(_, pod)| !pod.local);
         let sources = self.0.sources.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut same_family = sources
-            .iter()
-            .filter(|source| source.is_ipv6() == endpoint.is_ipv6());
-        PolicyDecision::Allowed {
-            from: same_family.next().filter(|_| is_remote).copied(),
-        }
+        let from = if is_remote {
+            sources
+                .iter()
+                .find(|source| source.is_ipv6() == endpoint.is_ipv6())
+                .copied()
+        } else {
+            None
+        };
+        PolicyDecision::Allowed { from }
     }
 
     pub(crate) fn set_networks(&self, networks: &[PodCidr]) {
@@ -122,19 +128,23 @@ impl Evaluator {
 impl ConnectionPolicy for Evaluator {
     fn decide(&self, client: Client<'_>, endpoint: SocketAddr, protocol: Protocol) -> PolicyDecision {
         let view = self.0.view.read();
-        let is_held = |address| view.held.0.contains_key(&address);
-        if !self.0.is_listed.load(Ordering::Acquire) || is_held(endpoint.ip()) {
+        if !self.0.is_listed.load(Ordering::Acquire) || view.is_held(endpoint.ip()) {
             return PolicyDecision::Denied;
         }
+
         let pod = match client {
-            Client::Address(address) if is_held(address) => return PolicyDecision::Denied,
+            Client::Address(address) if view.is_held(address) => return PolicyDecision::Denied,
             Client::Address(address) => {
                 return self.evaluate_in(&view, (client, view.end_at(address)), endpoint, protocol);
             }
             Client::Pod(pod) => pod,
         };
-        let same_family = |address: &&IpAddr| address.is_ipv4() == endpoint.is_ipv4();
-        let address = pod.addresses.iter().find(same_family).or(pod.addresses.first());
+
+        let address = pod
+            .addresses
+            .iter()
+            .find(|address| address.is_ipv4() == endpoint.is_ipv4())
+            .or(pod.addresses.first());
         let facts;
         let known = match view.pods.get_key_value(&pod.key) {
             Some(known) => known,
@@ -146,6 +156,7 @@ impl ConnectionPolicy for Evaluator {
                 (&pod.key, &facts)
             }
         };
+
         let from = ConnectionEnd {
             address: address.copied().unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
             pod: Some(known),

@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 pub use crate::compat::verdict::*;
-use crate::model::{Direction, ObjectKey, Peer, Policy, PortMatch, Protocol, Rule};
+use crate::model::{Direction, ObjectKey, Peer, Policy, Port, PortMatch, Protocol, Rule};
 use crate::view::{PodFacts, View};
 
 /// One end of a connection: an address, and the pod that has it.
@@ -49,11 +49,12 @@ impl Verdict {
 impl fmt::Display for Denied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<String> = self.policies.iter().map(ToString::to_string).collect();
-        let (pod, direction) = (&self.pod, self.direction);
         write!(
             f,
-            "denied by NetworkPolicy {}, which isolates {pod} for {direction}",
-            names.join(", ")
+            "denied by NetworkPolicy {}, which isolates {} for {}",
+            names.join(", "),
+            self.pod,
+            self.direction
         )
     }
 }
@@ -73,6 +74,7 @@ impl View {
         if from.address == to.address {
             return Verdict::Open;
         }
+
         let mut allowing = Vec::new();
         for (direction, isolated, peer) in [(Direction::Egress, from, to), (Direction::Ingress, to, from)] {
             let Some((key, pod)) = isolated.pod else { continue };
@@ -80,11 +82,12 @@ impl View {
             if policies.is_empty() {
                 continue;
             }
-            let allows = |(_, policy): &&(&ObjectKey, &Policy)| {
+
+            let found = policies.iter().find(|(_, policy)| {
                 let rules = policy.rules(direction).unwrap_or_default();
                 rules.iter().any(|rule| self.allows(rule, peer, to, target))
-            };
-            let Some((name, _)) = policies.iter().find(allows) else {
+            });
+            let Some((name, _)) = found else {
                 return Verdict::Denied(Denied {
                     direction,
                     pod: key.clone(),
@@ -93,6 +96,7 @@ impl View {
             };
             allowing.push((*name).clone());
         }
+
         if allowing.is_empty() {
             Verdict::Open
         } else {
@@ -101,7 +105,19 @@ impl View {
     }
 
     fn allows(&self, rule: &Rule, peer: ConnectionEnd<'_>, to: ConnectionEnd<'_>, target: Target) -> bool {
-        let is_peer = |wanted: &Peer| match wanted {
+        if let Some(peers) = &rule.peers
+            && !peers.iter().any(|wanted| self.matches_peer(wanted, peer))
+        {
+            return false;
+        }
+
+        rule.ports
+            .as_ref()
+            .is_none_or(|ports| ports.iter().any(|port| matches_port(port, to, target)))
+    }
+
+    fn matches_peer(&self, wanted: &Peer, peer: ConnectionEnd<'_>) -> bool {
+        match wanted {
             Peer::Pods(selector) => peer
                 .pod
                 .is_some_and(|(key, pod)| self.selects(selector, key, pod)),
@@ -109,20 +125,22 @@ impl View {
                 block.net.contains(&peer.address)
                     && !block.except.iter().any(|net| net.contains(&peer.address))
             }
-        };
-        let is_port = |port: &crate::model::Port| {
-            Some(port.protocol) == target.protocol
-                && match &port.at {
-                    PortMatch::Any => true,
-                    PortMatch::Range(first, last) => (*first..=*last).contains(&target.port),
-                    PortMatch::Named(name) => to.pod.is_some_and(|(_, pod)| {
-                        pod.ports.iter().any(|p| {
-                            p.name == *name && p.protocol == port.protocol && p.number == target.port
-                        })
-                    }),
-                }
-        };
-        rule.peers.as_ref().is_none_or(|peers| peers.iter().any(is_peer))
-            && rule.ports.as_ref().is_none_or(|ports| ports.iter().any(is_port))
+        }
+    }
+}
+
+fn matches_port(port: &Port, to: ConnectionEnd<'_>, target: Target) -> bool {
+    if Some(port.protocol) != target.protocol {
+        return false;
+    }
+
+    match &port.at {
+        PortMatch::Any => true,
+        PortMatch::Range(first, last) => (*first..=*last).contains(&target.port),
+        PortMatch::Named(name) => to.pod.is_some_and(|(_, pod)| {
+            pod.ports.iter().any(|named| {
+                named.name == *name && named.protocol == port.protocol && named.number == target.port
+            })
+        }),
     }
 }

@@ -54,12 +54,19 @@ impl PodFacts {
             .collect();
         ports.compact_sort();
         ports.dedup();
+
         let meta = &pod.metadata;
-        let annotations = meta.annotations.iter();
-        let further =
-            annotations.flat_map(|a| [STATIC_POD_UID, ANNOTATION_RUNTIME_UID].map(|name| a.get(name)));
+        let mut uids: Vec<String> = meta.uid.iter().cloned().collect();
+        if let Some(annotations) = &meta.annotations {
+            for name in [STATIC_POD_UID, ANNOTATION_RUNTIME_UID] {
+                if let Some(uid) = annotations.get(name) {
+                    uids.push(uid.clone());
+                }
+            }
+        }
+
         Self {
-            uids: meta.uid.iter().chain(further.flatten()).cloned().collect(),
+            uids,
             labels: meta.labels.clone().unwrap_or_default(),
             addresses: if on_host { Vec::new() } else { pod::addresses(pod) },
             local: !on_host && pod::node_name(pod) == Some(node),
@@ -86,22 +93,30 @@ pub(crate) fn of_namespace<'a, T>(
 impl View {
     /// Reads objects as the API returns them. Invalid policies have no effect.
     pub fn of(namespaces: &[Namespace], pods: &[Pod], policies: &[NetworkPolicy]) -> Self {
-        let labels = |namespace: &Namespace| {
-            let meta = namespace.metadata.clone();
-            (meta.name.unwrap_or_default(), meta.labels.unwrap_or_default())
-        };
-        let policies = policies.iter().filter_map(|policy| {
-            let key = ObjectKey::of(&policy.metadata);
-            let (parsed, _) = Policy::parse(&key.namespace, policy).ok()?;
-            Some((key, parsed))
-        });
+        let namespaces = namespaces
+            .iter()
+            .map(|namespace| {
+                let meta = namespace.metadata.clone();
+                (meta.name.unwrap_or_default(), meta.labels.unwrap_or_default())
+            })
+            .collect();
+        let pods = pods
+            .iter()
+            .map(|pod| (ObjectKey::of(&pod.metadata), PodFacts::of(pod, "")))
+            .collect();
+        let policies = policies
+            .iter()
+            .filter_map(|policy| {
+                let key = ObjectKey::of(&policy.metadata);
+                let (parsed, _) = Policy::parse(&key.namespace, policy).ok()?;
+                Some((key, parsed))
+            })
+            .collect();
+
         Self {
-            namespaces: namespaces.iter().map(labels).collect(),
-            pods: pods
-                .iter()
-                .map(|pod| (ObjectKey::of(&pod.metadata), PodFacts::of(pod, "")))
-                .collect(),
-            policies: policies.collect(),
+            namespaces,
+            pods,
+            policies,
         }
     }
 
