@@ -47,11 +47,12 @@ pub(crate) enum Content {
 }
 
 impl Content {
-    pub(crate) fn heard(&self) -> ReceivedFrame {
+    pub(crate) fn classify(&self) -> ReceivedFrame {
         match self {
             Self::Arp(arp) => {
                 let is_request = arp.operation == arp::Operation::Request;
-                let (sender, target) = (IpAddr::V4(arp.sender), IpAddr::V4(arp.target));
+                let sender = IpAddr::V4(arp.sender);
+                let target = IpAddr::V4(arp.target);
                 let kind = match (is_request, sender.is_unspecified(), target.is_unspecified()) {
                     (true, true, true) => FrameKind::Check,
                     (true, true, false) if arp.destination == BROADCAST => FrameKind::Probe(target),
@@ -100,6 +101,7 @@ impl Ports {
             sender,
             groups: Socket::new(Domain::IPV6, Type::DGRAM, None).ok(),
         };
+
         (ports, receiver)
     }
 
@@ -107,6 +109,7 @@ impl Ports {
     pub(crate) fn set_links(&mut self, links: Vec<AnnouncingLink>) -> Vec<AnnouncingLink> {
         self.ports
             .retain(|index, _| links.iter().any(|link| link.index == *index));
+
         for link in links {
             match self.ports.get_mut(&link.index) {
                 // Only the link's name or address has changed.
@@ -119,6 +122,7 @@ impl Ports {
                 },
             }
         }
+
         self.ports.values().map(|port| port.link.clone()).collect()
     }
 
@@ -146,6 +150,7 @@ impl Ports {
     pub(crate) fn answer(&self, link: u32, content: &Content) {
         let Some(port) = self.ports.get(&link) else { return };
         let mac = port.link.mac;
+
         let sent = match content {
             Content::Arp(request) => port.arp.send(&request.answer(mac).encode()),
             Content::Ndp(solicitation) => match &port.ndp {
@@ -153,6 +158,7 @@ impl Ports {
                 None => Ok(()),
             },
         };
+
         port.log(sent);
     }
 
@@ -193,12 +199,14 @@ impl Port {
         readers.spawn(read(arp.clone(), sender.clone(), |frame| {
             Arp::parse(frame).map(Content::Arp)
         }));
+
         let ndp = LinkSocket::open(link.index, Protocol::Ndp).ok().map(Arc::new);
         if let Some(ndp) = &ndp {
             readers.spawn(read(ndp.clone(), sender.clone(), |frame| {
                 Ndp::parse(frame).map(Content::Ndp)
             }));
         }
+
         Ok(Self {
             link: link.clone(),
             arp,
@@ -228,9 +236,12 @@ impl Port {
     fn announce(&self, address: IpAddr) -> io::Result<()> {
         let mac = self.link.mac;
         match (address, &self.ndp) {
-            (IpAddr::V4(v4), _) => [arp::Operation::Request, arp::Operation::Reply]
-                .iter()
-                .try_for_each(|o| self.arp.send(&Arp::gratuitous(*o, v4, mac).encode())),
+            (IpAddr::V4(v4), _) => {
+                for operation in [arp::Operation::Request, arp::Operation::Reply] {
+                    self.arp.send(&Arp::gratuitous(operation, v4, mac).encode())?;
+                }
+                Ok(())
+            }
             (IpAddr::V6(v6), Some(ndp)) => ndp.send(&Ndp::unsolicited(v6, mac).encode()),
             (IpAddr::V6(_), None) => Ok(()),
         }

@@ -15,13 +15,13 @@ use crate::desired::{Desired, Links, NotAnnounced};
 use crate::links::{AnnouncingLink, selected};
 use crate::membership::{Membership, Timing};
 use crate::message::{CandidateList, Message, ReceiverHealth};
-use crate::networks;
 use crate::plan::{AnnouncedAddresses, Host, Operation, Slot};
 use crate::roles::{Fitness, Roles};
 use crate::segments::Segments;
 use crate::standby::{BestAlternative, Standby};
 use crate::tenure::{INTERIM, Possession, Ranks, Tenures};
 use crate::view::NodeFault;
+use crate::{earliest, networks};
 
 /// The maximum number of operations in one step, so that heartbeats and replies are not delayed.
 const OPERATIONS_PER_STEP: usize = 256;
@@ -44,8 +44,10 @@ pub(crate) struct Core {
     last_resort: BTreeSet<IpAddr>,
     /// When to re-evaluate standby and tenures.
     review_at: Option<Instant>,
-    /// The membership's change and arrival counters at the last step.
-    seen: (u64, u64),
+    /// The membership's change counter at the last step.
+    seen_changes: u64,
+    /// The membership's arrival counter at the last step.
+    seen_arrivals: u64,
     is_stale: bool,
 }
 
@@ -74,23 +76,27 @@ impl Core {
             won: BTreeSet::new(),
             last_resort: BTreeSet::new(),
             review_at: None,
-            seen: (0, 0),
+            seen_changes: 0,
+            seen_arrivals: 0,
             is_stale: true,
         }
     }
 
     pub(crate) fn set_desired(&mut self, desired: Desired, v6: bool) {
-        let address = |list: &Vec<IpAddr>| list.iter().find(|a| a.is_ipv6() == v6).copied();
-        let peers = desired.peers.iter();
-        self.membership
-            .set_peers(peers.map(|(name, list)| (name.clone(), address(list))).collect());
-        let addresses = desired.addresses.iter();
-        let preferred = addresses.filter(|(_, address)| !address.scores.is_empty());
-        self.membership.set_scores(
-            preferred
-                .map(|(a, address)| (*a, address.scores.clone()))
-                .collect(),
-        );
+        let peers = desired.peers.iter().map(|(name, addresses)| {
+            let address = addresses.iter().find(|address| address.is_ipv6() == v6);
+            (name.clone(), address.copied())
+        });
+        self.membership.set_peers(peers.collect());
+
+        let scores = desired
+            .addresses
+            .iter()
+            .filter(|(_, state)| !state.scores.is_empty())
+            .map(|(address, state)| (*address, state.scores.clone()))
+            .collect();
+        self.membership.set_scores(scores);
+
         let health = desired.health.iter().map(|(name, health)| {
             let known = ReceiverHealth {
                 is_ready: health.fault.is_none(),
@@ -99,6 +105,7 @@ impl Core {
             (name.clone(), known)
         });
         self.membership.set_health(health.collect());
+
         self.segments.retain(&desired.addresses);
         self.desired = desired;
         self.is_stale = true;
@@ -110,9 +117,11 @@ impl Core {
         if links == self.links {
             return;
         }
+
         if self.links.is_empty() {
             self.membership.settle(now);
         }
+
         self.segments.set_links(&links);
         self.segments.retain(&self.desired.addresses);
         self.links = links;
@@ -196,9 +205,8 @@ impl Core {
 
     /// When to call [`step`](Self::step) again, unless there is other input first.
     pub(crate) fn deadline(&self) -> Instant {
-        let others = [self.announced.deadline(), self.review_at];
-        let others = others.into_iter().flatten();
-        others.fold(self.membership.deadline(), Instant::min)
+        let deadline = self.membership.deadline();
+        earliest(self.announced.deadline(), self.review_at).map_or(deadline, |other| other.min(deadline))
     }
 
     pub(crate) fn step(&mut self, now: Instant) -> CoreOutput {
@@ -206,24 +214,29 @@ impl Core {
             .set_idle(now, self.desired.addresses.is_empty() && self.tenures.is_empty());
         self.detect_stall(now);
         self.membership.tick(now);
+
         let mut operations = Vec::new();
-        let is_live = |mac| matches!(self.membership.host_with(mac), Host::Live(_));
-        self.is_stale |= self.segments.step(now, is_live, &mut operations);
+        self.is_stale |= self.segments.step(
+            now,
+            |mac| matches!(self.membership.host_with(mac), Host::Live(_)),
+            &mut operations,
+        );
 
         let is_due = self.review_at.is_some_and(|at| at <= now);
         let mut is_changed = std::mem::take(&mut self.is_stale) || is_due;
         if is_changed {
             self.membership.set_macs(self.macs());
         }
-        if is_changed || self.seen.0 != self.membership.changes() {
+        if is_changed || self.seen_changes != self.membership.changes() {
             self.elect(now);
             is_changed = true;
         }
-        if self.seen.1 != self.membership.arrivals() {
+
+        if self.seen_arrivals != self.membership.arrivals() {
             // The peer may have announced the address while it received no heartbeats from this node. Do this
             // after the election, so that the loser of a conflict does not attract clients again.
             self.announced.announce_again(now);
-            self.seen.1 = self.membership.arrivals();
+            self.seen_arrivals = self.membership.arrivals();
         }
 
         operations.extend(self.announced.operations(now, OPERATIONS_PER_STEP));
@@ -231,12 +244,7 @@ impl Core {
         operations.retain(
             |o| !matches!(o, Operation::Report(slot, by) if by.node.is_some() && !self.has_clients(*slot)),
         );
-        let changes_owner = |o: &Operation| {
-            matches!(
-                o,
-                Operation::Claim(_) | Operation::Release(_) | Operation::Report(..)
-            )
-        };
+
         if operations.iter().any(changes_owner) {
             // If no other host answered for an address, this node keeps it.
             self.is_stale |= self.standby.is_active();
@@ -252,6 +260,7 @@ impl Core {
         if alive < peers && operations.iter().any(|o| matches!(o, Operation::Announce(_))) {
             self.membership.send_now();
         }
+
         CoreOutput {
             messages: self.membership.messages(now),
             is_changed,
@@ -263,17 +272,26 @@ impl Core {
     fn elect(&mut self, now: Instant) {
         self.update_standby(now);
         self.membership.set_candidacies(self.candidacies());
-        self.seen.0 = self.membership.changes();
+        self.seen_changes = self.membership.changes();
 
-        let addresses = self.desired.addresses.keys().copied();
-        let won: BTreeSet<IpAddr> = addresses.filter(|address| self.has_won(now, *address)).collect();
+        let won: BTreeSet<IpAddr> = self
+            .desired
+            .addresses
+            .keys()
+            .copied()
+            .filter(|address| self.has_won(now, *address))
+            .collect();
         for &address in won.difference(&self.won) {
             if self.membership.has_lost_holder(now, address) {
                 self.tenures.take_over(address);
             }
         }
-        let is_last_resort = |address: &IpAddr| self.fitness(*address) != Fitness::Fit;
-        self.last_resort = won.iter().copied().filter(is_last_resort).collect();
+
+        self.last_resort = won
+            .iter()
+            .copied()
+            .filter(|address| self.fitness(*address) != Fitness::Fit)
+            .collect();
 
         let slots = won.iter().flat_map(|address| self.slots(*address)).collect();
         self.announced.set_desired(now, &slots);
@@ -290,8 +308,7 @@ impl Core {
         self.tenures = tenures;
 
         self.segments.watch(now, &self.won, &self.desired.own);
-        let deadlines = [self.standby.deadline(now), self.tenures.deadline()];
-        self.review_at = deadlines.into_iter().flatten().min();
+        self.review_at = earliest(self.standby.deadline(now), self.tenures.deadline());
     }
 
     fn possession(&self, address: IpAddr) -> Possession {
@@ -302,6 +319,7 @@ impl Core {
                 Possession::Interrupted
             };
         }
+
         let is_paused = match self.candidacy(address) {
             Ok(_) => self.membership.is_settling(),
             Err(why) => why == NotAnnounced::NoLink,
@@ -317,12 +335,13 @@ impl Core {
 
     /// The links on which this node may announce the address.
     pub(crate) fn slots(&self, address: IpAddr) -> impl Iterator<Item = Slot> {
-        let links = self.candidacy(address).ok().into_iter();
-        let links = links.flat_map(|links| selected(&self.links, links));
-        links.map(move |link| Slot {
-            address,
-            link: link.index,
-        })
+        self.candidacy(address)
+            .into_iter()
+            .flat_map(|links| selected(&self.links, links))
+            .map(move |link| Slot {
+                address,
+                link: link.index,
+            })
     }
 
     /// Whether the clients of the address may be on the link.
@@ -340,13 +359,12 @@ impl Core {
     /// Whether this node is about to answer again for an address that it held, which takes less than a
     /// second.
     pub(crate) fn is_resuming(&self) -> bool {
-        let is_pending = |address| {
+        self.tenures.interrupted().any(|address| {
             matches!(
                 self.status(address),
                 Err(NotAnnounced::Settling | NotAnnounced::Probing)
             )
-        };
-        self.tenures.interrupted().any(is_pending)
+        })
     }
 
     pub(crate) fn tenures(&self) -> &Tenures {
@@ -382,9 +400,10 @@ impl Core {
     pub(crate) fn status(&self, address: IpAddr) -> Result<&Links, NotAnnounced> {
         let links = self.candidacy(address)?;
         if self.won.contains(&address) {
-            let slots = self.slots(address).filter(|slot| self.has_clients(*slot));
             // A foreign host on any of the links is a fault. Otherwise, one link is enough.
-            let best = slots
+            let best = self
+                .slots(address)
+                .filter(|slot| self.has_clients(*slot))
                 .map(|slot| self.announced.status(slot))
                 .min_by_key(|status| match status {
                     Err(NotAnnounced::AddressInUse { node: None, .. }) => 0,
@@ -394,6 +413,7 @@ impl Core {
                 });
             return best.unwrap_or(Err(NotAnnounced::Probing)).map(|()| links);
         }
+
         if self.membership.is_settling() {
             return Err(NotAnnounced::Settling);
         }
@@ -403,6 +423,7 @@ impl Core {
         if !self.standby.competes(address) || self.fitness(address) != Fitness::Fit {
             return Err(NotAnnounced::NodeNotReady);
         }
+
         match self.membership.owner(address) {
             Some(owner) if owner != self.membership.me() => Err(NotAnnounced::LostElection {
                 owner: owner.to_string(),
@@ -417,40 +438,60 @@ impl Core {
         // A node that resumes its holdings was serving a moment ago.
         let is_starting = self.membership.is_settling() && self.tenures.is_empty();
         standby.set_fault(now, self.fault(), is_starting);
-        let addresses = self.desired.addresses.keys().copied();
-        let addresses = addresses.filter(|address| self.candidacy(*address).is_ok());
-        let others = |address| self.others(address);
-        let owns = |address| self.owns(address);
-        standby.decide(now, addresses, others, owns);
+
+        let addresses = self
+            .desired
+            .addresses
+            .keys()
+            .copied()
+            .filter(|address| self.candidacy(*address).is_ok());
+        standby.decide(
+            now,
+            addresses,
+            |address| self.best_alternative(address),
+            |address| self.owns(address),
+        );
         self.standby = standby;
     }
 
     /// Why this node is unready, according to the API or to peers with a newer version of its Node.
     fn fault(&self) -> Option<NodeFault> {
-        let own = self.desired.health.get(self.membership.me()).copied();
-        let own = own.unwrap_or_default();
+        let own = self
+            .desired
+            .health
+            .get(self.membership.me())
+            .copied()
+            .unwrap_or_default();
         match self.membership.own_health() {
             Some(report) if report.revision > own.revision => {
-                (!report.is_ready).then(|| own.fault.unwrap_or(NodeFault::NotReady))
+                if report.is_ready {
+                    None
+                } else {
+                    Some(own.fault.unwrap_or(NodeFault::NotReady))
+                }
             }
             _ => own.fault,
         }
     }
 
-    /// The other nodes that could announce the address.
-    fn others(&self, address: IpAddr) -> BestAlternative {
-        let is_ready = |node: &str| {
-            let health = self.desired.health.get(node);
-            health.is_none_or(|health| health.fault.is_none())
-        };
+    fn is_ready(&self, node: &str) -> bool {
+        self.desired
+            .health
+            .get(node)
+            .is_none_or(|health| health.fault.is_none())
+    }
+
+    /// The best of the other nodes that could announce the address.
+    fn best_alternative(&self, address: IpAddr) -> BestAlternative {
         let mut competitors = self.membership.competitors(address).peekable();
         if competitors.peek().is_some() {
-            return if competitors.any(is_ready) {
+            return if competitors.any(|node| self.is_ready(node)) {
                 BestAlternative::Ready
             } else {
                 BestAlternative::Unready
             };
         }
+
         let desired = self.desired.addresses.get(&address);
         // Until it has heard from its peers, this node leaves them any addresses that they may hold. Without
         // probes, it could not detect whether another node answers.
@@ -471,6 +512,7 @@ impl Core {
             .get(&address)
             .ok_or(NotAnnounced::NoService)?;
         let links = desired.verdict.as_ref().map_err(Clone::clone)?;
+
         if selected(&self.links, links).next().is_none() {
             return Err(NotAnnounced::NoLink);
         }
@@ -482,13 +524,16 @@ impl Core {
         let Some(desired) = self.desired.addresses.get(&address) else {
             return Fitness::Unfit;
         };
+
         let is_kept = self.tenures.has(address)
             && !self.last_resort.contains(&address)
             && (self.won.contains(&address) || !self.membership.is_taken_over(address));
-        let roles = match self.roles.fitness(desired.is_ingress) {
-            _ if is_kept => Fitness::Fit,
-            fitness => fitness,
+        let roles = if is_kept {
+            Fitness::Fit
+        } else {
+            self.roles.fitness(desired.is_ingress)
         };
+
         match &desired.verdict {
             Ok(links) if self.segments.is_cut_off(address, links) => roles.max(Fitness::LastResort),
             _ => roles,
@@ -496,8 +541,11 @@ impl Core {
     }
 
     fn candidacies(&self) -> CandidateList {
-        let addresses = self.desired.addresses.keys().copied();
-        let candidate: BTreeSet<IpAddr> = addresses
+        let candidate: BTreeSet<IpAddr> = self
+            .desired
+            .addresses
+            .keys()
+            .copied()
             .filter(|a| self.candidacy(*a).is_ok() && self.standby.competes(*a))
             .filter(|a| self.fitness(*a) == Fitness::Fit)
             .filter(|a| self.is_on_network(*a) || !self.membership.has_rival_on_network(*a))
@@ -512,13 +560,21 @@ impl Core {
     /// The link addresses for heartbeats: the links' MAC addresses, and their encoded networks that contain
     /// LoadBalancer addresses.
     fn macs(&self) -> Vec<Mac> {
-        let is_used = |net: &IpNet| {
-            let mut inside = self.desired.addresses.range(net.network()..=net.broadcast());
-            inside.next().is_some()
-        };
-        let networks: BTreeSet<IpNet> = self.segments.networks().filter(is_used).collect();
+        let networks: BTreeSet<IpNet> = self
+            .segments
+            .networks()
+            .filter(|network| self.has_address_in(network))
+            .collect();
         let networks = networks.into_iter().map(networks::encode);
         self.links.iter().map(|link| link.mac).chain(networks).collect()
+    }
+
+    fn has_address_in(&self, network: &IpNet) -> bool {
+        self.desired
+            .addresses
+            .range(network.network()..=network.broadcast())
+            .next()
+            .is_some()
     }
 
     fn has_won(&self, now: Instant, address: IpAddr) -> bool {
@@ -541,6 +597,13 @@ impl Core {
             Fitness::LastResort => is_free,
         }
     }
+}
+
+fn changes_owner(operation: &Operation) -> bool {
+    matches!(
+        operation,
+        Operation::Claim(_) | Operation::Release(_) | Operation::Report(..)
+    )
 }
 
 #[cfg(test)]

@@ -99,11 +99,15 @@ impl Desired {
     pub(crate) fn new(view: &View, class: Option<&str>) -> Self {
         let coverage = coverage(view);
         let legacy = view.legacy.iter().flat_map(|(_, legacy)| &legacy.advertisements);
-        let all = view.advertisements.iter().map(|(_, a)| a).chain(legacy);
-        let preferences: Vec<(&Advertisement, Scores)> = all
+        let preferences: Vec<(&Advertisement, Scores)> = view
+            .advertisements
+            .iter()
+            .map(|(_, advertisement)| advertisement)
+            .chain(legacy)
             .filter(|advertisement| advertisement.has_preferences())
             .map(|advertisement| (advertisement, scores(view, advertisement)))
             .collect();
+
         let mut addresses: BTreeMap<IpAddr, Address> = BTreeMap::new();
         for (key, service) in view.services.iter() {
             for &address in &service.addresses {
@@ -118,6 +122,7 @@ impl Desired {
                     key: key.clone(),
                     uid: service.uid.clone(),
                 };
+
                 let entry = addresses.entry(address).or_insert_with(|| Address {
                     services: Vec::new(),
                     verdict: verdict.clone(),
@@ -129,10 +134,12 @@ impl Desired {
                 entry.is_ingress |= service.is_ingress;
                 entry.needs_peers |= service.is_ingress || (reach.elsewhere && !service.local);
                 entry.has_alternative |= has_alternative;
+
                 // One of the Services that share an address is enough to announce it.
                 if entry.verdict.is_err() && verdict.is_ok() {
                     entry.verdict = verdict;
                 }
+
                 for (node, score) in scores {
                     let highest = entry.scores.entry(node).or_default();
                     *highest = score.max(*highest);
@@ -140,18 +147,27 @@ impl Desired {
                 entry.services.push(target);
             }
         }
-        let peers = view.nodes.iter().filter(|(key, _)| **key != view.node);
+
+        let peers = view
+            .nodes
+            .iter()
+            .filter(|(key, _)| **key != view.node)
+            .map(|(key, node)| (key.name.as_str().into(), node.addresses.clone()))
+            .collect();
+        let health = view
+            .nodes
+            .iter()
+            .map(|(key, node)| (key.name.as_str().into(), node.health))
+            .collect();
+
         Self {
             addresses,
-            peers: peers
-                .map(|(key, node)| (key.name.as_str().into(), node.addresses.clone()))
-                .collect(),
-            own: view.own_node().map(|n| n.addresses.clone()).unwrap_or_default(),
-            health: view
-                .nodes
-                .iter()
-                .map(|(key, node)| (key.name.as_str().into(), node.health))
-                .collect(),
+            peers,
+            own: view
+                .own_node()
+                .map(|node| node.addresses.clone())
+                .unwrap_or_default(),
+            health,
         }
     }
 
@@ -166,8 +182,10 @@ impl Desired {
                     | NotAnnounced::NoAdvertisement
                     | NotAnnounced::ServiceSelector))
             );
-            let mut services = view.services_of(*address);
-            !was_unselected || services.any(|(_, service)| coverage.of(*address, &service.labels).is_ok())
+            !was_unselected
+                || view
+                    .services_of(*address)
+                    .any(|(_, service)| coverage.of(*address, &service.labels).is_ok())
         })
     }
 }
@@ -175,11 +193,13 @@ impl Desired {
 fn coverage(view: &View) -> Coverage<'_> {
     let pools: Vec<&Pool> = view.pools.iter().map(|(_, pool)| pool).collect();
     let advertisements: Vec<&Advertisement> = view.advertisements.iter().map(|(_, a)| a).collect();
+
     let mut coverage = Coverage::default();
     coverage.add(pools, advertisements.iter().copied());
     for (_, legacy) in view.legacy.iter() {
         coverage.add(&legacy.pools, &legacy.advertisements);
     }
+
     coverage
 }
 
@@ -197,11 +217,13 @@ fn verdict(
     if node.is_excluded() {
         return Err(NotAnnounced::Excluded);
     }
+
     let mut here = advertisements?;
     here.retain(|advertisement| advertisement.takes(&node.labels));
     if here.is_empty() {
         return Err(NotAnnounced::NodeSelector);
     }
+
     match (reach.anywhere, reach.here) {
         (false, _) => Err(NotAnnounced::NoReadyEndpoint),
         (true, false) if service.local => Err(NotAnnounced::LocalPolicyNoLocalEndpoint),
@@ -221,24 +243,27 @@ fn has_alternative(
     if is_ready || service.local || !reach.anywhere {
         return false;
     }
-    let mut others = view.nodes.iter().filter(|(key, _)| **key != view.node);
-    others.any(|(_, node)| {
-        node.health.fault.is_none()
-            && !node.is_excluded()
-            && advertisements
-                .iter()
-                .any(|advertisement| advertisement.takes(&node.labels))
-    })
+
+    view.nodes
+        .iter()
+        .filter(|(key, _)| **key != view.node)
+        .any(|(_, node)| {
+            node.health.fault.is_none()
+                && !node.is_excluded()
+                && advertisements
+                    .iter()
+                    .any(|advertisement| advertisement.takes(&node.labels))
+        })
 }
 
 /// The weights that the `preferredNodeSelectors` of an advertisement give to nodes. Every announcer computes
 /// them for all nodes, as MetalLB's speakers do (speaker/layer2_controller.go), so that all elect the same
 /// node.
 fn scores(view: &View, advertisement: &Advertisement) -> Scores {
-    let nodes = view.nodes.iter();
-    let scored = nodes.map(|(key, node)| (key, advertisement.preference(&node.labels)));
-    let preferred = scored.filter(|(_, score)| *score > 0);
-    preferred
+    view.nodes
+        .iter()
+        .map(|(key, node)| (key, advertisement.preference(&node.labels)))
+        .filter(|(_, score)| *score > 0)
         .map(|(key, score)| (key.name.as_str().into(), score))
         .collect()
 }
@@ -264,8 +289,13 @@ impl Links {
         if advertisements.iter().any(|a| a.interfaces().is_empty()) {
             return Self::All;
         }
-        let names = advertisements.iter().flat_map(|a| a.interfaces());
-        Self::Named(names.cloned().collect())
+
+        let names = advertisements
+            .iter()
+            .flat_map(|a| a.interfaces())
+            .cloned()
+            .collect();
+        Self::Named(names)
     }
 
     pub(crate) fn contains(&self, name: &str) -> bool {
@@ -327,6 +357,7 @@ impl NotAnnounced {
             probing,
             in_use,
         ] = Self::NAMES;
+
         match self {
             Self::NodeUnknown => node,
             Self::NodeNotReady => not_ready,

@@ -32,18 +32,25 @@ pub(crate) fn owner<'a>(
     scores: Option<&Scores>,
     candidates: &[Candidate<'a>],
 ) -> Option<&'a str> {
-    let by_hash = || elect(address, scores, candidates.iter().map(|c| c.node));
+    let nodes = candidates.iter().map(|c| c.node);
     if candidates.iter().any(|c| c.is_legacy) {
-        let winner = by_hash()?;
+        let winner = elect(address, scores, nodes.clone())?;
         if candidates.iter().any(|c| c.is_legacy && c.node == winner) {
             return Some(winner);
         }
     }
 
     let top = candidates.iter().map(|c| score(scores, c.node)).max()?;
-    let preferred = candidates.iter().filter(|c| score(scores, c.node) == top);
-    let holder = preferred.filter_map(|c| Some((c.rank?, Reverse(c.node)))).max();
-    holder.map(|(_, Reverse(node))| node).or_else(by_hash)
+    let holder = candidates
+        .iter()
+        .filter(|c| score(scores, c.node) == top)
+        .filter_map(|c| Some((c.rank?, Reverse(c.node))))
+        .max();
+
+    match holder {
+        Some((_, Reverse(node))) => Some(node),
+        None => elect(address, scores, nodes),
+    }
 }
 
 /// Elects the candidate with the highest score, breaking ties by the lowest `sha256(NODE#ADDRESS)`, as in

@@ -6,10 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Service;
 use svcnet_api::wellknown::ANNOTATION_HEARTBEATS;
 use svcnet_handover::Handover;
-use svcnet_netlink::monitor::{Event, Group, Monitor};
+use svcnet_netlink::monitor::{Group, Monitor};
 use svcnet_netlink::{Rtnl, rt};
 use svcnet_runtime::events::{Recorder, reference};
 use svcnet_runtime::servers::MovedNodes;
@@ -23,7 +24,7 @@ use crate::core::{Core, FrameKind};
 use crate::desired::{Desired, Target};
 use crate::heartbeats::{self, HeartbeatSocket};
 use crate::inspect::{Inspections, Request};
-use crate::links;
+use crate::links::{self, AnnouncingLink};
 use crate::membership::Timing;
 use crate::message::{DATAGRAM_LENGTH_MAX, Message};
 use crate::metrics::{self, AddressMetrics, Counted};
@@ -88,9 +89,10 @@ impl Engine {
     /// Runs until it is released, in the network namespace of the calling thread. Needs a single-threaded
     /// runtime.
     pub(crate) async fn run(mut self) {
-        let Ok(()) = self.wait_for_desired().await else {
+        if !self.wait_for_desired().await {
             return;
-        };
+        }
+
         // The previous engine has to close its socket and write its holdings first.
         if let Some(previous) = self.handover.take() {
             previous.wait_until_stopped();
@@ -112,6 +114,7 @@ impl Engine {
         let monitor = Monitor::open(&[Group::Link, Group::Address])
             .inspect_err(|error| tracing::warn!(%error, "cannot watch links, polling instead"))
             .ok();
+
         let mut running = Running {
             metrics: AddressMetrics::new(&self.node),
             engine: self,
@@ -126,33 +129,33 @@ impl Engine {
             unsigned: BTreeSet::new(),
             inspections: Inspections::default(),
         };
+
         running.update_desired();
         running.run(monitor, frames).await;
     }
 
-    async fn wait_for_desired(&mut self) -> Result<(), ()> {
+    /// Waits for the desired state and the heartbeat key. Returns false on shutdown.
+    async fn wait_for_desired(&mut self) -> bool {
         let ready = async {
-            self.desired.wait_for(Option::is_some).await.map_err(drop)?;
-            if !self.trust.borrow().is_accepted {
-                let why = "waiting for the heartbeat key from the API server";
-                self.health.not_ready(why);
+            if self.desired.wait_for(Option::is_some).await.is_err() {
+                return false;
             }
-            self.trust
-                .wait_for(|trust| trust.is_accepted)
-                .await
-                .map_err(drop)?;
-            Ok(())
+            if !self.trust.borrow().is_accepted {
+                self.health
+                    .not_ready("waiting for the heartbeat key from the API server");
+            }
+            self.trust.wait_for(|trust| trust.is_accepted).await.is_ok()
         };
+
         tokio::select! {
-            () = self.shutdown.cancelled() => Err(()),
-            ready = ready => ready,
+            () = self.shutdown.cancelled() => false,
+            is_ready = ready => is_ready,
         }
     }
 
     /// The address for heartbeats.
     fn address(&self, desired: &Desired) -> Option<SocketAddr> {
-        let configured = self.config.node_ips.first();
-        let address = configured.or(desired.own.first())?;
+        let address = self.config.node_ips.first().or(desired.own.first())?;
         Some(SocketAddr::new(*address, self.config.heartbeat_port))
     }
 }
@@ -163,7 +166,7 @@ impl Running {
         loop {
             self.step().await;
             let deadline = self.deadline();
-            let affects = |e: &Event| links::affects(e, self.core.links(), &self.engine.config);
+
             tokio::select! {
                 biased;
                 _ = self.engine.handover.released() => return self.stop().await,
@@ -174,16 +177,21 @@ impl Running {
                 Ok(()) = self.engine.desired.changed() => self.update_desired(),
                 Ok(()) = self.engine.observed_rules.changed() => self.observe_rules(),
                 Some(request) = self.engine.requests.recv() => self.inspect(request),
-                () = links_changed(monitor.as_mut(), affects) => self.update_links().await,
+                () = links_changed(monitor.as_mut(), self.core.links(), &self.engine.config) => {
+                    self.update_links().await;
+                }
                 () = tokio::time::sleep_until(deadline.into()) => {}
             }
         }
     }
 
     fn deadline(&self) -> Instant {
-        let core = self.socket.is_some().then(|| self.core.deadline());
-        let deadline = [core, self.retry_at].into_iter().flatten().min();
-        deadline.unwrap_or_else(|| Instant::now() + RETRY * 4)
+        if self.socket.is_none() {
+            return self.retry_at.unwrap_or_else(|| Instant::now() + RETRY * 4);
+        }
+
+        let deadline = self.core.deadline();
+        self.retry_at.map_or(deadline, |retry_at| retry_at.min(deadline))
     }
 
     async fn step(&mut self) {
@@ -193,10 +201,12 @@ impl Running {
             self.open_socket(now);
             self.update_links().await;
         }
+
         // Without heartbeats, this node would claim all addresses.
         if self.socket.is_none() {
             return;
         }
+
         self.roles = self.roles.observe(&self.engine.roles);
         self.core.set_roles(self.roles);
 
@@ -205,11 +215,13 @@ impl Running {
             self.ports.apply(operation);
             self.report(operation);
         }
+
         if step.is_changed {
             // Write the holdings before peers learn of them, so that a killed process never resumes fewer.
             self.engine.holdings_file.write(self.core.tenures().ranks());
         }
         self.send(&step.messages).await;
+
         if step.is_changed {
             self.log_peers();
             self.publish();
@@ -220,6 +232,7 @@ impl Running {
 
     async fn send(&self, messages: &[(IpAddr, Message)]) {
         let Some(socket) = &self.socket else { return };
+
         for (address, message) in messages {
             let message = self.engine.trust.borrow().sign(message.clone());
             let data = message.encode(&self.engine.config.key);
@@ -227,6 +240,7 @@ impl Running {
                 tracing::trace!(peer = %address, %error, "cannot send a heartbeat");
             }
         }
+
         // Lets the link readers run even if there is always another heartbeat to send.
         tokio::task::yield_now().await;
     }
@@ -244,6 +258,7 @@ impl Running {
             Ok(message) => message,
             Err(malformed) => return metrics::rejected(malformed.name()),
         };
+
         let checked = if key.is_empty() {
             let trust = self.engine.trust.borrow();
             trust.check(message, |node| self.core.is_from(node, from))
@@ -263,39 +278,47 @@ impl Running {
                 return metrics::rejected(why.name());
             }
         };
+
         let node = message.node.clone();
         if self.core.receive(Instant::now(), message) {
-            self.note_address(node, from);
+            self.record_source(node, from);
         } else {
             metrics::rejected("stale");
         }
     }
 
-    fn note_address(&self, node: Box<str>, from: IpAddr) {
+    fn record_source(&self, node: Box<str>, from: IpAddr) {
         self.engine.moved.send_if_modified(|moved| {
             if self.core.is_from(&node, from) {
                 return moved.remove(&node).is_some();
             }
+
             let listed = self.core.addresses(&node).to_vec();
-            let address = (listed, from);
-            let is_news = !address.0.is_empty() && moved.get(&node) != Some(&address);
-            if is_news {
-                moved.insert(node, address);
+            if listed.is_empty() {
+                return false;
             }
-            is_news
+
+            let addresses = (listed, from);
+            let is_changed = moved.get(&node) != Some(&addresses);
+            if is_changed {
+                moved.insert(node, addresses);
+            }
+            is_changed
         });
     }
 
     fn receive_frame(&mut self, frame: &Frame) {
-        let heard = frame.content.heard();
+        let received = frame.content.classify();
         let now = Instant::now();
-        self.inspections.handle_frame(&self.core, now, frame.link, heard);
-        if !self.core.handle_frame(now, frame.link, heard) {
+        self.inspections
+            .handle_frame(&self.core, now, frame.link, received);
+        if !self.core.handle_frame(now, frame.link, received) {
             return;
         }
+
         self.ports.answer(frame.link, &frame.content);
         if let FrameKind::Request(address, _) | FrameKind::Probe(address) | FrameKind::Challenge(address) =
-            heard.kind
+            received.kind
         {
             self.metrics.count(address, Counted::Request);
             self.metrics.count(address, Counted::Response);
@@ -321,6 +344,7 @@ impl Running {
         if observed.takeovers.is_superset(self.core.tenures().takeovers()) {
             self.core.delay_claims(None);
         }
+
         let now = Instant::now();
         for (address, link) in &observed.used {
             self.core.record_use(now, *address, link);
@@ -331,10 +355,12 @@ impl Running {
         let Some(desired) = self.engine.desired.borrow_and_update().clone() else {
             return;
         };
+
         let previous = self.engine.address(self.core.desired());
         let address = self.engine.address(&desired);
         let v6 = address.is_some_and(|a| a.is_ipv6());
         self.core.set_desired((*desired).clone(), v6);
+
         self.inspections.forget_expired(Instant::now());
         self.unsigned.retain(|node| desired.peers.contains_key(node));
         self.engine.moved.send_if_modified(|moved| {
@@ -342,6 +368,7 @@ impl Running {
             moved.retain(|node, _| desired.peers.contains_key(node));
             moved.len() != before
         });
+
         // An address that returns with its Node needs no new socket, but a new health status.
         if previous != address || self.socket.as_ref().map(HeartbeatSocket::address) != address {
             self.retry_at = Some(Instant::now());
@@ -355,6 +382,7 @@ impl Running {
                 .not_ready("this node has no address yet: neither --node-ip nor an InternalIP");
             return;
         };
+
         if self
             .socket
             .as_ref()
@@ -363,6 +391,7 @@ impl Running {
             self.engine.health.ready();
             return;
         }
+
         match HeartbeatSocket::open(address) {
             Ok(socket) => {
                 tracing::info!(src.addr = %address, "exchanging heartbeats");
@@ -387,17 +416,7 @@ impl Running {
     }
 
     async fn update_links(&mut self) {
-        let read = async {
-            let mut rtnl = Rtnl::shared()?;
-            let links = links::announcing(&rtnl.links().await?, &self.engine.config);
-            let mut networks = Vec::new();
-            for link in &links {
-                let addresses = rtnl.addresses(Some(link.index)).await?;
-                networks.extend(addresses.iter().map(|address| (link.index, address.net)));
-            }
-            Ok::<_, rt::Error>((links, networks))
-        };
-        match read.await {
+        match read_links(&self.engine.config).await {
             Ok((links, networks)) => {
                 if links != self.core.links() {
                     let names: Vec<&str> = links.iter().map(|link| link.name.as_str()).collect();
@@ -419,12 +438,19 @@ impl Running {
         if let Operation::Announce(slot) = operation {
             self.metrics.count(slot.address, Counted::Gratuitous);
         }
+
         let Operation::Report(slot, conflict) = operation else {
-            return tracing::debug!(%operation, "applied");
+            tracing::debug!(%operation, "applied");
+            return;
         };
+
         let address = slot.address;
-        let link = self.core.links().iter().find(|link| link.index == slot.link);
-        let link = link.map(|link| link.name.as_str());
+        let link = self
+            .core
+            .links()
+            .iter()
+            .find(|link| link.index == slot.link)
+            .map(|link| link.name.as_str());
         tracing::warn!(%address, link, reason = %conflict, "address in use");
         self.metrics.count(address, Counted::Conflict);
         self.notify(address, true, "AddressInUse", &format!("{address} is {conflict}"));
@@ -450,6 +476,7 @@ impl Running {
             if !self.reported.insert(address) {
                 continue;
             }
+
             let links = self.core.status(address).ok().map(ToString::to_string);
             tracing::info!(%address, links, "announcing");
             metrics::takeover();
@@ -460,8 +487,10 @@ impl Running {
     }
 
     fn services(&self, address: IpAddr) -> &[Target] {
-        let desired = self.core.desired().addresses.get(&address);
-        desired.map_or(&[], |a| a.services.as_slice())
+        match self.core.desired().addresses.get(&address) {
+            Some(desired) => &desired.services,
+            None => &[],
+        }
     }
 
     fn notify(&self, address: IpAddr, warning: bool, reason: &'static str, message: &str) {
@@ -480,19 +509,25 @@ impl Running {
         if self.core.is_resuming() {
             return;
         }
-        let (mut announced, mut statuses) = (BTreeMap::new(), Statuses::new());
+
+        let mut announced = BTreeMap::new();
+        let mut statuses = Statuses::new();
         for (address, desired) in &self.core.desired().addresses {
             let Ok(links) = self.core.status(*address) else {
                 continue;
             };
+
             let names: Vec<String> = desired.services.iter().map(|s| s.key.to_string()).collect();
             announced.insert(*address, names.join(", "));
+
             // As in MetalLB, report the links of a Service's first address.
             for service in &desired.services {
-                let status = statuses.entry(service.key.clone());
-                status.or_insert_with(|| statuses::interfaces(links));
+                statuses
+                    .entry(service.key.clone())
+                    .or_insert_with(|| statuses::interfaces(links));
             }
         }
+
         self.report_changes(&announced);
         publish(&self.engine.statuses, Some(statuses));
         self.publish_rules(announced);
@@ -504,12 +539,19 @@ impl Running {
             takeovers: self.core.tenures().contested().collect(),
             awaits_use: self.core.awaits_use(),
         };
+
         let takeovers = self.core.tenures().takeovers();
-        let is_known = |before: &DesiredRules| before.takeovers.is_superset(takeovers);
-        let is_known = takeovers.is_empty() || self.engine.rules.borrow().as_ref().is_some_and(is_known);
+        let is_known = takeovers.is_empty()
+            || self
+                .engine
+                .rules
+                .borrow()
+                .as_ref()
+                .is_some_and(|before| before.takeovers.is_superset(takeovers));
         if !is_known && !self.engine.rules.is_closed() {
             self.core.delay_claims(Some(Instant::now() + RULES_WAIT_MAX));
         }
+
         publish(&self.engine.rules, Some(rules));
     }
 
@@ -521,17 +563,32 @@ impl Running {
         for node in self.alive.difference(&alive) {
             tracing::info!(node = %node, "peer is down or deleted");
         }
+
         self.alive = alive;
     }
 }
 
-async fn links_changed(monitor: Option<&mut Monitor>, affects: impl Fn(&Event) -> bool) {
+/// The links to announce on, and this node's addresses on them by link index.
+async fn read_links(config: &Config) -> Result<(Vec<AnnouncingLink>, Vec<(u32, IpNet)>), rt::Error> {
+    let mut rtnl = Rtnl::shared()?;
+    let links = links::announcing(&rtnl.links().await?, config);
+
+    let mut networks = Vec::new();
+    for link in &links {
+        let addresses = rtnl.addresses(Some(link.index)).await?;
+        networks.extend(addresses.iter().map(|address| (link.index, address.net)));
+    }
+    Ok((links, networks))
+}
+
+async fn links_changed(monitor: Option<&mut Monitor>, current: &[AnnouncingLink], config: &Config) {
     let Some(monitor) = monitor else {
         return tokio::time::sleep(RETRY).await;
     };
+
     loop {
         match monitor.next().await {
-            Ok(events) if events.iter().any(&affects) => return,
+            Ok(events) if events.iter().any(|event| links::affects(event, current, config)) => return,
             Ok(_) => {}
             Err(_) => return tokio::time::sleep(RETRY).await,
         }

@@ -51,13 +51,21 @@ impl Watches {
             fields: Some(format!("metadata.name={CONFIG_MAP_NAME}")),
             ..Scope::default()
         };
-        let all = Scope::default;
+
         let cluster = [
-            changes(informers, all(), |change| Input::Cluster(Event::Service(change))),
-            changes(informers, all(), |change| Input::Cluster(Event::Slice(change))),
-            changes(informers, all(), |change| Input::Cluster(Event::Node(change))),
-            changes(informers, all(), |change| Input::Cluster(Event::Pool(change))),
-            changes(informers, all(), |change| {
+            changes(informers, Scope::default(), |change| {
+                Input::Cluster(Event::Service(change))
+            }),
+            changes(informers, Scope::default(), |change| {
+                Input::Cluster(Event::Slice(change))
+            }),
+            changes(informers, Scope::default(), |change| {
+                Input::Cluster(Event::Node(change))
+            }),
+            changes(informers, Scope::default(), |change| {
+                Input::Cluster(Event::Pool(change))
+            }),
+            changes(informers, Scope::default(), |change| {
                 Input::Cluster(Event::Advertisement(change))
             }),
             changes(informers, legacy, |change| {
@@ -66,6 +74,7 @@ impl Watches {
         ];
         let bgp = bgp::Kind::ALL
             .map(|kind| changes(informers, kind.scope(), move |change| Input::Bgp(kind, change)));
+
         Self {
             inputs: cluster.into_iter().chain(bgp).collect(),
             requires_pools: context.cache().is_exhaustive(),
@@ -75,11 +84,13 @@ impl Watches {
     /// `class` is the `loadBalancerClass` of the Services to announce.
     pub(crate) async fn follow(
         mut self,
-        (node, class): (&str, Option<&str>),
+        node: &str,
+        class: Option<&str>,
         layer2: &watch::Sender<Option<Arc<Desired>>>,
         routes: &bgp::Shared<bgp::DesiredTable>,
     ) {
-        let (mut view, mut configuration) = (View::new(node), bgp::Configuration::default());
+        let mut view = View::new(node);
+        let mut configuration = bgp::Configuration::default();
         let mut layer2 = Layer2 {
             sender: layer2,
             paused_until: Instant::now(),
@@ -88,12 +99,14 @@ impl Watches {
         let mut is_bgp_stale = true;
         let timeout = tokio::time::sleep(CONFIGURATION_TIMEOUT);
         tokio::pin!(timeout);
+
         loop {
             let mut next = tokio::select! {
                 Some(input) = self.inputs.next() => Some(input),
                 () = &mut timeout, if !timeout.is_elapsed() => None,
                 () = if_any(layer2.deadline().map(sleep_until)) => None,
             };
+
             // In a burst of events, an intermediate state would be outdated immediately.
             while let Some(input) = next {
                 match input {

@@ -28,6 +28,7 @@ impl HeartbeatSocket {
             socket.set_only_v6(true)?;
             socket.set_tclass_v6(TRAFFIC_CLASS)?;
         }
+
         socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
         socket.bind(&address.into())?;
         let socket = UdpSocket::from_std(socket.into())?;
@@ -53,6 +54,7 @@ pub(crate) async fn receive(socket: Option<&HeartbeatSocket>, buffer: &mut [u8])
     let Some(heartbeats) = socket else {
         return std::future::pending().await;
     };
+
     loop {
         // Errors are ICMP replies to earlier heartbeats, from peers that are not up yet.
         if let Ok((length, from)) = heartbeats.socket.recv_from(buffer).await {

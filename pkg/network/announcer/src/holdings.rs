@@ -121,6 +121,7 @@ impl Holdings {
             digest.update([rank.standing.code()]);
             digest.update(rank.term.to_be_bytes());
         }
+
         let [a, b, c, d, ..] = <[u8; 32]>::from(digest.finalize());
         Self {
             version: u32::from_be_bytes([a, b, c, d]),
@@ -152,8 +153,9 @@ impl Holdings {
             .map(|(address, rank)| (*address, *rank))
             .collect();
         let count = u16::try_from(all.len().div_ceil(CHUNK_ENTRIES)).unwrap_or(u16::MAX);
-        let chunks = (0..count).zip(all.chunks(CHUNK_ENTRIES));
-        chunks
+
+        (0..count)
+            .zip(all.chunks(CHUNK_ENTRIES))
             .map(|(index, entries)| HoldingsChunk {
                 version: self.version,
                 index,
@@ -184,6 +186,7 @@ impl Versions {
         if !pair.iter().all(|mac| mac.starts_with(&MARK)) {
             return None;
         }
+
         let [own, known] = pair.map(|[_, _, a, b, c, d]| u32::from_be_bytes([a, b, c, d]));
         macs.drain(..2);
         Some(Self { own, known })
@@ -196,6 +199,7 @@ impl PeerHoldings {
         if version == Some(self.complete.version) {
             return false;
         }
+
         let empty = Holdings::default();
         let is_emptied = version.is_none_or(|version| version == empty.version) && self.complete != empty;
         if is_emptied {
@@ -206,12 +210,14 @@ impl PeerHoldings {
 
     /// Returns whether the chunk completes new holdings.
     pub(crate) fn add(&mut self, chunk: HoldingsChunk) -> bool {
-        let (version, count) = (chunk.version, chunk.count);
+        let HoldingsChunk { version, count, .. } = chunk;
         if version == self.complete.version {
             return false;
         }
-        let is_other = |first: &HoldingsChunk| (first.version, first.count) != (version, count);
-        if self.incoming.values().next().is_some_and(is_other) {
+
+        if let Some(first) = self.incoming.values().next()
+            && (first.version != version || first.count != count)
+        {
             self.incoming.clear();
         }
         self.incoming.insert(chunk.index, chunk);

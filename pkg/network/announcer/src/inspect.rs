@@ -39,6 +39,7 @@ const CLAIM_LIFETIME: Duration = Duration::from_millis(2500);
 const PROBES_MAX: usize = 1024;
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(3);
 const QUEUE_LENGTH: usize = 32;
+const NO_RESPONSE: &str = "the announcer does not respond; it may still be waiting for the API server";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Question {
@@ -91,43 +92,50 @@ pub(crate) enum Request {
 
 /// Queries a running announcer. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Inspector(mpsc::Sender<Request>, watch::Receiver<Advertised>);
+pub struct Inspector {
+    requests: mpsc::Sender<Request>,
+    advertised: watch::Receiver<Advertised>,
+}
 
 impl Inspector {
     pub(crate) fn new(advertised: watch::Receiver<Advertised>) -> (Self, mpsc::Receiver<Request>) {
-        let (sender, requests) = mpsc::channel(QUEUE_LENGTH);
-        (Self(sender, advertised), requests)
+        let (requests, receiver) = mpsc::channel(QUEUE_LENGTH);
+        (Self { requests, advertised }, receiver)
     }
 
     /// Blocks while it waits for replies to the probes.
     pub fn state(&self, question: Question) -> anyhow::Result<State> {
-        const NO_ANSWER: &str = "the announcer does not respond; it may still be waiting for the API server";
-        let send = |request| self.0.try_send(request).ok().context(NO_ANSWER);
-        send(Request::Probe(question.clone()))?;
+        self.send(Request::Probe(question.clone()))?;
         std::thread::sleep(REPLY_WAIT);
 
         let (reply, state) = sync_channel(1);
-        send(Request::Read(question, reply))?;
-        let mut state = state.recv_timeout(ENGINE_TIMEOUT).ok().context(NO_ANSWER)?;
+        self.send(Request::Read(question, reply))?;
+        let mut state = state.recv_timeout(ENGINE_TIMEOUT).ok().context(NO_RESPONSE)?;
+
         self.add_bgp(&mut state);
         Ok(state)
+    }
+
+    fn send(&self, request: Request) -> anyhow::Result<()> {
+        self.requests.try_send(request).ok().context(NO_RESPONSE)
     }
 
     /// Adds the routes that this node advertises, and replaces the causes of addresses that are not meant for
     /// layer 2.
     fn add_bgp(&self, state: &mut State) {
         let unselected = [NotAnnounced::NoAdvertisement, NotAnnounced::ServiceSelector].map(|why| why.name());
-        for (address, routers) in self.1.borrow().iter() {
+        for (address, routers) in self.advertised.borrow().iter() {
             let Some(state) = state.addresses.get_mut(address) else {
                 continue;
             };
+
             let cause = state.not_announced.as_ref();
             let is_unselected = cause.is_some_and(|cause| unselected.contains(&cause.name.as_str()));
             let (name, text) = match routers {
-                Ok(routers) => (
-                    BGP_ADVERTISED,
-                    Vec::from_iter(routers.iter().map(IpAddr::to_string)).join(", "),
-                ),
+                Ok(routers) => {
+                    let routers: Vec<String> = routers.iter().map(IpAddr::to_string).collect();
+                    (BGP_ADVERTISED, routers.join(", "))
+                }
                 Err(why) if is_unselected => (BGP_NOT_ADVERTISED, why.clone()),
                 Err(_) => continue,
             };
@@ -159,6 +167,7 @@ impl Inspections {
             FrameKind::Request(_, Some(sender)) => sender.into(),
             _ => return,
         };
+
         if core.desired().addresses.contains_key(&address)
             && core.membership().host_with(mac) == Host::Foreign
             && core.links().iter().all(|own| own.mac != mac)
@@ -174,42 +183,56 @@ impl Inspections {
 
     pub(crate) fn probes(&mut self, core: &Core, now: Instant, question: &Question) -> Vec<Operation> {
         self.forget_expired(now);
-        let slots = selected(core, question).flat_map(|address| core.slots(address));
-        let slots = slots.filter(|slot| core.answers(*slot) && !self.probed.contains_key(slot));
-        let slots: Vec<Slot> = slots.take(PROBES_MAX).collect();
+
+        let slots: Vec<Slot> = selected(core, question)
+            .into_iter()
+            .flat_map(|address| core.slots(address))
+            .filter(|slot| core.answers(*slot) && !self.probed.contains_key(slot))
+            .take(PROBES_MAX)
+            .collect();
+
         self.probed.extend(slots.iter().map(|slot| (*slot, now)));
         slots.into_iter().map(Operation::Probe).collect()
     }
 
     pub(crate) fn state(&mut self, core: &Core, now: Instant, question: &Question) -> State {
         self.forget_expired(now);
-        let addresses = selected(core, question).map(|address| (address, self.of_address(core, address)));
+
+        let addresses = selected(core, question)
+            .into_iter()
+            .map(|address| (address, self.of_address(core, address)))
+            .collect();
         State {
-            addresses: addresses.collect(),
+            addresses,
             networks: core.segments().networks().collect(),
         }
     }
 
     fn of_address(&self, core: &Core, address: IpAddr) -> AddressState {
-        let slot = |link| Slot { address, link };
         let not_announced = core.status(address).err();
-        let links = core.links().iter();
-        let answered = links
-            .clone()
-            .filter(|link| not_announced.is_none() && core.answers(slot(link.index)));
 
-        let foreign = links.clone().find_map(|link| {
-            let mac = match core.slot_status(slot(link.index)) {
-                Err(NotAnnounced::AddressInUse { mac, node: None }) => mac,
-                _ => self.foreign.get(&slot(link.index))?.0,
+        let mut links = Vec::new();
+        let mut foreign = None;
+        for link in core.links() {
+            let slot = Slot {
+                address,
+                link: link.index,
             };
-            Some(ForeignDevice {
-                mac: MacAddr::new(mac).to_string(),
-                link: link.name.clone(),
-            })
-        });
+            if not_announced.is_none() && core.answers(slot) {
+                links.push(link.name.clone());
+            }
+            if foreign.is_none()
+                && let Some(mac) = self.foreign_mac(core, slot)
+            {
+                foreign = Some(ForeignDevice {
+                    mac: MacAddr::new(mac).to_string(),
+                    link: link.name.clone(),
+                });
+            }
+        }
+
         AddressState {
-            links: answered.map(|link| link.name.clone()).collect(),
+            links,
             not_announced: not_announced.as_ref().map(|why| Cause {
                 name: why.name().to_string(),
                 text: why.to_string(),
@@ -218,11 +241,26 @@ impl Inspections {
             is_requested: core.segments().is_requested(address),
         }
     }
+
+    /// The MAC address of a device outside the cluster that answers for the address on the link.
+    fn foreign_mac(&self, core: &Core, slot: Slot) -> Option<Mac> {
+        match core.slot_status(slot) {
+            Err(NotAnnounced::AddressInUse { mac, node: None }) => Some(mac),
+            _ => self.foreign.get(&slot).map(|(mac, _)| *mac),
+        }
+    }
 }
 
-fn selected<'a>(core: &'a Core, question: &'a Question) -> impl Iterator<Item = IpAddr> {
+fn selected(core: &Core, question: &Question) -> Vec<IpAddr> {
     let known = &core.desired().addresses;
-    let all = known.keys().filter(|_| question.addresses.is_empty());
-    let requested = question.addresses.iter().filter(|a| known.contains_key(a));
-    all.chain(requested).copied()
+    if question.addresses.is_empty() {
+        return known.keys().copied().collect();
+    }
+
+    question
+        .addresses
+        .iter()
+        .copied()
+        .filter(|address| known.contains_key(address))
+        .collect()
 }

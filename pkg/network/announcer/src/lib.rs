@@ -65,8 +65,9 @@ pub use rules::TABLE as NFT_TABLE;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Instant;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, bail};
 use k8s_openapi::api::core::v1::Node;
 use svcnet_handover::{Handover, Part};
 use svcnet_runtime::cache::SecretKind;
@@ -94,7 +95,8 @@ pub struct Announcer {
     nodes: mpsc::Receiver<Change<Node>>,
     moved: watch::Sender<MovedNodes>,
     handover: Handover,
-    inspection: (Inspector, mpsc::Receiver<Request>),
+    inspector: Inspector,
+    requests: mpsc::Receiver<Request>,
     advertised: watch::Sender<Advertised>,
     announced: watch::Sender<BTreeSet<IpAddr>>,
 }
@@ -113,6 +115,7 @@ impl Announcer {
 
         let informers = &context.informers;
         let advertised = watch::Sender::default();
+        let (inspector, requests) = Inspector::new(advertised.subscribe());
         Ok(Self {
             config,
             context: context.clone(),
@@ -120,7 +123,8 @@ impl Announcer {
             nodes: informers.subscribe(Scope::default()),
             moved: watch::Sender::default(),
             handover: Handover::none(Part::Announcer),
-            inspection: Inspector::new(advertised.subscribe()),
+            inspector,
+            requests,
             advertised,
             announced: watch::Sender::default(),
         })
@@ -145,7 +149,7 @@ impl Announcer {
     }
 
     pub fn inspector(&self) -> Inspector {
-        self.inspection.0.clone()
+        self.inspector.clone()
     }
 
     /// Runs until shutdown. Without a keeper, its peers then take over its addresses, unless it is back
@@ -157,6 +161,7 @@ impl Announcer {
             handover,
             ..
         } = self;
+
         let (desired, receiver) = watch::channel(None);
         let (recorder, notices) = Recorder::new("svcnet-announcer");
         let (rules, rules_receiver) = watch::channel(None);
@@ -164,7 +169,12 @@ impl Announcer {
         let (statuses, statuses_receiver) = watch::channel(None);
         let class = config.load_balancer_class.clone();
         let has_own_key = !config.key.is_empty();
-        let trust = watch::Sender::new(has_own_key.then(TrustedKeys::by_operator).unwrap_or_default());
+        let trust = watch::Sender::new(if has_own_key {
+            TrustedKeys::by_operator()
+        } else {
+            TrustedKeys::default()
+        });
+
         let engine = Engine {
             config,
             node: context.node_name.clone(),
@@ -177,13 +187,14 @@ impl Announcer {
             statuses,
             trust: trust.subscribe(),
             moved: self.moved,
-            requests: self.inspection.1,
+            requests: self.requests,
             health: context.health.component("announcer"),
             shutdown: context.shutdown.clone(),
             handover: handover.clone(),
             started: CancellationToken::new(),
         };
         let thread = EngineThread::start(engine).context("announcer: cannot start a thread")?;
+
         // Use separate tasks, so that a slow server delays nothing else.
         let node = Some(context.node_name.clone());
         let event_writer = svcnet_runtime::task::spawn(notices.write(context.client.clone(), node));
@@ -192,34 +203,41 @@ impl Announcer {
             context.node_name.clone(),
             statuses_receiver,
         ));
+
         let announced = merge(
             rules_receiver.clone(),
             self.advertised.subscribe(),
             self.announced,
         );
         let rules = svcnet_runtime::task::spawn(rules::follow(rules_receiver, observed_rules));
+
         let routes = Arc::default();
         let speaker = Speaker::new(&context, Arc::clone(&routes), self.advertised);
         let speaker = svcnet_runtime::task::spawn(speaker.run());
+
         let following = self
             .watches
-            .follow((&context.node_name, class.as_deref()), &desired, &routes);
-        let stopped = || anyhow!("announcer: stopped unexpectedly");
-        let result = tokio::select! {
+            .follow(&context.node_name, class.as_deref(), &desired, &routes);
+        let is_shutdown = tokio::select! {
             biased;
-            () = context.shutdown.cancelled() => Ok(()),
-            () = trust::follow(&context, has_own_key, self.nodes, &trust) => Err(stopped()),
-            _ = futures::future::join(following, announced) => Err(stopped()),
-            () = thread.exited() => Err(stopped()),
+            () = context.shutdown.cancelled() => true,
+            () = trust::follow(&context, has_own_key, self.nodes, &trust) => false,
+            _ = futures::future::join(following, announced) => false,
+            () = thread.exited() => false,
         };
+
         event_writer.abort();
         status_writer.abort();
-        if result.is_ok() {
+        if is_shutdown {
             _ = speaker.await;
             thread.hand_over(&handover).await;
         }
         rules.abort();
-        result
+
+        if !is_shutdown {
+            bail!("announcer: stopped unexpectedly");
+        }
+        Ok(())
     }
 }
 
@@ -235,13 +253,23 @@ async fn merge(
             Ok(()) = bgp.changed() => {}
             else => return,
         }
-        let (layer2, bgp) = (layer2.borrow(), bgp.borrow());
+
+        let layer2 = layer2.borrow();
+        let bgp = bgp.borrow();
         let held = layer2.iter().flat_map(|rules| rules.announced.keys());
         let advertised = bgp
             .iter()
             .filter(|(_, routers)| routers.is_ok())
             .map(|(address, _)| address);
         publish(&announced, held.chain(advertised).copied().collect());
+    }
+}
+
+/// The earlier of two optional deadlines.
+fn earliest(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
+    match (a, b) {
+        (Some(a), Some(b)) => Some(a.min(b)),
+        _ => a.or(b),
     }
 }
 

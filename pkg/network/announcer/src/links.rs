@@ -31,14 +31,16 @@ pub(crate) enum Unusable {
 }
 
 pub(crate) fn announcing(links: &[Link], config: &Config) -> Vec<AnnouncingLink> {
-    let announcing = |link: &Link| {
-        usable(link, config).ok().map(|mac| AnnouncingLink {
-            index: link.index,
-            name: link.name.clone(),
-            mac,
+    links
+        .iter()
+        .filter_map(|link| {
+            Some(AnnouncingLink {
+                mac: usable(link, config).ok()?,
+                index: link.index,
+                name: link.name.clone(),
+            })
         })
-    };
-    links.iter().filter_map(announcing).collect()
+        .collect()
 }
 
 /// Whether an event may change the selection or its networks. Events of pod links never do.
@@ -48,22 +50,23 @@ pub(crate) fn affects(event: &Event, current: &[AnnouncingLink], config: &Config
         Event::Address(_, address) => return current.iter().any(|link| link.index == address.link),
         _ => return *event == Event::Lost,
     };
-    let known = current.iter().find(|c| c.index == link.index);
+
+    let known = current.iter().find(|known| known.index == link.index);
     match (happened, usable(link, config)) {
-        (ChangeKind::Set, Ok(mac)) => known.is_none_or(|c| (c.name.as_str(), c.mac) != (&link.name, mac)),
+        (ChangeKind::Set, Ok(mac)) => known.is_none_or(|known| known.name != link.name || known.mac != mac),
         (ChangeKind::Set, Err(_)) | (ChangeKind::Deleted, _) => known.is_some(),
     }
 }
 
 /// The address of a link that can be used.
 pub(crate) fn usable(link: &Link, config: &Config) -> Result<Mac, Unusable> {
-    let listed = |patterns: &[LinkPattern]| patterns.iter().any(|p| p.matches(&link.name));
     // Named interfaces override the default exclusions.
     let is_selected = if config.interfaces.is_empty() {
-        !listed(&config.excluded_interfaces)
+        !matches_any(&config.excluded_interfaces, &link.name)
     } else {
-        listed(&config.interfaces)
+        matches_any(&config.interfaces, &link.name)
     };
+
     if link.loopback {
         return Err(Unusable::Loopback);
     }
@@ -71,6 +74,7 @@ pub(crate) fn usable(link: &Link, config: &Config) -> Result<Mac, Unusable> {
         .mac
         .filter(|mac| *mac != [0; 6])
         .ok_or(Unusable::NotEthernet)?;
+
     if link.no_arp {
         Err(Unusable::NoArp)
     } else if link.master.is_some() {
@@ -82,6 +86,10 @@ pub(crate) fn usable(link: &Link, config: &Config) -> Result<Mac, Unusable> {
     } else {
         Ok(mac)
     }
+}
+
+fn matches_any(patterns: &[LinkPattern], name: &str) -> bool {
+    patterns.iter().any(|pattern| pattern.matches(name))
 }
 
 pub(crate) fn selected<'a>(

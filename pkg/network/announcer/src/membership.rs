@@ -157,21 +157,21 @@ impl Membership {
 
     /// The newest state of this node's Node that live peers have.
     pub(crate) fn own_health(&self) -> Option<ReceiverHealth> {
-        let alive = self.peers.values().filter(|p| p.alive);
-        alive
+        self.peers
+            .values()
+            .filter(|peer| peer.alive)
             .filter_map(Peer::report)
             .max_by_key(|health| health.revision)
     }
 
     /// The host with a link of this MAC address.
     pub(crate) fn host_with(&self, mac: Mac) -> Host {
-        let has = |peer: &Peer| {
-            peer.state
-                .as_ref()
-                .is_some_and(|state| state.beat.macs.contains(&mac))
-        };
-        let peers = self.peers.iter().filter(|(_, peer)| has(peer));
-        match peers.max_by_key(|(_, peer)| peer.alive) {
+        let owner = self
+            .peers
+            .iter()
+            .filter(|(_, peer)| peer.has_mac(mac))
+            .max_by_key(|(_, peer)| peer.alive);
+        match owner {
             Some((name, peer)) if peer.alive => Host::Live(name.to_string()),
             Some((name, _)) => Host::Silent(name.to_string()),
             None => Host::Foreign,
@@ -189,7 +189,10 @@ impl Membership {
             peer.address = address;
             self.peers.insert(name, peer);
         }
-        self.changes += u64::from(!before.is_empty());
+
+        if !before.is_empty() {
+            self.changes += 1;
+        }
     }
 
     /// Sets the addresses that this node is a candidate for.
@@ -209,8 +212,10 @@ impl Membership {
     }
 
     pub(crate) fn set_scores(&mut self, scores: BTreeMap<IpAddr, Scores>) {
-        self.changes += u64::from(self.scores != scores);
-        self.scores = scores;
+        if self.scores != scores {
+            self.scores = scores;
+            self.changes += 1;
+        }
     }
 
     /// Sets the health of the peers according to the API, which is forwarded to them.
@@ -230,10 +235,13 @@ impl Membership {
 
     /// Whether no live peer expects frequent heartbeats.
     fn may_slow_down(&self) -> bool {
-        let mut alive = self.peers.values().filter(|peer| peer.alive);
         self.is_idle
             && self.phase == Phase::Active
-            && alive.all(|peer| peer.state.as_ref().is_some_and(|state| state.is_idle))
+            && self
+                .peers
+                .values()
+                .filter(|peer| peer.alive)
+                .all(|peer| peer.state.as_ref().is_some_and(|state| state.is_idle))
     }
 
     /// When a peer is down, unless another heartbeat arrives.
@@ -267,6 +275,7 @@ impl Membership {
             .max(self.timing.interval * 2);
         let has_stalled =
             !self.peers.is_empty() && !self.may_slow_down() && now >= self.last_heartbeat + limit;
+
         if has_stalled {
             self.last_heartbeat = now;
             self.settle(now);
@@ -284,13 +293,20 @@ impl Membership {
         let Some(peer) = self.peers.get_mut(&message.node) else {
             return false;
         };
+
         match message.body {
-            Body::Chunk(chunk) => self.changes += u64::from(peer.add_chunk(chunk)),
+            Body::Chunk(chunk) => {
+                if peer.add_chunk(chunk) {
+                    self.changes += 1;
+                }
+            }
             Body::Holdings(chunk) => {
                 let is_expected = peer
                     .versions()
                     .is_some_and(|versions| versions.own == chunk.version);
-                self.changes += u64::from(is_expected && peer.holdings.add(chunk));
+                if is_expected && peer.holdings.add(chunk) {
+                    self.changes += 1;
+                }
             }
             Body::Heartbeat(mut beat) => {
                 let is_idle = beat.macs.extract_if(.., |mac| *mac == IDLE_MARK).count() > 0;
@@ -317,6 +333,7 @@ impl Membership {
             self.arrivals += 1;
             self.changes += 1;
         }
+
         self.end_settling(now);
         true
     }
@@ -326,11 +343,14 @@ impl Membership {
         let Some(peer) = self.peers.get_mut(node) else {
             return;
         };
-        let (was_alive, was_phase) = (peer.alive, peer.phase());
-        let (former_report, was_listed) = (peer.report(), peer.is_listed());
+
+        let was_alive = peer.alive;
+        let was_phase = peer.phase();
+        let was_listed = peer.is_listed();
+        let former_report = peer.report();
         let before = peer.state.as_ref();
-        let has_other_links = before.is_some_and(|h| h.beat.macs != state.beat.macs);
-        let is_restarted = before.is_none_or(|h| h.incarnation != state.incarnation);
+        let has_other_links = before.is_some_and(|before| before.beat.macs != state.beat.macs);
+        let is_restarted = before.is_none_or(|before| before.incarnation != state.incarnation);
 
         peer.grace = match state.beat.phase {
             Phase::Active => None,
@@ -350,7 +370,10 @@ impl Membership {
             || has_other_links
             || peer.report() != former_report
             || (!is_ready && peer.is_listed() != was_listed);
-        self.changes += u64::from(!was_alive || is_changed);
+        if !was_alive || is_changed {
+            self.changes += 1;
+        }
+
         // A peer that has just started waits for this node.
         self.is_urgent |= is_restarted
             || !was_alive
@@ -372,6 +395,7 @@ impl Membership {
             }
         }
         self.peers = peers;
+
         self.end_settling(now);
     }
 
@@ -384,11 +408,11 @@ impl Membership {
             .filter(|p| p.alive)
             .filter_map(|p| Some(self.expiry(p.state.as_ref()?)));
         let graces = self.peers.values().filter_map(|p| p.grace);
-        let settled = (self.phase == Phase::Settling).then_some(self.settled_at());
-        let earliest = deaths
-            .chain(graces)
-            .chain(settled)
-            .fold(self.next_heartbeat, Instant::min);
+        let mut earliest = deaths.chain(graces).fold(self.next_heartbeat, Instant::min);
+        if self.phase == Phase::Settling {
+            earliest = earliest.min(self.settled_at());
+        }
+
         if self.is_urgent || (self.is_slow && !self.may_slow_down()) {
             earliest.min(self.last_heartbeat)
         } else {
@@ -406,18 +430,21 @@ impl Membership {
     }
 
     fn end_settling(&mut self, now: Instant) {
-        let is_heard = |peer: &Peer| {
+        if self.phase == Phase::Settling && (now >= self.settled_at() || self.knows_all_peers()) {
+            self.phase = Phase::Active;
+            self.changed();
+        }
+    }
+
+    /// Whether every peer has reported its complete state since settling began.
+    fn knows_all_peers(&self) -> bool {
+        self.peers.values().all(|peer| {
             let is_recent = peer
                 .state
                 .as_ref()
                 .is_some_and(|state| state.at >= self.settling_since);
             peer.alive && is_recent && peer.is_listed() && peer.has_current_holdings()
-        };
-        let all_heard = || self.peers.values().all(is_heard);
-        if self.phase == Phase::Settling && (now >= self.settled_at() || all_heard()) {
-            self.phase = Phase::Active;
-            self.changed();
-        }
+        })
     }
 
     /// Finds lists by their version, which is the same for equal lists. Most peers have the same list as this
@@ -429,11 +456,15 @@ impl Membership {
             .filter(|(_, p)| !p.is_listed())
             .filter_map(|(name, p)| Some((name.clone(), p.state.as_ref()?.beat.list)))
             .collect();
+
         for (name, version) in missing {
-            let lists =
-                std::iter::once(&self.list).chain(self.peers.values().filter_map(|p| p.list.as_ref()));
-            let found = lists.into_iter().find(|l| l.version() == version).cloned();
-            if let (Some(list), Some(peer)) = (found, self.peers.get_mut(&name)) {
+            let found = std::iter::once(&self.list)
+                .chain(self.peers.values().filter_map(|peer| peer.list.as_ref()))
+                .find(|list| list.version() == version)
+                .cloned();
+            if let Some(list) = found
+                && let Some(peer) = self.peers.get_mut(&name)
+            {
                 peer.list = Some(list);
                 self.changes += 1;
             }

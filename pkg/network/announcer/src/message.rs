@@ -124,6 +124,7 @@ impl CandidateList {
         for address in &addresses {
             digest.update(address_bytes(*address));
         }
+
         let [a, b, c, d, e, f, g, h, ..] = <[u8; 32]>::from(digest.finalize());
         Self {
             version: u64::from_be_bytes([a, b, c, d, e, f, g, h]),
@@ -146,15 +147,18 @@ impl CandidateList {
         if chunks.is_empty() {
             chunks.push(Vec::new());
         }
+
         // 65,535 chunks are three million addresses: more than ARP could ever announce.
         let count = u16::try_from(chunks.len()).unwrap_or(u16::MAX);
-        let chunk = |(index, addresses)| CandidateChunk {
-            version: self.version,
-            index,
-            count,
-            addresses,
-        };
-        (0..count).zip(chunks).map(chunk).collect()
+        (0..count)
+            .zip(chunks)
+            .map(|(index, addresses)| CandidateChunk {
+                version: self.version,
+                index,
+                count,
+                addresses,
+            })
+            .collect()
     }
 }
 
@@ -168,19 +172,26 @@ impl Message {
             Body::Chunk(_) => KIND_CHUNK,
             Body::Holdings(_) => KIND_HOLDINGS,
         });
+
         // Names of nodes are at most 253 bytes long.
         data.push(u8::try_from(self.node.len()).unwrap_or(u8::MAX));
         data.extend(self.node.bytes().take(usize::from(u8::MAX)));
         data.extend(self.incarnation.to_be_bytes());
         data.extend(self.number.to_be_bytes());
+
         match &self.body {
             Body::Heartbeat(beat) => {
                 data.push(beat.phase.code());
                 data.extend(beat.list.to_be_bytes());
                 data.extend(beat.held.to_be_bytes());
-                let health = beat.receiver.into_iter().flat_map(ReceiverHealth::macs);
-                let macs = health.chain(beat.macs.iter().copied()).take(MACS_MAX);
-                let macs: Vec<Mac> = macs.collect();
+
+                let macs: Vec<Mac> = beat
+                    .receiver
+                    .into_iter()
+                    .flat_map(ReceiverHealth::macs)
+                    .chain(beat.macs.iter().copied())
+                    .take(MACS_MAX)
+                    .collect();
                 data.push(u8::try_from(macs.len()).unwrap_or(u8::MAX));
                 data.extend(macs.iter().flatten());
             }
@@ -203,6 +214,7 @@ impl Message {
                 }
             }
         }
+
         data.extend(tag(key, &data));
         data
     }
@@ -211,11 +223,13 @@ impl Message {
         if !data.starts_with(MAGIC) || data.get(MAGIC.len()) != Some(&VERSION) {
             return Err(Malformed::Foreign);
         }
+
         let end = data.len().checked_sub(TAG_LENGTH).ok_or(Malformed::Content)?;
         let (signed, found) = data.split_at(end);
         if !is_equal(&tag(key, signed), found) {
             return Err(Malformed::Tag);
         }
+
         let mut reader = Reader(&signed[(MAGIC.len() + 1).min(signed.len())..]);
         let message = reader.message().ok_or(Malformed::Content)?;
         if reader.0.is_empty() {
@@ -240,6 +254,7 @@ impl ReceiverHealth {
         if [[m, n], [o, p]] != [HEALTH_MARK; HEALTH_MACS] {
             return None;
         }
+
         macs.drain(..HEALTH_MACS);
         let bits = u64::from_be_bytes([a, b, c, d, e, f, g, h]);
         Some(Self {
@@ -277,6 +292,7 @@ impl Reader<'_> {
         let name = self.0.get(..length)?;
         let node = std::str::from_utf8(name).ok()?.into();
         self.0 = &self.0[length..];
+
         Some(Message {
             node,
             incarnation: u64::from_be_bytes(self.bytes()?),
@@ -296,11 +312,12 @@ impl Reader<'_> {
             1 => Phase::Active,
             _ => return None,
         };
+
         let list = u64::from_be_bytes(self.bytes()?);
         let held = u64::from_be_bytes(self.bytes()?);
         let count = self.byte()?;
-        let macs: Option<Vec<Mac>> = (0..count).map(|_| self.bytes()).collect();
-        let mut macs = macs?;
+        let mut macs: Vec<Mac> = (0..count).map(|_| self.bytes()).collect::<Option<_>>()?;
+
         Some(Heartbeat {
             phase,
             list,
@@ -314,14 +331,17 @@ impl Reader<'_> {
         let version = u64::from_be_bytes(self.bytes()?);
         let index = u16::from_be_bytes(self.bytes()?);
         let count = u16::from_be_bytes(self.bytes()?);
+        if index >= count {
+            return None;
+        }
+
         let length = self.byte()?;
-        let addresses: Option<Vec<IpAddr>> = (0..length).map(|_| self.address()).collect();
-        (index < count).then_some(())?;
+        let addresses = (0..length).map(|_| self.address()).collect::<Option<_>>()?;
         Some(CandidateChunk {
             version,
             index,
             count,
-            addresses: addresses?,
+            addresses,
         })
     }
 
@@ -329,6 +349,11 @@ impl Reader<'_> {
         let version = u32::from_be_bytes(self.bytes()?);
         let index = u16::from_be_bytes(self.bytes()?);
         let count = u16::from_be_bytes(self.bytes()?);
+
+        if index >= count {
+            return None;
+        }
+
         let mut entries = Vec::new();
         for _ in 0..self.byte()? {
             let address = self.address()?;
@@ -336,7 +361,8 @@ impl Reader<'_> {
             let term = u32::from_be_bytes(self.bytes()?);
             entries.push((address, Rank { standing, term }));
         }
-        (index < count).then_some(HoldingsChunk {
+
+        Some(HoldingsChunk {
             version,
             index,
             count,

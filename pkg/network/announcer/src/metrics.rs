@@ -55,8 +55,11 @@ impl AddressMetrics {
 
     pub(crate) fn count(&mut self, address: IpAddr, what: Counted) {
         let counter = &mut self.addresses.entry(address).or_default().counters[what as usize];
-        let open = || Counter::open(what.metric(), &Labels::new(&[("ip", &address.to_string())]));
-        counter.get_or_insert_with(open).increment(1);
+        counter
+            .get_or_insert_with(|| {
+                Counter::open(what.metric(), &Labels::new(&[("ip", &address.to_string())]))
+            })
+            .increment(1);
     }
 
     pub(crate) fn announce(&mut self, address: IpAddr, services: &[Target]) {
@@ -66,6 +69,7 @@ impl AddressMetrics {
                 gauge.set(1.0);
                 continue;
             }
+
             let labels = Labels::new(&[
                 ("service", &service.key.to_string()),
                 ("protocol", "layer2"),
@@ -80,12 +84,10 @@ impl AddressMetrics {
     }
 
     pub(crate) fn release(&self, address: IpAddr) {
-        for (_, gauge) in self
-            .addresses
-            .get(&address)
-            .iter()
-            .flat_map(|series| &series.announced)
-        {
+        let Some(series) = self.addresses.get(&address) else {
+            return;
+        };
+        for (_, gauge) in &series.announced {
             gauge.set(0.0);
         }
     }
@@ -123,9 +125,11 @@ pub(crate) fn states(core: &Core) {
         *counts.entry(name).or_default() += 1;
     }
     counts.entry("announced").or_default();
+
     for (state, count) in counts {
         gauge!("svcnet_announcer_addresses", "state" => state).set(count);
     }
+
     let (peers, alive) = core.membership().counts();
     gauge!("svcnet_announcer_peers", "state" => "alive").set(count(alive));
     gauge!("svcnet_announcer_peers", "state" => "dead").set(count(peers - alive));

@@ -139,6 +139,16 @@ impl Host {
     }
 }
 
+impl Conflict {
+    fn new(mac: Mac, host: &Host, is_defended: bool) -> Self {
+        Self {
+            mac,
+            node: host.node().map(str::to_string),
+            is_defended,
+        }
+    }
+}
+
 impl AnnouncedAddresses {
     pub(crate) fn new(probe: bool) -> Self {
         Self {
@@ -162,6 +172,7 @@ impl AnnouncedAddresses {
         for slot in undesired {
             self.release(slot);
         }
+
         for &slot in desired {
             if !self.claims.contains_key(&slot) {
                 self.start(now, slot);
@@ -208,17 +219,7 @@ impl AnnouncedAddresses {
         let Some(claim) = self.claims.get_mut(&slot) else {
             return;
         };
-        let report = |is_defended| {
-            let node = host.node().map(str::to_string);
-            Operation::Report(
-                slot,
-                Conflict {
-                    mac,
-                    node,
-                    is_defended,
-                },
-            )
-        };
+
         let next = match &mut claim.stage {
             Stage::Probing { blocked, .. } => {
                 let since = blocked
@@ -226,10 +227,13 @@ impl AnnouncedAddresses {
                     .filter(|b| b.host == host)
                     .map_or(now, |b| b.since);
                 let is_reported = host == Host::Foreign || now >= since + HANDOVER_MAX;
+
                 if is_reported && claim.reported.is_none() {
                     claim.reported = Some(now);
-                    self.urgent.push(report(false));
+                    self.urgent
+                        .push(Operation::Report(slot, Conflict::new(mac, &host, false)));
                 }
+
                 let retry = match host {
                     Host::Live(_) => RETRY_NODE,
                     Host::Silent(_) => RETRY_SILENT,
@@ -249,12 +253,15 @@ impl AnnouncedAddresses {
                 if claim.reported.is_some_and(|at| now < at + DEFENCE_INTERVAL) {
                     return;
                 }
+
                 claim.reported = Some(now);
                 *left = (*left).max(1);
-                self.urgent.push(report(true));
+                self.urgent
+                    .push(Operation::Report(slot, Conflict::new(mac, &host, true)));
                 now
             }
         };
+
         self.schedule(slot, Some(next));
     }
 
@@ -263,8 +270,11 @@ impl AnnouncedAddresses {
         let Some(claim) = self.claims.get_mut(&slot) else {
             return Duration::ZERO;
         };
-        let ongoing = claim.dispute.filter(|(_, last)| now < *last + DISPUTE_GAP);
-        let first = ongoing.map_or(now, |(first, _)| first);
+
+        let first = match claim.dispute {
+            Some((first, last)) if now < last + DISPUTE_GAP => first,
+            _ => now,
+        };
         claim.dispute = Some((first, now));
         now - first
     }
@@ -285,17 +295,14 @@ impl AnnouncedAddresses {
 
     /// Announces all owned addresses again, because the caches of other hosts may be outdated.
     pub(crate) fn announce_again(&mut self, now: Instant) {
-        let owned: Vec<Slot> = self
-            .claims
-            .iter_mut()
-            .filter_map(|(slot, claim)| match &mut claim.stage {
-                Stage::Owned { left } => {
-                    *left = ANNOUNCEMENTS;
-                    Some(*slot)
-                }
-                _ => None,
-            })
-            .collect();
+        let mut owned = Vec::new();
+        for (slot, claim) in &mut self.claims {
+            if let Stage::Owned { left } = &mut claim.stage {
+                *left = ANNOUNCEMENTS;
+                owned.push(*slot);
+            }
+        }
+
         for slot in owned {
             self.schedule(slot, Some(now));
         }
@@ -322,6 +329,7 @@ impl AnnouncedAddresses {
             self.schedule(slot, None);
             return;
         };
+
         let next = match &mut claim.stage {
             Stage::Blocked(blocked) => {
                 let is_silent = matches!(blocked.host, Host::Silent(_));
@@ -351,11 +359,15 @@ impl AnnouncedAddresses {
             }
             Stage::Owned { left } => {
                 *left = left.saturating_sub(1);
-                let more = *left > 0;
                 operations.push(Operation::Announce(slot));
-                more.then(|| now + ANNOUNCEMENT_INTERVAL)
+                if *left > 0 {
+                    Some(now + ANNOUNCEMENT_INTERVAL)
+                } else {
+                    None
+                }
             }
         };
+
         self.schedule(slot, next);
     }
 
@@ -367,6 +379,7 @@ impl AnnouncedAddresses {
             reported: None,
             dispute: None,
         };
+
         self.claims.insert(slot, claim);
         self.schedule(slot, Some(now));
     }
@@ -381,15 +394,17 @@ impl AnnouncedAddresses {
     }
 
     fn schedule(&mut self, slot: Slot, at: Option<Instant>) {
-        match self.claims.get_mut(&slot) {
-            Some(claim) => {
-                if let Some(before) = claim.due.take() {
-                    self.due.remove(&(before, slot));
-                }
-                claim.due = at;
-                self.due.extend(at.map(|at| (at, slot)));
-            }
-            None => self.due.retain(|(_, s)| *s != slot),
+        let Some(claim) = self.claims.get_mut(&slot) else {
+            self.due.retain(|(_, other)| *other != slot);
+            return;
+        };
+
+        if let Some(before) = claim.due {
+            self.due.remove(&(before, slot));
+        }
+        claim.due = at;
+        if let Some(at) = at {
+            self.due.insert((at, slot));
         }
     }
 }

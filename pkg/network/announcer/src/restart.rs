@@ -13,12 +13,15 @@ pub(crate) struct EngineThread {
 
 impl EngineThread {
     pub(crate) fn start(engine: Engine) -> std::io::Result<Self> {
-        let (started, exited) = (engine.started.clone(), CancellationToken::new());
+        let started = engine.started.clone();
+        let exited = CancellationToken::new();
         let running = exited.clone().drop_guard();
+
         engine.handover.clone().spawn("announcer", async move {
             let _running = running;
             engine.run().await;
         })?;
+
         Ok(Self { started, exited })
     }
 
@@ -33,6 +36,7 @@ impl EngineThread {
             () = self.exited.cancelled() => return,
             () = self.started.cancelled() => handover.offer(&[]),
         }
+
         if !handover.has_grace_period() {
             self.exited().await;
         }

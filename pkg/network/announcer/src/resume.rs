@@ -55,30 +55,37 @@ impl HoldingsFile {
         if self.written.as_ref() == Some(&holdings) {
             return;
         }
-        let result = self.replace(holdings.clone());
-        if let Err(error) = &result
-            && !self.has_failed
-        {
-            let path = self.path.display();
-            tracing::warn!(%path, %error, "cannot store the held addresses: they may move when this agent restarts");
+
+        match self.replace(holdings.clone()) {
+            Ok(()) => {
+                self.has_failed = false;
+                self.written = Some(holdings);
+            }
+            Err(error) => {
+                if !self.has_failed {
+                    let path = self.path.display();
+                    tracing::warn!(%path, %error, "cannot store the held addresses: they may move when this agent restarts");
+                }
+
+                // The next announcer must not claim addresses that have moved since the last write.
+                _ = svcnet_files::remove(&self.path);
+                self.has_failed = true;
+                self.written = None;
+            }
         }
-        if result.is_err() {
-            // The next announcer must not claim addresses that have moved since the last write.
-            _ = svcnet_files::remove(&self.path);
-        }
-        self.has_failed = result.is_err();
-        self.written = result.is_ok().then_some(holdings);
     }
 
     fn replace(&self, holdings: Ranks) -> io::Result<()> {
         if holdings.is_empty() {
             return svcnet_files::remove(&self.path);
         }
+
         let boot = self.boot.clone();
         let draft = svcnet_files::draft(&self.path);
         if let Some(directory) = self.path.parent() {
             fs::create_dir_all(directory)?;
         }
+
         fs::write(&draft, serde_json::to_vec(&Content { boot, holdings })?)?;
         fs::rename(draft, &self.path)
     }

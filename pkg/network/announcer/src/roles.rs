@@ -25,6 +25,15 @@ pub(crate) struct Roles {
     pub(crate) ingress: Fitness,
 }
 
+impl Fitness {
+    fn observe(self, health: &Health, role: &str) -> Self {
+        match health.reason(role) {
+            None => Self::Fit,
+            Some(_) => self.max(Self::LastResort),
+        }
+    }
+}
+
 impl Roles {
     pub(crate) const STARTING: Self = Self {
         proxy: Fitness::Unfit,
@@ -35,14 +44,10 @@ impl Roles {
 
     /// The next state. A role that has been ready still has its last good configuration.
     pub(crate) fn observe(self, health: &Health) -> Self {
-        let next = |role: &str, before: Fitness| match health.reason(role) {
-            None => Fitness::Fit,
-            Some(_) => before.max(Fitness::LastResort),
-        };
         Self {
-            proxy: next("proxy", self.proxy),
-            overlay: next("overlay", self.overlay),
-            ingress: next("ingress", self.ingress),
+            proxy: self.proxy.observe(health, "proxy"),
+            overlay: self.overlay.observe(health, "overlay"),
+            ingress: self.ingress.observe(health, "ingress"),
         }
     }
 

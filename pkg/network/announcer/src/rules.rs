@@ -85,6 +85,7 @@ pub(crate) async fn follow(
     if desired.wait_for(Option::is_some).await.is_err() {
         return;
     }
+
     // The kernel's state is unknown at first, because an earlier process may have left rules.
     let mut applied: Option<DesiredRules> = None;
     let mut monitor = None;
@@ -97,38 +98,47 @@ pub(crate) async fn follow(
             monitor = TableMonitor::open(TABLE).ok();
         }
 
-        let (before, after) = (applied.take(), rules.clone());
-        let synced = svcnet_runtime::task::spawn_blocking(move || {
-            sync(before.as_ref(), &after).map_err(|e| e.to_string())
-        });
-
-        let pause = match synced.await.unwrap_or_else(|error| Err(error.to_string())) {
+        let pause = match spawn_sync(applied.take(), rules.clone()).await {
             Ok(found) => {
                 publish(&observed, found);
                 if backoff.reset() {
                     tracing::info!("updated the rules for announced addresses");
                 }
-                let interval = if rules.awaits_use {
-                    USE_INTERVAL
-                } else {
-                    CHECK_INTERVAL
-                };
-                let is_polling = !rules.is_empty() && (rules.awaits_use || monitor.is_none());
-                let pause = is_polling.then_some(interval);
+
+                let pause = poll_interval(&rules, monitor.is_some());
                 applied = Some(rules);
                 pause
             }
-            Err(reason) => Some(backoff.failed(
+            Err(error) => Some(backoff.failed(
                 "cannot update the rules for announced addresses, retrying",
-                &reason,
+                &error.to_string(),
             )),
         };
+
         tokio::select! {
             changed = desired.changed() => if changed.is_err() { return },
             () = if_any(monitor.as_mut().map(TableMonitor::changed)) => {}
             () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
         }
     }
+}
+
+/// How often the tables must be read, if at all.
+fn poll_interval(rules: &DesiredRules, is_monitored: bool) -> Option<Duration> {
+    if rules.is_empty() {
+        None
+    } else if rules.awaits_use {
+        Some(USE_INTERVAL)
+    } else if is_monitored {
+        None
+    } else {
+        Some(CHECK_INTERVAL)
+    }
+}
+
+async fn spawn_sync(applied: Option<DesiredRules>, desired: DesiredRules) -> anyhow::Result<ObservedRules> {
+    let task = svcnet_runtime::task::spawn_blocking(move || sync(applied.as_ref(), &desired));
+    Ok(task.await??)
 }
 
 fn sync(mut applied: Option<&DesiredRules>, desired: &DesiredRules) -> Result<ObservedRules, nft::Error> {
@@ -146,13 +156,12 @@ fn sync(mut applied: Option<&DesiredRules>, desired: &DesiredRules) -> Result<Ob
     }
 
     apply(&mut socket, &plan(applied, desired), &used)?;
-    let is_kept = |address| {
-        [applied, Some(desired)]
-            .iter()
-            .flatten()
-            .all(|rules| rules.announced.contains_key(&address))
-    };
-    used.retain(|(address, _)| desired.awaits_use && is_kept(*address));
+
+    used.retain(|(address, _)| {
+        desired.awaits_use
+            && desired.announced.contains_key(address)
+            && applied.is_none_or(|applied| applied.announced.contains_key(address))
+    });
     Ok(ObservedRules {
         takeovers: desired.takeovers.clone(),
         used,
@@ -170,7 +179,9 @@ fn read_used(socket: &mut Socket, family: Family) -> Result<Vec<(IpAddr, String)
             let mut fields = Fields(element.key);
             if let Some(address) = fields.ip(family == Family::Ip6) {
                 let name = fields.0.split(|byte| *byte == 0).next().unwrap_or_default();
-                used.extend(str::from_utf8(name).map(|name| (address, name.to_string())));
+                if let Ok(name) = str::from_utf8(name) {
+                    used.push((address, name.to_string()));
+                }
             }
         },
     )?;
@@ -186,29 +197,35 @@ fn plan(applied: Option<&DesiredRules>, desired: &DesiredRules) -> Vec<Operation
             _ => vec![Operation::Clear],
         };
     }
-    let nothing = DesiredRules::default();
-    let (replace, applied) = match applied {
-        Some(applied) if !applied.is_empty() => (None, applied),
-        _ => (Some(Operation::Replace), &nothing),
+
+    let mut operations = Vec::new();
+    let applied = match applied {
+        Some(applied) if !applied.is_empty() => applied,
+        _ => {
+            operations.push(Operation::Replace);
+            &DesiredRules::default()
+        }
     };
 
-    let gone = applied
-        .announced
-        .keys()
-        .filter(|a| !desired.announced.contains_key(a));
-    let new = desired
-        .announced
-        .iter()
-        .filter(|(a, _)| !applied.announced.contains_key(a));
-    let ended = applied.takeovers.difference(&desired.takeovers);
-    let begun = desired.takeovers.difference(&applied.takeovers);
-    replace
-        .into_iter()
-        .chain(gone.map(|a| Operation::Remove(*a)))
-        .chain(new.map(|(a, services)| Operation::Add(*a, services.clone())))
-        .chain(ended.map(|a| Operation::EndTakeover(*a)))
-        .chain(begun.map(|a| Operation::BeginTakeover(*a)))
-        .collect()
+    for address in applied.announced.keys() {
+        if !desired.announced.contains_key(address) {
+            operations.push(Operation::Remove(*address));
+        }
+    }
+    for (address, services) in &desired.announced {
+        if !applied.announced.contains_key(address) {
+            operations.push(Operation::Add(*address, services.clone()));
+        }
+    }
+
+    for address in applied.takeovers.difference(&desired.takeovers) {
+        operations.push(Operation::EndTakeover(*address));
+    }
+    for address in desired.takeovers.difference(&applied.takeovers) {
+        operations.push(Operation::BeginTakeover(*address));
+    }
+
+    operations
 }
 
 fn apply(
@@ -253,6 +270,7 @@ fn apply(
             }
         }
     }
+
     if batch.is_empty() {
         Ok(())
     } else {
@@ -262,8 +280,10 @@ fn apply(
 
 fn forget_use(batch: &mut Batch, address: IpAddr, used: &BTreeSet<(IpAddr, String)>) {
     let (table, key) = element(address);
-    let links = used.range((address, String::new())..);
-    for (_, link) in links.take_while(|(a, _)| *a == address) {
+    let links = used
+        .range((address, String::new())..)
+        .take_while(|(other, _)| *other == address);
+    for (_, link) in links {
         batch.delete_element(&table, USED, key.link(link).as_bytes(), None);
     }
 }
@@ -277,6 +297,7 @@ fn ruleset(family: Family) -> Ruleset {
         Family::Ip => (&[DataType::Ipv4], &[DataType::Ipv4, DataType::IfName]),
         Family::Ip6 => (&[DataType::Ipv6], &[DataType::Ipv6, DataType::IfName]),
     };
+
     // With a timeout of 0, elements do not expire.
     let record = Rule::new(EARLY_CHAIN)
         .in_set(family, &[Field::Daddr], ANNOUNCED)
@@ -293,7 +314,6 @@ fn ruleset(family: Family) -> Ruleset {
         .redirect()
         .comment("answer pings to announced addresses");
 
-    let chain = |name, priority| Chain::base(name, ChainKind::Nat, Hook::Prerouting, priority);
     Ruleset::new(Table::new(family, TABLE), "svcnet announcer")
         .set(Set::of(ANNOUNCED, key).comment("LoadBalancer addresses that this node announces"))
         .set(Set::of(TAKEOVERS, key).comment("addresses whose previous holder may return"))
@@ -302,8 +322,18 @@ fn ruleset(family: Family) -> Ruleset {
                 .dynamic(USED_SIZE_MAX)
                 .comment("where clients have arrived"),
         )
-        .chain(chain(EARLY_CHAIN, PRIORITY_DSTNAT - 20))
-        .chain(chain(CHAIN, PRIORITY_DSTNAT))
+        .chain(Chain::base(
+            EARLY_CHAIN,
+            ChainKind::Nat,
+            Hook::Prerouting,
+            PRIORITY_DSTNAT - 20,
+        ))
+        .chain(Chain::base(
+            CHAIN,
+            ChainKind::Nat,
+            Hook::Prerouting,
+            PRIORITY_DSTNAT,
+        ))
         .rule(record)
         .rule(unknown)
         .rule(pings)

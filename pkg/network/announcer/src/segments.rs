@@ -21,7 +21,7 @@ const QUIET: Duration = Duration::from_secs(1);
 /// Interval for probing all witnesses while none replies.
 const RETRY: Duration = Duration::from_millis(400);
 /// Interval for probing all witnesses while the link works.
-const ROLL_CALL_INTERVAL: Duration = Duration::from_secs(10);
+const BROADCAST_INTERVAL: Duration = Duration::from_secs(10);
 /// A host is a witness if it replied this recently before the link fell silent.
 const WITNESS_AGE_MAX: Duration = Duration::from_secs(12);
 
@@ -47,11 +47,11 @@ struct Segment {
 
 #[derive(Debug)]
 struct Check {
-    heard_at: Instant,
+    received_at: Instant,
     /// The time of each witness's last reply.
     witnesses: BTreeMap<Mac, Instant>,
-    asked_at: Instant,
-    next_roll_call: Instant,
+    probed_at: Instant,
+    next_broadcast: Instant,
     is_lost: bool,
 }
 
@@ -68,11 +68,13 @@ impl Segments {
             if links.iter().any(|link| link.name == *name) {
                 return true;
             }
+
             let index = segment.index.take();
             segment.check = None;
             // A link that was renamed is not down.
             links.iter().all(|link| Some(link.index) != index)
         });
+
         for link in links {
             self.segments.entry(link.name.clone()).or_default().index = Some(link.index);
         }
@@ -83,11 +85,15 @@ impl Segments {
         let mut is_changed = false;
         for segment in self.segments.values_mut() {
             let Some(index) = segment.index else { continue };
-            let own = networks.iter().filter(|(link, _)| *link == index);
-            let own = own.map(|(_, network)| *network).collect();
+            let own = networks
+                .iter()
+                .filter(|(link, _)| *link == index)
+                .map(|(_, network)| *network)
+                .collect();
             is_changed |= segment.networks != own;
             segment.networks = own;
         }
+
         is_changed
     }
 
@@ -105,8 +111,10 @@ impl Segments {
 
     /// The networks of the links that are up.
     pub(crate) fn networks(&self) -> impl Iterator<Item = IpNet> {
-        let up = self.segments.values().filter(|segment| segment.index.is_some());
-        up.flat_map(|segment| segment.networks.iter().map(IpNet::trunc))
+        self.segments
+            .values()
+            .filter(|segment| segment.index.is_some())
+            .flat_map(|segment| segment.networks.iter().map(IpNet::trunc))
     }
 
     /// Whether the clients of the address may be on the link. True for all links if nothing is known about
@@ -132,18 +140,23 @@ impl Segments {
 
     /// The links on the address's network, or else the links on which clients have requested it.
     fn serving(&self, address: IpAddr, links: &Links) -> Vec<&Segment> {
-        let selected = || {
-            let selected = self.segments.iter().filter(|(name, _)| links.contains(name));
-            selected.map(|(_, segment)| segment)
-        };
-        let on_network: Vec<&Segment> = selected().filter(|segment| segment.contains(address)).collect();
-        if on_network.is_empty() {
-            selected()
-                .filter(|segment| segment.requested.contains(&address))
-                .collect()
-        } else {
-            on_network
+        let selected = self
+            .segments
+            .iter()
+            .filter(|(name, _)| links.contains(name))
+            .map(|(_, segment)| segment);
+
+        let on_network: Vec<&Segment> = selected
+            .clone()
+            .filter(|segment| segment.contains(address))
+            .collect();
+        if !on_network.is_empty() {
+            return on_network;
         }
+
+        selected
+            .filter(|segment| segment.requested.contains(&address))
+            .collect()
     }
 
     /// Checks the links that serve a held address, except for those with an address that heartbeats use.
@@ -153,8 +166,7 @@ impl Segments {
                 .networks
                 .iter()
                 .any(|network| own.contains(&network.addr()));
-            let serves = |address: &IpAddr| segment.contains(*address) || segment.requested.contains(address);
-            if has_heartbeats || !held.iter().any(serves) {
+            if has_heartbeats || !held.iter().any(|address| segment.serves(*address)) {
                 segment.check = None;
             } else if segment.check.is_none() {
                 segment.check = Some(Check::new(now));
@@ -164,22 +176,21 @@ impl Segments {
 
     /// Restarts the timeouts, because this process has not read frames for a while.
     pub(crate) fn restart_checks(&mut self, now: Instant) {
-        for check in self
-            .segments
-            .values_mut()
-            .filter_map(|segment| segment.check.as_mut())
-        {
-            check.heard_at = now;
+        for segment in self.segments.values_mut() {
+            if let Some(check) = &mut segment.check {
+                check.received_at = now;
+            }
         }
     }
 
     /// Records a frame from another host. Returns whether the link was lost until now.
     pub(crate) fn record_frame(&mut self, now: Instant, index: u32) -> bool {
-        let check = self.segment(index).and_then(|segment| segment.check.as_mut());
-        check.is_some_and(|check| {
-            check.heard_at = now;
-            std::mem::take(&mut check.is_lost)
-        })
+        let Some(check) = self.segment(index).and_then(|segment| segment.check.as_mut()) else {
+            return false;
+        };
+
+        check.received_at = now;
+        std::mem::take(&mut check.is_lost)
     }
 
     /// Records a client's request. Returns whether it is the first one for the address on the link.
@@ -193,16 +204,14 @@ impl Segments {
         let Some(segment) = self.segment(index) else {
             return false;
         };
-        let is_witness = |(mac, _): (Mac, Ipv4Addr)| {
-            let check = segment.check.as_ref();
-            check.is_some_and(|check| check.witnesses.contains_key(&mac))
-        };
-        if client.is_some() && client != segment.client && !segment.client.is_some_and(is_witness) {
+
+        if client.is_some() && client != segment.client && !segment.client_is_witness() {
             segment.client = client;
             if let Some(check) = &mut segment.check {
-                check.next_roll_call = check.next_roll_call.min(now + QUIET);
+                check.next_broadcast = check.next_broadcast.min(now + QUIET);
             }
         }
+
         segment.requested.insert(address)
     }
 
@@ -226,16 +235,18 @@ impl Segments {
     ) -> bool {
         let mut has_lost = false;
         for (name, segment) in &mut self.segments {
-            let (Some(link), Some(check)) = (segment.index, &mut segment.check) else {
-                continue;
-            };
-            let silence = now.saturating_duration_since(check.heard_at);
-            if now < check.asked_at + RETRY || (silence < QUIET && now < check.next_roll_call) {
+            let Some(link) = segment.index else { continue };
+            let Some(check) = &mut segment.check else { continue };
+
+            let silence = now.saturating_duration_since(check.received_at);
+            if now < check.probed_at + RETRY || (silence < QUIET && now < check.next_broadcast) {
                 continue;
             }
 
-            let heard_at = check.heard_at;
-            check.witnesses.retain(|_, at| *at + WITNESS_AGE_MAX > heard_at);
+            let received_at = check.received_at;
+            check
+                .witnesses
+                .retain(|_, at| *at + WITNESS_AGE_MAX > received_at);
             let nodes: Vec<Mac> = check
                 .witnesses
                 .keys()
@@ -250,23 +261,23 @@ impl Segments {
                     link = name,
                     "no host responds on this link, leaving its addresses to other nodes"
                 );
-                (check.is_lost, has_lost) = (true, true);
+                check.is_lost = true;
+                has_lost = true;
             }
 
-            let is_unanswered = check.asked_at > heard_at;
-            if now >= check.next_roll_call || check.is_lost || (is_unanswered && !nodes.is_empty()) {
-                check.next_roll_call = now + ROLL_CALL_INTERVAL;
+            let is_unanswered = check.probed_at > received_at;
+            if now >= check.next_broadcast || check.is_lost || (is_unanswered && !nodes.is_empty()) {
+                check.next_broadcast = now + BROADCAST_INTERVAL;
                 operations.push(Operation::Check(link, BROADCAST, Ipv4Addr::UNSPECIFIED));
-                operations.extend(
-                    segment
-                        .client
-                        .map(|(mac, address)| Operation::Check(link, mac, address)),
-                );
+                if let Some((mac, address)) = segment.client {
+                    operations.push(Operation::Check(link, mac, address));
+                }
             } else if let Some(node) = nodes.iter().max_by_key(|mac| check.witnesses.get(*mac)) {
                 operations.push(Operation::Check(link, *node, Ipv4Addr::UNSPECIFIED));
             }
-            check.asked_at = now;
+            check.probed_at = now;
         }
+
         has_lost
     }
 
@@ -282,6 +293,17 @@ impl Segment {
         self.networks.iter().any(|network| network.contains(&address))
     }
 
+    fn serves(&self, address: IpAddr) -> bool {
+        self.contains(address) || self.requested.contains(&address)
+    }
+
+    fn client_is_witness(&self) -> bool {
+        let Some((mac, _)) = self.client else { return false };
+        self.check
+            .as_ref()
+            .is_some_and(|check| check.witnesses.contains_key(&mac))
+    }
+
     fn works(&self) -> bool {
         self.index.is_some() && !self.check.as_ref().is_some_and(|check| check.is_lost)
     }
@@ -290,10 +312,10 @@ impl Segment {
 impl Check {
     fn new(now: Instant) -> Self {
         Self {
-            heard_at: now,
+            received_at: now,
             witnesses: BTreeMap::new(),
-            asked_at: now,
-            next_roll_call: now,
+            probed_at: now,
+            next_broadcast: now,
             is_lost: false,
         }
     }

@@ -19,34 +19,47 @@ const SIGNATURE_MACS: usize = 3;
 pub(crate) fn sign(mut message: Message, key: &[u8]) -> Message {
     match &mut message.body {
         Body::Heartbeat(beat) => beat.macs.truncate(MACS_MAX - SIGNATURE_MACS - HEALTH_MACS),
-        Body::Chunk(_) | Body::Holdings(_) => (message.incarnation, message.number) = (0, 0),
+        Body::Chunk(_) | Body::Holdings(_) => {
+            message.incarnation = 0;
+            message.number = 0;
+        }
     }
+
     let signature = tag(key, &message.encode(&[]));
     match &mut message.body {
         Body::Heartbeat(beat) => beat.macs.extend(macs(signature)),
         Body::Chunk(_) | Body::Holdings(_) => (message.incarnation, message.number) = numbers(signature),
     }
+
     message
 }
 
 /// Removes the signature, and reports whether it was made with one of the keys.
 pub(crate) fn verify(mut message: Message, keys: &[Vec<u8>]) -> (Message, bool) {
-    let found = match &mut message.body {
+    let found: Vec<u8> = match &mut message.body {
         Body::Heartbeat(beat) => {
-            let at = beat.macs.len().checked_sub(SIGNATURE_MACS);
-            let Some(at) = at.filter(|at| beat.macs[*at].starts_with(&MARK)) else {
+            let Some(at) = beat.macs.len().checked_sub(SIGNATURE_MACS) else {
                 return (message, false);
             };
-            let macs = beat.macs.split_off(at);
-            let bytes: Vec<u8> = macs.into_iter().flatten().skip(MARK.len()).collect();
-            bytes
+            if !beat.macs[at].starts_with(&MARK) {
+                return (message, false);
+            }
+
+            beat.macs
+                .split_off(at)
+                .into_iter()
+                .flatten()
+                .skip(MARK.len())
+                .collect()
         }
         Body::Chunk(_) | Body::Holdings(_) => {
             let numbers = [message.incarnation, message.number];
-            (message.incarnation, message.number) = (0, 0);
+            message.incarnation = 0;
+            message.number = 0;
             numbers.iter().flat_map(|number| number.to_be_bytes()).collect()
         }
     };
+
     let data = message.encode(&[]);
     let is_valid = keys.iter().any(|key| is_equal(&tag(key, &data), &found));
     (message, is_valid)
@@ -58,8 +71,8 @@ fn macs(signature: [u8; TAG_LENGTH]) -> [Mac; SIGNATURE_MACS] {
 }
 
 fn numbers(signature: [u8; TAG_LENGTH]) -> (u64, u64) {
-    let half = |from: usize| u64::from_be_bytes(std::array::from_fn(|byte| signature[from + byte]));
-    (half(0), half(8))
+    let number = u128::from_be_bytes(signature);
+    ((number >> 64) as u64, number as u64)
 }
 
 #[cfg(test)]

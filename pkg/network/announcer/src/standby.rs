@@ -60,22 +60,22 @@ enum StandbyState {
 
 #[derive(Debug, Default)]
 pub(crate) struct Standby {
-    fitness: NodeReadiness,
+    readiness: NodeReadiness,
     /// The state of each address. Without an entry, the node competes for the address.
-    stances: BTreeMap<IpAddr, StandbyState>,
+    states: BTreeMap<IpAddr, StandbyState>,
 }
 
 impl Standby {
     /// Sets why the node is unready. A fault at startup counts immediately.
     pub(crate) fn set_fault(&mut self, now: Instant, fault: Option<NodeFault>, is_starting: bool) {
-        self.fitness = match (self.fitness, fault) {
+        self.readiness = match (self.readiness, fault) {
             (NodeReadiness::Unready, None) => NodeReadiness::Recovering(now + RECOVERY),
-            (NodeReadiness::Recovering(until), None) if now < until => self.fitness,
+            (NodeReadiness::Recovering(until), None) if now < until => self.readiness,
             (_, None) => NodeReadiness::Ready,
             (NodeReadiness::Ready, Some(NodeFault::NotReady)) if !is_starting => {
                 NodeReadiness::Failing(now + TOLERANCE)
             }
-            (NodeReadiness::Failing(until), Some(NodeFault::NotReady)) if now < until => self.fitness,
+            (NodeReadiness::Failing(until), Some(NodeFault::NotReady)) if now < until => self.readiness,
             (_, Some(_)) => NodeReadiness::Unready,
         };
     }
@@ -86,62 +86,61 @@ impl Standby {
         &mut self,
         now: Instant,
         addresses: impl Iterator<Item = IpAddr>,
-        others: impl Fn(IpAddr) -> BestAlternative,
+        alternative: impl Fn(IpAddr) -> BestAlternative,
         owns: impl Fn(IpAddr) -> bool,
     ) {
-        let before = std::mem::take(&mut self.stances);
-        if matches!(self.fitness, NodeReadiness::Ready | NodeReadiness::Failing(_)) {
+        let before = std::mem::take(&mut self.states);
+        if matches!(self.readiness, NodeReadiness::Ready | NodeReadiness::Failing(_)) {
             return;
         }
-        let is_recovering = self.fitness != NodeReadiness::Unready;
-        self.stances = addresses
-            .filter_map(|address| {
-                let before = before.get(&address).copied();
-                let others = others(address);
-                let stance = stance(now, is_recovering, before, others, owns(address));
-                Some((address, stance?))
-            })
-            .collect();
+
+        let is_recovering = self.readiness != NodeReadiness::Unready;
+        for address in addresses {
+            let before = before.get(&address).copied();
+            if let Some(state) = next_state(now, is_recovering, before, alternative(address), owns(address)) {
+                self.states.insert(address, state);
+            }
+        }
     }
 
     /// Whether the node takes part in the election for the address.
     pub(crate) fn competes(&self, address: IpAddr) -> bool {
-        matches!(self.stances.get(&address), None | Some(StandbyState::Kept(_)))
+        matches!(self.states.get(&address), None | Some(StandbyState::Kept(_)))
     }
 
     /// Whether the node claims the address if no other node does.
     pub(crate) fn is_reserve(&self, now: Instant, address: IpAddr) -> bool {
-        matches!(self.stances.get(&address), Some(StandbyState::Reserve(from)) if *from <= now)
+        matches!(self.states.get(&address), Some(StandbyState::Reserve(from)) if *from <= now)
     }
 
     /// Whether decisions depend on the other nodes.
     pub(crate) fn is_active(&self) -> bool {
-        self.fitness != NodeReadiness::Ready
+        self.readiness != NodeReadiness::Ready
     }
 
     /// When to decide again, unless there is other input first.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
-        let fitness = match self.fitness {
+        let readiness = match self.readiness {
             NodeReadiness::Failing(at) | NodeReadiness::Recovering(at) => Some(at),
             NodeReadiness::Ready | NodeReadiness::Unready => None,
         };
-        let stances = self.stances.values().filter_map(|stance| match stance {
+        let states = self.states.values().filter_map(|state| match state {
             StandbyState::Reserve(from) => Some(*from),
             StandbyState::Kept(since) => Some(*since + HOLD),
             StandbyState::Left => None,
         });
-        stances.chain(fitness).filter(|at| *at > now).min()
+        states.chain(readiness).filter(|at| *at > now).min()
     }
 }
 
-fn stance(
+fn next_state(
     now: Instant,
     is_recovering: bool,
     before: Option<StandbyState>,
-    others: BestAlternative,
+    alternative: BestAlternative,
     owns: bool,
 ) -> Option<StandbyState> {
-    match (others, before) {
+    match (alternative, before) {
         (BestAlternative::None, Some(StandbyState::Left | StandbyState::Reserve(_))) => {
             Some(StandbyState::Kept(now))
         }

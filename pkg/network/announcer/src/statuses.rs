@@ -78,6 +78,7 @@ fn plan(desired: &Statuses, observed: &[Observed]) -> Vec<Operation> {
             kept.insert(&object.service, object);
         }
     }
+
     for (service, interfaces) in desired {
         match kept.get(service) {
             None => operations.push(Operation::Create(service.clone(), interfaces.clone())),
@@ -88,6 +89,7 @@ fn plan(desired: &Statuses, observed: &[Observed]) -> Vec<Operation> {
             Some(_) => {}
         }
     }
+
     operations
 }
 
@@ -103,6 +105,7 @@ pub(crate) async fn follow(
     );
     let api: Api<DynamicObject> = Api::namespaced_with(client, NAMESPACE_METALLB, &kind);
     let mut failures = Backoff::default();
+
     loop {
         // Existing objects stay until the first election.
         let statuses = desired.borrow_and_update().clone();
@@ -119,6 +122,7 @@ pub(crate) async fn follow(
                 }
             }
         }
+
         tokio::select! {
             changed = desired.changed() => match changed {
                 Ok(()) => sleep(SETTLE).await,
@@ -133,6 +137,7 @@ async fn reconcile(api: &Api<DynamicObject>, node: &str, desired: &Statuses) -> 
     let own = ListParams::default().labels(&format!("{LABEL_L2_STATUS_NODE}={node}"));
     let objects = api.list_leniently(&own).await?;
     let observed: Vec<Observed> = objects.items.iter().filter_map(observe).collect();
+
     for operation in plan(desired, &observed) {
         tracing::debug!(plan.ops = %operation, "updating the status of announced Services");
         apply(api, node, operation).await?;
@@ -142,12 +147,13 @@ async fn reconcile(api: &Api<DynamicObject>, node: &str, desired: &Statuses) -> 
 
 async fn apply(api: &Api<DynamicObject>, node: &str, operation: Operation) -> Result<(), kube::Error> {
     let params = PatchParams::default();
+
     match operation {
         Operation::Create(service, interfaces) => {
             let object = serde_json::from_value(object(node, &service)).map_err(kube::Error::SerdeError)?;
-            let made: DynamicObject = api.create(&PostParams::default(), &object).await?;
+            let created: DynamicObject = api.create(&PostParams::default(), &object).await?;
             let patch = status(node, &service, &interfaces);
-            let name = made.metadata.name.unwrap_or_default();
+            let name = created.metadata.name.unwrap_or_default();
             api.patch_status(&name, &params, &Patch::Merge(&patch)).await?;
         }
         Operation::Write(name, service, interfaces) => {
@@ -159,6 +165,7 @@ async fn apply(api: &Api<DynamicObject>, node: &str, operation: Operation) -> Re
             done => _ = done?,
         },
     }
+
     Ok(())
 }
 
@@ -182,14 +189,28 @@ fn status(node: &str, service: &ObjectKey, interfaces: &[String]) -> Value {
 
 fn observe(object: &DynamicObject) -> Option<Observed> {
     let labels = object.metadata.labels.as_ref()?;
-    let status = &object.data["status"];
-    let names = status["interfaces"].as_array().into_iter().flatten();
-    let names = names.filter_map(|i| i["name"].as_str().map(str::to_string));
     Some(Observed {
         name: object.metadata.name.clone()?,
         service: ObjectKey::new(labels.get(LABEL_NAMESPACE)?, labels.get(LABEL_SERVICE)?),
-        interfaces: status["node"].is_string().then(|| names.collect()),
+        interfaces: observed_interfaces(&object.data),
     })
+}
+
+/// Returns `None` if no announcer has written the status yet.
+fn observed_interfaces(object: &Value) -> Option<Vec<String>> {
+    if !object.pointer("/status/node")?.is_string() {
+        return None;
+    }
+    let Some(Value::Array(interfaces)) = object.pointer("/status/interfaces") else {
+        return Some(Vec::new());
+    };
+
+    let names = interfaces
+        .iter()
+        .filter_map(|interface| interface.get("name")?.as_str())
+        .map(str::to_string)
+        .collect();
+    Some(names)
 }
 
 #[cfg(test)]

@@ -77,8 +77,10 @@ impl Tenures {
 
     /// The addresses that this node holds without answering for them.
     pub(crate) fn interrupted(&self) -> impl Iterator<Item = IpAddr> {
-        let interrupted = self.tenures.iter().filter(|(_, tenure)| !tenure.is_active);
-        interrupted.map(|(address, _)| *address)
+        self.tenures
+            .iter()
+            .filter(|(_, tenure)| !tenure.is_active)
+            .map(|(address, _)| *address)
     }
 
     pub(crate) fn observe_term(&mut self, term: u32) {
@@ -86,7 +88,11 @@ impl Tenures {
     }
 
     pub(crate) fn set_majority(&mut self, now: Instant, has_majority: bool) {
-        self.majority_since = has_majority.then(|| self.majority_since.unwrap_or(now));
+        if has_majority {
+            self.majority_since.get_or_insert(now);
+        } else {
+            self.majority_since = None;
+        }
     }
 
     /// Records that this node has won the address because its holder fell silent.
@@ -108,13 +114,19 @@ impl Tenures {
 
     /// Records that a client has contacted the address. Returns whether it is the first one.
     pub(crate) fn record_use(&mut self, now: Instant, address: IpAddr) -> bool {
-        let tenure = self.tenures.get_mut(&address).filter(|tenure| tenure.is_unused());
-        tenure.map(|tenure| tenure.used_at = Some(now)).is_some()
+        match self.tenures.get_mut(&address) {
+            Some(tenure) if tenure.is_unused() => {
+                tenure.used_at = Some(now);
+                true
+            }
+            _ => false,
+        }
     }
 
     pub(crate) fn is_used(&self, address: IpAddr) -> bool {
-        let tenure = self.tenures.get(&address);
-        tenure.is_some_and(|tenure| tenure.rank.standing == Standing::Used)
+        self.tenures
+            .get(&address)
+            .is_some_and(|tenure| tenure.rank.standing == Standing::Used)
     }
 
     pub(crate) fn has_unused(&self) -> bool {
@@ -152,6 +164,7 @@ impl Tenures {
             {
                 tenure.rank.standing = standing;
             }
+
             if possession == Possession::Yielded {
                 self.yielded.insert(*address, now + STALE_NEIGHBOURS);
             }
@@ -160,39 +173,33 @@ impl Tenures {
 
         // Without a majority or a client, this node may be the isolated one. When the partition heals, some
         // segments of the real holder's connections reach it before it yields.
-        let is_interim =
-            |tenure: &Tenure| matches!(tenure.rank.standing, Standing::Interim | Standing::Unconfirmed);
-        self.takeovers
-            .retain(|address| won.contains(address) && self.tenures.get(address).is_none_or(is_interim));
+        self.takeovers.retain(|address| {
+            won.contains(address) && self.tenures.get(address).is_none_or(Tenure::is_provisional)
+        });
     }
 
     /// When [`update`](Self::update) has its next effect.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        let promotions = self
-            .tenures
+        self.tenures
             .values()
-            .filter_map(|tenure| tenure.promotion(self.majority_since));
-        let promotions = promotions.map(|(at, _)| at);
-        promotions.chain(self.yielded.values().copied()).min()
+            .filter_map(|tenure| tenure.promotion(self.majority_since))
+            .map(|(at, _)| at)
+            .chain(self.yielded.values().copied())
+            .min()
     }
 
     /// The holdings to report to peers.
     pub(crate) fn holdings(&self) -> Holdings {
-        let ranks = self.tenures.iter().map(|(address, tenure)| {
-            let standing = if tenure.is_active {
-                tenure.rank.standing
-            } else {
-                Standing::Resuming
-            };
-            (
-                *address,
-                Rank {
-                    standing,
-                    ..tenure.rank
-                },
-            )
-        });
-        Holdings::new(ranks.collect())
+        let mut ranks = Ranks::new();
+        for (address, tenure) in &self.tenures {
+            let mut rank = tenure.rank;
+            if !tenure.is_active {
+                rank.standing = Standing::Resuming;
+            }
+            ranks.insert(*address, rank);
+        }
+
+        Holdings::new(ranks)
     }
 
     pub(crate) fn ranks(&self) -> Ranks {
@@ -217,11 +224,16 @@ impl Tenure {
         self.is_active && self.used_at.is_none() && self.rank.standing != Standing::Used
     }
 
+    fn is_provisional(&self) -> bool {
+        matches!(self.rank.standing, Standing::Interim | Standing::Unconfirmed)
+    }
+
     /// The next standing, and when it is reached.
     fn promotion(&self, majority_since: Option<Instant>) -> Option<(Instant, Standing)> {
         if !self.is_active {
             return None;
         }
+
         let used = self.used_at.map(|at| (at + EVIDENCE_DELAY, Standing::Used));
         let quorate = majority_since.map(|at| (at.max(self.since) + EVIDENCE_DELAY, Standing::Quorate));
         match self.rank.standing {

@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use anyhow::bail;
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
@@ -115,6 +116,7 @@ impl TrustedKeys {
         if is_signed {
             return Ok(message);
         }
+
         // Without a key, signatures cannot be verified.
         if self.signing.is_some() && self.signers.contains(&message.node) {
             return Err((Untrusted::Signature, message));
@@ -153,6 +155,7 @@ pub(crate) async fn follow(
         drop(nodes);
         return std::future::pending().await;
     }
+
     let node = context.node_name.as_str();
     let (own, own_receiver) = watch::channel(OwnNode::Unknown);
     let mut client = KeyClient {
@@ -168,6 +171,7 @@ pub(crate) async fn follow(
         is_foreign: false,
     };
     client.read();
+
     // Run these concurrently, so that a slow server does not delay the watch.
     tokio::join!(follow_nodes(node, nodes, &own, trust), client.run());
 }
@@ -178,22 +182,22 @@ async fn follow_nodes(
     own: &watch::Sender<OwnNode>,
     trust: &watch::Sender<TrustedKeys>,
 ) {
-    let signs = |node: &Node| {
-        let annotations = node.metadata.annotations.as_ref();
-        let heartbeats = annotations.and_then(|annotations| annotations.get(ANNOTATION_HEARTBEATS));
-        heartbeats.is_some_and(|value| value == SIGNED)
-    };
     // Whether each node signs.
     let mut nodes: Index<bool> = Index::default();
     while let Some(change) = changes.recv().await {
-        nodes.take(change, |node| Some(signs(node)));
-        let signers = nodes.iter().filter(|(_, signs)| **signs);
-        let signers: BTreeSet<Box<str>> = signers.map(|(key, _)| key.name.as_str().into()).collect();
+        nodes.take(change, |node| Some(is_signer(node)));
+
+        let signers: BTreeSet<Box<str>> = nodes
+            .iter()
+            .filter(|(_, signs)| **signs)
+            .map(|(key, _)| key.name.as_str().into())
+            .collect();
         trust.send_if_modified(|trust| {
             let is_changed = trust.signers != signers;
             trust.signers = signers;
             is_changed
         });
+
         let new = match nodes.get(&ObjectKey::new("", node)) {
             Some(signs) => OwnNode::Present { signs: *signs },
             None if nodes.is_synced() => OwnNode::Missing,
@@ -201,8 +205,17 @@ async fn follow_nodes(
         };
         publish(own, new);
     }
+
     // The watches close only when the process exits.
     std::future::pending().await
+}
+
+fn is_signer(node: &Node) -> bool {
+    node.metadata
+        .annotations
+        .as_ref()
+        .and_then(|annotations| annotations.get(ANNOTATION_HEARTBEATS))
+        .is_some_and(|value| value == SIGNED)
 }
 
 /// Requests the keys, and annotates the Node once this node signs.
@@ -232,21 +245,23 @@ impl KeyClient<'_> {
         let mut next = Instant::now();
         loop {
             if next <= Instant::now() {
-                next = Instant::now()
-                    + match self.request().await {
-                        Ok(Answer::Keys) => REQUEST_INTERVAL,
-                        Ok(Answer::NoKeys) => REQUEST_INTERVAL_WITHOUT_KEYS,
-                        Err(reason) => failures
-                            .failed_quietly("cannot get the key for heartbeats yet, retrying", &reason),
-                    };
+                let started = Instant::now();
+                let delay = match self.request().await {
+                    Ok(Answer::Keys) => REQUEST_INTERVAL,
+                    Ok(Answer::NoKeys) => REQUEST_INTERVAL_WITHOUT_KEYS,
+                    Err(error) => failures.failed_quietly(
+                        "cannot get the key for heartbeats yet, retrying",
+                        &error.to_string(),
+                    ),
+                };
+                next = started + delay;
             }
-            match self.annotate().await {
-                Ok(()) => {}
-                Err(error) => {
-                    let what = "cannot update the Node annotation for signed heartbeats, retrying";
-                    next = next.min(Instant::now() + failures.failed(what, &reason(&error)));
-                }
+
+            if let Err(error) = self.annotate().await {
+                let what = "cannot update the Node annotation for signed heartbeats, retrying";
+                next = next.min(Instant::now() + failures.failed(what, &reason(&error)));
             }
+
             self.update_acceptance();
             tokio::select! {
                 () = sleep_until(next) => {}
@@ -255,20 +270,26 @@ impl KeyClient<'_> {
         }
     }
 
-    async fn request(&mut self) -> Result<Answer, String> {
+    async fn request(&mut self) -> anyhow::Result<Answer> {
         // Another Kubernetes would refuse the request and log that.
-        if self.answer.is_none() && foreign::is_foreign(&self.client).await? {
+        if self.answer.is_none()
+            && foreign::is_foreign(&self.client)
+                .await
+                .map_err(anyhow::Error::msg)?
+        {
             self.is_foreign = true;
         }
         if self.is_foreign {
             self.answer = Some(Answer::NoKeys);
             return Ok(Answer::NoKeys);
         }
-        let request = http::Request::get(PATH)
-            .body(Vec::new())
-            .map_err(|e| e.to_string())?;
-        let answered = timeout(REQUEST_TIMEOUT, self.client.request::<Keys>(request)).await;
-        let answer = match answered.map_err(|_| "the API server did not respond in time".to_string())? {
+
+        let request = http::Request::get(PATH).body(Vec::new())?;
+        let Ok(response) = timeout(REQUEST_TIMEOUT, self.client.request::<Keys>(request)).await else {
+            bail!("the API server did not respond in time");
+        };
+
+        let answer = match response {
             Ok(keys) => {
                 if self.stored.as_ref() != Some(&keys) {
                     self.write(&keys);
@@ -278,8 +299,9 @@ impl KeyClient<'_> {
                 Answer::Keys
             }
             Err(kube::Error::Api(status)) if matches!(status.code, 403..=405) => Answer::NoKeys,
-            Err(error) => return Err(reason(&error)),
+            Err(error) => bail!(reason(&error)),
         };
+
         self.answer = Some(answer);
         Ok(answer)
     }
@@ -301,11 +323,13 @@ impl KeyClient<'_> {
         if !matches!(own, OwnNode::Present { signs: annotated } if annotated != signs) {
             return Ok(());
         }
+
         let patch = json!({"metadata": {"annotations": {ANNOTATION_HEARTBEATS: signs.then_some(SIGNED)}}});
         let nodes: Api<Node> = Api::all(self.client.clone());
         nodes
             .patch_metadata(self.node, &PatchParams::default(), &Patch::Merge(&patch))
             .await?;
+
         tracing::info!(signs, "updated the Node annotation for signed heartbeats");
         Ok(())
     }
@@ -317,6 +341,7 @@ impl KeyClient<'_> {
             OwnNode::Missing | OwnNode::Present { signs: false } => true,
             OwnNode::Present { signs: true } => self.answer == Some(Answer::NoKeys),
         };
+
         self.trust.send_if_modified(|trust| {
             let is_changed = is_accepted && !trust.is_accepted;
             trust.is_accepted |= is_accepted;

@@ -194,6 +194,7 @@ impl View {
                 !updates.is_empty()
             }
         };
+
         self.changes.is_layer2_stale |= is_changed;
         is_changed
     }
@@ -214,6 +215,7 @@ impl View {
                 self.changes.addresses.insert(address);
             }
         }
+
         !updates.is_empty()
     }
 
@@ -228,6 +230,7 @@ impl View {
                 is_relevant |= self.count_slice(&new, 1);
             }
         }
+
         is_relevant
     }
 
@@ -241,6 +244,7 @@ impl View {
         if slice.is_remote {
             counts.remote = counts.remote.saturating_add_signed(step);
         }
+
         if counts.local == 0 && counts.remote == 0 {
             self.slice_counts.remove(&key);
         }
@@ -259,9 +263,10 @@ impl View {
 
     /// The Services that have an address, ordered by key.
     pub(crate) fn services_of(&self, address: IpAddr) -> impl Iterator<Item = (&ObjectKey, &Service)> {
-        let users = self.users.range((address, ObjectKey::new("", ""))..);
-        let users = users.take_while(move |(other, _)| *other == address);
-        users.filter_map(|(_, key)| Some((key, self.services.get(key)?)))
+        self.users
+            .range((address, ObjectKey::new("", ""))..)
+            .take_while(move |(other, _)| *other == address)
+            .filter_map(|(_, key)| Some((key, self.services.get(key)?)))
     }
 
     /// Where a Service has endpoints in the family of `address`.
@@ -286,7 +291,11 @@ impl Service {
     fn read(service: &core::Service) -> Option<Self> {
         // Include addresses with `ipMode: Proxy`, which only stops this node's proxy from handling them.
         let addresses: Vec<IpAddr> = service::load_balancer_ips(service).collect();
-        (!addresses.is_empty()).then(|| Self {
+        if addresses.is_empty() {
+            return None;
+        }
+
+        Some(Self {
             addresses,
             local: service::is_external_local(service),
             is_ingress: is_ingress(service),
@@ -300,14 +309,14 @@ impl Service {
 /// The Service of a Gateway has no selector, unless it belongs to another implementation.
 fn is_ingress(service: &core::Service) -> bool {
     match service::selector(service) {
-        Some(selector) => {
-            let selects = |(label, value): &(&str, &str)| selector.get(*label).is_some_and(|v| v == value);
-            INGRESS_LABELS.iter().all(selects)
-        }
-        None => {
-            let labels = service.metadata.labels.as_ref();
-            labels.is_some_and(|labels| labels.contains_key(LABEL_GATEWAY))
-        }
+        Some(selector) => INGRESS_LABELS
+            .iter()
+            .all(|(label, value)| selector.get(*label).is_some_and(|selected| selected == value)),
+        None => service
+            .metadata
+            .labels
+            .as_ref()
+            .is_some_and(|labels| labels.contains_key(LABEL_GATEWAY)),
     }
 }
 
@@ -322,6 +331,7 @@ impl Node {
                 revision: revision.and_then(|text| text.parse().ok()).unwrap_or_default(),
             },
         };
+
         // Kubelets update their Nodes frequently, mostly without relevant changes.
         match last {
             Some(last) if last.is_like(&new) => last.clone(),
@@ -330,8 +340,9 @@ impl Node {
     }
 
     fn is_like(&self, other: &Self) -> bool {
-        (&self.addresses, &self.labels, self.health.fault)
-            == (&other.addresses, &other.labels, other.health.fault)
+        self.addresses == other.addresses
+            && self.labels == other.labels
+            && self.health.fault == other.health.fault
     }
 
     /// Whether a label excludes the node from announcing. The label's value does not matter.
@@ -344,25 +355,40 @@ impl NodeFault {
     /// A Node without conditions counts as ready. MetalLB skips nodes whose network is unavailable
     /// (`speakersForPool`).
     fn of(node: &core::Node) -> Option<Self> {
-        let is = |type_: &str, status: &str| node::condition(node, type_).is_some_and(|c| c.status == status);
-        if is(CONDITION_POD_NETWORK, "False") || is("NetworkUnavailable", "True") {
-            return Some(Self::PodNetwork);
+        if has_condition(node, CONDITION_POD_NETWORK, "False")
+            || has_condition(node, "NetworkUnavailable", "True")
+        {
+            Some(Self::PodNetwork)
+        } else if node::ready(node).is_some() && !node::is_ready(node) {
+            Some(Self::NotReady)
+        } else {
+            None
         }
-        (node::ready(node).is_some() && !node::is_ready(node)).then_some(Self::NotReady)
     }
+}
+
+fn has_condition(node: &core::Node, type_: &str, status: &str) -> bool {
+    node::condition(node, type_).is_some_and(|condition| condition.status == status)
 }
 
 impl Legacy {
     /// Converts the legacy configuration. The parser has checked the ranges, and this format has no
     /// selectors.
     fn new(config: &LegacyConfig) -> Self {
-        let pools = config.pools.iter().filter_map(|pool| Pool::read(pool).ok()?);
-        let advertisements = config.advertisements.iter();
+        let pools = config
+            .pools
+            .iter()
+            .filter_map(|pool| Pool::read(pool).ok()?)
+            .collect();
+        let advertisements = config
+            .advertisements
+            .iter()
+            .filter_map(|advertisement| Advertisement::read(advertisement).ok()?)
+            .collect();
+
         Self {
-            pools: pools.collect(),
-            advertisements: advertisements
-                .filter_map(|a| Advertisement::read(a).ok()?)
-                .collect(),
+            pools,
+            advertisements,
         }
     }
 }
@@ -370,10 +396,16 @@ impl Legacy {
 impl Slice {
     fn read(slice: &EndpointSlice, node: &str) -> Option<Self> {
         let is_ipv6 = endpoint_slice::family(slice)? == Family::V6;
-        let usable = endpoint_slice::endpoints(slice).filter(Endpoint::is_usable);
-        let is_local: Vec<bool> = usable.map(|endpoint| endpoint.node == Some(node)).collect();
+        let is_local: Vec<bool> = endpoint_slice::endpoints(slice)
+            .filter(Endpoint::is_usable)
+            .map(|endpoint| endpoint.node == Some(node))
+            .collect();
         let service = endpoint_slice::service(slice)?;
-        (!is_local.is_empty()).then(|| Self {
+        if is_local.is_empty() {
+            return None;
+        }
+
+        Some(Self {
             service: qualified(slice.metadata.namespace.as_deref().unwrap_or_default(), service),
             is_ipv6,
             is_local: is_local.contains(&true),

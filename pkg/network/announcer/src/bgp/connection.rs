@@ -18,9 +18,13 @@ const NOTIFY_TIMEOUT: Duration = Duration::from_millis(200);
 /// Reaches routers that are several hops away, and satisfies those that require it (RFC 5082).
 const TTL: u32 = 255;
 
-/// Why a session ended, and the NOTIFICATION for the router if the cause is on its side.
+/// Why a session was closed.
 #[derive(Debug)]
-pub(super) struct Failure(pub(super) String, pub(super) Option<Notification>);
+pub(super) struct Failure {
+    pub(super) reason: String,
+    /// The NOTIFICATION for the router, if the cause is on its side.
+    pub(super) notification: Option<Notification>,
+}
 
 pub(super) struct Connection {
     stream: TcpStream,
@@ -30,9 +34,25 @@ pub(super) struct Connection {
     pub(super) local: IpAddr,
 }
 
+impl Failure {
+    pub(super) fn new(reason: impl Into<String>) -> Self {
+        Self {
+            reason: reason.into(),
+            notification: None,
+        }
+    }
+
+    pub(super) fn with_notification(reason: impl Into<String>, notification: Notification) -> Self {
+        Self {
+            reason: reason.into(),
+            notification: Some(notification),
+        }
+    }
+}
+
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
-        Self(error.to_string(), None)
+        Self::new(error.to_string())
     }
 }
 
@@ -43,6 +63,7 @@ impl Connection {
         } else {
             TcpSocket::new_v6()?
         };
+
         let options = socket2::SockRef::from(&socket);
         if peer.address.is_ipv4() {
             options.set_ttl_v4(TTL)?;
@@ -50,26 +71,29 @@ impl Connection {
             options.set_unicast_hops_v6(TTL)?;
         }
         options.set_tcp_nodelay(true)?;
+
         if let Some(password) = password {
             svcnet_netlink::tcp::set_md5_key(&socket, peer.address.ip(), password.as_bytes()).map_err(
                 |error| {
-                    Failure(
-                        format!("the kernel refuses the password (CONFIG_TCP_MD5SIG): {error}"),
-                        None,
-                    )
+                    Failure::new(format!(
+                        "the kernel refuses the password (CONFIG_TCP_MD5SIG): {error}"
+                    ))
                 },
             )?;
         }
         if let Some(source) = peer.source {
-            let failed = |error| Failure(format!("cannot use spec.sourceAddress {source}: {error}"), None);
-            socket.bind(SocketAddr::new(source, 0)).map_err(failed)?;
+            socket
+                .bind(SocketAddr::new(source, 0))
+                .map_err(|error| Failure::new(format!("cannot use spec.sourceAddress {source}: {error}")))?;
         }
 
-        let silent = "the connection timed out; routers also stay silent if the passwords differ";
-        let connecting = timeout(CONNECT_TIMEOUT, socket.connect(peer.address));
-        let stream = connecting
-            .await
-            .map_err(|_| Failure(silent.to_string(), None))??;
+        let Ok(connected) = timeout(CONNECT_TIMEOUT, socket.connect(peer.address)).await else {
+            return Err(Failure::new(
+                "the connection timed out; routers also stay silent if the passwords differ",
+            ));
+        };
+        let stream = connected?;
+
         Ok(Self {
             local: stream.local_addr()?.ip(),
             stream,
@@ -83,7 +107,7 @@ impl Connection {
         loop {
             match Message::parse(&self.buffer[self.parsed..]) {
                 Ok(Some((Message::Notification(error), _))) => {
-                    return Err(Failure(format!("the router closed the session: {error}"), None));
+                    return Err(Failure::new(format!("the router closed the session: {error}")));
                 }
                 Ok(Some((message, length))) => {
                     self.parsed += length;
@@ -91,26 +115,24 @@ impl Connection {
                 }
                 Ok(None) => {}
                 Err(error) => {
-                    return Err(Failure(
-                        format!("the router sent a malformed message: {error}"),
-                        Some(error),
-                    ));
+                    let reason = format!("the router sent a malformed message: {error}");
+                    return Err(Failure::with_notification(reason, error));
                 }
             }
 
             self.buffer.drain(..std::mem::take(&mut self.parsed));
             self.buffer.reserve(LENGTH_MAX);
             if self.stream.read_buf(&mut self.buffer).await? == 0 {
-                return Err(Failure("the router closed the connection".to_string(), None));
+                return Err(Failure::new("the router closed the connection"));
             }
         }
     }
 
     pub(super) async fn send(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        let stalled = |_| Failure("the router has stopped reading".to_string(), None);
-        Ok(timeout(SEND_TIMEOUT, self.stream.write_all(bytes))
-            .await
-            .map_err(stalled)??)
+        match timeout(SEND_TIMEOUT, self.stream.write_all(bytes)).await {
+            Ok(written) => Ok(written?),
+            Err(_) => Err(Failure::new("the router has stopped reading")),
+        }
     }
 
     /// Sends a NOTIFICATION, which makes the router drop the routes, and closes the connection.

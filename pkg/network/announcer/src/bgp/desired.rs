@@ -75,10 +75,13 @@ impl Desired {
     /// `class` is the `loadBalancerClass` of the Services to advertise.
     pub(super) fn new(view: &View, bgp: &Configuration, class: Option<&str>) -> Self {
         let mut desired = Self::default();
-        let is_used = !bgp.peers.is_empty() || !bgp.advertisements.is_empty();
-        let Some(node) = view.own_node().filter(|_| is_used) else {
+        if bgp.peers.is_empty() && bgp.advertisements.is_empty() {
+            return desired;
+        }
+        let Some(node) = view.own_node() else {
             return desired;
         };
+
         desired.own.clone_from(&node.addresses);
         desired.add_errors(Kind::Peer, &bgp.peers);
         desired.add_errors(Kind::Advertisement, &bgp.advertisements);
@@ -86,14 +89,16 @@ impl Desired {
         desired.add_sessions(bgp, node);
         desired.advertisements = desired.usable(bgp);
 
-        let services = view.services.iter();
-        let addresses: BTreeSet<IpAddr> = services
+        let addresses: BTreeSet<IpAddr> = view
+            .services
+            .iter()
             .flat_map(|(_, service)| &service.addresses)
             .copied()
             .collect();
         for address in addresses {
             desired.update(view, class, address);
         }
+
         desired
     }
 
@@ -116,6 +121,7 @@ impl Desired {
             add(&mut self.oversized, &new.oversized);
             self.addresses.insert(address, new);
         }
+
         Some(prefixes)
     }
 
@@ -138,33 +144,40 @@ impl Desired {
     /// The route of the session `name` to a prefix, which combines the attributes of all its advertisements.
     pub(super) fn route(&self, name: &str, prefix: IpNet) -> Option<Route> {
         let session = self.sessions.get(name)?;
-        let mut combined = session.pod_cidrs.contains(&prefix).then(Route::default);
+        let mut combined = None;
+        if session.pod_cidrs.contains(&prefix) {
+            combined = Some(Route::default());
+        }
 
         let first = Source {
             prefix,
             advertisement: 0,
             needs_ingress: false,
         };
-        let sources = self.sources.range(first..).map(|(source, _)| source);
-        for source in sources.take_while(|source| source.prefix == prefix) {
+        let sources = self
+            .sources
+            .range(first..)
+            .map(|(source, _)| source)
+            .take_while(|source| source.prefix == prefix);
+        for source in sources {
             let usable = &self.advertisements[source.advertisement];
             if !usable.reaches(name, session, prefix.addr()) {
                 continue;
             }
+
             let route = combined.get_or_insert_with(|| Route {
                 attributes: Attributes::default(),
                 needs_ingress: true,
             });
             route.needs_ingress &= source.needs_ingress;
-            route
-                .attributes
-                .communities
-                .extend(&usable.attributes.communities);
-            route.attributes.local_preference = route
-                .attributes
+
+            let attributes = &mut route.attributes;
+            attributes.communities.extend(&usable.attributes.communities);
+            attributes.local_preference = attributes
                 .local_preference
                 .max(usable.attributes.local_preference);
         }
+
         combined
     }
 
@@ -180,6 +193,7 @@ impl Desired {
                 &text,
             ));
         }
+
         problems
     }
 
@@ -196,21 +210,26 @@ impl Desired {
         let mut oversized = BTreeSet::new();
         for (key, service) in view.services_of(address) {
             let mut selecting: Vec<(usize, &Usable)> = self.advertisements.iter().enumerate().collect();
-            selecting.retain(|(_, one)| one.advertisement.selects(pool, &service.labels));
+            selecting.retain(|(_, usable)| usable.advertisement.selects(pool, &service.labels));
             if service.class.as_deref() != class || selecting.is_empty() {
                 continue;
             }
 
-            selecting.retain(|(_, one)| one.advertisement.selects_node(&node.labels));
+            selecting.retain(|(_, usable)| usable.advertisement.selects_node(&node.labels));
             let outcome = match obstacle(node, service, view.reach(key, address)) {
                 Some(obstacle) => Err(obstacle),
                 None if selecting.is_empty() => Err("its BGPAdvertisements select other nodes"),
                 None => {
                     for &(index, usable) in &selecting {
-                        let prefix = usable.advertisement.prefix(address, pool);
-                        oversized.extend(prefix.err().map(|aggregate| (index, aggregate)));
+                        let prefix = match usable.advertisement.prefix(address, pool) {
+                            Ok(prefix) => prefix,
+                            Err(aggregate) => {
+                                oversized.insert((index, aggregate));
+                                address.into()
+                            }
+                        };
                         sources.insert(Source {
-                            prefix: prefix.unwrap_or(address.into()),
+                            prefix,
                             advertisement: index,
                             needs_ingress: service.is_ingress,
                         });
@@ -218,11 +237,13 @@ impl Desired {
                     self.peers(address, &selecting)
                 }
             };
+
             // One of the Services that share an address is enough.
             if !matches!(peers, Some(Ok(_))) {
                 peers = Some(outcome);
             }
         }
+
         Some(Address {
             peers: peers?,
             sources,
@@ -245,6 +266,7 @@ impl Desired {
                 peers.insert(name.clone());
             }
         }
+
         if peers.is_empty() {
             return Err("no BGPPeer of its advertisements selects this node and carries its address family");
         }
@@ -272,11 +294,15 @@ impl Desired {
 
     fn add_sessions(&mut self, bgp: &Configuration, node: &Node) {
         for (key, peer) in bgp.peers.iter() {
-            let Some(peer) = peer.valid.as_ref().filter(|peer| peer.selects_node(&node.labels)) else {
+            let Some(peer) = &peer.valid else { continue };
+            if !peer.selects_node(&node.labels) {
                 continue;
-            };
-            let is_same = |other: &Peer| (other.address, other.source) == (peer.address, peer.source);
-            if let Some((other, _)) = self.sessions.iter().find(|(_, session)| is_same(&session.peer)) {
+            }
+
+            let duplicate = self.sessions.iter().find(|(_, session)| {
+                session.peer.address == peer.address && session.peer.source == peer.source
+            });
+            if let Some((other, _)) = duplicate {
                 let text = format!(
                     "has no effect on nodes that {other} selects too, because both have the same addresses"
                 );
@@ -284,13 +310,15 @@ impl Desired {
                 continue;
             }
 
-            let cidrs = bgp
+            let pod_cidrs = bgp
                 .pod_cidrs
                 .iter()
-                .filter(|cidr| peer.advertises_pod_network && peer.carries(cidr.addr()));
+                .filter(|cidr| peer.advertises_pod_network && peer.carries(cidr.addr()))
+                .copied()
+                .collect();
             let session = Session {
                 peer: peer.session_settings(),
-                pod_cidrs: cidrs.copied().collect(),
+                pod_cidrs,
             };
             self.sessions.insert(key.name.clone(), session);
         }
@@ -303,6 +331,7 @@ impl Desired {
             let Some(advertisement) = &advertisement.valid else {
                 continue;
             };
+
             for name in advertisement.peers() {
                 if bgp.peers.get(&ObjectKey::new(NAMESPACE_METALLB, name)).is_none() {
                     self.add_problem(
@@ -320,8 +349,8 @@ impl Desired {
             match communities.collect() {
                 Ok(communities) => {
                     let mut attributes = Attributes::default();
-                    (attributes.local_preference, attributes.communities) =
-                        (advertisement.local_preference, communities);
+                    attributes.local_preference = advertisement.local_preference;
+                    attributes.communities = communities;
                     usable.push(Usable {
                         key: key.clone(),
                         advertisement: advertisement.clone(),
@@ -334,6 +363,7 @@ impl Desired {
                 }
             }
         }
+
         usable
     }
 }

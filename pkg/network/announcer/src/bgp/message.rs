@@ -159,10 +159,12 @@ impl Message {
         if header[..16] != MARKER {
             return Err(Notification::NOT_SYNCHRONIZED);
         }
+
         let length = usize::from(u16::from_be_bytes([header[16], header[17]]));
         if !(HEADER_LENGTH..=LENGTH_MAX).contains(&length) {
             return Err(Notification::BAD_LENGTH);
         }
+
         let Some(body) = bytes.get(HEADER_LENGTH..length) else {
             return Ok(None);
         };
@@ -182,29 +184,18 @@ impl Message {
 
 impl Open {
     fn parse(body: &[u8]) -> Result<Self, Notification> {
-        let (
-            &[
-                version,
-                asn_high,
-                asn_low,
-                hold_high,
-                hold_low,
-                a,
-                b,
-                c,
-                d,
-                length,
-            ],
-            rest,
-        ) = body.split_first_chunk().ok_or(Notification::BAD_LENGTH)?;
+        let (fixed, rest) = body.split_first_chunk::<10>().ok_or(Notification::BAD_LENGTH)?;
+        let version = fixed[0];
+        let length = fixed[9];
         let mut open = Self {
-            asn: u16::from_be_bytes([asn_high, asn_low]).into(),
-            hold_time: u16::from_be_bytes([hold_high, hold_low]),
-            router_id: Ipv4Addr::new(a, b, c, d),
+            asn: u16::from_be_bytes([fixed[1], fixed[2]]).into(),
+            hold_time: u16::from_be_bytes([fixed[3], fixed[4]]),
+            router_id: Ipv4Addr::new(fixed[5], fixed[6], fixed[7], fixed[8]),
             families: Vec::new(),
             has_four_byte_asn: false,
             restart: None,
         };
+
         if version != VERSION {
             return Err(Notification::BAD_VERSION);
         }
@@ -218,18 +209,18 @@ impl Open {
             _ if rest.len() == usize::from(length) => items(rest, 1),
             _ => None,
         };
+
         let mut is_multiprotocol = false;
         for (kind, value) in parameters.ok_or(Notification::MALFORMED_OPEN)? {
-            let capabilities = if kind == PARAMETER_CAPABILITIES {
-                items(value, 1)
-            } else {
+            if kind != PARAMETER_CAPABILITIES {
                 continue;
-            };
-            for (code, value) in capabilities.ok_or(Notification::MALFORMED_OPEN)? {
+            }
+            for (code, value) in items(value, 1).ok_or(Notification::MALFORMED_OPEN)? {
                 is_multiprotocol |= code == CAPABILITY_MULTIPROTOCOL;
                 open.add_capability(code, value);
             }
         }
+
         if !is_multiprotocol {
             open.families.push(Afi::V4);
         }
@@ -241,7 +232,8 @@ impl Open {
             (CAPABILITY_MULTIPROTOCOL, [0, 1, _, UNICAST]) => self.families.push(Afi::V4),
             (CAPABILITY_MULTIPROTOCOL, [0, 2, _, UNICAST]) => self.families.push(Afi::V6),
             (CAPABILITY_FOUR_BYTE_ASN, &[a, b, c, d]) => {
-                (self.asn, self.has_four_byte_asn) = (u32::from_be_bytes([a, b, c, d]), true);
+                self.asn = u32::from_be_bytes([a, b, c, d]);
+                self.has_four_byte_asn = true;
             }
             (CAPABILITY_GRACEFUL_RESTART, &[high, low, ..]) => {
                 self.restart = Some(Restart {
@@ -254,7 +246,6 @@ impl Open {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let item = |code: u8, value: &[u8]| [&[code, value.len() as u8], value].concat();
         let mut capabilities = item(CAPABILITY_ROUTE_REFRESH, &[]);
         for family in &self.families {
             capabilities.extend(item(CAPABILITY_MULTIPROTOCOL, &[0, *family as u8, 0, UNICAST]));
@@ -270,27 +261,28 @@ impl Open {
             let mut value = (seconds | u16::from(has_restarted) << 15).to_be_bytes().to_vec();
             for family in &self.families {
                 // The forwarding state is always preserved: it is in the kernel.
-                value.extend(family.unicast().into_iter().chain([0x80]));
+                value.extend(family.unicast());
+                value.push(0x80);
             }
             capabilities.extend(item(CAPABILITY_GRACEFUL_RESTART, &value));
         }
 
         let parameters = item(PARAMETER_CAPABILITIES, &capabilities);
-        let asn = u16::try_from(self.asn).unwrap_or(AS_TRANS).to_be_bytes();
-        let (hold_time, length) = (self.hold_time.to_be_bytes(), [parameters.len() as u8]);
-        frame(
-            OPEN,
-            &[
-                &[VERSION][..],
-                &asn,
-                &hold_time,
-                &self.router_id.octets(),
-                &length,
-                &parameters,
-            ]
-            .concat(),
-        )
+        let short_asn = u16::try_from(self.asn).unwrap_or(AS_TRANS);
+
+        let mut body = vec![VERSION];
+        body.extend(short_asn.to_be_bytes());
+        body.extend(self.hold_time.to_be_bytes());
+        body.extend(self.router_id.octets());
+        body.push(parameters.len() as u8);
+        body.extend(parameters);
+        frame(OPEN, &body)
     }
+}
+
+/// Encodes an item of the form type, length, value.
+fn item(code: u8, value: &[u8]) -> Vec<u8> {
+    [&[code, value.len() as u8], value].concat()
 }
 
 /// Splits items of the form type, length, value. `width` is the size of the length in bytes.
@@ -299,9 +291,9 @@ fn items(mut bytes: &[u8], width: usize) -> Option<Vec<(u8, &[u8])>> {
     while let Some((&kind, rest)) = bytes.split_first() {
         let (length, rest) = rest.split_at_checked(width)?;
         let length = length.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
-        let value;
-        (value, bytes) = rest.split_at_checked(length)?;
+        let (value, rest) = rest.split_at_checked(length)?;
         items.push((kind, value));
+        bytes = rest;
     }
     Some(items)
 }
@@ -316,29 +308,26 @@ pub(super) fn keepalive() -> Vec<u8> {
 }
 
 fn update(withdrawn: &[u8], attributes: &[u8], reachable: &[u8]) -> Vec<u8> {
-    let length = |part: &[u8]| (part.len() as u16).to_be_bytes();
-    frame(
-        UPDATE,
-        &[
-            &length(withdrawn),
-            withdrawn,
-            &length(attributes),
-            attributes,
-            reachable,
-        ]
-        .concat(),
-    )
+    let withdrawn_length = (withdrawn.len() as u16).to_be_bytes();
+    let attributes_length = (attributes.len() as u16).to_be_bytes();
+    let body = [
+        &withdrawn_length,
+        withdrawn,
+        &attributes_length,
+        attributes,
+        reachable,
+    ]
+    .concat();
+    frame(UPDATE, &body)
 }
 
 fn attribute((flags, code): (u8, u8), value: &[u8]) -> Vec<u8> {
     match u8::try_from(value.len()) {
         Ok(length) => [&[flags, code, length], value].concat(),
-        Err(_) => [
-            &[flags | FLAG_EXTENDED_LENGTH, code],
-            &(value.len() as u16).to_be_bytes(),
-            value,
-        ]
-        .concat(),
+        Err(_) => {
+            let length = (value.len() as u16).to_be_bytes();
+            [&[flags | FLAG_EXTENDED_LENGTH, code], &length, value].concat()
+        }
     }
 }
 
@@ -351,17 +340,15 @@ fn octets(address: IpAddr) -> Vec<u8> {
 
 fn nlri(prefix: IpNet) -> Vec<u8> {
     let length = prefix.prefix_len();
-    [
-        &[length],
-        &octets(prefix.network())[..usize::from(length.div_ceil(8))],
-    ]
-    .concat()
+    let network = octets(prefix.network());
+    [&[length], &network[..usize::from(length.div_ceil(8))]].concat()
 }
 
 /// `next_hop` must be of the prefix's family.
 pub(super) fn advertise(prefix: IpNet, next_hop: IpAddr, configured: &Attributes, sender: Sender) -> Vec<u8> {
     const IGP: u8 = 0;
     const SEQUENCE_OF_ONE: [u8; 2] = [2, 1];
+
     let long_path = [&SEQUENCE_OF_ONE[..], &sender.asn.to_be_bytes()].concat();
     let short_asn = u16::try_from(sender.asn);
     let path = match (sender.is_internal, sender.has_four_byte_asn) {
@@ -370,36 +357,55 @@ pub(super) fn advertise(prefix: IpNet, next_hop: IpAddr, configured: &Attributes
         (false, false) => [SEQUENCE_OF_ONE, short_asn.unwrap_or(AS_TRANS).to_be_bytes()].concat(),
     };
 
-    let (mut standard, mut large) = (Vec::new(), Vec::new());
+    let mut standard = Vec::new();
+    let mut large = Vec::new();
     for community in &configured.communities {
         match community {
             Community::Standard(parts) => standard.extend(parts.iter().flat_map(|part| part.to_be_bytes())),
             Community::Large(parts) => large.extend(parts.iter().flat_map(|part| part.to_be_bytes())),
         }
     }
+
     // The well-known communities, which restrict propagation, sort last and are kept.
     standard.drain(..standard.len().saturating_sub(4 * COMMUNITIES_MAX));
     large.truncate(12 * COMMUNITIES_MAX);
 
-    let (is_v4, next_hop) = (next_hop.is_ipv4(), octets(next_hop));
-    let preference = configured.local_preference.unwrap_or(DEFAULT_LOCAL_PREFERENCE);
-    let reach = [&Afi::V6.unicast()[..], &[16], &next_hop, &[0], &nlri(prefix)].concat();
-    let needs_as4_path = !sender.is_internal && !sender.has_four_byte_asn && short_asn.is_err();
-    let all: [(bool, _, &[u8]); 8] = [
-        (true, ORIGIN, &[IGP]),
-        (true, AS_PATH, &path),
-        (is_v4, NEXT_HOP, &next_hop),
-        (sender.is_internal, LOCAL_PREF, &preference.to_be_bytes()),
-        (!standard.is_empty(), COMMUNITIES, &standard),
-        (!is_v4, MP_REACH_NLRI, &reach),
-        (needs_as4_path, AS4_PATH, &long_path),
-        (!large.is_empty(), LARGE_COMMUNITY, &large),
-    ];
-    let present = all.into_iter().filter(|(is_present, ..)| *is_present);
-    let attributes: Vec<u8> = present
-        .flat_map(|(_, kind, value)| attribute(kind, value))
-        .collect();
-    update(&[], &attributes, &if is_v4 { nlri(prefix) } else { Vec::new() })
+    let mut attributes = attribute(ORIGIN, &[IGP]);
+    attributes.extend(attribute(AS_PATH, &path));
+    if next_hop.is_ipv4() {
+        attributes.extend(attribute(NEXT_HOP, &octets(next_hop)));
+    }
+    if sender.is_internal {
+        let preference = configured.local_preference.unwrap_or(DEFAULT_LOCAL_PREFERENCE);
+        attributes.extend(attribute(LOCAL_PREF, &preference.to_be_bytes()));
+    }
+    if !standard.is_empty() {
+        attributes.extend(attribute(COMMUNITIES, &standard));
+    }
+    if next_hop.is_ipv6() {
+        let reach = [
+            &Afi::V6.unicast()[..],
+            &[16],
+            &octets(next_hop),
+            &[0],
+            &nlri(prefix),
+        ]
+        .concat();
+        attributes.extend(attribute(MP_REACH_NLRI, &reach));
+    }
+    if !sender.is_internal && !sender.has_four_byte_asn && short_asn.is_err() {
+        attributes.extend(attribute(AS4_PATH, &long_path));
+    }
+    if !large.is_empty() {
+        attributes.extend(attribute(LARGE_COMMUNITY, &large));
+    }
+
+    let reachable = if next_hop.is_ipv4() {
+        nlri(prefix)
+    } else {
+        Vec::new()
+    };
+    update(&[], &attributes, &reachable)
 }
 
 pub(super) fn withdraw(prefix: IpNet) -> Vec<u8> {
@@ -414,11 +420,10 @@ pub(super) fn end_of_rib(family: Afi) -> Vec<u8> {
 fn unreachable(family: Afi, prefixes: &[u8]) -> Vec<u8> {
     match family {
         Afi::V4 => update(prefixes, &[], &[]),
-        Afi::V6 => update(
-            &[],
-            &attribute(MP_UNREACH_NLRI, &[&family.unicast(), prefixes].concat()),
-            &[],
-        ),
+        Afi::V6 => {
+            let unreach = [&family.unicast(), prefixes].concat();
+            update(&[], &attribute(MP_UNREACH_NLRI, &unreach), &[])
+        }
     }
 }
 

@@ -94,6 +94,7 @@ impl Speaker {
             .clone()
             .run_until_cancelled(self.follow())
             .await;
+
         for session in self.sessions.into_values() {
             _ = session.task.await;
         }
@@ -101,6 +102,7 @@ impl Speaker {
 
     async fn follow(&mut self) {
         self.desired.changed().await;
+
         let health = self.context.health.clone();
         until_ready(&health, "proxy").await;
         let mut has_ingress = tokio::time::timeout(INGRESS_WAIT, until_ready(&health, "ingress"))
@@ -112,6 +114,7 @@ impl Speaker {
             self.apply(has_ingress);
             let secrets = self.password_secrets();
             self.passwords.retain(&self.context.cache(), &secrets);
+
             tokio::select! {
                 () = self.desired.changed() => {}
                 () = self.changed.notified() => {}
@@ -135,6 +138,7 @@ impl Speaker {
                 stopped.push(running.task);
             }
         }
+
         for task in stopped {
             _ = task.await;
         }
@@ -145,11 +149,11 @@ impl Speaker {
         let shared = self.desired.clone();
         let mut table = shared.lock();
         // A peer has changed while sessions were stopping, and that change starts another pass.
-        if !self
+        let is_current = self
             .sessions
             .iter()
-            .all(|(name, running)| running.is_current(name, &table.desired))
-        {
+            .all(|(name, running)| running.is_current(name, &table.desired));
+        if !is_current {
             return;
         }
 
@@ -190,6 +194,7 @@ impl Speaker {
                 secrets.insert(name.clone());
             }
         }
+
         secrets
     }
 
@@ -203,6 +208,7 @@ impl Speaker {
             updates: Counter::open("metallb_bgp_updates_total", &labels),
             stop: self.context.shutdown.child_token(),
         };
+
         Running {
             peer: peer.clone(),
             routes: session.routes.clone(),
@@ -221,11 +227,10 @@ impl Speaker {
                 .iter()
                 .map(|problem| problem.cause.as_str())
                 .collect();
-            for problem in problems
-                .iter()
-                .filter(|problem| !logged.contains(problem.cause.as_str()))
-            {
-                tracing::warn!(reason = problem.cause, "invalid BGP configuration");
+            for problem in &problems {
+                if !logged.contains(problem.cause.as_str()) {
+                    tracing::warn!(reason = problem.cause, "invalid BGP configuration");
+                }
             }
             self.problems.clone_from(&problems);
         }
@@ -243,6 +248,7 @@ impl Speaker {
                 .up_gauge
                 .set(f64::from(status.state == State::Established));
             running.prefixes_gauge.set(routes as f64);
+
             match &status.state {
                 State::Connecting => feature.states.push(format!("{session} is connecting")),
                 State::Established => feature.states.push(format!("{session} is established, routes: {routes}")),
@@ -254,6 +260,7 @@ impl Speaker {
                 )),
             }
         }
+
         feature.report(&self.context.health, "bgp");
     }
 
@@ -272,10 +279,15 @@ impl Speaker {
         }
 
         let Stale::Only(addresses) = stale else {
-            let all = desired.addresses.iter();
-            let advertised = all.map(|(address, state)| (*address, self.routers_of(*address, state)));
-            return publish(&self.advertised, advertised.collect());
+            let advertised = desired
+                .addresses
+                .iter()
+                .map(|(address, state)| (*address, self.routers_of(*address, state)))
+                .collect();
+            publish(&self.advertised, advertised);
+            return;
         };
+
         for address in addresses {
             let routers = desired
                 .addresses
@@ -294,6 +306,7 @@ impl Speaker {
 
     fn routers_of(&self, address: IpAddr, desired: &Address) -> Result<Vec<IpAddr>, String> {
         let peers = desired.peers.as_ref().map_err(ToString::to_string)?;
+
         let mut routers = Vec::new();
         let mut why = String::new();
         for running in peers.iter().filter_map(|name| self.sessions.get(name)) {
@@ -310,6 +323,7 @@ impl Speaker {
                 State::Down(reason) => why = format!("the BGP session with {router} is down: {reason}"),
             }
         }
+
         if routers.is_empty() { Err(why) } else { Ok(routers) }
     }
 }

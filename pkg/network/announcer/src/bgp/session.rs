@@ -8,7 +8,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, bail};
 use ipnet::IpNet;
+use k8s_openapi::ByteString;
 use kube::Api;
 use kube::api::{ApiResource, DynamicObject};
 use svcnet_api::metallb::bgp::{Password, Peer, RemoteAsn};
@@ -72,41 +74,48 @@ impl Session {
             .as_ref()
             .and_then(|file| String::from_utf8(file.read()?).ok());
         let mut is_first = true;
+
         loop {
-            let (mut connection, mut since) = (None, None);
+            let mut connection = None;
+            let mut established_at = None;
             let attempt = async {
                 self.update_password(&mut password, cached.as_ref()).await?;
                 let connection = connection.insert(Connection::open(&self.peer, password.as_deref()).await?);
-                let negotiating = timeout(HANDSHAKE_TIMEOUT, self.negotiate(connection, is_first));
-                let negotiated = negotiating
+                let negotiated = timeout(HANDSHAKE_TIMEOUT, self.negotiate(connection, is_first))
                     .await
                     .map_err(|_| expired("the router does not complete the handshake"))??;
-                (is_first, since) = (false, Some(Instant::now()));
+                is_first = false;
+                established_at = Some(Instant::now());
                 self.serve(connection, &negotiated).await
             };
             let result: Option<Result<Infallible, Failure>> = stop.run_until_cancelled(attempt).await;
 
             let notification = match &result {
-                Some(Err(Failure(_, notification))) => *notification,
+                Some(Err(failure)) => failure.notification,
                 Some(Ok(never)) => match *never {},
                 None if !self.context.shutdown.is_cancelled() => Some(Notification::DECONFIGURED),
                 // Without a NOTIFICATION, the router keeps the routes while this process restarts.
-                None => (!self.peer.graceful_restart).then_some(Notification::SHUTDOWN),
+                None if self.peer.graceful_restart => None,
+                None => Some(Notification::SHUTDOWN),
             };
-            if let Some((connection, notification)) = connection.zip(notification) {
+            if let Some(connection) = connection
+                && let Some(notification) = notification
+            {
                 connection.close_with(notification).await;
             }
-            let Some(Err(Failure(reason, _))) = result else {
+
+            let Some(Err(Failure { reason, .. })) = result else {
                 return;
             };
 
-            if since.is_some_and(|since| since.elapsed() >= STABLE_AFTER) {
+            if established_at.is_some_and(|at| at.elapsed() >= STABLE_AFTER) {
                 backoff.reset();
             }
             if backoff.should_log(&reason) {
                 tracing::warn!(dst.addr = %self.peer.address, reason, "BGP session is down, retrying");
             }
             self.status.write(|status| status.set_state(State::Down(reason)));
+
             let delay = tokio::time::sleep(backoff.next_jittered_delay());
             if stop.run_until_cancelled(delay).await.is_none() {
                 return;
@@ -137,22 +146,7 @@ impl Session {
             Some(Password::Secret(name)) => name,
         };
 
-        let secrets = Api::<DynamicObject>::namespaced_with(
-            self.context.client.clone(),
-            NAMESPACE_METALLB,
-            &ApiResource::from(SECRETS),
-        );
-        let read = match timeout(SECRET_TIMEOUT, secrets.get(name)).await {
-            Ok(Ok(secret)) => {
-                serde_json::from_value::<k8s_openapi::ByteString>(secret.data["data"]["password"].clone())
-                    .ok()
-                    .and_then(|bytes| String::from_utf8(bytes.0).ok().filter(|text| !text.is_empty()))
-                    .ok_or_else(|| "it has no text under the key \"password\"".to_string())
-            }
-            Ok(Err(error)) => Err(svcnet_runtime::reason(&error)),
-            Err(_) => Err("the API server does not respond".to_string()),
-        };
-        match read {
+        match self.read_secret(name).await {
             Ok(new) => {
                 if let Some(file) = cached {
                     file.store(new.clone().into_bytes());
@@ -160,14 +154,28 @@ impl Session {
                 *password = Some(new);
             }
             Err(_) if password.is_some() => {}
-            Err(why) => {
-                return Err(Failure(
-                    format!("cannot read the Secret {NAMESPACE_METALLB}/{name}: {why}"),
-                    None,
-                ));
+            Err(error) => {
+                return Err(Failure::new(format!(
+                    "cannot read the Secret {NAMESPACE_METALLB}/{name}: {error}"
+                )));
             }
         }
+
         Ok(())
+    }
+
+    async fn read_secret(&self, name: &str) -> anyhow::Result<String> {
+        let secrets = Api::<DynamicObject>::namespaced_with(
+            self.context.client.clone(),
+            NAMESPACE_METALLB,
+            &ApiResource::from(SECRETS),
+        );
+
+        match timeout(SECRET_TIMEOUT, secrets.get(name)).await {
+            Ok(Ok(secret)) => password_of(&secret).context("it has no text under the key \"password\""),
+            Ok(Err(error)) => bail!(svcnet_runtime::reason(&error)),
+            Err(_) => bail!("the API server does not respond"),
+        }
     }
 
     fn router_id(&self, local: IpAddr) -> Ipv4Addr {
@@ -178,19 +186,12 @@ impl Session {
                 IpAddr::V4(address) => Some(address),
                 IpAddr::V6(_) => None,
             });
+
         // On IPv6-only nodes, any number that is unique in the AS will do (RFC 6286).
-        let hash = || {
-            self.context
-                .node_name
-                .bytes()
-                .fold(0x811c_9dc5_u32, |hash, byte| {
-                    (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
-                })
-        };
         self.peer
             .router_id
             .or(ipv4)
-            .unwrap_or_else(|| hash().max(1).into())
+            .unwrap_or_else(|| fnv1a(&self.context.node_name).max(1).into())
     }
 
     async fn negotiate(&self, connection: &mut Connection, is_first: bool) -> Result<Negotiated, Failure> {
@@ -210,6 +211,7 @@ impl Session {
                 has_restarted: is_first,
             }),
         };
+
         connection.send(&own.encode()).await?;
         let Message::Open(open) = connection.receive().await? else {
             return Err(unexpected());
@@ -225,20 +227,22 @@ impl Session {
                 "the router has the AS number {}, which does not match spec.peerASN or spec.dynamicASN",
                 open.asn
             );
-            return Err(Failure(reason, Some(Notification::BAD_PEER_AS)));
+            return Err(Failure::with_notification(reason, Notification::BAD_PEER_AS));
         }
+
         if open.router_id.is_unspecified() || is_internal && open.router_id == own.router_id {
             let reason = format!(
                 "the router's ID {} is invalid, or equals spec.routerID",
                 open.router_id
             );
-            return Err(Failure(reason, Some(Notification::BAD_ROUTER_ID)));
+            return Err(Failure::with_notification(reason, Notification::BAD_ROUTER_ID));
         }
 
         connection.send(&message::keepalive()).await?;
         if connection.receive().await? != Message::Keepalive {
             return Err(unexpected());
         }
+
         let hold_seconds = own.hold_time.min(open.hold_time);
         Ok(Negotiated {
             sender: Sender {
@@ -264,24 +268,29 @@ impl Session {
         let mut sent = BTreeMap::new();
         self.routes.lock().stale = Stale::All;
         self.update(connection, negotiated, &mut sent).await?;
+
         for family in &negotiated.families {
             connection.send(&message::end_of_rib(*family)).await?;
         }
 
         let hold_time = negotiated.hold_time;
         let interval = hold_time.map(|hold| self.peer.keepalive_interval.unwrap_or(hold).min(hold / 3));
-        let after = |duration: Option<Duration>| duration.map(|duration| Instant::now() + duration);
-        let (mut keepalive_at, mut expires_at, mut refresh_at) = (after(interval), after(hold_time), None);
+        let mut keepalive_at = deadline_after(interval);
+        let mut expires_at = deadline_after(hold_time);
+        let mut refresh_at = None;
+
         loop {
             tokio::select! {
                 received = connection.receive() => {
                     match received? {
                         // Several requests within a second get one response.
-                        Message::RouteRefresh => refresh_at = refresh_at.or(after(Some(Duration::from_secs(1)))),
+                        Message::RouteRefresh => {
+                            refresh_at.get_or_insert_with(|| Instant::now() + Duration::from_secs(1));
+                        }
                         Message::Open(_) => return Err(unexpected()),
                         _ => {}
                     }
-                    expires_at = after(hold_time);
+                    expires_at = deadline_after(hold_time);
                 }
                 () = self.routes.changed() => self.update(connection, negotiated, &mut sent).await?,
                 () = if_any(refresh_at.map(sleep_until)) => {
@@ -289,7 +298,7 @@ impl Session {
                     connection.send(&sent.values().flatten().copied().collect::<Vec<u8>>()).await?;
                 }
                 () = if_any(keepalive_at.map(sleep_until)) => {
-                    keepalive_at = after(interval);
+                    keepalive_at = deadline_after(interval);
                     connection.send(&message::keepalive()).await?;
                 }
                 () = if_any(expires_at.map(sleep_until)) => return Err(expired("the hold timer expired")),
@@ -305,6 +314,7 @@ impl Session {
         sent: &mut BTreeMap<IpNet, Vec<u8>>,
     ) -> Result<(), Failure> {
         let changes = plan(&mut self.routes.lock(), sent, connection.local, negotiated);
+
         let mut messages = Vec::new();
         // Withdrawals come last, so that an address whose prefix changes always has a route.
         for update in changes.iter().filter_map(|(_, update)| update.as_ref()) {
@@ -326,6 +336,7 @@ impl Session {
                 };
             }
         });
+
         Ok(())
     }
 }
@@ -342,10 +353,10 @@ fn plan(
         Stale::All => routes.prefixes.keys().chain(sent.keys()).copied().collect(),
         Stale::Only(prefixes) => prefixes,
     };
-    let changes = stale
+
+    stale
         .into_iter()
-        .map(|prefix| (prefix, advertisement(routes, prefix, local, negotiated)));
-    changes
+        .map(|prefix| (prefix, advertisement(routes, prefix, local, negotiated)))
         .filter(|(prefix, update)| sent.get(prefix) != update.as_ref())
         .collect()
 }
@@ -357,8 +368,10 @@ fn advertisement(routes: &Routes, prefix: IpNet, local: IpAddr, negotiated: &Neg
     if !negotiated.families.contains(&family) {
         return None;
     }
-    let mut addresses = std::iter::once(&local).chain(&routes.own);
-    let next_hop = addresses.find(|address| Afi::of(**address) == family)?;
+
+    let next_hop = std::iter::once(&local)
+        .chain(&routes.own)
+        .find(|address| Afi::of(**address) == family)?;
     Some(message::advertise(
         prefix,
         *next_hop,
@@ -367,13 +380,30 @@ fn advertisement(routes: &Routes, prefix: IpNet, local: IpAddr, negotiated: &Neg
     ))
 }
 
+/// The password in a Secret, unless it is empty or not UTF-8.
+fn password_of(secret: &DynamicObject) -> Option<String> {
+    let encoded = secret.data.pointer("/data/password")?;
+    let ByteString(bytes) = serde_json::from_value(encoded.clone()).ok()?;
+    String::from_utf8(bytes).ok().filter(|text| !text.is_empty())
+}
+
+fn fnv1a(text: &str) -> u32 {
+    text.bytes().fold(0x811c_9dc5, |hash, byte| {
+        (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
+    })
+}
+
+fn deadline_after(timeout: Option<Duration>) -> Option<Instant> {
+    timeout.map(|timeout| Instant::now() + timeout)
+}
+
 fn expired(reason: &str) -> Failure {
-    Failure(reason.to_string(), Some(Notification::HOLD_TIMER_EXPIRED))
+    Failure::with_notification(reason, Notification::HOLD_TIMER_EXPIRED)
 }
 
 fn unexpected() -> Failure {
-    Failure(
-        "the router sent an unexpected message".to_string(),
-        Some(Notification::UNEXPECTED_MESSAGE),
+    Failure::with_notification(
+        "the router sent an unexpected message",
+        Notification::UNEXPECTED_MESSAGE,
     )
 }

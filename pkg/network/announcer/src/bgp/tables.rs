@@ -98,6 +98,7 @@ impl DesiredTable {
             let Some(prefixes) = self.desired.update(view, class, address) else {
                 continue;
             };
+
             self.stale_addresses.insert(address, self.desired.addresses.len());
             for prefix in prefixes {
                 self.stale_prefixes.insert(prefix, self.desired.source_count());
@@ -109,14 +110,10 @@ impl DesiredTable {
 impl Routes {
     /// Copies the stale routes of the session `name`.
     pub(super) fn update(&mut self, desired: &Desired, name: &str, stale: &Stale<IpNet>, has_ingress: bool) {
-        let attributes_of = |prefix: IpNet| {
-            let route = desired.route(name, prefix)?;
-            (has_ingress || !route.needs_ingress).then_some(route.attributes)
-        };
         let Stale::Only(prefixes) = stale else {
-            let all = desired.prefixes(name);
-            self.prefixes = all
-                .filter_map(|prefix| Some((prefix, attributes_of(prefix)?)))
+            self.prefixes = desired
+                .prefixes(name)
+                .filter_map(|prefix| Some((prefix, route_attributes(desired, name, prefix, has_ingress)?)))
                 .collect();
             self.own.clone_from(&desired.own);
             self.stale = Stale::All;
@@ -124,13 +121,22 @@ impl Routes {
         };
 
         for &prefix in prefixes {
-            match attributes_of(prefix) {
+            match route_attributes(desired, name, prefix, has_ingress) {
                 Some(attributes) => self.prefixes.insert(prefix, attributes),
                 None => self.prefixes.remove(&prefix),
             };
             self.stale.insert(prefix, self.prefixes.len());
         }
     }
+}
+
+/// The attributes of the route of the session `name` to a prefix, if this node can serve it.
+fn route_attributes(desired: &Desired, name: &str, prefix: IpNet, has_ingress: bool) -> Option<Attributes> {
+    let route = desired.route(name, prefix)?;
+    if route.needs_ingress && !has_ingress {
+        return None;
+    }
+    Some(route.attributes)
 }
 
 impl Status {
@@ -154,7 +160,7 @@ impl Status {
 
     /// Whether the router has received a prefix that contains the address.
     pub(super) fn covers(&self, address: IpAddr) -> bool {
-        let mut containing = std::iter::successors(Some(IpNet::from(address)), IpNet::supernet);
-        containing.any(|prefix| self.sent.contains(&prefix))
+        std::iter::successors(Some(IpNet::from(address)), IpNet::supernet)
+            .any(|prefix| self.sent.contains(&prefix))
     }
 }

@@ -78,19 +78,21 @@ impl Configuration {
             Kind::Community => take(&mut self.communities, change, bgp::aliases),
         };
 
-        let advertisements = self
+        let used: Vec<&CommunityRef> = self
             .advertisements
             .iter()
-            .filter_map(|(_, one)| one.valid.as_ref());
-        let used: Vec<&CommunityRef> = advertisements.flat_map(|one| &one.communities).collect();
+            .filter_map(|(_, configured)| configured.valid.as_ref())
+            .flat_map(|advertisement| &advertisement.communities)
+            .collect();
         self.aliases
             .retain(|name, _| used.contains(&&CommunityRef::Alias(name.clone())));
         self.aliases.extend(
             self.communities
                 .iter()
-                .filter_map(|(_, one)| one.valid.clone())
+                .filter_map(|(_, configured)| configured.valid.clone())
                 .flatten(),
         );
+
         is_changed || was_synced != self.is_synced()
     }
 
@@ -99,6 +101,7 @@ impl Configuration {
         let Some(Some(own)) = one_node(change, name) else {
             return false;
         };
+
         let cidrs: Vec<IpNet> = node::pod_cidrs(own).iter().map(|cidr| cidr.net()).collect();
         std::mem::replace(&mut self.pod_cidrs, cidrs) != self.pod_cidrs
     }
@@ -110,14 +113,18 @@ fn take<T: Clone + PartialEq>(
     read: fn(&Value) -> Result<T, Vec<FieldError>>,
 ) -> bool {
     let updates = index.take_with(change, |object, last| {
-        let (valid, error) = match read(&serde_json::to_value(object).ok()?) {
-            Ok(valid) => (Some(valid), None),
-            Err(errors) => (
-                last.and_then(|last| last.valid.clone()),
-                Some(FieldError::list(&errors)),
-            ),
+        let configured = match read(&serde_json::to_value(object).ok()?) {
+            Ok(valid) => Configured {
+                valid: Some(valid),
+                error: None,
+            },
+            Err(errors) => Configured {
+                valid: last.and_then(|last| last.valid.clone()),
+                error: Some(FieldError::list(&errors)),
+            },
         };
-        Some(Configured { valid, error })
+        Some(configured)
     });
+
     !updates.is_empty()
 }

@@ -44,6 +44,7 @@ impl Core {
         ReceivedFrame { mac, kind }: ReceivedFrame,
     ) -> bool {
         self.detect_stall(now);
+
         // Several links of this node may be on one network.
         if self.links.iter().any(|own| own.mac == mac) {
             let FrameKind::Request(address, _) = kind else {
@@ -51,51 +52,66 @@ impl Core {
             };
             return self.answers(Slot { address, link });
         }
+
         self.is_stale |= self.segments.record_frame(now, link);
 
-        let slot = |address| Slot { address, link };
         match kind {
-            FrameKind::Claim(address) => self.handle_claim(now, slot(address), mac),
+            FrameKind::Claim(address) => {
+                self.handle_claim(now, Slot { address, link }, mac);
+                false
+            }
             FrameKind::ProbeReply(address) => {
                 let is_node = self.membership.host_with(mac) != Host::Foreign;
                 self.segments.record_reply(now, link, mac, is_node);
-                self.handle_claim(now, slot(address), mac);
+                self.handle_claim(now, Slot { address, link }, mac);
+                false
             }
             FrameKind::Request(address, sender) => {
                 if let Some(sender) = sender {
-                    self.handle_claim(now, slot(sender.into()), mac);
+                    let claimed = Slot {
+                        address: sender.into(),
+                        link,
+                    };
+                    self.handle_claim(now, claimed, mac);
                 }
-                self.handle_request(now, slot(address), mac, sender);
-                return self.answers(slot(address));
+
+                let slot = Slot { address, link };
+                self.handle_request(now, slot, mac, sender);
+                self.answers(slot)
             }
             FrameKind::Probe(address) => {
-                self.handle_probe(now, slot(address), mac);
-                return self.answers(slot(address));
+                let slot = Slot { address, link };
+                self.handle_probe(now, slot, mac);
+                self.answers(slot)
             }
             FrameKind::Challenge(address) => {
-                self.handle_challenge(now, slot(address), mac);
-                return self.answers(slot(address));
+                let slot = Slot { address, link };
+                self.handle_challenge(now, slot, mac);
+                self.answers(slot)
             }
-            FrameKind::Check => return self.membership.host_with(mac) != Host::Foreign,
+            FrameKind::Check => self.membership.host_with(mac) != Host::Foreign,
         }
-        false
     }
 
     fn handle_claim(&mut self, now: Instant, slot: Slot, mac: Mac) {
         if !self.won.contains(&slot.address) {
             return;
         }
+
         let host = self.membership.host_with(mac);
         if matches!(host, Host::Silent(_)) && self.announced.owns(slot) {
             self.membership.send_now();
+
             // The node that clients have used waits longest. Among equals, the lower MAC address does.
             let is_used = self.tenures.is_used(slot.address);
             let timeout =
                 DISPUTE_TIMEOUT * (1 + 2 * u32::from(is_used) + u32::from(self.precedes(slot, mac)));
             if self.announced.dispute(now, slot) >= timeout {
-                return self.announced.yield_address(now, slot, mac, host);
+                self.announced.yield_address(now, slot, mac, host);
+                return;
             }
         }
+
         self.announced.conflict(now, slot, mac, host);
     }
 
@@ -105,6 +121,7 @@ impl Core {
         {
             return;
         }
+
         let client = sender.map(|address| (mac, address));
         self.is_stale |= self.segments.record_request(now, slot.link, slot.address, client);
         if self.announced.owns(slot) && self.has_clients(slot) {
@@ -118,12 +135,14 @@ impl Core {
         if !self.announced.is_probing(slot) || self.tenures.has(slot.address) || self.precedes(slot, mac) {
             return;
         }
+
         let node = match self.membership.host_with(mac) {
             Host::Silent(node) => node,
             // Otherwise the election decides between live nodes.
             Host::Live(node) if self.last_resort.contains(&slot.address) => node,
             Host::Live(_) | Host::Foreign => return,
         };
+
         // Treat it as a live node, to get the short retry delay.
         self.announced.conflict(now, slot, mac, Host::Live(node));
     }

@@ -3,6 +3,8 @@
 use std::net::IpAddr;
 use std::time::Instant;
 
+use svcnet_netlink::packet::Mac;
+
 use super::{IDLE_INTERVAL, IDLE_MARK, Membership};
 use crate::holdings::Versions;
 use crate::message::{Body, Heartbeat, Message};
@@ -20,6 +22,7 @@ impl Membership {
         if !due && !self.is_urgent {
             return Vec::new();
         }
+
         if due && may_slow_down {
             self.next_heartbeat = now + IDLE_INTERVAL;
         } else if due {
@@ -27,6 +30,7 @@ impl Membership {
             self.next_heartbeat =
                 (self.next_heartbeat + self.timing.interval).max(now + self.timing.interval / 2);
         }
+
         self.is_slow = may_slow_down && (due || self.is_slow);
         self.is_urgent = false;
         self.last_heartbeat = now;
@@ -42,41 +46,39 @@ impl Membership {
         } else {
             Vec::new()
         };
+
         let mut messages = Vec::new();
         for (name, peer) in &self.peers {
             let Some(address) = peer.address else { continue };
+
             let versions = Versions {
                 own: self.holdings.version(),
                 known: peer.holdings.complete.version(),
             };
+            let idle_mark: &[Mac] = if self.is_idle { &[IDLE_MARK] } else { &[] };
             let beat = Heartbeat {
                 phase: self.phase,
                 list: self.list.version(),
-                held: peer.list.as_ref().map_or(0, |l| l.version()),
-                macs: [
-                    &versions.macs()[..],
-                    self.is_idle.then_some(IDLE_MARK).as_slice(),
-                    &self.macs,
-                ]
-                .concat(),
+                held: peer.list.as_ref().map_or(0, |list| list.version()),
+                macs: [&versions.macs()[..], idle_mark, &self.macs].concat(),
                 receiver: self.health.get(name).copied(),
             };
             messages.push((address, self.message(Body::Heartbeat(beat))));
+
             // A large list waits for the next regular heartbeat. By then, the peer may have computed the same
             // list itself.
             if peer.lacks(&self.list) && (due || chunks.len() == 1) {
-                messages.extend(
-                    self.next_chunks(&chunks)
-                        .map(|c| (address, self.message(Body::Chunk(c)))),
-                );
+                for chunk in self.next_chunks(&chunks) {
+                    messages.push((address, self.message(Body::Chunk(chunk))));
+                }
             }
             if peer.lacks_holdings(&self.holdings) {
-                messages.extend(
-                    self.next_chunks(&holdings)
-                        .map(|c| (address, self.message(Body::Holdings(c)))),
-                );
+                for chunk in self.next_chunks(&holdings) {
+                    messages.push((address, self.message(Body::Holdings(chunk))));
+                }
             }
         }
+
         messages
     }
 
@@ -86,8 +88,13 @@ impl Membership {
             .unwrap_or(0)
             .wrapping_mul(CHUNKS_PER_HEARTBEAT)
             % chunks.len().max(1);
-        let next_chunks = chunks.iter().cycle().skip(from);
-        next_chunks.take(CHUNKS_PER_HEARTBEAT.min(chunks.len())).cloned()
+
+        chunks
+            .iter()
+            .cycle()
+            .skip(from)
+            .take(CHUNKS_PER_HEARTBEAT.min(chunks.len()))
+            .cloned()
     }
 
     fn message(&self, body: Body) -> Message {

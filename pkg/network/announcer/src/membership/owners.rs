@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use super::Membership;
-use super::peer::{Peer, PeerState};
+use super::peer::Peer;
 use crate::election::{self, Candidate};
 use crate::holdings::{Rank, Standing};
 use crate::message::Phase;
@@ -16,10 +16,10 @@ const RECENTLY_DOWN: Duration = Duration::from_secs(1);
 impl Membership {
     /// The elected candidate.
     pub(crate) fn owner(&self, address: IpAddr) -> Option<&str> {
-        let peers = self
+        let mut candidates: Vec<Candidate<'_>> = self
             .competing(address)
-            .map(|(name, peer)| peer.candidate(name, address));
-        let mut candidates: Vec<Candidate<'_>> = peers.collect();
+            .map(|(name, peer)| peer.candidate(name, address))
+            .collect();
         if self.phase == Phase::Active && self.competes(address) {
             candidates.push(Candidate {
                 node: &self.me,
@@ -27,6 +27,7 @@ impl Membership {
                 is_legacy: false,
             });
         }
+
         election::owner(address, self.scores.get(&address), &candidates)
     }
 
@@ -41,15 +42,22 @@ impl Membership {
     }
 
     fn competing(&self, address: IpAddr) -> impl Iterator<Item = (&str, &Peer)> {
-        let competitors = self.peers.iter().filter(move |(name, peer)| {
-            // A node that is not ready withdraws its candidacies. If it does not receive this node's
-            // heartbeats, its new list never arrives.
-            let is_current = peer.is_listed() || self.is_ready(name);
-            // A restarted node that is still settling competes for what it held, unless that has moved.
-            let resumes = || peer.rank(address).is_some() && !self.is_answered(address);
-            peer.is_candidate(address) && is_current && (peer.is_active() || resumes())
-        });
-        competitors.map(|(name, peer)| (&**name, peer))
+        self.peers
+            .iter()
+            .filter(move |(name, peer)| self.peer_competes(name, peer, address))
+            .map(|(name, peer)| (&**name, peer))
+    }
+
+    fn peer_competes(&self, name: &str, peer: &Peer, address: IpAddr) -> bool {
+        // A node that is not ready withdraws its candidacies. If it does not receive this node's heartbeats,
+        // its new list never arrives.
+        let is_current = peer.is_listed() || self.is_ready(name);
+        if !peer.is_candidate(address) || !is_current {
+            return false;
+        }
+
+        // A restarted node that is still settling competes for what it held, unless that has moved.
+        peer.is_active() || (peer.rank(address).is_some() && !self.is_answered(address))
     }
 
     pub(crate) fn own_rank(&self, address: IpAddr) -> Option<Rank> {
@@ -58,11 +66,10 @@ impl Membership {
 
     /// The best of the live peers that hold the address, whether or not they compete for it.
     pub(crate) fn holder(&self, address: IpAddr) -> Option<(&str, Rank)> {
-        let holders = self
-            .peers
+        self.peers
             .iter()
-            .filter_map(|(name, peer)| Some((&**name, peer.rank(address)?)));
-        holders.max_by_key(|(_, rank)| *rank)
+            .filter_map(|(name, peer)| Some((&**name, peer.rank(address)?)))
+            .max_by_key(|(_, rank)| *rank)
     }
 
     /// Whether a peer answers for the address.
@@ -78,24 +85,34 @@ impl Membership {
 
     /// Whether a peer that has just gone down may have held the address.
     pub(crate) fn has_lost_holder(&self, now: Instant, address: IpAddr) -> bool {
-        let is_recent = |state: &PeerState| now < state.at + self.timing.timeout + RECENTLY_DOWN;
-        let mut down = self.peers.values().filter(|peer| !peer.alive);
-        down.any(|peer| peer.state.as_ref().is_some_and(is_recent) && peer.may_have_held(address))
+        self.peers.values().filter(|peer| !peer.alive).any(|peer| {
+            let is_recent = peer
+                .state
+                .as_ref()
+                .is_some_and(|state| now < state.at + self.timing.timeout + RECENTLY_DOWN);
+            is_recent && peer.may_have_held(address)
+        })
     }
 
     /// The highest term in the last holdings of all peers.
     pub(crate) fn term_max(&self) -> u32 {
-        let terms = self.peers.values().map(|peer| peer.holdings.complete.term_max());
-        terms.max().unwrap_or_default()
+        self.peers
+            .values()
+            .map(|peer| peer.holdings.complete.term_max())
+            .max()
+            .unwrap_or_default()
     }
 
     /// Whether a competitor is on the address's network, and is not less preferred than this node.
     pub(crate) fn has_rival_on_network(&self, address: IpAddr) -> bool {
-        let score = |node: &str| self.scores.get(&address).and_then(|scores| scores.get(node));
         self.competitors(address).any(|name| {
             let state = self.peers.get(name).and_then(|peer| peer.state.as_ref());
-            score(name) >= score(&self.me)
+            self.score(address, name) >= self.score(address, &self.me)
                 && state.is_some_and(|state| networks::contain(&state.beat.macs, address))
         })
+    }
+
+    fn score(&self, address: IpAddr, node: &str) -> Option<i64> {
+        self.scores.get(&address)?.get(node).copied()
     }
 }

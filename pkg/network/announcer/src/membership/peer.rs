@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use svcnet_netlink::packet::Mac;
+
 use crate::election::Candidate;
 use crate::holdings::{Holdings, PeerHoldings, Rank, Versions};
 use crate::message::{CandidateChunk, CandidateList, Heartbeat, Phase, ReceiverHealth};
@@ -49,12 +51,18 @@ struct Incoming {
 
 impl Peer {
     pub(super) fn phase(&self) -> Option<Phase> {
-        self.state.as_ref().map(|h| h.beat.phase)
+        self.state.as_ref().map(|state| state.beat.phase)
     }
 
     /// The peer's knowledge of this node.
     pub(super) fn report(&self) -> Option<ReceiverHealth> {
         self.state.as_ref()?.beat.receiver
+    }
+
+    pub(super) fn has_mac(&self, mac: Mac) -> bool {
+        self.state
+            .as_ref()
+            .is_some_and(|state| state.beat.macs.contains(&mac))
     }
 
     pub(super) fn is_active(&self) -> bool {
@@ -79,8 +87,10 @@ impl Peer {
 
     /// The peer's rank, if it is up and holds the address.
     pub(super) fn rank(&self, address: IpAddr) -> Option<Rank> {
-        let rank = self.holdings.complete.rank(address);
-        rank.filter(|_| self.alive && !self.is_returning)
+        if !self.alive || self.is_returning {
+            return None;
+        }
+        self.holdings.complete.rank(address)
     }
 
     /// Whether the peer may have held the address at its last heartbeat. Earlier releases report only
@@ -107,30 +117,37 @@ impl Peer {
 
     /// Whether the peer's current list is known.
     pub(super) fn is_listed(&self) -> bool {
-        let version = self.state.as_ref().map(|h| h.beat.list);
-        version.is_some() && self.list.as_ref().map(|l| l.version()) == version
+        let version = self.state.as_ref().map(|state| state.beat.list);
+        version.is_some() && self.list.as_ref().map(|list| list.version()) == version
     }
 
     /// Whether the peer is up and does not have this list.
     pub(super) fn lacks(&self, list: &CandidateList) -> bool {
-        self.alive && self.state.as_ref().is_some_and(|h| h.beat.held != list.version())
+        self.alive
+            && self
+                .state
+                .as_ref()
+                .is_some_and(|state| state.beat.held != list.version())
     }
 
     /// Whether the state is newer than the stored one, since datagrams may be reordered. After downtime, a
     /// peer may restart with lower numbers if its clock was set back.
     pub(super) fn is_newer(&self, new: &PeerState) -> bool {
-        let newer = |old: &PeerState| (new.incarnation, new.number) > (old.incarnation, old.number);
-        !self.alive || self.state.as_ref().is_none_or(newer)
+        match &self.state {
+            Some(old) if self.alive => (new.incarnation, new.number) > (old.incarnation, old.number),
+            _ => true,
+        }
     }
 
     /// Adds a chunk, and returns whether it completes the list.
     pub(super) fn add_chunk(&mut self, chunk: CandidateChunk) -> bool {
-        let expected = self.state.as_ref().map(|h| h.beat.list);
+        let expected = self.state.as_ref().map(|state| state.beat.list);
         if expected != Some(chunk.version) || self.is_listed() {
             return false;
         }
+
         let incoming = match &mut self.incoming {
-            Some(incoming) if (incoming.version, incoming.count) == (chunk.version, chunk.count) => incoming,
+            Some(incoming) if incoming.version == chunk.version && incoming.count == chunk.count => incoming,
             other => other.insert(Incoming {
                 version: chunk.version,
                 count: chunk.count,
@@ -141,6 +158,7 @@ impl Peer {
         if incoming.chunks.len() < usize::from(incoming.count) {
             return false;
         }
+
         let chunks = self.incoming.take().map(|i| i.chunks).unwrap_or_default();
         let list = CandidateList::new(chunks.into_values().flatten().collect());
         let is_valid = list.version() == chunk.version;
