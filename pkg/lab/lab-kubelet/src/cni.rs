@@ -102,8 +102,11 @@ struct ErrorResult {
 impl Added {
     /// The pod's addresses, the primary one first.
     pub fn addresses(&self) -> Vec<IpAddr> {
-        let texts = self.ips.iter().filter_map(|ip| ip.address.split('/').next());
-        texts.filter_map(|text| text.parse().ok()).collect()
+        self.ips
+            .iter()
+            .filter_map(|ip| ip.address.split('/').next())
+            .filter_map(|text| text.parse().ok())
+            .collect()
     }
 
     /// The pod's `/etc/resolv.conf`; none if the result has no name servers.
@@ -111,6 +114,7 @@ impl Added {
         if self.dns.nameservers.is_empty() {
             return None;
         }
+
         let mut text = String::new();
         if !self.dns.search.is_empty() {
             text += &format!("search {}\n", self.dns.search.join(" "));
@@ -121,6 +125,7 @@ impl Added {
         if !self.dns.options.is_empty() {
             text += &format!("options {}\n", self.dns.options.join(" "));
         }
+
         Some(text)
     }
 }
@@ -203,6 +208,7 @@ fn call(command: &'static str, attachment: &Attachment, run_dir: &Path) -> Resul
         "IgnoreUnknown=1;K8S_POD_NAMESPACE={};K8S_POD_NAME={};K8S_POD_INFRA_CONTAINER_ID={};K8S_POD_UID={}",
         attachment.namespace, attachment.pod, attachment.container_id, attachment.uid,
     );
+
     let netns = netns::path_of(&attachment.netns).unwrap_or_else(|_| PathBuf::new());
     let mut plugin = Command::new("/proc/self/exe")
         .arg("cni")
@@ -220,11 +226,13 @@ fn call(command: &'static str, attachment: &Attachment, run_dir: &Path) -> Resul
         // The plugin may exit without reading its input; its output then contains the reason.
         _ = stdin.write_all(config.to_string().as_bytes());
     }
+
     let output = plugin.wait_with_output().map_err(CniError::Run)?;
     let answer = String::from_utf8_lossy(&output.stdout).into_owned();
     if output.status.success() {
         return Ok(answer);
     }
+
     Err(match serde_json::from_str::<ErrorResult>(&answer) {
         Ok(refusal) => CniError::Refused {
             command,

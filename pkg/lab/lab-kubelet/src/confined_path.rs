@@ -24,6 +24,7 @@ impl ConfinedPath {
             .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
             .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
         let mut opened = openat2(&root, ".", how)?;
+
         let mut walked = PathBuf::new();
         for part in path.components() {
             let Component::Normal(name) = part else { continue };
@@ -39,6 +40,7 @@ impl ConfinedPath {
                 (opened, _) => opened?,
             };
         }
+
         Ok(Self(opened))
     }
 

@@ -23,6 +23,7 @@ impl PodNetns {
         let uid: String = uid.chars().take(8).collect();
         let others = lab.len() + node.len() + namespace.len() + uid.len() + 4;
         let length = pod.len().min(LENGTH_MAX.saturating_sub(others));
+
         Self {
             lab: lab.to_string(),
             node: node.to_string(),

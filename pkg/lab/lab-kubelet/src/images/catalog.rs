@@ -121,6 +121,7 @@ pub(super) fn image_in(
     let name = name.strip_suffix("-alpine").unwrap_or(name);
     let owner = reference.owner();
     let tag = reference.tag.as_deref().unwrap_or("latest");
+
     if let Some((_, program)) = SHELLS.iter().find(|(known, _)| *known == name) {
         return Image {
             arguments: words(program),
@@ -128,6 +129,7 @@ pub(super) fn image_in(
             ..Image::empty()
         };
     }
+
     if let Some((_, _, port, text)) = GREETERS
         .iter()
         .find(|(of, known, ..)| *known == name && (of.is_empty() || *of == owner))
@@ -142,6 +144,7 @@ pub(super) fn image_in(
         );
         return greeter(&[*port], &more, &text, does);
     }
+
     match name {
         "nginx" if owner.starts_with("bitnami") => nginx(&[8080], "/app", 1001),
         "nginx-unprivileged" => nginx(&[8080], "/usr/share/nginx/html", 101),
@@ -267,12 +270,14 @@ const WELCOME: &str = "<!DOCTYPE html>
 fn myapp(tag: &str, hostname: &str) -> Image {
     let root = "/usr/share/nginx/html";
     let index = format!("Hello MyApp | Version: {tag} | <a href=\"hostname.html\">{hostname}</a>\n");
+
     let mut image = nginx(&[80, 8080], root, 0);
     image.files.pop();
     image.files.extend([
         text(&format!("{root}/index.html"), &index),
         text(&format!("{root}/hostname.html"), &format!("{hostname}\n")),
     ]);
+
     image.does = "svcnet responds with the version and the pod's name on ports 80 and 8080".to_string();
     image
 }
@@ -328,6 +333,7 @@ fn greeter(ports: &[u16], more: &[u16], text: &str, does: String) -> Image {
     entrypoint.extend(more.iter().map(|port| format!("--optional-port={port}")));
     // The container's arguments follow. They are meant for another program.
     entrypoint.extend([format!("--text={text}"), "--".to_string()]);
+
     Image {
         entrypoint,
         ports: [ports, more].concat(),
@@ -344,6 +350,7 @@ fn more_ports(known: &[u16], request: &ImageRequest, probed: &[u16], of_neighbou
         .iter()
         .flat_map(|name| flags.ports(name, &[]).unwrap_or_default());
     let mut ports: Vec<u16> = in_flags.chain(probed.iter().copied()).collect();
+
     ports.retain(|port| *port != 0 && !known.contains(port) && !of_neighbours.contains(port));
     ports.compact_sort();
     ports.dedup();
@@ -377,6 +384,7 @@ fn unknown(
         "{reference} in pod {}: {{method}} {{uri}}\nThis is a stand-in. {remedy}\n",
         request.hostname
     );
+
     let more = more_ports(ports, request, &context.probed, &context.of_neighbours);
     let does = match [ports, &more].concat().as_slice() {
         [] => format!("it declares no port, so svcnet only sleeps. {remedy}"),
@@ -385,5 +393,6 @@ fn unknown(
             numbers(ports)
         ),
     };
+
     greeter(ports, &more, &text, does)
 }

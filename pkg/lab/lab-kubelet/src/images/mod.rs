@@ -71,6 +71,7 @@ impl ImageRequest {
             request.command.clear();
             request.args = [arguments, &self.args].concat();
         }
+
         request
     }
 
@@ -153,10 +154,12 @@ impl Images {
         if let Some(own) = self.own.find(&reference) {
             return Ok(own.program(request, self.tools.clone()));
         }
+
         let request = &request.normalized(&reference);
         let image = catalog::image_in(&reference, request, context, &self.add_command);
         let is_replaced = !request.command.is_empty();
         let command = request.command_line(image.entrypoint, image.arguments);
+
         let name = &request.image;
         let does = if is_replaced {
             catalog::PROGRAMS
@@ -164,6 +167,7 @@ impl Images {
             &image.does
         };
         let note = format!("{name} is a stand-in: {does}");
+
         Ok(ImageProgram {
             command,
             env: vec![("PATH".to_string(), image.path)],

@@ -50,30 +50,31 @@ pub enum OwnImageError {
     },
 }
 
+impl OwnImageError {
+    fn io(path: &Path, source: io::Error) -> Self {
+        Self::Io {
+            path: path.to_path_buf(),
+            source,
+        }
+    }
+}
+
 impl OwnImages {
     /// The images in a file; none if it does not exist.
     pub fn read(path: &Path) -> Result<Self, OwnImageError> {
-        let failed = |source| OwnImageError::Io {
-            path: path.to_path_buf(),
-            source,
-        };
         match std::fs::read(path) {
             Ok(text) => serde_json::from_slice(&text).map_err(|source| OwnImageError::Damaged {
                 path: path.to_path_buf(),
                 source,
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
-            Err(error) => Err(failed(error)),
+            Err(error) => Err(OwnImageError::io(path, error)),
         }
     }
 
     pub fn write(&self, path: &Path) -> Result<(), OwnImageError> {
-        let failed = |source| OwnImageError::Io {
-            path: path.to_path_buf(),
-            source,
-        };
-        let text = serde_json::to_vec_pretty(self).map_err(|error| failed(error.into()))?;
-        svcnet_files::replace(path, &text, READABLE).map_err(failed)
+        let text = serde_json::to_vec_pretty(self).map_err(|error| OwnImageError::io(path, error.into()))?;
+        svcnet_files::replace(path, &text, READABLE).map_err(|error| OwnImageError::io(path, error))
     }
 
     /// Adds an image, or replaces the one of that name.
@@ -96,11 +97,16 @@ impl OwnImages {
             digest: None,
             ..reference.clone()
         };
-        let named = |wanted: &Reference| {
-            let mut images = self.images.iter();
-            images.find(|own| own.image.parse::<Reference>().is_ok_and(|name| name == *wanted))
-        };
-        named(reference).or_else(|| named(&untagged))
+
+        self.find_exact(reference).or_else(|| self.find_exact(&untagged))
+    }
+
+    fn find_exact(&self, reference: &Reference) -> Option<&OwnImage> {
+        self.images.iter().find(|own| {
+            own.image
+                .parse::<Reference>()
+                .is_ok_and(|name| name == *reference)
+        })
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &OwnImage> {
@@ -109,8 +115,10 @@ impl OwnImages {
 }
 
 fn same(one: &str, other: &str) -> bool {
-    let parsed = |name: &str| name.parse::<Reference>().ok();
-    one == other || parsed(one).is_some_and(|name| Some(name) == parsed(other))
+    match (one.parse::<Reference>(), other.parse::<Reference>()) {
+        (Ok(one), Ok(other)) => one == other,
+        _ => one == other,
+    }
 }
 
 impl OwnImage {
@@ -121,6 +129,7 @@ impl OwnImage {
         let Some(program) = command.first_mut() else {
             return Err(OwnImageError::NoProgram(String::new()));
         };
+
         let mut files: Vec<PathBuf> = Vec::new();
         if program.contains('/') {
             let path = here.join(&program).canonicalize().unwrap_or_default();
@@ -139,6 +148,7 @@ impl OwnImage {
                 return Err(OwnImageError::NoProgram(program.clone()));
             }
         }
+
         // For example the script of an interpreter.
         files.extend(
             command[1..]
@@ -146,9 +156,11 @@ impl OwnImage {
                 .map(|word| here.join(word))
                 .filter(|path| path.is_file()),
         );
+
         let mut visible: Vec<PathBuf> = files.into_iter().filter_map(visible).collect();
         visible.compact_sort();
         visible.dedup();
+
         Ok(Self {
             image: image.to_string(),
             command,
@@ -165,6 +177,7 @@ impl OwnImage {
             to: path.clone(),
             read_only: true,
         });
+
         ImageProgram {
             env: vec![("PATH".to_string(), PATH.to_string())],
             working_dir: self.working_dir.clone(),
@@ -191,6 +204,7 @@ fn visible(file: PathBuf) -> Option<PathBuf> {
     if PROGRAMS.iter().any(|dir| file.starts_with(dir)) {
         return None;
     }
+
     let dir = file.parent()?;
     // The root directory, one directly below it, and a user's home.
     let depth = dir.components().count();

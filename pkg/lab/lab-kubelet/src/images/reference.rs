@@ -34,6 +34,7 @@ impl Reference {
             (Some(digest), _) => format!("@{digest}"),
             (None, tag) => format!(":{}", tag.as_deref().unwrap_or("latest")),
         };
+
         format!("{registry}/{library}{}{version}", self.repository)
     }
 
@@ -47,17 +48,18 @@ impl FromStr for Reference {
     type Err = InvalidReference;
 
     fn from_str(text: &str) -> Result<Self, InvalidReference> {
-        let wrong = || InvalidReference(text.to_string());
         let (rest, digest) = match text.split_once('@') {
             Some((rest, digest)) if is_digest(digest) => (rest, Some(digest)),
-            Some(_) => return Err(wrong()),
+            Some(_) => return Err(InvalidReference(text.to_string())),
             None => (text, None),
         };
+
         // A colon before the last slash belongs to the registry's port.
         let (path, tag) = match rest.rsplit_once(':') {
             Some((path, tag)) if !tag.contains('/') => (path, Some(tag)),
             _ => (rest, None),
         };
+
         let (registry, repository) = match path.split_once('/') {
             Some((first, rest)) if first.contains(['.', ':']) || first == "localhost" => (Some(first), rest),
             _ => (None, path),
@@ -67,9 +69,11 @@ impl FromStr for Reference {
             None => repository.strip_prefix("library/").unwrap_or(repository),
             Some(_) => repository,
         };
+
         if !repository.split('/').all(is_component) || !tag.is_none_or(is_tag) {
-            return Err(wrong());
+            return Err(InvalidReference(text.to_string()));
         }
+
         Ok(Self {
             registry: registry.map(str::to_string),
             repository: repository.to_string(),
@@ -85,28 +89,36 @@ impl fmt::Display for Reference {
             write!(f, "{registry}/")?;
         }
         f.write_str(&self.repository)?;
+
         if let Some(tag) = &self.tag {
             write!(f, ":{tag}")?;
         }
-        self.digest
-            .as_ref()
-            .map_or(Ok(()), |digest| write!(f, "@{digest}"))
+        if let Some(digest) = &self.digest {
+            write!(f, "@{digest}")?;
+        }
+
+        Ok(())
     }
 }
 
 /// Lower case, digits, and separators between them (distribution/reference, regexp.go).
 fn is_component(part: &str) -> bool {
-    let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-    part.bytes().all(|b| inner(b) || matches!(b, b'.' | b'_' | b'-'))
-        && part.bytes().next().is_some_and(inner)
-        && part.bytes().next_back().is_some_and(inner)
+    part.bytes()
+        .all(|b| is_lower_alphanumeric(b) || matches!(b, b'.' | b'_' | b'-'))
+        && part.bytes().next().is_some_and(is_lower_alphanumeric)
+        && part.bytes().next_back().is_some_and(is_lower_alphanumeric)
+}
+
+fn is_lower_alphanumeric(byte: u8) -> bool {
+    byte.is_ascii_lowercase() || byte.is_ascii_digit()
 }
 
 fn is_tag(tag: &str) -> bool {
-    let word = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
     (1..=128).contains(&tag.len())
-        && tag.bytes().next().is_some_and(word)
-        && tag.bytes().all(|b| word(b) || matches!(b, b'.' | b'-'))
+        && !tag.starts_with(['.', '-'])
+        && tag
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-'))
 }
 
 fn is_digest(digest: &str) -> bool {

@@ -21,13 +21,14 @@ const WITHOUT_BUSYBOX: [&str; 2] = ["curl", "dig"];
 
 /// The placeholder scripts for the tools that are not on this PATH.
 pub(super) fn replacements(path: &str) -> Vec<ImageFile> {
-    let find = |name: &str| -> Option<PathBuf> {
-        let mut candidates = path.split(':').map(|dir| Path::new(dir).join(name));
-        candidates.find(|path| path.is_file())
-    };
-    let busybox = find("busybox");
-    let missing = TOOLS.iter().filter(|(name, _)| find(name).is_none());
-    let scripts = missing.map(|(name, package)| {
+    let busybox = find_program(path, "busybox");
+
+    let mut scripts = Vec::new();
+    for (name, package) in TOOLS {
+        if find_program(path, name).is_some() {
+            continue;
+        }
+
         let script = match &busybox {
             Some(busybox) if !WITHOUT_BUSYBOX.contains(name) => {
                 format!("#!/bin/sh\nexec {} {name} \"$@\"\n", busybox.display())
@@ -37,13 +38,20 @@ pub(super) fn replacements(path: &str) -> Vec<ImageFile> {
                  {package} there' >&2\nexit 127\n"
             ),
         };
-        ImageFile {
+        scripts.push(ImageFile {
             path: Path::new("/usr/bin").join(name),
             content: script.into_bytes(),
             executable: true,
-        }
-    });
-    scripts.collect()
+        });
+    }
+
+    scripts
+}
+
+fn find_program(path: &str, name: &str) -> Option<PathBuf> {
+    path.split(':')
+        .map(|dir| Path::new(dir).join(name))
+        .find(|path| path.is_file())
 }
 
 #[cfg(test)]

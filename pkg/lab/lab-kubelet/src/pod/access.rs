@@ -59,9 +59,10 @@ impl Pods {
             })
             .collect();
         found.compact_sort_by_key(|entry| entry.latest().view.deletion.is_some());
-        let gone =
-            || AccessError::NotFound(format!("pod \"{name}_{namespace}\" does not exist on this node"));
-        found.into_iter().next().ok_or_else(gone)
+
+        found.into_iter().next().ok_or_else(|| {
+            AccessError::NotFound(format!("pod \"{name}_{namespace}\" does not exist on this node"))
+        })
     }
 
     fn running(&self, of: &ContainerRef) -> Result<Arc<dyn Container>, AccessError> {
@@ -94,26 +95,33 @@ impl PodAccess for Pods {
         options: &LogOptions,
     ) -> Result<Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>, AccessError> {
         let entry = self.find(&of.namespace, &of.pod, of.uid.as_deref())?;
-        let (pod, name) = (&of.pod, &of.container);
+        let pod = &of.pod;
+        let name = &of.container;
         if entry.latest().view.spec.container(name).is_none() {
             let why = format!("container {name} is not valid for pod {pod}");
             return Err(AccessError::BadRequest(why));
         }
+
         let attempts = entry.files.attempts(name);
-        let attempt = attempts.get(usize::from(options.previous));
-        let attempt = attempt.ok_or_else(|| {
+        let attempt = attempts.get(usize::from(options.previous)).ok_or_else(|| {
             AccessError::BadRequest(if options.previous {
                 format!("previous terminated container \"{name}\" in pod \"{pod}\" not found")
             } else {
                 format!("container \"{name}\" in pod \"{pod}\" is waiting to start: ContainerCreating")
             })
         })?;
-        let container = entry.container(name).filter(|_| !options.previous);
+
+        let container = if options.previous {
+            None
+        } else {
+            entry.container(name)
+        };
         let ended = Box::pin(async move {
             if let Some(container) = container {
                 container.wait().await;
             }
         });
+
         Ok(logs::read(
             entry.files.log(name, *attempt),
             options.clone(),
@@ -124,15 +132,19 @@ impl PodAccess for Pods {
     async fn connect(&self, namespace: &str, pod: &str, port: u16) -> Result<TcpStream, AccessError> {
         let entry = self.find(namespace, pod, None)?;
         let netns = entry.netns.clone();
-        let connected = svcnet_runtime::task::spawn_blocking(move || connect(netns.as_deref(), port));
-        let stream = connected.await.context("connect")?;
-        let stream = stream.with_context(|| format!("connect to port {port} of pod {pod}"))?;
+        let stream = svcnet_runtime::task::spawn_blocking(move || connect(netns.as_deref(), port))
+            .await
+            .context("connect")?
+            .with_context(|| format!("connect to port {port} of pod {pod}"))?;
+
         Ok(TcpStream::from_std(stream).context("use the connection")?)
     }
 
     fn pods(&self) -> Vec<Value> {
-        let objects = self.all().into_iter().map(|entry| entry.latest().object);
-        objects.map(|object| json!(*object)).collect()
+        self.all()
+            .into_iter()
+            .map(|entry| json!(*entry.latest().object))
+            .collect()
     }
 
     fn containers(&self) -> Vec<(ContainerRef, Arc<dyn Container>)> {
@@ -149,6 +161,7 @@ impl PodAccess for Pods {
                 all.push((of, container));
             }
         }
+
         all
     }
 }
@@ -164,9 +177,13 @@ fn connect(netns: Option<&str>, port: u16) -> anyhow::Result<std::net::TcpStream
 
 /// Tries IPv4 and then IPv6, because programs may listen on only one of them.
 fn connect_locally(port: u16) -> io::Result<std::net::TcpStream> {
-    let to = |address| std::net::TcpStream::connect_timeout(&address, CONNECT_TIMEOUT);
-    let stream = to(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
-        .or_else(|error| to(SocketAddr::from((Ipv6Addr::LOCALHOST, port))).map_err(|_| error))?;
+    let v4 = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let v6 = SocketAddr::from((Ipv6Addr::LOCALHOST, port));
+    let stream = match std::net::TcpStream::connect_timeout(&v4, CONNECT_TIMEOUT) {
+        Ok(stream) => stream,
+        Err(error) => std::net::TcpStream::connect_timeout(&v6, CONNECT_TIMEOUT).map_err(|_| error)?,
+    };
+
     stream.set_nonblocking(true)?;
     Ok(stream)
 }

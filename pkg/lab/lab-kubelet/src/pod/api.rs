@@ -17,7 +17,10 @@ pub(super) async fn write_status(
     status: &Value,
 ) -> Result<(), kube::Error> {
     let mut status = status.clone();
-    status["$setElementOrder/conditions"] = CONDITION_ORDER.map(|type_| json!({"type": type_})).into();
+    if let Some(fields) = status.as_object_mut() {
+        let order = CONDITION_ORDER.map(|type_| json!({"type": type_}));
+        fields.insert("$setElementOrder/conditions".to_string(), order.into());
+    }
     let patch = Patch::Strategic(json!({"metadata": {"uid": view.uid}, "status": status}));
 
     let request = pods(&view.key.namespace)

@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 use serde_json::Value;
 
+use super::error::PodError;
 use super::handler::Target;
 use super::sources::PodSources;
 use super::state::PodState;
@@ -56,14 +57,14 @@ pub(crate) trait Driver: Send + Sync + 'static {
     fn record_event(&self, view: &PodView, notice: Notice);
 
     /// Creates the volumes, or updates their files. Returns when the first token has to be renewed.
-    async fn write_volumes(&self, _pod: Snapshot) -> Result<Option<Timestamp>, String> {
+    async fn write_volumes(&self, _pod: Snapshot) -> Result<Option<Timestamp>, PodError> {
         Ok(None)
     }
 
     /// Sets up the pod's network and returns its addresses.
-    async fn connect(&self, pod: Snapshot) -> Result<Vec<IpAddr>, String>;
+    async fn connect(&self, pod: Snapshot) -> Result<Vec<IpAddr>, PodError>;
 
-    async fn disconnect(&self, pod: Snapshot) -> Result<(), String>;
+    async fn disconnect(&self, pod: Snapshot) -> Result<(), PodError>;
 
     /// `attempt` counts the restarts.
     async fn start(&self, pod: Snapshot, name: &str, attempt: u32) -> Result<Launched, StartError>;
@@ -71,7 +72,7 @@ pub(crate) trait Driver: Send + Sync + 'static {
     /// Called for each container that the worker supervises, including those of an earlier process.
     fn register(&self, _name: &str, _container: &Arc<dyn Container>) {}
 
-    async fn probe(&self, target: &Target, probe: &Probe) -> Result<(), String>;
+    async fn probe(&self, target: &Target, probe: &Probe) -> Result<(), PodError>;
 
     /// Called when a container has exited. Returns its termination message.
     async fn exited(&self, pod: Snapshot, name: &str, code: i32) -> String;
@@ -89,5 +90,5 @@ pub(crate) trait Driver: Send + Sync + 'static {
     }
 
     /// The last operation. `last` is a status that the API server does not have yet.
-    async fn remove(&self, pod: Snapshot, last: Option<Value>) -> Result<(), String>;
+    async fn remove(&self, pod: Snapshot, last: Option<Value>) -> Result<(), PodError>;
 }

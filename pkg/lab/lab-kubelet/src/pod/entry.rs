@@ -61,7 +61,8 @@ impl PodEntry {
 
     /// Whether the pod's network namespace exists.
     pub(crate) fn has_network(&self) -> bool {
-        let netns = self.netns.as_ref();
-        netns.is_none_or(|name| netns::NetNs::open(name).is_ok())
+        self.netns
+            .as_ref()
+            .is_none_or(|name| netns::NetNs::open(name).is_ok())
     }
 }

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use serde_json::Value;
 use svcnet_api::types::pod::Amounts;
 
+use super::error::PodError;
 use super::services::ServiceTable;
 use super::sources::{Content, SourceState, Sources};
 use super::view::{Container, FieldRef, KeyRef, PodView, ResourceFieldRef, Source, ValueFrom};
@@ -35,30 +36,25 @@ pub(crate) fn variables(
     context: &PodContext<'_>,
     container: &Container,
     services: &ServiceTable,
-) -> Result<Vec<(String, String)>, String> {
+) -> Result<Vec<(String, String)>, PodError> {
     let view = context.view;
     let links = view.spec.enable_service_links.unwrap_or(true);
     let services = services.variables(&view.key.namespace, links);
+
     let mut variables = Variables::default();
     for from in &container.env_from {
-        let sources = [
-            from.config_map_ref
-                .as_ref()
-                .map(|of| (Source::ConfigMap(of.name.clone()), of.optional)),
-            from.secret_ref
-                .as_ref()
-                .map(|of| (Source::Secret(of.name.clone()), of.optional)),
-        ];
-        for (source, is_optional) in sources.into_iter().flatten() {
-            let Some(content) = context.content(&source, is_optional)? else {
-                continue;
-            };
-            for (key, value) in content.iter().filter(|(key, _)| is_variable(key)) {
-                let value = String::from_utf8_lossy(value).into_owned();
-                variables.set(format!("{}{key}", from.prefix), value);
-            }
+        if let Some(of) = &from.config_map_ref
+            && let Some(content) = context.content(&Source::ConfigMap(of.name.clone()), of.optional)?
+        {
+            variables.set_all(&from.prefix, content);
+        }
+        if let Some(of) = &from.secret_ref
+            && let Some(content) = context.content(&Source::Secret(of.name.clone()), of.optional)?
+        {
+            variables.set_all(&from.prefix, content);
         }
     }
+
     for variable in &container.env {
         let value = match &variable.value_from {
             None => Some(expand(&variable.value, |name| {
@@ -70,12 +66,14 @@ pub(crate) fn variables(
             variables.set(variable.name.clone(), value);
         }
     }
+
     // A container's own variables take precedence.
     for (name, value) in services {
         if variables.get(&name).is_none() {
             variables.set(name, value);
         }
     }
+
     Ok(variables.list)
 }
 
@@ -89,6 +87,16 @@ struct Variables {
 impl Variables {
     fn get(&self, name: &str) -> Option<&String> {
         self.indices.get(name).map(|index| &self.list[*index].1)
+    }
+
+    /// Sets a variable for each key of a ConfigMap or Secret.
+    fn set_all(&mut self, prefix: &str, content: &Content) {
+        for (key, value) in content.iter().filter(|(key, _)| is_variable(key)) {
+            self.set(
+                format!("{prefix}{key}"),
+                String::from_utf8_lossy(value).into_owned(),
+            );
+        }
     }
 
     fn set(&mut self, name: String, value: String) {
@@ -113,6 +121,7 @@ pub(crate) fn expand(text: &str, value: impl Fn(&str) -> Option<String>) -> Stri
     while let Some(at) = rest.find('$') {
         expanded += &rest[..at];
         rest = &rest[at + 1..];
+
         if let Some(after) = rest.strip_prefix('$') {
             expanded.push('$');
             rest = after;
@@ -126,34 +135,40 @@ pub(crate) fn expand(text: &str, value: impl Fn(&str) -> Option<String>) -> Stri
             expanded.push('$');
         }
     }
+
     expanded + rest
 }
 
 impl PodContext<'_> {
     /// The content of an object; `None` if it is missing and optional.
-    pub(crate) fn content(&self, source: &Source, is_optional: bool) -> Result<Option<&Content>, String> {
+    pub(crate) fn content(&self, source: &Source, is_optional: bool) -> Result<Option<&Content>, PodError> {
         match self.sources.get(source) {
             Some(SourceState::Content(content)) => Ok(Some(content)),
             Some(SourceState::Missing) | None if is_optional => Ok(None),
-            Some(SourceState::Missing) | None => Err(match source {
+            Some(SourceState::Missing) | None => Err(PodError::new(match source {
                 Source::ConfigMap(name) => format!("configmap {name:?} not found"),
                 Source::Secret(name) => format!("secret {name:?} not found"),
-            }),
-            Some(SourceState::Unreadable(why)) => Err(why.clone()),
+            })),
+            Some(SourceState::Unreadable(why)) => Err(PodError::new(why)),
         }
     }
 
-    fn value(&self, container: &Container, from: &ValueFrom) -> Result<Option<String>, String> {
+    fn value(&self, container: &Container, from: &ValueFrom) -> Result<Option<String>, PodError> {
         let namespace = &self.view.key.namespace;
         if let Some(field) = &from.field_ref {
             return self.field(field).map(Some);
         }
+
         if let Some(resource) = &from.resource_field_ref {
             return self.resource(container, resource).map(Some);
         }
+
         if from.file_key_ref.is_some() {
-            return Err("lab nodes do not support fileKeyRef: use configMapKeyRef".to_string());
+            return Err(PodError::new(
+                "lab nodes do not support fileKeyRef: use configMapKeyRef",
+            ));
         }
+
         let (source, of, kind) = match (&from.config_map_key_ref, &from.secret_key_ref) {
             (Some(of), _) => (Source::ConfigMap(of.name.clone()), of, "ConfigMap"),
             (None, Some(of)) => (Source::Secret(of.name.clone()), of, "Secret"),
@@ -163,21 +178,21 @@ impl PodContext<'_> {
         let Some(content) = self.content(&source, *optional)? else {
             return Ok(None);
         };
+
         match content.get(key) {
             Some(value) => Ok(Some(String::from_utf8_lossy(value).into_owned())),
             None if *optional => Ok(None),
-            None => Err(format!("couldn't find key {key} in {kind} {namespace}/{name}")),
+            None => Err(PodError::new(format!(
+                "couldn't find key {key} in {kind} {namespace}/{name}"
+            ))),
         }
     }
 
     /// Resolves a `fieldRef`.
-    pub(crate) fn field(&self, field: &FieldRef) -> Result<String, String> {
-        let (view, path) = (self.view, field.field_path.as_str());
-        let first = |ips: &[IpAddr]| ips.first().map(IpAddr::to_string).unwrap_or_default();
-        let list = |ips: &[IpAddr]| {
-            let texts: Vec<String> = ips.iter().map(IpAddr::to_string).collect();
-            texts.join(",")
-        };
+    pub(crate) fn field(&self, field: &FieldRef) -> Result<String, PodError> {
+        let view = self.view;
+        let path = field.field_path.as_str();
+
         Ok(match path {
             "metadata.name" => view.key.name.clone(),
             "metadata.namespace" => view.key.namespace.clone(),
@@ -186,37 +201,44 @@ impl PodContext<'_> {
             "metadata.annotations" => lines(&view.annotations),
             "spec.nodeName" => view.spec.node_name.clone(),
             "spec.serviceAccountName" => view.spec.service_account_name.clone(),
-            "status.hostIP" => first(self.node_ips),
-            "status.hostIPs" => list(self.node_ips),
-            "status.podIP" => first(self.pod_ips),
-            "status.podIPs" => list(self.pod_ips),
+            "status.hostIP" => primary_ip(self.node_ips),
+            "status.hostIPs" => ip_list(self.node_ips),
+            "status.podIP" => primary_ip(self.pod_ips),
+            "status.podIPs" => ip_list(self.pod_ips),
             _ => {
-                let named = |prefix: &str| path.strip_prefix(prefix)?.strip_suffix("']");
-                let labels = named("metadata.labels['").map(|key| view.labels.get(key));
-                let found =
-                    labels.or_else(|| named("metadata.annotations['").map(|key| view.annotations.get(key)));
-                let unknown = || format!("unsupported fieldPath: {path}");
-                found.ok_or_else(unknown)?.cloned().unwrap_or_default()
+                let value = if let Some(key) = subscript(path, "metadata.labels") {
+                    view.labels.get(key)
+                } else if let Some(key) = subscript(path, "metadata.annotations") {
+                    view.annotations.get(key)
+                } else {
+                    return Err(PodError::new(format!("unsupported fieldPath: {path}")));
+                };
+                value.cloned().unwrap_or_default()
             }
         })
     }
 
     /// Resolves a limit or request of a container. A missing limit defaults to the node's capacity.
-    pub(crate) fn resource(&self, own: &Container, of: &ResourceFieldRef) -> Result<String, String> {
+    pub(crate) fn resource(&self, own: &Container, of: &ResourceFieldRef) -> Result<String, PodError> {
         let container = match of.container_name.as_str() {
             "" => own,
             name => match self.view.spec.container(name) {
                 Some((_, container)) => container,
-                None => return Err(format!("container {name} not found")),
+                None => return Err(PodError::new(format!("container {name} not found"))),
             },
         };
-        let unknown = || format!("unsupported container resource: {}", of.resource);
-        let (list, resource) = of.resource.split_once('.').ok_or_else(unknown)?;
-        let (quantities, available) = match list {
-            "limits" => (&container.resources.limits, true),
-            "requests" => (&container.resources.requests, false),
-            _ => return Err(unknown()),
+
+        let (resource, quantities, is_limit) = match of.resource.split_once('.') {
+            Some(("limits", resource)) => (resource, &container.resources.limits, true),
+            Some(("requests", resource)) => (resource, &container.resources.requests, false),
+            _ => {
+                return Err(PodError::new(format!(
+                    "unsupported container resource: {}",
+                    of.resource
+                )));
+            }
         };
+
         let given = quantities
             .get(resource)
             .map(|quantity| amount(resource, quantity));
@@ -225,7 +247,8 @@ impl PodContext<'_> {
             "memory" => self.capacity.memory,
             _ => 0,
         };
-        let amount_of = given.unwrap_or(if available { all } else { 0 });
+        let amount_of = given.unwrap_or(if is_limit { all } else { 0 });
+
         let divisor = match &of.divisor {
             Value::Null => 0,
             divisor => amount(resource, divisor),
@@ -234,6 +257,19 @@ impl PodContext<'_> {
         let divisor = if divisor == 0 { unit } else { divisor };
         Ok(amount_of.div_ceil(divisor).to_string())
     }
+}
+
+fn primary_ip(ips: &[IpAddr]) -> String {
+    ips.first().map(IpAddr::to_string).unwrap_or_default()
+}
+
+fn ip_list(ips: &[IpAddr]) -> String {
+    ips.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(",")
+}
+
+/// The key in a path of the form `FIELD['KEY']`.
+fn subscript<'a>(path: &'a str, field: &str) -> Option<&'a str> {
+    path.strip_prefix(field)?.strip_prefix("['")?.strip_suffix("']")
 }
 
 /// Converts a quantity to millicores or bytes.
@@ -278,7 +314,8 @@ mod tests {
             },
             sources,
         };
-        let found = variables(&context, &view.spec.containers[0], &ServiceTable::default())?;
+        let found = variables(&context, &view.spec.containers[0], &ServiceTable::default())
+            .map_err(|error| error.to_string())?;
         let texts: Vec<String> = found
             .iter()
             .map(|(name, value)| format!("{name}={value}"))

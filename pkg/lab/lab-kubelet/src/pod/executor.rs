@@ -1,6 +1,5 @@
 //! Executes the planned operations of a pod on a lab's node. It makes no lifecycle decisions.
 
-use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,6 +17,7 @@ use svcnet_runtime::WholeObject;
 
 use super::api;
 use super::environment::PodContext;
+use super::error::PodError;
 use super::files::PodFiles;
 use super::payload;
 use super::shared::Shared;
@@ -73,84 +73,107 @@ impl Executor {
     }
 
     /// Creates the volumes, or updates their files. Returns when the first token has to be renewed.
-    pub(crate) async fn write_volumes(self) -> Result<Option<Timestamp>, String> {
+    pub(crate) async fn write_volumes(self) -> Result<Option<Timestamp>, PodError> {
         let sources = self.sources.all().await;
-        let (mut tokens, mut renewal) = (Tokens::new(), None);
+
+        let mut tokens = Tokens::new();
+        let mut renewal = None;
         for token in volumes::tokens_needed(&self.view.spec.volumes) {
-            let (text, at) = self.token(token).await.map_err(|error| format!("{error:#}"))?;
+            let (text, at) = self
+                .token(token)
+                .await
+                .map_err(|error| PodError::new(format!("{error:#}")))?;
             tokens.insert(token.clone(), text);
             renewal = Some(renewal.map_or(at, |first: Timestamp| first.min(at)));
         }
+
         for volume in &self.view.spec.volumes {
-            let written = self.write_volume(volume, &sources, &tokens).await;
-            written
-                .map_err(|why| format!("MountVolume.SetUp failed for volume {:?} : {why}", volume.name))?;
+            self.write_volume(volume, &sources, &tokens)
+                .await
+                .map_err(|why| {
+                    PodError::new(format!(
+                        "MountVolume.SetUp failed for volume {:?} : {why}",
+                        volume.name
+                    ))
+                })?;
         }
+
         Ok(renewal)
     }
 
-    async fn write_volume(&self, volume: &Volume, sources: &Sources, tokens: &Tokens) -> Result<(), String> {
+    async fn write_volume(
+        &self,
+        volume: &Volume,
+        sources: &Sources,
+        tokens: &Tokens,
+    ) -> Result<(), PodError> {
         let dir = self.files.volume(&volume.name);
-        let text = |error: io::Error| error.to_string();
         let group = self.view.spec.security_context.fs_group;
         if let Some(files) = volumes::files(volume, &self.context(sources), tokens)? {
-            let write = move || payload::write(&dir, &files, group, Timestamp::now());
-            return blocking(write).await.map_err(text);
+            return blocking(move || payload::write(&dir, &files, group, Timestamp::now()))
+                .await
+                .map_err(PodError::new);
         }
+
         if volume.empty_dir.is_some() {
             return ConfinedPath::open(Path::new("/"), &dir, Some(VOLUME_MODE))
                 .map(drop)
-                .map_err(text);
+                .map_err(PodError::new);
         }
+
         if let Some(path) = &volume.host_path {
             return self.open_node_path(&path.path, &path.type_).map(drop);
         }
+
         if let Some(claim) = &volume.persistent_volume_claim {
             // A mounted volume stays, whatever happens to its objects.
             if self.files.claim(&volume.name).exists() {
                 return Ok(());
             }
+
             let path = self.claimed_path(&claim.claim_name).await?;
-            let opened = ConfinedPath::open(&self.shared.node_dir, &path, Some(VOLUME_MODE)).map_err(text)?;
-            drop(opened);
+            ConfinedPath::open(&self.shared.node_dir, &path, Some(VOLUME_MODE)).map_err(PodError::new)?;
             return super::files::write_shared(&self.files.claim(&volume.name), &path.display().to_string())
-                .map_err(text);
+                .map_err(PodError::new);
         }
-        Err("lab nodes do not support this volume type".to_string())
+
+        Err(PodError::new("lab nodes do not support this volume type"))
     }
 
     /// Opens a `hostPath`. It is confined to a directory of the lab's node, because pods must not reach the
     /// files of the machine.
-    pub(crate) fn open_node_path(&self, path: &str, type_: &str) -> Result<ConfinedPath, String> {
+    pub(crate) fn open_node_path(&self, path: &str, type_: &str) -> Result<ConfinedPath, PodError> {
         let create = match type_ {
             "" | "DirectoryOrCreate" => Some(HOST_PATH_MODE),
             "Directory" | "File" => None,
             "FileOrCreate" => {
                 let path = Path::new(path);
-                let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
-                    return Err(format!("{} is not a file", path.display()));
+                let Some((parent, name)) = path.parent().zip(path.file_name()) else {
+                    return Err(PodError::new(format!("{} is not a file", path.display())));
                 };
-                let parent = ConfinedPath::open(&self.shared.node_dir, parent, Some(HOST_PATH_MODE));
-                let parent = parent.map_err(|error| error.to_string())?;
-                parent.create_file(name).map_err(|error| error.to_string())?;
+                ConfinedPath::open(&self.shared.node_dir, parent, Some(HOST_PATH_MODE))
+                    .and_then(|parent| parent.create_file(name))
+                    .map_err(PodError::new)?;
                 None
             }
             other => {
-                return Err(format!(
+                return Err(PodError::new(format!(
                     "hostPath {path}: lab nodes do not support the type {other}"
-                ));
+                )));
             }
         };
-        let opened = ConfinedPath::open(&self.shared.node_dir, Path::new(path), create);
-        opened.map_err(|error| format!("hostPath type check failed: {path}: {error}"))
+
+        ConfinedPath::open(&self.shared.node_dir, Path::new(path), create)
+            .map_err(|error| PodError::new(format!("hostPath type check failed: {path}: {error}")))
     }
 
     /// The directory of a PersistentVolumeClaim. Fails if it is on another node: creating it here would split
     /// the claim's data.
-    async fn claimed_path(&self, claim: &str) -> Result<PathBuf, String> {
+    async fn claimed_path(&self, claim: &str) -> Result<PathBuf, PodError> {
         let namespace = &self.view.key.namespace;
         let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims");
         let deadline = tokio::time::Instant::now() + BINDING_TIMEOUT;
+
         let bound = loop {
             let object = self.get(&path, claim).await?;
             let found = volume::Claim::of(&object.metadata, &object.fields);
@@ -158,37 +181,48 @@ impl Executor {
             if found.phase == volume::Phase::Bound {
                 break found;
             }
+
             if tokio::time::Instant::now() > deadline {
-                return Err(format!("persistentvolumeclaim {claim:?} is not bound"));
+                return Err(PodError::new(format!(
+                    "persistentvolumeclaim {claim:?} is not bound"
+                )));
             }
             tokio::time::sleep(BINDING_POLL).await;
         };
 
-        let (name, node) = (&bound.volume_name, &self.shared.node);
+        let name = &bound.volume_name;
         let object = self.get("/api/v1/persistentvolumes", name).await?;
         let volume = volume::Volume::of(&object.metadata, &object.fields);
         if !volume.is_for(&bound) {
-            return Err(format!(
+            return Err(PodError::new(format!(
                 "persistentvolume {name:?} is not bound to the claim {claim:?}"
-            ));
+            )));
         }
+
+        let node = &self.shared.node;
         let labels = self.get("/api/v1/nodes", node).await?.metadata.labels;
         if !volume.is_reachable_from(node, &labels.unwrap_or_default()) {
-            return Err(format!(
+            return Err(PodError::new(format!(
                 "NodeAffinity check failed: node {node} does not match spec.nodeAffinity of persistentvolume {name:?}. Recreate the pod \
                  without spec.nodeName"
-            ));
+            )));
         }
 
-        let path = volume.path.map(PathBuf::from);
-        path.ok_or_else(|| format!("persistentvolume {name:?} is not a directory of a node"))
+        volume
+            .path
+            .map(PathBuf::from)
+            .ok_or_else(|| PodError::new(format!("persistentvolume {name:?} is not a directory of a node")))
     }
 
-    async fn get(&self, path: &str, name: &str) -> Result<WholeObject, String> {
-        let request = Request::new(path).get(name, &GetParams::default());
-        let request = request.map_err(|error| error.to_string())?;
-        let found = self.shared.client.request::<WholeObject>(request).await;
-        found.map_err(|error| svcnet_runtime::reason(&error))
+    async fn get(&self, path: &str, name: &str) -> Result<WholeObject, PodError> {
+        let request = Request::new(path)
+            .get(name, &GetParams::default())
+            .map_err(PodError::new)?;
+        self.shared
+            .client
+            .request(request)
+            .await
+            .map_err(|error| PodError::new(svcnet_runtime::reason(&error)))
     }
 
     /// Requests a token for the pod's ServiceAccount. Also returns when to renew it.
@@ -198,13 +232,17 @@ impl Executor {
             "" => "default",
             account => account,
         };
-        let mut wanted = json!({"spec": {
-            "expirationSeconds": of.expiration_seconds,
-            "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": key.name, "uid": uid},
-        }});
-        if !of.audience.is_empty() {
-            wanted["spec"]["audiences"] = json!([of.audience]);
-        }
+
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "name": key.name, "uid": uid});
+        let wanted = match of.audience.as_str() {
+            "" => json!({"spec": {"expirationSeconds": of.expiration_seconds, "boundObjectRef": pod}}),
+            audience => json!({"spec": {
+                "expirationSeconds": of.expiration_seconds,
+                "boundObjectRef": pod,
+                "audiences": [audience],
+            }}),
+        };
+
         let path = format!(
             "/api/v1/namespaces/{}/serviceaccounts/{account}/token",
             key.namespace
@@ -216,22 +254,31 @@ impl Executor {
             .request(request)
             .await
             .with_context(|| format!("get a token of the ServiceAccount {account}"))?;
+
         // The kubelet renews a token after 80 % of its lifetime, or after a day.
-        let (now, end) = (Timestamp::now(), issued.status.expiration_timestamp);
-        let lasts = end.duration_since(now).as_secs() * 4 / 5;
-        let renewal = later(now, SignedDuration::from_secs(lasts.clamp(60, 24 * 3600)));
+        let now = Timestamp::now();
+        let delay = issued.status.expiration_timestamp.duration_since(now).as_secs() * 4 / 5;
+        let renewal = later(now, SignedDuration::from_secs(delay.clamp(60, 24 * 3600)));
         Ok((issued.status.token, renewal))
     }
 
     fn attachment(&self) -> Attachment {
         let PodView { key, uid, spec, .. } = &*self.view;
-        let ports = spec.containers.iter().flat_map(|container| &container.ports);
-        let ports = ports.filter(|port| port.host_port > 0).map(|port| {
-            json!({
-                "hostPort": port.host_port, "containerPort": port.container_port, "hostIP": port.host_ip,
-                "protocol": port.protocol.to_lowercase(),
+        let ports: Vec<Value> = spec
+            .containers
+            .iter()
+            .flat_map(|container| &container.ports)
+            .filter(|port| port.host_port > 0)
+            .map(|port| {
+                json!({
+                    "hostPort": port.host_port,
+                    "containerPort": port.container_port,
+                    "hostIP": port.host_ip,
+                    "protocol": port.protocol.to_lowercase(),
+                })
             })
-        });
+            .collect();
+
         Attachment {
             netns: self.shared.netns(&self.view),
             container_id: uid.replace('-', ""),
@@ -239,7 +286,7 @@ impl Executor {
             pod: key.name.clone(),
             uid: uid.clone(),
             runtime_config: json!({
-                "portMappings": ports.collect::<Vec<Value>>(),
+                "portMappings": ports,
                 // Tells the daemon that the pod's object exists, and that it must not create another.
                 "io.kubernetes.cri.pod-annotations": {"kubernetes.io/config.source": "api"},
             }),
@@ -247,41 +294,53 @@ impl Executor {
     }
 
     /// Connects the pod and returns its addresses.
-    pub(crate) async fn connect(self) -> Result<Vec<IpAddr>, String> {
+    pub(crate) async fn connect(self) -> Result<Vec<IpAddr>, PodError> {
         if self.view.spec.host_network {
             return Ok(self.shared.config.node_ips.clone());
         }
-        let (attachment, run_dir) = (self.attachment(), self.shared.run_dir.clone());
-        let connected = blocking(move || connect(&attachment, &run_dir)).await;
-        connected.map_err(|error| format!("Failed to create pod sandbox: {error:#}"))
+
+        let attachment = self.attachment();
+        let run_dir = self.shared.run_dir.clone();
+        blocking(move || connect(&attachment, &run_dir))
+            .await
+            .map_err(|error| PodError::new(format!("Failed to create pod sandbox: {error:#}")))
     }
 
-    pub(crate) async fn disconnect(self) -> Result<(), String> {
+    pub(crate) async fn disconnect(self) -> Result<(), PodError> {
         if self.view.spec.host_network {
             return Ok(());
         }
-        let (attachment, run_dir) = (self.attachment(), self.shared.run_dir.clone());
-        let disconnected = blocking(move || cni::disconnect(&attachment, &run_dir)).await;
-        disconnected.map_err(|error| format!("error killing pod: {error:#}"))
+
+        let attachment = self.attachment();
+        let run_dir = self.shared.run_dir.clone();
+        blocking(move || cni::disconnect(&attachment, &run_dir))
+            .await
+            .map_err(|error| PodError::new(format!("error killing pod: {error:#}")))
     }
 
     /// Deletes the pod's files and its terminating object. `last` is a status that the API server does not
     /// have yet.
-    pub(crate) async fn remove(self, last: Option<Value>) -> Result<(), String> {
+    pub(crate) async fn remove(self, last: Option<Value>) -> Result<(), PodError> {
         if let Some(status) = last
             && let Err(error) = api::write_status(&self.shared.client, &self.view, &status).await
         {
             tracing::debug!(%error, "cannot write the last status of a pod");
         }
-        let removed = self.shared.runtime.remove_pod(&self.view.uid).await;
-        removed.map_err(|error| format!("error killing pod: {error:#}"))?;
+
         let PodView { key, uid, .. } = &*self.view;
-        let deleted = api::delete_pod(&self.shared.client, &key.namespace, &key.name, uid).await;
-        deleted.map_err(|error| svcnet_runtime::reason(&error))?;
+        self.shared
+            .runtime
+            .remove_pod(uid)
+            .await
+            .map_err(|error| PodError::new(format!("error killing pod: {error:#}")))?;
+        api::delete_pod(&self.shared.client, &key.namespace, &key.name, uid)
+            .await
+            .map_err(|error| PodError::new(svcnet_runtime::reason(&error)))?;
 
         let files = self.files.clone();
-        let removed = blocking(move || files.remove()).await;
-        removed.map_err(|error| format!("delete the files of the pod: {error}"))
+        blocking(move || files.remove())
+            .await
+            .map_err(|error| PodError::new(format!("delete the files of the pod: {error}")))
     }
 }
 

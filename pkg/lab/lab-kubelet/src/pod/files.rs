@@ -33,18 +33,19 @@ impl PodFiles {
 
     /// The pods of a run directory, by uid.
     pub(crate) fn all(run_dir: &Path) -> Vec<String> {
-        let entries = fs::read_dir(run_dir.join(DIRECTORY))
-            .into_iter()
+        let Ok(entries) = fs::read_dir(run_dir.join(DIRECTORY)) else {
+            return Vec::new();
+        };
+
+        entries
             .flatten()
-            .flatten();
-        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-        names.collect()
+            .filter_map(|entry| entry.file_name().into_string().ok())
+            .collect()
     }
 
     /// Creates the directory, accessible only to root because volumes contain secrets.
     pub(crate) fn create(&self) -> io::Result<()> {
-        let mut builder = DirBuilder::new();
-        builder.mode(0o700).recursive(true).create(&self.0)
+        DirBuilder::new().mode(0o700).recursive(true).create(&self.0)
     }
 
     pub(crate) fn object(&self) -> PathBuf {
@@ -82,8 +83,12 @@ impl PodFiles {
 
     /// The runs of a container whose output is kept, the last one first.
     pub(crate) fn attempts(&self, container: &str) -> Vec<u32> {
-        let entries = fs::read_dir(self.logs(container)).into_iter().flatten().flatten();
+        let Ok(entries) = fs::read_dir(self.logs(container)) else {
+            return Vec::new();
+        };
+
         let mut attempts: Vec<u32> = entries
+            .flatten()
             .filter_map(|entry| entry.file_name().to_str()?.strip_suffix(".log")?.parse().ok())
             .collect();
         attempts.compact_sort_by(|one, other| other.cmp(one));
@@ -100,6 +105,7 @@ impl PodFiles {
                 fs::remove_file(path)?;
             }
         }
+
         Ok(())
     }
 
@@ -145,6 +151,7 @@ pub(crate) fn write_shared(path: &Path, content: &str) -> io::Result<()> {
     if has_content(path, content.as_bytes()) {
         return Ok(());
     }
+
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
     }

@@ -29,8 +29,8 @@ pub(super) fn field_selector(node: &str) -> String {
 }
 
 pub(super) fn by_uid(pods: impl IntoIterator<Item = Arc<WholeObject>>) -> PodList {
-    let pods = pods.into_iter();
-    pods.map(|pod| (pod.metadata.uid.clone().unwrap_or_default(), pod))
+    pods.into_iter()
+        .map(|pod| (pod.metadata.uid.clone().unwrap_or_default(), pod))
         .collect()
 }
 
@@ -38,6 +38,7 @@ pub(super) fn by_uid(pods: impl IntoIterator<Item = Arc<WholeObject>>) -> PodLis
 pub(super) async fn current_pods(client: kube::Client, node: String) -> PodList {
     let params = ListParams::default().fields(&field_selector(&node));
     let mut backoff = Backoff::default();
+
     loop {
         // Not `list_leniently`: a pod that is left out would count as deleted.
         let request = Request::new("/api/v1/pods").list(&params);

@@ -17,8 +17,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::error::PodError;
 use super::view::{Container as ContainerView, Handler, HttpGet};
-use crate::container::{Container, Io};
+use crate::container::{Container, Io, Output};
 
 const AGENT: &str = concat!("kube-probe/", svcnet_api::kubernetes_version!());
 /// How many times a probe follows a redirection, and how much of a program's output its Event shows.
@@ -54,32 +55,36 @@ pub(crate) struct Target {
 
 impl Target {
     /// Runs a handler. The error is the message of the Event.
-    pub(crate) async fn handle(&self, handler: &Handler, limit: Option<Duration>) -> Result<(), String> {
+    pub(crate) async fn handle(&self, handler: &Handler, limit: Option<Duration>) -> Result<(), PodError> {
         let work = self.work(handler);
         match limit {
             None => work.await,
             Some(limit) => match tokio::time::timeout(limit, work).await {
                 Ok(result) => result,
-                Err(_) => Err(format!("timed out after {}s", limit.as_secs())),
+                Err(_) => Err(PodError::new(format!("timed out after {}s", limit.as_secs()))),
             },
         }
     }
 
-    async fn work(&self, handler: &Handler) -> Result<(), String> {
+    async fn work(&self, handler: &Handler) -> Result<(), PodError> {
         if let Some(exec) = &handler.exec {
             return self.exec(&exec.command).await;
         }
+
         if let Some(sleep) = &handler.sleep {
             tokio::time::sleep(Duration::from_secs(sleep.seconds)).await;
             return Ok(());
         }
+
         if let Some(get) = &handler.http_get {
             return self.get(get).await;
         }
+
         if let Some(socket) = &handler.tcp_socket {
             let address = self.address(&socket.host, self.view.port(&socket.port)).await?;
             return connect(address).await.map(drop);
         }
+
         match &handler.grpc {
             Some(grpc) => check_health(self.address("", Some(grpc.port)).await?, &grpc.service).await,
             None => Ok(()),
@@ -87,43 +92,49 @@ impl Target {
     }
 
     /// The address to connect to: the pod's, unless the handler specifies a host.
-    async fn address(&self, host: &str, port: Option<u16>) -> Result<SocketAddr, String> {
-        let port = port.ok_or("the container has no port of that name")?;
+    async fn address(&self, host: &str, port: Option<u16>) -> Result<SocketAddr, PodError> {
+        let port = port.ok_or_else(|| PodError::new("the container has no port of that name"))?;
         if host.is_empty() {
-            let address = self.address.ok_or("the pod has no address")?;
+            let address = self
+                .address
+                .ok_or_else(|| PodError::new("the pod has no address"))?;
             return Ok(SocketAddr::new(address, port));
         }
-        let found = tokio::net::lookup_host((host, port)).await;
-        let mut found = found.map_err(|error| format!("lookup {host}: {error}"))?;
-        found.next().ok_or_else(|| format!("lookup {host}: no address"))
+
+        tokio::net::lookup_host((host, port))
+            .await
+            .map_err(|error| PodError::new(format!("lookup {host}: {error}")))?
+            .next()
+            .ok_or_else(|| PodError::new(format!("lookup {host}: no address")))
     }
 
-    async fn exec(&self, command: &[String]) -> Result<(), String> {
+    async fn exec(&self, command: &[String]) -> Result<(), PodError> {
         let io = Io {
             stdout: true,
             stderr: true,
             ..Io::default()
         };
-        let session = self.container.exec(command, io).await;
-        let session = session.map_err(|error| format!("{error:#}"))?;
-        let read = |stream: Option<crate::container::Output>| async move {
-            let mut text = Vec::new();
-            if let Some(mut stream) = stream {
-                _ = (&mut stream).take(OUTPUT_MAX).read_to_end(&mut text).await;
-                // The program must not block on a full pipe.
-                _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
-            }
-            String::from_utf8_lossy(&text).trim_end().to_string()
-        };
-        let (exit, out, err) = tokio::join!(session.exit, read(session.stdout), read(session.stderr));
+        let session = self
+            .container
+            .exec(command, io)
+            .await
+            .map_err(|error| PodError::new(format!("{error:#}")))?;
+        let (exit, out, err) = tokio::join!(
+            session.exit,
+            read_output(session.stdout),
+            read_output(session.stderr)
+        );
+
         match exit.code {
             0 => Ok(()),
-            code if out.is_empty() && err.is_empty() => Err(format!("command exited with {code}")),
-            _ => Err(format!("{out}{err}")),
+            code if out.is_empty() && err.is_empty() => {
+                Err(PodError::new(format!("command exited with {code}")))
+            }
+            _ => Err(PodError::new(format!("{out}{err}"))),
         }
     }
 
-    async fn get(&self, get: &HttpGet) -> Result<(), String> {
+    async fn get(&self, get: &HttpGet) -> Result<(), PodError> {
         let address = self.address(&get.host, self.view.port(&get.port)).await?;
         let is_tls = get.scheme.eq_ignore_ascii_case("https");
         let mut path = match get.path.as_str() {
@@ -131,49 +142,78 @@ impl Target {
             path if path.starts_with('/') => path.to_string(),
             path => format!("/{path}"),
         };
+
         for _ in 0..=REDIRECTIONS_MAX {
             let scheme = if is_tls { "https" } else { "http" };
-            let failed = |why: String| format!("Get \"{scheme}://{address}{path}\": {why}");
-            let (status, location) = request(address, is_tls, &path, get).await.map_err(failed)?;
+            let (status, location) = request(address, is_tls, &path, get)
+                .await
+                .map_err(|why| PodError::new(format!("Get \"{scheme}://{address}{path}\": {why}")))?;
             match location.and_then(|location| local_path(&location, address)) {
                 Some(next) => path = next,
                 None if status.is_success() || status.is_redirection() => return Ok(()),
-                None => return Err(format!("HTTP probe failed with statuscode: {}", status.as_u16())),
+                None => {
+                    return Err(PodError::new(format!(
+                        "HTTP probe failed with statuscode: {}",
+                        status.as_u16()
+                    )));
+                }
             }
         }
-        Err(format!("stopped after {REDIRECTIONS_MAX} redirects"))
+
+        Err(PodError::new(format!(
+            "stopped after {REDIRECTIONS_MAX} redirects"
+        )))
     }
 }
 
+/// Returns the start of a program's output, and discards the rest.
+async fn read_output(stream: Option<Output>) -> String {
+    let Some(mut stream) = stream else {
+        return String::new();
+    };
+
+    let mut text = Vec::new();
+    _ = (&mut stream).take(OUTPUT_MAX).read_to_end(&mut text).await;
+    // The program must not block on a full pipe.
+    _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
+
+    String::from_utf8_lossy(&text).trim_end().to_string()
+}
+
 /// Calls the health check of grpc.health.v1.
-pub(crate) async fn check_health(address: SocketAddr, service: &str) -> Result<(), String> {
+pub(crate) async fn check_health(address: SocketAddr, service: &str) -> Result<(), PodError> {
     let io = TokioIo::new(connect(address).await?);
-    let text = |error: hyper::Error| error.to_string();
-    let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await;
-    let (mut sender, connection) = handshake.map_err(text)?;
+    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), io)
+        .await
+        .map_err(PodError::new)?;
     let _connection = AbortOnDropHandle::new(svcnet_runtime::task::spawn(connection));
 
     let service = service.to_string();
     let request = grpc::request(format!("http://{address}/grpc.health.v1.Health/Check"))
         .header(USER_AGENT, AGENT)
-        .body(Full::new(grpc::frame(&HealthCheckRequest { service })));
-    let request = request.map_err(|error| error.to_string())?;
-    let response = sender.send_request(request).await.map_err(text)?;
+        .body(Full::new(grpc::frame(&HealthCheckRequest { service })))
+        .map_err(PodError::new)?;
+    let response = sender.send_request(request).await.map_err(PodError::new)?;
 
     match async { grpc::Reader::new(response, GRPC_RESPONSE_MAX)?.unary().await }.await {
         Ok(HealthCheckResponse { status: SERVING }) => Ok(()),
-        Ok(_) => Err("service unhealthy (responded with \"NOT_SERVING\")".to_string()),
+        Ok(_) => Err(PodError::new(
+            "service unhealthy (responded with \"NOT_SERVING\")",
+        )),
         Err(grpc::Error::Status {
             code: grpc::code::UNIMPLEMENTED,
             ..
-        }) => Err("this server does not implement the grpc health protocol".to_string()),
-        Err(error) => Err(error.to_string()),
+        }) => Err(PodError::new(
+            "this server does not implement the grpc health protocol",
+        )),
+        Err(error) => Err(PodError::new(error)),
     }
 }
 
-async fn connect(address: SocketAddr) -> Result<TcpStream, String> {
-    let connected = TcpStream::connect(address).await;
-    connected.map_err(|error| format!("dial tcp {address}: {error}"))
+async fn connect(address: SocketAddr) -> Result<TcpStream, PodError> {
+    TcpStream::connect(address)
+        .await
+        .map_err(|error| PodError::new(format!("dial tcp {address}: {error}")))
 }
 
 /// Sends a GET request. Returns the status and the redirect location.
@@ -182,36 +222,44 @@ pub(crate) async fn request(
     is_tls: bool,
     path: &str,
     get: &HttpGet,
-) -> Result<(StatusCode, Option<String>), String> {
+) -> Result<(StatusCode, Option<String>), PodError> {
     let stream = connect(address).await?;
     let io: Box<dyn Stream> = if is_tls {
-        let config = any_certificate::client_config().map_err(|error| error.to_string())?;
+        let config = any_certificate::client_config().map_err(PodError::new)?;
         let name = ServerName::IpAddress(address.ip().into());
         let connected = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
-        Box::new(connected.map_err(|error| error.to_string())?)
+        Box::new(connected.map_err(PodError::new)?)
     } else {
         Box::new(stream)
     };
+
     let mut request = Request::get(path)
         .body(Empty::<Bytes>::new())
-        .map_err(|error| error.to_string())?;
+        .map_err(PodError::new)?;
     let headers = request.headers_mut();
-    let host = HeaderValue::try_from(address.to_string()).map_err(|error| error.to_string())?;
+    let host = HeaderValue::try_from(address.to_string()).map_err(PodError::new)?;
     headers.insert(HOST, host);
     headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
+
     for given in &get.http_headers {
-        let name = HeaderName::try_from(given.name.as_str()).map_err(|error| error.to_string())?;
-        let value = HeaderValue::try_from(given.value.as_str()).map_err(|error| error.to_string())?;
+        let name = HeaderName::try_from(given.name.as_str()).map_err(PodError::new)?;
+        let value = HeaderValue::try_from(given.value.as_str()).map_err(PodError::new)?;
         headers.insert(name, value);
     }
-    let text = |error: hyper::Error| error.to_string();
-    let handshake = hyper::client::conn::http1::handshake(TokioIo::new(io)).await;
-    let (mut sender, connection) = handshake.map_err(text)?;
+
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io))
+        .await
+        .map_err(PodError::new)?;
     let _connection = AbortOnDropHandle::new(svcnet_runtime::task::spawn(connection));
-    let response = sender.send_request(request).await.map_err(text)?;
-    let location = response.headers().get(LOCATION);
-    let location = location.and_then(|location| location.to_str().ok());
-    let location = location.filter(|_| response.status().is_redirection());
+    let response = sender.send_request(request).await.map_err(PodError::new)?;
+    if !response.status().is_redirection() {
+        return Ok((response.status(), None));
+    }
+
+    let location = response
+        .headers()
+        .get(LOCATION)
+        .and_then(|location| location.to_str().ok());
     Ok((response.status(), location.map(str::to_string)))
 }
 
@@ -222,5 +270,9 @@ fn local_path(location: &str, address: SocketAddr) -> Option<String> {
         .authority()
         .is_none_or(|authority| authority.as_str() == address.to_string());
     let path = uri.path_and_query()?.as_str();
-    (is_local && path.starts_with('/')).then(|| path.to_string())
+    if !is_local || !path.starts_with('/') {
+        return None;
+    }
+
+    Some(path.to_string())
 }

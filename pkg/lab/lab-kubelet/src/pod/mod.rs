@@ -23,6 +23,7 @@ mod clock;
 mod driver;
 mod entry;
 mod environment;
+mod error;
 mod executor;
 mod files;
 mod first_list;

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use super::api;
 use super::driver::{Driver, Launched, Snapshot};
 use super::entry::PodEntry;
+use super::error::PodError;
 use super::executor::Executor;
 use super::files::{read_json, replace};
 use super::handler::Target;
@@ -46,8 +47,9 @@ pub(crate) fn worker(
         Some(mut state) => {
             let ids = survivors
                 .iter()
-                .map(|(name, container)| (name.clone(), container.id()));
-            state.resume(&views.borrow(), &ids.collect(), entry.has_network(), now);
+                .map(|(name, container)| (name.clone(), container.id()))
+                .collect();
+            state.resume(&views.borrow(), &ids, entry.has_network(), now);
             state
         }
     };
@@ -88,6 +90,7 @@ impl Driver for NodeDriver {
         let Ok(text) = serde_json::to_vec(state) else {
             return;
         };
+
         let mut hasher = DefaultHasher::new();
         hasher.write(&text);
         let hash = hasher.finish();
@@ -104,15 +107,15 @@ impl Driver for NodeDriver {
         self.shared.report(view, notice);
     }
 
-    async fn write_volumes(&self, pod: Snapshot) -> Result<Option<Timestamp>, String> {
+    async fn write_volumes(&self, pod: Snapshot) -> Result<Option<Timestamp>, PodError> {
         self.executor(pod).write_volumes().await
     }
 
-    async fn connect(&self, pod: Snapshot) -> Result<Vec<IpAddr>, String> {
+    async fn connect(&self, pod: Snapshot) -> Result<Vec<IpAddr>, PodError> {
         self.executor(pod).connect().await
     }
 
-    async fn disconnect(&self, pod: Snapshot) -> Result<(), String> {
+    async fn disconnect(&self, pod: Snapshot) -> Result<(), PodError> {
         self.executor(pod).disconnect().await
     }
 
@@ -123,6 +126,7 @@ impl Driver for NodeDriver {
         } else {
             Notice::normal(name, "Pulled", program.note)
         };
+
         Ok(Launched {
             started: StartedContainer {
                 id: program.container.id(),
@@ -140,7 +144,7 @@ impl Driver for NodeDriver {
         self.entry.set_container(name, container.clone());
     }
 
-    async fn probe(&self, target: &Target, probe: &Probe) -> Result<(), String> {
+    async fn probe(&self, target: &Target, probe: &Probe) -> Result<(), PodError> {
         let timeout = Duration::from_secs(probe.timeout_seconds.max(1).into());
         target.handle(&probe.handler, Some(timeout)).await
     }
@@ -153,7 +157,7 @@ impl Driver for NodeDriver {
         api::write_status(&self.shared.client, view, status).await
     }
 
-    async fn remove(&self, pod: Snapshot, last: Option<Value>) -> Result<(), String> {
+    async fn remove(&self, pod: Snapshot, last: Option<Value>) -> Result<(), PodError> {
         self.executor(pod).remove(last).await
     }
 }

@@ -28,6 +28,7 @@ pub(crate) fn write(dir: &Path, files: &Files, group: Option<u32>, now: Timestam
     if is_current(dir, files) {
         return Ok(());
     }
+
     let name = format!(
         "{}.{:09}",
         now.strftime("..%Y_%m_%d_%H_%M_%S"),
@@ -36,6 +37,7 @@ pub(crate) fn write(dir: &Path, files: &Files, group: Option<u32>, now: Timestam
     let new = dir.join(&name);
     fs::create_dir(&new)?;
     fs::set_permissions(&new, Permissions::from_mode(0o755))?;
+
     for (path, file) in files {
         let path = new.join(path);
         if let Some(parent) = path.parent() {
@@ -46,11 +48,13 @@ pub(crate) fn write(dir: &Path, files: &Files, group: Option<u32>, now: Timestam
         chown(&path, None, group)?;
         fs::set_permissions(&path, Permissions::from_mode(file.mode | readable))?;
     }
+
     let before = fs::read_link(dir.join(DATA)).ok();
     _ = fs::remove_file(dir.join(DATA_NEW));
     symlink(&name, dir.join(DATA_NEW))?;
     fs::rename(dir.join(DATA_NEW), dir.join(DATA))?;
     link(dir, files)?;
+
     match before {
         Some(before) => fs::remove_dir_all(dir.join(before)),
         None => Ok(()),
@@ -62,11 +66,13 @@ fn is_current(dir: &Path, files: &Files) -> bool {
     let Some(known) = listed(&data, Path::new("")) else {
         return false;
     };
-    let is_same = |path: &PathBuf| {
-        let file = path.to_str().and_then(|path| files.get(path));
-        file.is_some_and(|file| has_content(&data.join(path), &file.content))
-    };
-    known.len() == files.len() && known.iter().all(is_same)
+
+    known.len() == files.len()
+        && known.iter().all(|path| {
+            path.to_str()
+                .and_then(|path| files.get(path))
+                .is_some_and(|file| has_content(&data.join(path), &file.content))
+        })
 }
 
 /// The files below a directory; `None` if it does not exist.
@@ -80,6 +86,7 @@ fn listed(root: &Path, below: &Path) -> Option<Vec<PathBuf>> {
             files.push(path);
         }
     }
+
     Some(files)
 }
 
@@ -93,12 +100,14 @@ fn link(dir: &Path, files: &Files) -> io::Result<()> {
             fs::remove_file(entry.path())?;
         }
     }
+
     for name in names {
         match symlink(Path::new(DATA).join(name), dir.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
     }
+
     Ok(())
 }
 

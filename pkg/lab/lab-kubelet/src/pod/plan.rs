@@ -49,6 +49,7 @@ pub(crate) fn plan(view: &PodView, state: &PodState, now: Timestamp) -> Plan {
         again: None,
         now,
     };
+
     if is_terminating(view, state) {
         plan.end(view, state);
     } else {
@@ -58,11 +59,13 @@ pub(crate) fn plan(view: &PodView, state: &PodState, now: Timestamp) -> Plan {
         }
         plan.run(view, state);
     }
+
     for (_, container) in view.spec.all() {
         if let Some(running) = state.running(&container.name) {
             plan.maintain(view, container, running);
         }
     }
+
     plan
 }
 
@@ -81,19 +84,27 @@ impl Plan {
     }
 
     fn run(&mut self, view: &PodView, state: &PodState) {
-        let renewal = state.renewal.filter(|_| state.volumes.is_done());
-        let volumes = state.volumes.due().or(renewal);
+        let volumes = if state.volumes.is_done() {
+            state.renewal
+        } else {
+            state.volumes.due()
+        };
         if let Some(due) = volumes {
             self.at(due, Operation::WriteVolumes);
         }
         if let Some(due) = state.network.due() {
             self.at(due, Operation::Connect);
         }
+
         if !state.is_mounted || !state.network.is_done() {
             return;
         }
-        let mut main = view.spec.containers.iter();
-        let is_initialized = main.all(|container| *state.run(&container.name) != Run::Created);
+
+        let is_initialized = view
+            .spec
+            .containers
+            .iter()
+            .all(|container| *state.run(&container.name) != Run::Created);
         for (kind, container) in view.spec.all() {
             let is_up = self.start(view, state, kind, container);
             let is_first = matches!(kind, ContainerKind::Init | ContainerKind::Sidecar);
@@ -116,6 +127,7 @@ impl Plan {
             .containers
             .get(name)
             .map_or(Timestamp::UNIX_EPOCH, |state| state.again);
+
         match state.run(name) {
             Run::Created => {
                 self.at(again, Operation::Start(name.clone()));
@@ -133,24 +145,25 @@ impl Plan {
 
     /// Stops the containers, and then the pod. Sidecars stop after the others, in reverse order.
     fn end(&mut self, view: &PodView, state: &PodState) {
-        let is_live = |name: &str| matches!(state.run(name), Run::Starting | Run::Running(_));
-        let live = || {
-            let all = view.spec.all().rev();
-            all.filter(|(_, container)| is_live(&container.name))
+        let (sidecars, others): (Vec<_>, Vec<_>) = view
+            .spec
+            .all()
+            .rev()
+            .filter(|(_, container)| state.run(&container.name).is_live())
+            .partition(|(kind, _)| *kind == ContainerKind::Sidecar);
+        let next = match (others.as_slice(), sidecars.as_slice()) {
+            ([], []) => return self.finish(view, state),
+            ([], sidecars) => &sidecars[..1],
+            (others, _) => others,
         };
-        let is_sidecar = |kind: ContainerKind| kind == ContainerKind::Sidecar;
-        let mut next: Vec<&Container> = live()
-            .filter(|(kind, _)| !is_sidecar(*kind))
-            .map(|(_, container)| container)
-            .collect();
-        if next.is_empty() {
-            next.extend(live().next().map(|(_, container)| container));
-        }
+
         let grace = view.grace();
-        for container in &next {
-            let running = state.running(&container.name);
-            let is_asked = |running: &Running| running.stop.as_ref().is_some_and(|stop| stop.grace <= grace);
-            if running.is_some_and(|running| !is_asked(running)) {
+        for (_, container) in next {
+            let Some(running) = state.running(&container.name) else {
+                continue;
+            };
+            let is_stopping = running.stop.as_ref().is_some_and(|stop| stop.grace <= grace);
+            if !is_stopping {
                 self.operations.push(Operation::Stop {
                     container: container.name.clone(),
                     grace,
@@ -158,21 +171,20 @@ impl Plan {
                 });
             }
         }
-        if next.is_empty() {
-            self.finish(view, state);
-        }
     }
 
     fn finish(&mut self, view: &PodView, state: &PodState) {
         if state.network.is_running() || state.volumes.is_running() {
             return;
         }
+
         if state.network.is_begun() && !state.disconnection.is_done() {
             if let Some(due) = state.disconnection.due() {
                 self.at(due, Operation::Disconnect);
             }
             return;
         }
+
         if view.deletion.is_some()
             && let Some(due) = state.removal.due()
         {
@@ -182,31 +194,38 @@ impl Plan {
 
     /// Plans the hooks, probes and signals of a running container.
     fn maintain(&mut self, view: &PodView, container: &Container, running: &Running) {
-        let name = || container.name.clone();
+        let name = &container.name;
         if let Some(stop) = &running.stop {
             match (stop.sent, stop.pre_stop) {
-                (None, Hook::Due) => self.operations.push(Operation::PreStop(name())),
-                (None, Hook::Running) => self.at(stop.deadline, Operation::Signal(name(), StopSignal::Ask)),
-                (None, _) => self.operations.push(Operation::Signal(name(), StopSignal::Ask)),
+                (None, Hook::Due) => self.operations.push(Operation::PreStop(name.clone())),
+                (None, Hook::Running) => {
+                    self.at(stop.deadline, Operation::Signal(name.clone(), StopSignal::Ask))
+                }
+                (None, _) => self
+                    .operations
+                    .push(Operation::Signal(name.clone(), StopSignal::Ask)),
                 (Some(StopSignal::Ask), _) => {
-                    self.at(stop.deadline, Operation::Signal(name(), StopSignal::Kill));
+                    self.at(stop.deadline, Operation::Signal(name.clone(), StopSignal::Kill));
                 }
                 (Some(StopSignal::Kill), _) => return,
             }
+
             // Clients of a terminating pod still depend on its readiness.
             if is_started(container, running) {
                 self.probe(container, running, ProbeKind::Readiness);
             }
             return;
         }
+
         match running.post_start {
-            Hook::Due => return self.operations.push(Operation::PostStart(name())),
+            Hook::Due => return self.operations.push(Operation::PostStart(name.clone())),
             Hook::Running => return,
             Hook::Done | Hook::Failed => {}
         }
+
         if let Some((reason, grace)) = failure(container, running) {
             self.operations.push(Operation::Stop {
-                container: name(),
+                container: name.clone(),
                 grace: grace.unwrap_or_else(|| view.grace()),
                 reason,
             });
@@ -220,7 +239,9 @@ impl Plan {
 
     fn probe(&mut self, container: &Container, running: &Running, kind: ProbeKind) {
         let state = running.probe(kind);
-        if let Some(probe) = container.probe(kind).filter(|_| !state.is_running) {
+        if !state.is_running
+            && let Some(probe) = container.probe(kind)
+        {
             let due = state.due(probe, running.since);
             self.at(due, Operation::Probe(container.name.clone(), kind));
         }
@@ -232,16 +253,19 @@ fn failure(container: &Container, running: &Running) -> Option<(StopReason, Opti
     if running.post_start == Hook::Failed {
         return Some((StopReason::FailedPostStart, None));
     }
-    [
+
+    for (kind, reason) in [
         (ProbeKind::Startup, StopReason::FailedStartup),
         (ProbeKind::Liveness, StopReason::FailedLiveness),
-    ]
-    .into_iter()
-    .find_map(|(kind, reason)| {
-        let probe = container.probe(kind)?;
-        let has_failed = running.probe(kind).passes == Some(false);
-        has_failed.then_some((reason, probe.termination_grace_period_seconds))
-    })
+    ] {
+        if let Some(probe) = container.probe(kind)
+            && running.probe(kind).passes == Some(false)
+        {
+            return Some((reason, probe.termination_grace_period_seconds));
+        }
+    }
+
+    None
 }
 
 /// Whether a container's start is complete: its hook and its startup probe have succeeded.

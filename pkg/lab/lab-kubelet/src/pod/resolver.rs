@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use svcnet_runtime::resolv_conf::ResolvConf;
 
-use super::view::PodView;
+use super::view::{DnsPolicy, PodView};
 
 /// The limits of the C library (`MAXNS`) and of Kubernetes.
 const SERVERS_MAX: usize = 3;
@@ -22,14 +22,18 @@ pub struct ClusterDns {
 
 pub(crate) fn resolv_conf(view: &PodView, cluster: &ClusterDns, host: &ResolvConf) -> String {
     let spec = &view.spec;
-    let uses_cluster = match spec.dns_policy.as_str() {
-        "None" | "Default" => false,
-        "ClusterFirstWithHostNet" => true,
-        _ => !spec.host_network,
+    let uses_cluster = match spec.dns_policy {
+        DnsPolicy::None | DnsPolicy::Default => false,
+        DnsPolicy::ClusterFirstWithHostNet => true,
+        DnsPolicy::ClusterFirst => !spec.host_network,
     };
-    let (mut servers, mut searches, mut options) = (Vec::new(), Vec::new(), Vec::new());
+
+    let mut servers = Vec::new();
+    let mut searches = Vec::new();
+    let mut options = Vec::new();
     if uses_cluster && !cluster.addresses.is_empty() {
-        let (namespace, domain) = (&view.key.namespace, &cluster.domain);
+        let namespace = &view.key.namespace;
+        let domain = &cluster.domain;
         servers.extend(cluster.addresses.iter().map(IpAddr::to_string));
         searches.extend([
             format!("{namespace}.svc.{domain}"),
@@ -38,14 +42,14 @@ pub(crate) fn resolv_conf(view: &PodView, cluster: &ClusterDns, host: &ResolvCon
         ]);
         searches.extend(host.search.iter().cloned());
         options.push(("ndots".to_string(), Some("5".to_string())));
-    } else if spec.dns_policy != "None" {
+    } else if spec.dns_policy != DnsPolicy::None {
         servers.extend(host.servers.iter().map(|server| server.address.to_string()));
         searches.extend(host.search.iter().cloned());
-        options.extend(
-            host.ndots
-                .map(|ndots| ("ndots".to_string(), Some(ndots.to_string()))),
-        );
+        if let Some(ndots) = host.ndots {
+            options.push(("ndots".to_string(), Some(ndots.to_string())));
+        }
     }
+
     let given = &spec.dns_config;
     servers.extend(given.nameservers.iter().cloned());
     searches.extend(given.searches.iter().cloned());
@@ -53,6 +57,7 @@ pub(crate) fn resolv_conf(view: &PodView, cluster: &ClusterDns, host: &ResolvCon
         options.retain(|(name, _)| *name != option.name);
         options.push((option.name.clone(), option.value.clone()));
     }
+
     let mut text = String::new();
     let searches = unique(searches, SEARCHES_MAX);
     if !searches.is_empty() {
@@ -62,13 +67,16 @@ pub(crate) fn resolv_conf(view: &PodView, cluster: &ClusterDns, host: &ResolvCon
         _ = writeln!(text, "nameserver {server}");
     }
     if !options.is_empty() {
-        let option = |(name, value): &(String, Option<String>)| match value {
-            Some(value) if !value.is_empty() => format!("{name}:{value}"),
-            _ => name.clone(),
-        };
-        let options: Vec<String> = options.iter().map(option).collect();
+        let options: Vec<String> = options
+            .into_iter()
+            .map(|(name, value)| match value {
+                Some(value) if !value.is_empty() => format!("{name}:{value}"),
+                _ => name,
+            })
+            .collect();
         _ = writeln!(text, "options {}", options.join(" "));
     }
+
     text
 }
 
@@ -79,19 +87,22 @@ fn unique(list: Vec<String>, most: usize) -> Vec<String> {
             kept.push(item);
         }
     }
+
     kept
 }
 
 /// The FQDN of a pod with a subdomain, as in `web.db.default.svc.cluster.local`.
 pub(crate) fn full_name(view: &PodView, cluster: &ClusterDns) -> Option<String> {
-    if view.spec.hostname_override.is_some() {
+    if view.spec.hostname_override.is_some() || view.spec.subdomain.is_empty() {
         return None;
     }
-    let subdomain = Some(&view.spec.subdomain).filter(|subdomain| !subdomain.is_empty())?;
-    let (namespace, domain) = (&view.key.namespace, &cluster.domain);
+
     Some(format!(
-        "{}.{subdomain}.{namespace}.svc.{domain}",
-        view.hostname()
+        "{}.{}.{}.svc.{}",
+        view.hostname(),
+        view.spec.subdomain,
+        view.key.namespace,
+        cluster.domain
     ))
 }
 
@@ -117,12 +128,14 @@ pub(crate) fn hosts(view: &PodView, addresses: &[IpAddr], cluster: &ClusterDns, 
         }
         text
     };
+
     if !view.spec.host_aliases.is_empty() {
         text += "\n# Entries added by HostAliases.\n";
         for alias in &view.spec.host_aliases {
             _ = writeln!(text, "{}\t{}", alias.ip, alias.hostnames.join("\t"));
         }
     }
+
     text
 }
 

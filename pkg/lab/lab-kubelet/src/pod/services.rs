@@ -44,40 +44,49 @@ impl ServiceTable {
     /// The variables of a container in a namespace; without `links` only those of the API.
     pub(crate) fn variables(&self, namespace: &str, links: bool) -> BTreeMap<String, String> {
         let mut variables = BTreeMap::new();
-        let api = ObjectKey::new(NAMESPACE_DEFAULT, API);
-        let own = self
-            .0
-            .iter()
-            .filter(|(key, _)| links && key.namespace == namespace);
-        let api = self.0.get(&api).map(|service| (&api, service));
-        for (key, service) in api.into_iter().chain(own) {
-            describe(&key.name, service, &mut variables);
+        if let Some(service) = self.0.get(&ObjectKey::new(NAMESPACE_DEFAULT, API)) {
+            describe(API, service, &mut variables);
         }
+
+        if links {
+            for (key, service) in self.0.iter().filter(|(key, _)| key.namespace == namespace) {
+                describe(&key.name, service, &mut variables);
+            }
+        }
+
         variables
     }
 }
 
 fn describe(name: &str, service: &ServiceAddress, variables: &mut BTreeMap<String, String>) {
-    let upper = |text: &str| text.to_uppercase().replace('-', "_");
-    let (name, address) = (upper(name), service.address);
-    let mut set = |suffix: &str, value: String| _ = variables.insert(format!("{name}_{suffix}"), value);
-    set("SERVICE_HOST", address.to_string());
+    let name = variable_name(name);
+    let address = service.address;
+    variables.insert(format!("{name}_SERVICE_HOST"), address.to_string());
+
     for (index, (port, protocol, number)) in service.ports.iter().enumerate() {
         let protocol = protocol.to_string();
         let url = format!("{protocol}://{}", SocketAddr::new(address, *number));
         if index == 0 {
-            set("SERVICE_PORT", number.to_string());
-            set("PORT", url.clone());
+            variables.insert(format!("{name}_SERVICE_PORT"), number.to_string());
+            variables.insert(format!("{name}_PORT"), url.clone());
         }
         if !port.is_empty() {
-            set(&format!("SERVICE_PORT_{}", upper(port)), number.to_string());
+            variables.insert(
+                format!("{name}_SERVICE_PORT_{}", variable_name(port)),
+                number.to_string(),
+            );
         }
-        let link = format!("PORT_{number}_{}", upper(&protocol));
-        set(&link, url);
-        set(&format!("{link}_PROTO"), protocol);
-        set(&format!("{link}_PORT"), number.to_string());
-        set(&format!("{link}_ADDR"), address.to_string());
+
+        let link = format!("{name}_PORT_{number}_{}", variable_name(&protocol));
+        variables.insert(format!("{link}_PROTO"), protocol);
+        variables.insert(format!("{link}_PORT"), number.to_string());
+        variables.insert(format!("{link}_ADDR"), address.to_string());
+        variables.insert(link, url);
     }
+}
+
+fn variable_name(name: &str) -> String {
+    name.to_uppercase().replace('-', "_")
 }
 
 #[cfg(test)]

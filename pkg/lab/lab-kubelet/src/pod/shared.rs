@@ -65,6 +65,7 @@ impl Shared {
         let (recorder, notices) = Recorder::new(COMPONENT);
         let node = context.node_name.clone();
         let writer = notices.write(context.client.clone(), Some(node.clone()));
+
         let shared = Self {
             node,
             client: context.client.clone(),
@@ -81,8 +82,15 @@ impl Shared {
 
     /// The name of a pod's network namespace.
     pub(crate) fn netns(&self, view: &PodView) -> String {
-        let (lab, key) = (&self.config.lab.name, &view.key);
-        PodNetns::new(lab, &self.node, &key.namespace, &key.name, &view.uid).to_string()
+        let key = &view.key;
+        PodNetns::new(
+            &self.config.lab.name,
+            &self.node,
+            &key.namespace,
+            &key.name,
+            &view.uid,
+        )
+        .to_string()
     }
 
     pub(crate) fn take_services(&self, change: Change<Service>) {
@@ -100,6 +108,7 @@ impl Shared {
             field_path: notice.container.map(|name| format!("spec.containers{{{name}}}")),
             ..reference::<svcnet_api::types::Pod>(&view.key, view.uid.as_str())
         };
+
         if notice.is_warning {
             self.recorder.warning(about, notice.reason, notice.message);
         } else {

@@ -90,28 +90,38 @@ impl SourceWatches {
     pub(crate) fn of_pod(&self, namespace: &str, sources: impl IntoIterator<Item = Source>) -> PodSources {
         let mut watches = self.watches.lock().unwrap_or_else(PoisonError::into_inner);
         watches.retain(|_, watch| watch.strong_count() > 0);
-        let all = sources.into_iter().map(|source| {
+
+        let mut all = Vec::new();
+        for source in sources {
             let key = (namespace.to_string(), source.clone());
-            let known = watches.get(&key).and_then(Weak::upgrade);
-            let watch = known.unwrap_or_else(|| {
-                let (sender, found) = watch::channel(None);
-                let following = follow(self.client.clone(), key.clone(), sender);
-                let watch = Arc::new(SourceWatch {
-                    found,
-                    _task: AbortOnDropHandle::new(svcnet_runtime::task::spawn(following)),
-                });
-                watches.insert(key, Arc::downgrade(&watch));
-                watch
-            });
+            let watch = match watches.get(&key).and_then(Weak::upgrade) {
+                Some(watch) => watch,
+                None => {
+                    let watch = Arc::new(self.start_watch(key.clone()));
+                    watches.insert(key, Arc::downgrade(&watch));
+                    watch
+                }
+            };
+
             let is_known = watch.found.borrow().is_some();
-            PodSource {
+            all.push(PodSource {
                 source,
                 is_known,
                 found: watch.found.clone(),
                 _watch: watch,
-            }
-        });
-        PodSources(all.collect())
+            });
+        }
+
+        PodSources(all)
+    }
+
+    fn start_watch(&self, key: (String, Source)) -> SourceWatch {
+        let (sender, found) = watch::channel(None);
+        let task = svcnet_runtime::task::spawn(follow(self.client.clone(), key, sender));
+        SourceWatch {
+            found,
+            _task: AbortOnDropHandle::new(task),
+        }
     }
 }
 
@@ -121,14 +131,15 @@ impl PodSources {
         let mut all = Sources::new();
         for PodSource { source, found, .. } in &self.0 {
             let mut found = found.clone();
-            let first = timeout(FIRST_STATE_TIMEOUT, found.wait_for(Option::is_some)).await;
-            let first = match first {
+            let first = match timeout(FIRST_STATE_TIMEOUT, found.wait_for(Option::is_some)).await {
                 Ok(Ok(found)) => found.clone(),
                 _ => None,
             };
-            let silent = || SourceState::Unreadable("the API server is not responding".to_string());
-            all.insert(source.clone(), first.unwrap_or_else(silent));
+            let state = first
+                .unwrap_or_else(|| SourceState::Unreadable("the API server is not responding".to_string()));
+            all.insert(source.clone(), state);
         }
+
         all
     }
 
@@ -137,6 +148,7 @@ impl PodSources {
         if self.0.is_empty() {
             return std::future::pending().await;
         }
+
         loop {
             let changes = self.0.iter_mut().map(|source| Box::pin(source.found.changed()));
             let (changed, index, _) = select_all(changes).await;
@@ -165,6 +177,7 @@ impl Object {
             .into_iter()
             .map(|(key, value)| (key, value.0))
             .collect();
+
         for (key, Text(text)) in self.data {
             let value = match source {
                 Source::ConfigMap(_) => text.into_bytes(),
@@ -177,6 +190,7 @@ impl Object {
             };
             content.insert(key, value);
         }
+
         SourceState::Content(content)
     }
 }
@@ -194,31 +208,24 @@ async fn follow(
     let request = Request::new(format!("/api/v1/namespaces/{namespace}/{plural}"));
     let fields = format!("metadata.name={name}");
     let mut backoff = Backoff::default();
-    let send = |found: SourceState| {
-        sender.send_if_modified(|known| {
-            let is_new = known.as_ref() != Some(&found);
-            if is_new {
-                *known = Some(found);
-            }
-            is_new
-        });
-    };
+
     loop {
         match list(&client, &request, &fields).await {
             Ok(listed) => {
                 let found = listed.items.into_iter().next();
-                send(found.map_or(SourceState::Missing, |object| object.content(&source)));
+                publish(&sender, state_of(found, &source));
+
                 let version = listed.metadata.resource_version.unwrap_or_default();
                 backoff.reset();
                 let watched = watch_from(&client, &request, &fields, &version, |found| {
-                    send(found.map_or(SourceState::Missing, |object| object.content(&source)));
+                    publish(&sender, state_of(found, &source));
                 });
                 if let Err(error) = watched.await {
                     tracing::debug!(object.name = name, %error, "the watch of a pod's ConfigMap or Secret was closed");
                 }
             }
             Err(kube::Error::Api(status)) if status.is_forbidden() => {
-                send(SourceState::Unreadable(status.message))
+                publish(&sender, SourceState::Unreadable(status.message))
             }
             Err(error) => {
                 tracing::debug!(object.name = name, %error, "cannot read a pod's ConfigMap or Secret")
@@ -228,9 +235,26 @@ async fn follow(
     }
 }
 
+fn state_of(object: Option<Object>, source: &Source) -> SourceState {
+    object.map_or(SourceState::Missing, |object| object.content(source))
+}
+
+/// Notifies the pods, unless the state is unchanged.
+fn publish(sender: &watch::Sender<Option<SourceState>>, state: SourceState) {
+    sender.send_if_modified(|known| {
+        let is_new = known.as_ref() != Some(&state);
+        if is_new {
+            *known = Some(state);
+        }
+        is_new
+    });
+}
+
 async fn list(client: &kube::Client, request: &Request, fields: &str) -> Result<Objects, kube::Error> {
-    let request = request.list(&ListParams::default().fields(fields));
-    client.request(request.map_err(kube::Error::BuildRequest)?).await
+    let request = request
+        .list(&ListParams::default().fields(fields))
+        .map_err(kube::Error::BuildRequest)?;
+    client.request(request).await
 }
 
 async fn watch_from(
@@ -240,8 +264,10 @@ async fn watch_from(
     version: &str,
     send: impl Fn(Option<Object>),
 ) -> Result<(), kube::Error> {
-    let request = request.watch(&WatchParams::default().fields(fields), version);
-    let request = request.map_err(kube::Error::BuildRequest)?;
+    let request = request
+        .watch(&WatchParams::default().fields(fields), version)
+        .map_err(kube::Error::BuildRequest)?;
+
     let mut events = std::pin::pin!(client.request_events::<Object>(request).await?);
     while let Some(event) = events.next().await {
         match event? {
@@ -251,5 +277,6 @@ async fn watch_from(
             WatchEvent::Error(status) => return Err(kube::Error::Api(status)),
         }
     }
+
     Ok(())
 }

@@ -17,6 +17,8 @@ use anyhow::{Context as _, anyhow};
 use async_trait::async_trait;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use svcnet_api::read::{node, pod};
 use svcnet_api::types::Pod;
@@ -27,9 +29,11 @@ use tokio_util::sync::CancellationToken;
 use super::api;
 use super::clock::SteadyClock;
 use super::driver::{Driver, Launched, Snapshot};
+use super::error::PodError;
 use super::handler::Target;
 use super::state::PodState;
-use super::transition::{Notice, StartError, StartedContainer};
+use super::status::{REASON_CREATING, REASON_NOT_READY};
+use super::transition::{Notice, REASON_BACK_OFF, StartError, StartedContainer};
 use super::view::{PodView, Probe};
 use super::worker::{Survivors, Worker};
 use crate::container::Container;
@@ -99,6 +103,7 @@ impl StandalonePod {
             outdated: Notify::new(),
             facts: Mutex::default(),
         });
+
         let (views, receiver) = watch::channel(view.clone());
         let state = PodState::new(driver.now());
         let worker = Worker::new(driver.clone(), receiver, state, Survivors::new());
@@ -137,12 +142,17 @@ impl StandalonePod {
 fn view_of(object: &WholeObject) -> anyhow::Result<PodView> {
     let mut view = PodView::of(object).context("read the Pod")?;
     for container in &mut view.spec.containers {
-        container.readiness_probe = (!container.ports.is_empty()).then(|| Probe {
-            period_seconds: 1,
-            failure_threshold: 1,
-            ..Probe::default()
-        });
+        container.readiness_probe = if container.ports.is_empty() {
+            None
+        } else {
+            Some(Probe {
+                period_seconds: 1,
+                failure_threshold: 1,
+                ..Probe::default()
+            })
+        };
     }
+
     Ok(view)
 }
 
@@ -163,7 +173,7 @@ struct Facts {
     /// The first fatal error.
     failure: Option<anyhow::Error>,
     /// The last readiness check of the current run.
-    last_check: Option<Result<(), String>>,
+    last_check: Option<Result<(), PodError>>,
     /// The last status that the API server accepted.
     reported: Option<Health>,
     /// The controllers have marked the node as lost and its pods as not ready. The pod must not contradict
@@ -186,14 +196,11 @@ impl StandaloneDriver {
     async fn until_deleted(&self, view: &PodView) {
         // Starting late skips the events of the pod's setup.
         self.started.notified().await;
+
         let informers = Informers::new(self.pod.client.clone(), None, self.stopping.child_token());
-        let only = |name: &str, namespace: Option<&str>| Scope {
-            namespace: namespace.map(str::to_string),
-            fields: Some(format!("metadata.name={name}")),
-            ..Scope::default()
-        };
-        let mut pods = informers.subscribe::<Pod>(only(&view.key.name, Some(view.key.namespace.as_str())));
-        let mut nodes = informers.subscribe::<Node>(only(&view.spec.node_name, None));
+        let mut pods =
+            informers.subscribe::<Pod>(named_scope(&view.key.name, Some(view.key.namespace.as_str())));
+        let mut nodes = informers.subscribe::<Node>(named_scope(&view.spec.node_name, None));
         informers.start();
 
         loop {
@@ -238,25 +245,26 @@ impl Driver for StandaloneDriver {
     }
 
     fn record_event(&self, _: &PodView, notice: Notice) {
-        if notice.reason == "BackOff" {
+        if notice.reason == REASON_BACK_OFF {
             tracing::info!("{}", notice.message);
         } else {
             tracing::debug!(reason = notice.reason, "{}", notice.message);
         }
     }
 
-    async fn connect(&self, _: Snapshot) -> Result<Vec<IpAddr>, String> {
+    async fn connect(&self, _: Snapshot) -> Result<Vec<IpAddr>, PodError> {
         let connecting = self.pod.host.connect(self.stopping.clone());
         match self.stopping.run_until_cancelled(connecting).await {
             Some(Ok(addresses)) => return Ok(addresses),
             Some(Err(error)) if !self.stopping.is_cancelled() => self.fail(error),
             _ => {}
         }
-        Err(TERMINATING.to_string())
+
+        Err(PodError::new(TERMINATING))
     }
 
     /// A failure is returned to the caller instead of being retried.
-    async fn disconnect(&self, _: Snapshot) -> Result<(), String> {
+    async fn disconnect(&self, _: Snapshot) -> Result<(), PodError> {
         if let Err(error) = self.pod.host.release().await {
             self.fail(error);
         }
@@ -289,8 +297,8 @@ impl Driver for StandaloneDriver {
         })
     }
 
-    async fn probe(&self, _: &Target, _: &Probe) -> Result<(), String> {
-        let result = self.pod.host.check_ready();
+    async fn probe(&self, _: &Target, _: &Probe) -> Result<(), PodError> {
+        let result = self.pod.host.check_ready().map_err(PodError::new);
         self.facts().last_check = Some(result.clone());
         result
     }
@@ -304,27 +312,27 @@ impl Driver for StandaloneDriver {
 
     fn prepare_status(&self, mut status: Value) -> Option<Value> {
         let facts = self.facts();
-        let state = &status["containerStatuses"][0]["state"];
-        let is_running = state["running"].is_object();
+        let state = ContainerStatus::of(&status).state;
+        let is_running = state.running.is_some();
         // These states last only milliseconds, and are not worth a write.
-        let is_transient = state["waiting"]["reason"] == "ContainerCreating"
+        let is_transient = state
+            .waiting
+            .is_some_and(|waiting| waiting.reason == REASON_CREATING)
             || (is_running && self.has_probe && facts.last_check.is_none());
         if is_transient || facts.is_node_lost || self.stopping.is_cancelled() {
             return None;
         }
 
         if is_running && let Some(Err(why)) = &facts.last_check {
-            for condition in status["conditions"].as_array_mut().into_iter().flatten() {
-                if condition["reason"] == "ContainersNotReady" {
-                    condition["message"] = json!(why);
-                }
-            }
+            set_unready_message(&mut status, &why.to_string());
         }
+
         if self.pod.node_ips.is_empty()
             && let Some(fields) = status.as_object_mut()
         {
             fields.retain(|name, _| name != "hostIP" && name != "hostIPs");
         }
+
         Some(status)
     }
 
@@ -339,6 +347,7 @@ impl Driver for StandaloneDriver {
         {
             self.fail(error);
         }
+
         Ok(())
     }
 
@@ -347,16 +356,69 @@ impl Driver for StandaloneDriver {
     }
 
     /// [`PodHost::withdraw`] has deleted the object.
-    async fn remove(&self, _: Snapshot, _: Option<Value>) -> Result<(), String> {
+    async fn remove(&self, _: Snapshot, _: Option<Value>) -> Result<(), PodError> {
         Ok(())
     }
 }
 
+/// The parts of a container's status that decide the pod's health.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ContainerStatus {
+    ready: bool,
+    state: ContainerState,
+}
+
+#[derive(Default, Deserialize)]
+struct ContainerState {
+    running: Option<IgnoredAny>,
+    waiting: Option<Waiting>,
+}
+
+#[derive(Deserialize)]
+struct Waiting {
+    reason: String,
+}
+
+impl ContainerStatus {
+    /// Reads the status of the pod's only container.
+    fn of(pod_status: &Value) -> Self {
+        pod_status
+            .pointer("/containerStatuses/0")
+            .and_then(|status| Self::deserialize(status).ok())
+            .unwrap_or_default()
+    }
+}
+
+/// Replaces the message of the conditions that are false because the container is not ready.
+fn set_unready_message(status: &mut Value, message: &str) {
+    let Some(Value::Array(conditions)) = status.get_mut("conditions") else {
+        return;
+    };
+
+    for condition in conditions.iter_mut().filter_map(Value::as_object_mut) {
+        if condition
+            .get("reason")
+            .is_some_and(|reason| reason == REASON_NOT_READY)
+        {
+            condition.insert("message".to_string(), json!(message));
+        }
+    }
+}
+
+fn named_scope(name: &str, namespace: Option<&str>) -> Scope {
+    Scope {
+        namespace: namespace.map(str::to_string),
+        fields: Some(format!("metadata.name={name}")),
+        ..Scope::default()
+    }
+}
+
 fn health_of(status: &Value) -> Health {
-    let container = &status["containerStatuses"][0];
-    if container["ready"] == true {
+    let container = ContainerStatus::of(status);
+    if container.ready {
         Health::Ready
-    } else if container["state"]["running"].is_object() {
+    } else if container.state.running.is_some() {
         Health::NotReady
     } else {
         Health::BackingOff

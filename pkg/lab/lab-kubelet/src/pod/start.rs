@@ -10,6 +10,7 @@ use svcnet_runtime::resolv_conf::ResolvConf;
 use svcnet_sort::CompactSort as _;
 
 use super::environment::{amount, expand, variables};
+use super::error::PodError;
 use super::executor::{Executor, blocking};
 use super::files::write_shared;
 use super::resolver;
@@ -39,10 +40,10 @@ pub(crate) struct StartedProgram {
     pub(crate) is_skipped: bool,
 }
 
-fn refused(message: impl Into<String>) -> StartError {
+fn refused(message: impl ToString) -> StartError {
     StartError::Refused(StartRejection {
         reason: "CreateContainerConfigError".to_string(),
-        message: message.into(),
+        message: message.to_string(),
     })
 }
 
@@ -52,35 +53,42 @@ impl Executor {
         let Some((_, container)) = self.view.spec.container(&name) else {
             return Err(refused(format!("the pod has no container {name}")));
         };
+
         let sources = self.sources.all().await;
         let context = self.context(&sources);
-        let found = self
+        let own = self
             .shared
-            .with_services(|services| variables(&context, container, services));
-        let own = found.map_err(refused)?;
+            .with_services(|services| variables(&context, container, services))
+            .map_err(refused)?;
+
         let program = match self.real_image(container).await? {
             Some(image) => image.program(&self.request(container, &own)),
             None => self.stand_in(container, &own)?,
         };
-        let (image_id, mut note) = (program.image_id.clone(), program.note.clone());
+        let image_id = program.image_id.clone();
+        let mut note = program.note.clone();
         let is_skipped = program.is_skipped();
         if self.view.spec.share_process_namespace || self.view.spec.host_pid {
             note += ". A lab ignores shareProcessNamespace and hostPID: the container sees only its own processes";
         }
+
         // These must stay open until the container has mounted them.
-        let (mounts, _places) = self.mounts(container, &program, &own).map_err(refused)?;
+        let (mounts, _sources) = self.mounts(container, &program, &own).map_err(refused)?;
         let spec = ContainerSpec {
             attempt,
             mounts,
             log: self.files.log(&name, attempt),
             ..self.container_spec(container, program, &own)?
         };
-        let log = self.files.begin_log(&name, attempt);
-        log.map_err(|error| StartError::Failed(format!("create the log {}: {error}", spec.log.display())))?;
+
+        self.files
+            .begin_log(&name, attempt)
+            .map_err(|error| StartError::Failed(format!("create the log {}: {error}", spec.log.display())))?;
         let started = match container.target_container_name.as_str() {
             "" => self.shared.runtime.start(&spec).await,
             target => self.shared.runtime.start_beside(&spec, target).await,
         };
+
         match started {
             Ok(container) => Ok(StartedProgram {
                 container,
@@ -105,20 +113,24 @@ impl Executor {
         own: &[(String, String)],
     ) -> Result<ContainerSpec, StartError> {
         let hostname = self.hostname();
-        let limit = |resource| {
-            let quantity = container.resources.limits.get(resource)?;
-            Some(amount(resource, quantity)).filter(|amount| *amount > 0)
-        };
         let security = &self.view.spec.security_context;
-        let groups = security.supplemental_groups.iter().copied();
+        let mut groups = security.supplemental_groups.clone();
+        if let Some(group) = security.fs_group {
+            groups.push(group);
+        }
+
         Ok(ContainerSpec {
             pod_uid: self.view.uid.clone(),
             name: container.name.clone(),
-            netns: (!self.view.spec.host_network).then(|| self.shared.netns(&self.view)),
+            netns: if self.view.spec.host_network {
+                None
+            } else {
+                Some(self.shared.netns(&self.view))
+            },
             env: environment(&program, &hostname, container, own),
             hostname,
             user: self.user(container, &program)?,
-            groups: groups.chain(security.fs_group).collect(),
+            groups,
             command: program.command,
             working_dir: match container.working_dir.as_str() {
                 "" => program.working_dir,
@@ -131,8 +143,8 @@ impl Executor {
             stdin: container.stdin,
             stdin_once: container.stdin_once,
             limits: Limits {
-                memory: limit("memory"),
-                cpu: limit("cpu"),
+                memory: limit(container, "memory"),
+                cpu: limit(container, "cpu"),
                 processes: None,
             },
             ..ContainerSpec::default()
@@ -141,13 +153,17 @@ impl Executor {
 
     /// The lab's engine and the image reference, unless a stand-in or a user's program runs.
     fn engine_for(&self, container: &ContainerView) -> anyhow::Result<Option<(Engine, Reference)>> {
-        let (Some(engine), Ok(name)) = (
-            Engine::open(&self.shared.config.lab.engine)?,
-            container.image.parse(),
-        ) else {
+        let Some(engine) = Engine::open(&self.shared.config.lab.engine)? else {
             return Ok(None);
         };
-        Ok(self.images()?.own.find(&name).is_none().then_some((engine, name)))
+        let Ok(name) = container.image.parse() else {
+            return Ok(None);
+        };
+        if self.images()?.own.find(&name).is_some() {
+            return Ok(None);
+        }
+
+        Ok(Some((engine, name)))
     }
 
     async fn real_image(&self, container: &ContainerView) -> Result<Option<RealImage>, StartError> {
@@ -155,6 +171,7 @@ impl Executor {
         let Some((engine, name)) = found.map_err(|error| refused(format!("{error:#}")))? else {
             return Ok(None);
         };
+
         let may_pull = container.image_pull_policy != "Never";
         let image = blocking(move || engine.image(&name, may_pull)).await;
         image.map(Some).map_err(|error| {
@@ -171,21 +188,22 @@ impl Executor {
     }
 
     fn request(&self, container: &ContainerView, own: &[(String, String)]) -> ImageRequest {
-        let value = |name: &str| {
-            own.iter()
-                .find(|(known, _)| known == name)
-                .map(|(_, value)| value.clone())
-        };
-        let expanded = |words: &[String]| words.iter().map(|word| expand(word, value)).collect();
-        let tcp = container
+        let ports = container
             .ports
             .iter()
-            .filter(|port| port.protocol != "UDP" && port.protocol != "SCTP");
+            .filter(|port| port.protocol != "UDP" && port.protocol != "SCTP")
+            .map(|port| port.container_port)
+            .collect();
+
         ImageRequest {
             image: container.image.clone(),
-            command: expanded(&container.command),
-            args: expanded(&container.args),
-            ports: tcp.map(|port| port.container_port).collect(),
+            command: container
+                .command
+                .iter()
+                .map(|word| expand_with(word, own))
+                .collect(),
+            args: container.args.iter().map(|word| expand_with(word, own)).collect(),
+            ports,
             hostname: self.hostname(),
             has_neighbours: self.view.spec.all().count() > 1,
         }
@@ -202,6 +220,7 @@ impl Executor {
             of_neighbours: self.ports_of_neighbours(container, &images),
             is_task: self.view.is_task(&container.name),
         };
+
         images
             .program_in(&self.request(container, own), &context)
             .map_err(|error| {
@@ -215,24 +234,21 @@ impl Executor {
     /// The ports that the pod's other containers declare, or that their stand-ins always use.
     fn ports_of_neighbours(&self, container: &ContainerView, images: &Images) -> Vec<u16> {
         let mut ports = Vec::new();
-        for (_, other) in self
-            .view
-            .spec
-            .all()
-            .filter(|(_, other)| other.name != container.name)
-        {
+        for (_, other) in self.view.spec.all() {
+            if other.name == container.name {
+                continue;
+            }
+
             let request = ImageRequest {
                 args: Vec::new(),
                 ..self.request(other, &[])
             };
-            ports.extend(
-                images
-                    .program(&request)
-                    .map(|program| program.ports)
-                    .unwrap_or_default(),
-            );
+            if let Ok(program) = images.program(&request) {
+                ports.extend(program.ports);
+            }
             ports.extend(request.ports);
         }
+
         ports
     }
 
@@ -241,18 +257,21 @@ impl Executor {
         if self.engine_for(container).ok()?.is_some() {
             return None;
         }
+
         let program = self.stand_in(container, &[]).ok()?;
         let name = program.command.first()?;
-        let path = program.env.iter().find(|(name, _)| name == "PATH");
-        let path = path.map(|(_, path)| path.as_str()).unwrap_or_default();
-        let is_there = if name.contains('/') {
+        let path = variable(&program.env, "PATH").unwrap_or_default();
+        let is_on_host = if name.contains('/') {
             Path::new(name).exists()
         } else {
             path.split(':').any(|dir| Path::new(dir).join(name).exists())
         };
-        let is_own = program.files.iter().any(|file| file.path.ends_with(name));
-        let images = self.images().ok().filter(|_| !is_there && !is_own)?;
-        Some(images.not_found(&container.image, name))
+        let is_in_image = program.files.iter().any(|file| file.path.ends_with(name));
+        if is_on_host || is_in_image {
+            return None;
+        }
+
+        Some(self.images().ok()?.not_found(&container.image, name))
     }
 
     fn images(&self) -> anyhow::Result<Images> {
@@ -264,16 +283,23 @@ impl Executor {
         if self.view.spec.host_network {
             return self.shared.node.clone();
         }
-        let full = resolver::full_name(&self.view, &self.shared.config.cluster_dns);
-        let full = full.filter(|_| self.view.spec.set_hostname_as_fqdn);
-        full.unwrap_or_else(|| self.view.hostname().to_string())
+
+        if self.view.spec.set_hostname_as_fqdn
+            && let Some(name) = resolver::full_name(&self.view, &self.shared.config.cluster_dns)
+        {
+            return name;
+        }
+
+        self.view.hostname().to_string()
     }
 
     fn user(&self, container: &ContainerView, program: &ImageProgram) -> Result<User, StartError> {
         let image = program.user;
-        let (pod, own) = (&self.view.spec.security_context, &container.security_context);
+        let pod = &self.view.spec.security_context;
+        let own = &container.security_context;
         let given = own.run_as_user.or(pod.run_as_user);
         let is_non_root = own.run_as_non_root.or(pod.run_as_non_root) == Some(true);
+
         let uid = match given {
             Some(0) if is_non_root => {
                 return Err(refused("container's runAsUser breaks non-root policy"));
@@ -285,6 +311,7 @@ impl Executor {
             None if is_non_root && image.uid == 0 => USER_NON_ROOT,
             None => image.uid,
         };
+
         let gid = own.run_as_group.or(pod.run_as_group);
         Ok(User {
             uid,
@@ -298,10 +325,10 @@ impl Executor {
         container: &ContainerView,
         program: &ImageProgram,
         own: &[(String, String)],
-    ) -> Result<(Vec<Mount>, Vec<ConfinedPath>), String> {
+    ) -> Result<(Vec<Mount>, Vec<ConfinedPath>), PodError> {
         let mut mounts = program.mounts.clone();
-        let shared = self.shared_files(container).map_err(|error| error.to_string())?;
-        mounts.extend(shared);
+        mounts.extend(self.shared_files(container).map_err(PodError::new)?);
+
         let mut sources = Vec::new();
         let mut volumes: Vec<&VolumeMount> = container.volume_mounts.iter().collect();
         // Volumes may be nested.
@@ -317,6 +344,7 @@ impl Executor {
             });
             sources.push(source);
         }
+
         Ok((mounts, sources))
     }
 
@@ -331,34 +359,34 @@ impl Executor {
         })
     }
 
-    fn open_volume(&self, mount: &VolumeMount, own: &[(String, String)]) -> Result<ConfinedPath, String> {
-        let mut volumes = self.view.spec.volumes.iter();
-        let volume = volumes.find(|volume| volume.name == mount.name);
-        let volume = volume.ok_or_else(|| format!("the pod has no volume {:?}", mount.name))?;
-        let value = |name: &str| {
-            own.iter()
-                .find(|(known, _)| known == name)
-                .map(|(_, value)| value.clone())
-        };
+    fn open_volume(&self, mount: &VolumeMount, own: &[(String, String)]) -> Result<ConfinedPath, PodError> {
+        let volume = self
+            .view
+            .spec
+            .volumes
+            .iter()
+            .find(|volume| volume.name == mount.name)
+            .ok_or_else(|| PodError::new(format!("the pod has no volume {:?}", mount.name)))?;
         let below = match mount.sub_path_expr.as_str() {
             "" => mount.sub_path.clone(),
-            expression => expand(expression, value),
+            expression => expand_with(expression, own),
         };
+
         let (root, path) = if let Some(host) = &volume.host_path {
             (self.shared.node_dir.clone(), PathBuf::from(&host.path))
         } else if volume.persistent_volume_claim.is_some() {
-            let path =
-                fs::read_to_string(self.files.claim(&volume.name)).map_err(|error| error.to_string())?;
+            let path = fs::read_to_string(self.files.claim(&volume.name)).map_err(PodError::new)?;
             (self.shared.node_dir.clone(), PathBuf::from(path))
         } else {
             (self.files.volume(&volume.name), PathBuf::new())
         };
-        let mode = (!below.is_empty()).then_some(0o777);
+
+        let mode = if below.is_empty() { None } else { Some(0o777) };
         ConfinedPath::open(&root, &path.join(&below), mode).map_err(|error| {
-            format!(
+            PodError::new(format!(
                 "failed to prepare subPath for volumeMount {:?}: {error}",
                 mount.name
-            )
+            ))
         })
     }
 
@@ -375,6 +403,7 @@ impl Executor {
             ),
             (HOSTNAME, format!("{}\n", self.hostname())),
         ];
+
         let mut mounts = Vec::new();
         for (to, text) in texts {
             let from = self.files.etc(to.trim_start_matches("/etc/"));
@@ -385,6 +414,7 @@ impl Executor {
                 read_only: false,
             });
         }
+
         let message = self.files.message(&container.name);
         write_shared(&message, "")?;
         // Any user may write it.
@@ -393,6 +423,7 @@ impl Executor {
             "" => MESSAGE,
             path => path,
         };
+
         mounts.push(Mount {
             from: message,
             to: path.into(),
@@ -400,6 +431,26 @@ impl Executor {
         });
         Ok(mounts)
     }
+}
+
+/// A container's limit in millicores or bytes. Zero means unlimited.
+fn limit(container: &ContainerView, resource: &str) -> Option<u64> {
+    match amount(resource, container.resources.limits.get(resource)?) {
+        0 => None,
+        limit => Some(limit),
+    }
+}
+
+fn variable<'a>(variables: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    variables
+        .iter()
+        .find(|(known, _)| known == name)
+        .map(|(_, value)| value.as_str())
+}
+
+/// Replaces each `$(NAME)` by the value of that variable.
+fn expand_with(text: &str, variables: &[(String, String)]) -> String {
+    expand(text, |name| variable(variables, name).map(str::to_string))
 }
 
 /// The ports of the pod that the container's probes and hooks connect to.
@@ -414,20 +465,21 @@ fn probed_ports(container: &ContainerView) -> Vec<u16> {
 
     let mut ports = Vec::new();
     for handler in handlers.chain(hooks.into_iter().flatten()) {
-        ports.extend(handler.grpc.as_ref().map(|grpc| grpc.port));
-        ports.extend(
-            handler
-                .http_get
-                .as_ref()
-                .and_then(|get| container.port(&get.port)),
-        );
-        ports.extend(
-            handler
-                .tcp_socket
-                .as_ref()
-                .and_then(|socket| container.port(&socket.port)),
-        );
+        if let Some(grpc) = &handler.grpc {
+            ports.push(grpc.port);
+        }
+        if let Some(get) = &handler.http_get
+            && let Some(port) = container.port(&get.port)
+        {
+            ports.push(port);
+        }
+        if let Some(socket) = &handler.tcp_socket
+            && let Some(port) = container.port(&socket.port)
+        {
+            ports.push(port);
+        }
     }
+
     ports
 }
 
@@ -443,6 +495,7 @@ fn environment(
     if container.tty {
         all.push(("TERM".to_string(), "xterm".to_string()));
     }
+
     all.retain(|(name, _)| !own.iter().any(|(known, _)| known == name));
     all.extend(own.iter().cloned());
     all

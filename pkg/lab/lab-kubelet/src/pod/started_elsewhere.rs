@@ -1,8 +1,20 @@
 //! Recognizes Pods that represent something that is already running. A second copy would take over the Pod's
 //! address.
 
+use serde::Deserialize;
 use svcnet_api::wellknown::{ANNOTATION_NOT_FOR_KUBELETS, LABEL_CREATED_BY};
 use svcnet_runtime::WholeObject;
+
+#[derive(Deserialize)]
+struct Spec {
+    containers: Vec<Container>,
+}
+
+#[derive(Deserialize)]
+struct Container {
+    name: String,
+    image: String,
+}
 
 /// Whether the Pod represents a process of `lab pod run`, or a container that the CNI daemon has registered.
 pub(super) fn is_started_elsewhere(pod: &WholeObject) -> bool {
@@ -17,14 +29,15 @@ fn is_of_first_release(pod: &WholeObject) -> bool {
         .labels
         .as_ref()
         .and_then(|all| all.get(LABEL_CREATED_BY));
-    let containers = pod
+    let spec = pod
         .fields
         .get("spec")
-        .and_then(|spec| spec["containers"].as_array());
-    let is_process = matches!(
-        containers.map(Vec::as_slice),
-        Some([only]) if only["name"] == "main" && only["image"].as_str().is_some_and(|image| image.starts_with("process/"))
-    );
+        .and_then(|spec| Spec::deserialize(spec).ok());
+    let is_process = spec.is_some_and(|spec| match spec.containers.as_slice() {
+        [only] => only.name == "main" && only.image.starts_with("process/"),
+        _ => false,
+    });
+
     is_process || creator.is_some_and(|creator| creator == "cni")
 }
 

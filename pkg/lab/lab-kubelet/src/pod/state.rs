@@ -177,7 +177,10 @@ pub(crate) struct Termination {
 impl RetriedAction {
     /// When to start; `None` if the action is running or done.
     pub(crate) fn due(self) -> Option<Timestamp> {
-        (self.phase == Phase::Due).then_some(self.again)
+        match self.phase {
+            Phase::Due => Some(self.again),
+            Phase::Running | Phase::Outdated | Phase::Done => None,
+        }
     }
 
     pub(crate) fn is_running(self) -> bool {
@@ -201,7 +204,8 @@ impl RetriedAction {
         if has_succeeded {
             let is_outdated = self.phase == Phase::Outdated;
             self.phase = if is_outdated { Phase::Due } else { Phase::Done };
-            (self.again, self.pause_ms) = (Timestamp::UNIX_EPOCH, 0);
+            self.again = Timestamp::UNIX_EPOCH;
+            self.pause_ms = 0;
         } else {
             self.phase = Phase::Due;
             self.pause_ms = (self.pause_ms * 2).clamp(RETRY_FIRST, RETRY_MAX);
@@ -280,6 +284,7 @@ impl PodState {
         ] {
             step.resume();
         }
+
         let has_finished = outcome(view, self).is_some();
         for (name, container) in &mut self.containers {
             container.resume(survivors.get(name), now);
@@ -287,6 +292,7 @@ impl PodState {
         if has_network || has_finished || self.ending.is_some() {
             return;
         }
+
         self.network.outdate();
         self.addresses.clear();
         for (kind, container) in view.spec.all() {
@@ -303,6 +309,19 @@ impl PodState {
     }
 }
 
+impl Run {
+    pub(crate) fn is_live(&self) -> bool {
+        matches!(self, Self::Starting | Self::Running(_))
+    }
+
+    pub(crate) fn exit_code(&self) -> Option<i32> {
+        match self {
+            Self::Ended(ended) => Some(ended.code),
+            _ => None,
+        }
+    }
+}
+
 impl ContainerState {
     fn resume(&mut self, survivor: Option<&String>, now: Timestamp) {
         if self.run == Run::Starting
@@ -314,6 +333,7 @@ impl ContainerState {
                 ..Running::default()
             });
         }
+
         match &mut self.run {
             Run::Running(running) if survivor.is_some() => {
                 running.post_start.resume();
@@ -322,7 +342,8 @@ impl ContainerState {
                 }
             }
             Run::Running(running) => {
-                let (id, started) = (running.id.clone(), running.since);
+                let id = running.id.clone();
+                let started = running.since;
                 self.lost(id, started, now);
             }
             Run::Starting => self.lost(String::new(), now, now),
@@ -347,6 +368,7 @@ impl ContainerState {
         if ran >= BACKOFF_RESET {
             self.pause = 0;
         }
+
         self.again = later(termination.finished, seconds(self.pause));
         self.pause = (self.pause * 2).clamp(BACKOFF_FIRST, BACKOFF_MAX);
         self.run = Run::Ended(termination);
@@ -393,16 +415,19 @@ impl ProbeState {
         self.is_running = false;
         let first = later(since, seconds(probe.initial_delay_seconds.max(1)));
         self.counts = self.counts.max(first);
+
         let is_counted = passes || now >= self.counts;
         if is_counted {
             self.counts = later(now, seconds(probe.period_seconds.max(1)));
         }
+
         self.next = self.counts;
         if self.passes.is_none() && !passes {
             let soon = later(now, SignedDuration::from_millis(PROBE_FIRST << self.tries));
             self.next = soon.min(self.counts);
             self.tries = (self.tries + 1).min(PROBE_DOUBLINGS);
         }
+
         if is_counted {
             self.count(passes, probe);
         }
@@ -414,12 +439,14 @@ impl ProbeState {
             self.streak = 0;
             return;
         }
+
         self.streak += 1;
         let threshold = if passes {
             probe.success_threshold
         } else {
             probe.failure_threshold
         };
+
         if self.streak >= threshold {
             self.passes = Some(passes);
             self.streak = 0;
@@ -440,12 +467,8 @@ pub(crate) fn restarts(view: &PodView, name: &str, code: i32) -> bool {
         return true;
     }
 
-    let policy = match container.restart_policy.as_str() {
-        "Always" => RestartPolicy::Always,
-        "OnFailure" => RestartPolicy::OnFailure,
-        "Never" => RestartPolicy::Never,
-        _ => view.spec.restart_policy,
-    };
+    let policy = container.restart_policy().unwrap_or(view.spec.restart_policy);
+
     match (kind, policy) {
         (ContainerKind::Sidecar, _) | (ContainerKind::Main, RestartPolicy::Always) => true,
         (ContainerKind::Init, RestartPolicy::Always | RestartPolicy::OnFailure)
@@ -456,22 +479,27 @@ pub(crate) fn restarts(view: &PodView, name: &str, code: i32) -> bool {
 
 /// Whether a pod has succeeded. `None` until all containers have exited and none is restarted.
 pub(crate) fn outcome(view: &PodView, state: &PodState) -> Option<bool> {
-    let code = |name: &str| match state.run(name) {
-        Run::Ended(ended) => Some(ended.code),
-        _ => None,
-    };
     let has_failed_init = view.spec.all().any(|(kind, container)| {
         kind == ContainerKind::Init
-            && code(&container.name).is_some_and(|code| code != 0 && !restarts(view, &container.name, code))
+            && final_exit_code(view, state, &container.name).is_some_and(|code| code != 0)
     });
+
     if has_failed_init {
         return Some(false);
     }
-    let codes: Option<Vec<i32>> = view
-        .spec
-        .containers
-        .iter()
-        .map(|container| code(&container.name).filter(|code| !restarts(view, &container.name, *code)))
-        .collect();
-    codes.map(|codes| codes.iter().all(|code| *code == 0))
+
+    let mut has_succeeded = true;
+    for container in &view.spec.containers {
+        has_succeeded &= final_exit_code(view, state, &container.name)? == 0;
+    }
+
+    Some(has_succeeded)
+}
+
+/// The exit code of a container that is not restarted.
+fn final_exit_code(view: &PodView, state: &PodState, name: &str) -> Option<i32> {
+    state
+        .run(name)
+        .exit_code()
+        .filter(|code| !restarts(view, name, *code))
 }

@@ -3,12 +3,16 @@
 use std::net::IpAddr;
 
 use jiff::Timestamp;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::plan::{is_ready, is_started, is_terminating};
-use super::state::{ContainerState, PodState, Run, Termination, outcome, restarts};
+use super::state::{ContainerState, PodFailure, PodState, Run, Termination, outcome, restarts};
 use super::transition::pod_text;
-use super::view::{Container, ContainerKind, ObservedCondition, PodView, without_nulls};
+use super::view::{Container, ContainerKind, PodView, without_nulls};
+
+pub(super) const REASON_CREATING: &str = "ContainerCreating";
+pub(super) const REASON_NOT_READY: &str = "ContainersNotReady";
 
 /// The order in which a kubelet lists conditions.
 pub(super) const CONDITION_ORDER: [&str; 5] = [
@@ -18,6 +22,49 @@ pub(super) const CONDITION_ORDER: [&str; 5] = [
     "ContainersReady",
     "PodScheduled",
 ];
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct PodStatus {
+    phase: PodPhase,
+    start_time: String,
+    conditions: Vec<Value>,
+    container_statuses: Vec<Value>,
+    #[serde(rename = "hostIP")]
+    host_ip: Option<IpAddr>,
+    #[serde(rename = "hostIPs")]
+    host_ips: Vec<Value>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    init_container_statuses: Vec<Value>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ephemeral_container_statuses: Vec<Value>,
+    #[serde(rename = "podIP", skip_serializing_if = "Option::is_none")]
+    pod_ip: Option<IpAddr>,
+    #[serde(rename = "podIPs", skip_serializing_if = "Vec::is_empty")]
+    pod_ips: Vec<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message: Option<&'static str>,
+}
+
+#[derive(Clone, Copy, Serialize)]
+enum PodPhase {
+    Pending,
+    Running,
+    Succeeded,
+    Failed,
+}
+
+impl PodPhase {
+    fn finished(has_succeeded: bool) -> Self {
+        if has_succeeded {
+            Self::Succeeded
+        } else {
+            Self::Failed
+        }
+    }
+}
 
 /// A condition without its transition time.
 struct Condition {
@@ -34,42 +81,37 @@ pub(crate) fn status(view: &PodView, state: &mut PodState, node_ips: &[IpAddr], 
         .into_iter()
         .map(|condition| state.timed(condition, now))
         .collect();
-    let all = |kinds: &[ContainerKind]| -> Vec<Value> {
-        let containers = view.spec.all().filter(|(kind, _)| kinds.contains(kind));
-        containers
-            .map(|(kind, container)| container_status(view, state, kind, container))
-            .collect()
-    };
-    let ips = |addresses: &[IpAddr]| -> Vec<Value> { addresses.iter().map(|ip| json!({"ip": ip})).collect() };
-    let mut status = json!({
-        "phase": phase,
-        "startTime": time(state.since),
-        "conditions": conditions,
-        "containerStatuses": all(&[ContainerKind::Main]),
-        "hostIP": node_ips.first(),
-        "hostIPs": ips(node_ips),
-    });
-    let optional = [
-        (
-            "initContainerStatuses",
-            all(&[ContainerKind::Init, ContainerKind::Sidecar]),
+
+    json!(PodStatus {
+        phase,
+        start_time: time(state.since),
+        conditions,
+        container_statuses: container_statuses(view, state, &[ContainerKind::Main]),
+        host_ip: node_ips.first().copied(),
+        host_ips: ip_entries(node_ips),
+        init_container_statuses: container_statuses(
+            view,
+            state,
+            &[ContainerKind::Init, ContainerKind::Sidecar]
         ),
-        ("ephemeralContainerStatuses", all(&[ContainerKind::Ephemeral])),
-    ];
-    for (field, statuses) in optional {
-        if !statuses.is_empty() {
-            status[field] = statuses.into();
-        }
-    }
-    if let Some(primary) = state.addresses.first() {
-        status["podIP"] = json!(primary);
-        status["podIPs"] = ips(&state.addresses).into();
-    }
-    if let Some(failure) = state.failure {
-        status["reason"] = json!(failure.reason());
-        status["message"] = json!(failure.message());
-    }
-    status
+        ephemeral_container_statuses: container_statuses(view, state, &[ContainerKind::Ephemeral]),
+        pod_ip: state.addresses.first().copied(),
+        pod_ips: ip_entries(&state.addresses),
+        reason: state.failure.map(PodFailure::reason),
+        message: state.failure.map(PodFailure::message),
+    })
+}
+
+fn container_statuses(view: &PodView, state: &PodState, kinds: &[ContainerKind]) -> Vec<Value> {
+    view.spec
+        .all()
+        .filter(|(kind, _)| kinds.contains(kind))
+        .map(|(kind, container)| container_status(view, state, kind, container))
+        .collect()
+}
+
+fn ip_entries(addresses: &[IpAddr]) -> Vec<Value> {
+    addresses.iter().map(|ip| json!({"ip": ip})).collect()
 }
 
 /// The API's format, with a precision of one second.
@@ -77,53 +119,52 @@ fn time(at: Timestamp) -> String {
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-fn is_live(run: &Run) -> bool {
-    matches!(run, Run::Starting | Run::Running(_))
-}
-
-fn phase(view: &PodView, state: &PodState) -> &'static str {
-    let ended = |has_succeeded| if has_succeeded { "Succeeded" } else { "Failed" };
-    let mut main = view.spec.containers.iter().map(|container| {
-        let run = state.run(&container.name);
-        let has_run = state
-            .containers
-            .get(&container.name)
-            .is_some_and(|state| state.last.is_some());
-        (run, has_run)
-    });
+fn phase(view: &PodView, state: &PodState) -> PodPhase {
     if state.failure.is_some() {
-        return "Failed";
+        return PodPhase::Failed;
     }
-    let is_over = !view
+
+    let main = &view.spec.containers;
+    let is_stopped = !view
         .spec
         .all()
-        .any(|(_, container)| is_live(state.run(&container.name)));
-    if let Some(has_succeeded) = outcome(view, state)
-        && is_over
-    {
-        return ended(has_succeeded);
+        .any(|(_, container)| state.run(&container.name).is_live());
+    if is_stopped && let Some(has_succeeded) = outcome(view, state) {
+        return PodPhase::finished(has_succeeded);
     }
-    if view.deletion.is_some() && is_over {
-        return ended(main.all(|(run, _)| matches!(run, Run::Ended(ended) if ended.code == 0)));
+    if is_stopped && view.deletion.is_some() {
+        return PodPhase::finished(main.iter().all(|container| has_completed(state, container)));
     }
-    let is_initialized = view.spec.all().all(|(kind, container)| {
-        let run = state.run(&container.name);
-        kind != ContainerKind::Init || matches!(run, Run::Ended(ended) if ended.code == 0)
-    });
-    let waits = |(run, has_run): (&Run, bool)| match run {
-        Run::Created | Run::Starting => !has_run,
-        Run::Running(_) | Run::Ended(_) => false,
-    };
-    if !is_initialized || main.any(waits) {
-        "Pending"
+
+    let is_initialized = view
+        .spec
+        .all()
+        .all(|(kind, container)| kind != ContainerKind::Init || has_completed(state, container));
+    if is_initialized && main.iter().all(|container| has_ever_started(state, container)) {
+        PodPhase::Running
     } else {
-        "Running"
+        PodPhase::Pending
     }
 }
 
-fn conditions(view: &PodView, state: &PodState, phase: &str) -> Vec<Condition> {
+fn has_completed(state: &PodState, container: &Container) -> bool {
+    state.run(&container.name).exit_code() == Some(0)
+}
+
+fn has_ever_started(state: &PodState, container: &Container) -> bool {
+    state
+        .containers
+        .get(&container.name)
+        .is_some_and(|state| match state.run {
+            Run::Created | Run::Starting => state.last.is_some(),
+            Run::Running(_) | Run::Ended(_) => true,
+        })
+}
+
+fn conditions(view: &PodView, state: &PodState, phase: PodPhase) -> Vec<Condition> {
     let has_sandbox = state.is_mounted && state.network.is_done() && !state.disconnection.is_done();
     let mut all = vec![Condition::plain("PodReadyToStartContainers", has_sandbox)];
+
     let initializing = names(view, |kind, container| match (kind, state.run(&container.name)) {
         (ContainerKind::Init, Run::Ended(ended)) => ended.code != 0,
         (ContainerKind::Sidecar, Run::Running(running)) => !is_started(container, running),
@@ -140,40 +181,43 @@ fn conditions(view: &PodView, state: &PodState, phase: &str) -> Vec<Condition> {
         "ContainersNotInitialized",
         "incomplete",
     );
-    let over = |type_, holds, reason| Condition {
-        reason: Some(reason),
-        ..Condition::plain(type_, holds)
-    };
-    let ready = |type_| Condition::unless(type_, &unready, "ContainersNotReady", "unready");
+
     all.extend(match phase {
-        "Succeeded" => [
-            ("Initialized", true),
-            ("Ready", false),
-            ("ContainersReady", false),
-        ]
-        .map(|(type_, holds)| over(type_, holds, "PodCompleted")),
-        "Failed" => [
-            initialized,
-            over("Ready", false, "PodFailed"),
-            over("ContainersReady", false, "PodFailed"),
+        PodPhase::Succeeded => [
+            Condition::with_reason("Initialized", true, "PodCompleted"),
+            Condition::with_reason("Ready", false, "PodCompleted"),
+            Condition::with_reason("ContainersReady", false, "PodCompleted"),
         ],
-        _ => [initialized, gated(view, ready("Ready")), ready("ContainersReady")],
+        PodPhase::Failed => [
+            initialized,
+            Condition::with_reason("Ready", false, "PodFailed"),
+            Condition::with_reason("ContainersReady", false, "PodFailed"),
+        ],
+        PodPhase::Pending | PodPhase::Running => [
+            initialized,
+            gated(
+                view,
+                Condition::unless("Ready", &unready, REASON_NOT_READY, "unready"),
+            ),
+            Condition::unless("ContainersReady", &unready, REASON_NOT_READY, "unready"),
+        ],
     });
+
     // The scheduler sets this condition, unless the pod specifies `nodeName` itself.
-    let is_set = |condition: &ObservedCondition| condition.type_ == "PodScheduled";
-    if state.conditions.contains_key("PodScheduled") || !view.observed.conditions.iter().any(is_set) {
+    if state.conditions.contains_key("PodScheduled") || view.observed.condition("PodScheduled").is_none() {
         all.push(Condition::plain("PodScheduled", true));
     }
+
     all
 }
 
 /// The names of the containers that match a predicate.
 fn names(view: &PodView, applies: impl Fn(ContainerKind, &Container) -> bool) -> Vec<String> {
-    let all = view
-        .spec
+    view.spec
         .all()
-        .filter(|(kind, container)| applies(*kind, container));
-    all.map(|(_, container)| container.name.clone()).collect()
+        .filter(|(kind, container)| applies(*kind, container))
+        .map(|(_, container)| container.name.clone())
+        .collect()
 }
 
 impl Condition {
@@ -186,11 +230,19 @@ impl Condition {
         }
     }
 
+    fn with_reason(type_: &'static str, holds: bool, reason: &'static str) -> Self {
+        Self {
+            reason: Some(reason),
+            ..Self::plain(type_, holds)
+        }
+    }
+
     /// A condition that is true if `names` is empty.
     fn unless(type_: &'static str, names: &[String], reason: &'static str, what: &str) -> Self {
         if names.is_empty() {
             return Self::plain(type_, true);
         }
+
         Self {
             reason: Some(reason),
             message: Some(format!("containers with {what} status: [{}]", names.join(" "))),
@@ -201,18 +253,13 @@ impl Condition {
 
 /// A pod is ready only if the conditions of its readiness gates are also true.
 fn gated(view: &PodView, ready: Condition) -> Condition {
-    let status = |type_: &str| {
-        let mut conditions = view.observed.conditions.iter();
-        let found = conditions.find(|condition| condition.type_ == type_);
-        found.map(|condition| condition.status.as_str())
-    };
     let closed: Vec<String> = view
         .spec
         .readiness_gates
         .iter()
         .filter_map(|gate| {
             let type_ = &gate.condition_type;
-            match status(type_) {
+            match view.observed.condition(type_) {
                 Some("True") => None,
                 Some(status) => Some(format!(
                     "the status of pod readiness gate {type_:?} is not \"True\", but {status}"
@@ -223,6 +270,7 @@ fn gated(view: &PodView, ready: Condition) -> Condition {
             }
         })
         .collect();
+
     if !ready.holds || closed.is_empty() {
         return ready;
     }
@@ -239,9 +287,12 @@ impl PodState {
         let Condition {
             type_, holds, reason, ..
         } = condition;
-        let known = self.conditions.get(type_).copied();
-        let (_, since) = known.filter(|(was, _)| *was == holds).unwrap_or((holds, now));
+        let since = match self.conditions.get(type_) {
+            Some(&(held, since)) if held == holds => since,
+            _ => now,
+        };
         self.conditions.insert(type_.to_string(), (holds, since));
+
         json!({
             "type": type_,
             "status": if holds { "True" } else { "False" },
@@ -257,15 +308,17 @@ fn container_status(view: &PodView, state: &PodState, kind: ContainerKind, conta
     let new = ContainerState::default();
     let known = state.containers.get(&container.name).unwrap_or(&new);
     let running = state.running(&container.name);
-    let is_done = matches!(&known.run, Run::Ended(ended) if ended.code == 0) && kind == ContainerKind::Init;
+    let is_done = kind == ContainerKind::Init && has_completed(state, container);
     let is_up = running.is_some_and(|running| is_ready(container, running));
     let (current, last) = states(view, state, container, known);
+
     let id = match &known.run {
         Run::Running(running) => Some(&running.id),
         Run::Ended(ended) => Some(&ended.id),
         _ => known.last.as_ref().map(|last| &last.id),
     };
-    let mut status = json!({
+
+    without_nulls(json!({
         "name": container.name,
         "image": container.image,
         "imageID": known.image_id,
@@ -274,11 +327,8 @@ fn container_status(view: &PodView, state: &PodState, kind: ContainerKind, conta
         "restartCount": known.restarts,
         "state": current,
         "lastState": last.map_or(json!({}), |last| json!({"terminated": terminated(last)})),
-    });
-    if let Some(id) = id.filter(|id| !id.is_empty()) {
-        status["containerID"] = json!(id);
-    }
-    without_nulls(status)
+        "containerID": id.and_then(|id| non_empty(id)),
+    }))
 }
 
 /// `state`, and the termination that `lastState` shows.
@@ -288,14 +338,13 @@ fn states<'a>(
     container: &Container,
     known: &'a ContainerState,
 ) -> (Value, Option<&'a Termination>) {
-    let waiting =
-        |reason: &str, message: Option<&str>| json!({"waiting": {"reason": reason, "message": message}});
     let last = known.last.as_ref();
     let starting = if view.spec.init_containers.is_empty() {
-        "ContainerCreating"
+        REASON_CREATING
     } else {
         "PodInitializing"
     };
+
     match &known.run {
         Run::Created | Run::Starting => match &known.refusal {
             Some(refusal) => (waiting(&refusal.reason, Some(&refusal.message)), last),
@@ -303,10 +352,11 @@ fn states<'a>(
         },
         Run::Running(running) => (json!({"running": {"startedAt": time(running.since)}}), last),
         Run::Ended(ended) => {
-            let is_back = !is_terminating(view, state) && restarts(view, &container.name, ended.code);
-            if !is_back {
+            let will_restart = !is_terminating(view, state) && restarts(view, &container.name, ended.code);
+            if !will_restart {
                 return (json!({"terminated": terminated(ended)}), last);
             }
+
             let pause = known.again.duration_since(ended.finished).as_secs();
             let message = format!(
                 "back-off {pause}s restarting failed container={} pod={}",
@@ -318,14 +368,21 @@ fn states<'a>(
     }
 }
 
+fn waiting(reason: &str, message: Option<&str>) -> Value {
+    json!({"waiting": {"reason": reason, "message": message}})
+}
+
 fn terminated(ended: &Termination) -> Value {
-    let text = |text: &str| Some(text.to_string()).filter(|text| !text.is_empty());
     json!({
         "exitCode": ended.code,
         "reason": ended.reason,
-        "message": text(&ended.message),
+        "message": non_empty(&ended.message),
         "startedAt": time(ended.started),
         "finishedAt": time(ended.finished),
-        "containerID": text(&ended.id),
+        "containerID": non_empty(&ended.id),
     })
+}
+
+fn non_empty(text: &str) -> Option<&str> {
+    if text.is_empty() { None } else { Some(text) }
 }

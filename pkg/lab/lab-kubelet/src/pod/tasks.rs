@@ -46,6 +46,7 @@ impl PodTasks {
             resource: Some(PODS),
             ..Scope::default()
         };
+
         let (shared, events) = Shared::new(config, context, runtime);
         Self {
             shared: Arc::new(shared),
@@ -68,11 +69,18 @@ impl PodTasks {
     /// Runs until shutdown. The containers keep running afterwards.
     pub async fn run(mut self) -> anyhow::Result<()> {
         std::fs::create_dir_all(&self.shared.node_dir).context("create the directory for volumes")?;
-        let running = self.shared.runtime.running().await;
-        for (spec, container) in running.context("find the containers of the previous agent")? {
+
+        let running = self
+            .shared
+            .runtime
+            .running()
+            .await
+            .context("find the containers of the previous agent")?;
+        for (spec, container) in running {
             let survivors = self.survivors.entry(spec.pod_uid).or_default();
             survivors.insert(spec.name, container);
         }
+
         let shutdown = self.shutdown.clone();
         shutdown.run_until_cancelled(self.follow()).await;
         self.events.abort();
@@ -130,15 +138,19 @@ impl PodTasks {
                 // The watch reports the other pods. Its list may be older than this one, and would terminate
                 // them.
                 Ok(current) => {
-                    known
-                        .iter()
-                        .filter_map(|uid| current.get(uid))
-                        .for_each(|pod| self.apply(pod));
+                    for pod in known.iter().filter_map(|uid| current.get(uid)) {
+                        self.apply(pod);
+                    }
                     self.terminate_missing(&known, &current);
                 }
-                Err(_) => first.values().for_each(|pod| self.apply(pod)),
+                Err(_) => {
+                    for pod in first.values() {
+                        self.apply(pod);
+                    }
+                }
             }
         }
+
         self.ready.ready();
         (known, request)
     }
@@ -159,7 +171,10 @@ impl PodTasks {
             Change::Apply(object) => self.apply(&object),
             Change::Delete(object) => self.gone(object.metadata.uid.as_deref().unwrap_or_default()),
             Change::Reset(objects) => {
-                objects.iter().for_each(|object| self.apply(object));
+                for object in &objects {
+                    self.apply(object);
+                }
+
                 // The directories include those of pods that were deleted while this program was not running.
                 let mut known: HashSet<String> = self.views.keys().cloned().collect();
                 known.extend(PodFiles::all(&self.shared.run_dir));
@@ -172,15 +187,18 @@ impl PodTasks {
         if is_started_elsewhere(object) {
             return;
         }
+
         let view = match PodView::of(object) {
             Ok(mut view) => {
                 // A deletion is final, even if an older state of the pod arrives later: its network may
                 // already be gone.
-                let known = self
+                if let Some(known) = self
                     .views
                     .get(&view.uid)
-                    .and_then(|known| known.borrow().deletion);
-                view.deletion = view.deletion.into_iter().chain(known).min();
+                    .and_then(|known| known.borrow().deletion)
+                {
+                    view.deletion = Some(view.deletion.map_or(known, |grace| grace.min(known)));
+                }
                 Arc::new(view)
             }
             Err(error) => {
@@ -189,6 +207,7 @@ impl PodTasks {
                 return;
             }
         };
+
         let latest = LatestPod {
             object: object.clone(),
             view: view.clone(),
@@ -206,6 +225,7 @@ impl PodTasks {
             }
             return;
         }
+
         let files = PodFiles::new(&self.shared.run_dir, &view.uid);
         let is_known = files.state().exists();
         // Finalizers hold the object of a pod that is gone.
@@ -233,13 +253,19 @@ impl PodTasks {
     /// Terminates a pod of a previous agent whose object no longer exists.
     fn restore(&mut self, uid: &str) {
         let files = PodFiles::new(&self.shared.run_dir, uid);
-        let object: Option<WholeObject> = read_json(&files.object());
-        let view = object.as_ref().and_then(|object| PodView::of(object).ok());
-        if let (Some(object), Some(mut view)) = (object, view) {
-            view.deletion = Some(GRACE_FORCE_DELETED);
-            let (object, view) = (Arc::new(object), Arc::new(view));
-            self.start(files, LatestPod { object, view });
-        }
+        let Some(object) = read_json::<WholeObject>(&files.object()) else {
+            return;
+        };
+        let Ok(mut view) = PodView::of(&object) else {
+            return;
+        };
+
+        view.deletion = Some(GRACE_FORCE_DELETED);
+        let latest = LatestPod {
+            object: Arc::new(object),
+            view: Arc::new(view),
+        };
+        self.start(files, latest);
     }
 
     fn start(&mut self, files: PodFiles, latest: LatestPod) {
@@ -251,16 +277,24 @@ impl PodTasks {
             tracing::error!(object.kind = "Pod", object.name = view.key.name, %error, "cannot create the directory of a pod");
             return;
         }
+
         let uid = view.uid.clone();
         let survivors = self.survivors.remove(&uid).unwrap_or_default();
-        let netns = (!view.spec.host_network).then(|| self.shared.netns(&view));
+        let netns = if view.spec.host_network {
+            None
+        } else {
+            Some(self.shared.netns(&view))
+        };
         let entry = Arc::new(PodEntry::new(files, netns, latest));
+
         let (sender, views) = watch::channel(view);
         self.views.retain(|_, sender| !sender.is_closed());
         self.views.insert(uid.clone(), sender);
         self.pods.insert(uid.clone(), entry.clone());
+
         let worker = node_driver::worker(self.shared.clone(), entry, views, survivors);
-        let (pods, shutdown) = (self.pods.clone(), self.shutdown.clone());
+        let pods = self.pods.clone();
+        let shutdown = self.shutdown.clone();
         svcnet_runtime::task::spawn(async move {
             if shutdown.run_until_cancelled(worker.run()).await.is_some() {
                 pods.remove(&uid);

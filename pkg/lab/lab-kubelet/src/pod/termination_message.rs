@@ -21,6 +21,7 @@ impl Executor {
         let Some((_, container)) = self.view.spec.container(name) else {
             return String::new();
         };
+
         let mut message = read_tail(&self.files.message(name), MESSAGE_MAX).unwrap_or_default();
         if message.is_empty() && code != 0 && container.termination_message_policy == "FallbackToLogsOnError"
         {
@@ -29,6 +30,7 @@ impl Executor {
         if message.is_empty() && code == CODE_NO_PROGRAM {
             return self.missing_program(container).unwrap_or_default();
         }
+
         String::from_utf8_lossy(&message).into_owned()
     }
 

@@ -6,6 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
+use super::error::PodError;
 use super::plan::{Operation, is_started, plan};
 use super::state::{PodState, Run, StartRejection, StopSignal, later};
 use super::status::status;
@@ -105,7 +106,13 @@ impl Simulation {
 
     fn complete(&mut self, operation: &Operation, is_ok: bool) {
         self.pending.retain(|pending| pending != operation);
-        let result = || if is_ok { Ok(()) } else { Err("refused".to_string()) };
+        let result = || {
+            if is_ok {
+                Ok(())
+            } else {
+                Err(PodError::new("refused"))
+            }
+        };
         let observation = match operation.clone() {
             Operation::WriteVolumes => Observation::VolumesWritten(result().map(|()| None)),
             Operation::Connect => {
@@ -118,7 +125,12 @@ impl Simulation {
                     id: "svcnet://1".to_string(),
                     image_id: "svcnet://stand-in/nginx".to_string(),
                 };
-                Observation::Started(name, result().map(|()| started).map_err(StartError::Failed))
+                Observation::Started(
+                    name,
+                    result()
+                        .map(|()| started)
+                        .map_err(|error| StartError::Failed(error.to_string())),
+                )
             }
             Operation::PostStart(name) => Observation::PostStartEnded(name, result()),
             Operation::PreStop(name) => Observation::PreStopEnded(name, result()),

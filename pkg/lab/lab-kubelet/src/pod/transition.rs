@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use jiff::Timestamp;
 
+use super::error::PodError;
 use super::plan::{Operation, StopReason, is_terminating};
 use super::state::{
     ContainerState, Hook, PodFailure, PodState, RetriedAction, Run, Running, StartRejection, Stop,
@@ -11,6 +12,8 @@ use super::state::{
 };
 use super::view::{Container, PodView, ProbeKind};
 
+/// The reason of the Event for a delayed restart.
+pub(super) const REASON_BACK_OFF: &str = "BackOff";
 /// Minimum termination grace period, in seconds.
 const GRACE_MIN: i64 = 2;
 /// Delay before retrying a rejected container, in seconds. A change to its ConfigMaps or Secrets retries it
@@ -23,15 +26,15 @@ const CODE_NOT_STARTED: i32 = 128;
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Observation {
     /// Contains the time at which the next token has to be renewed.
-    VolumesWritten(Result<Option<Timestamp>, String>),
-    Connected(Result<Vec<IpAddr>, String>),
+    VolumesWritten(Result<Option<Timestamp>, PodError>),
+    Connected(Result<Vec<IpAddr>, PodError>),
     Started(String, Result<StartedContainer, StartError>),
-    PostStartEnded(String, Result<(), String>),
-    PreStopEnded(String, Result<(), String>),
-    Probed(String, ProbeKind, Result<(), String>),
+    PostStartEnded(String, Result<(), PodError>),
+    PreStopEnded(String, Result<(), PodError>),
+    Probed(String, ProbeKind, Result<(), PodError>),
     Exited(String, ContainerExit),
-    Disconnected(Result<(), String>),
-    Removed(Result<(), String>),
+    Disconnected(Result<(), PodError>),
+    Removed(Result<(), PodError>),
     /// A ConfigMap or Secret that the pod uses has changed, or a label of the pod.
     SourceChanged,
 }
@@ -122,6 +125,7 @@ impl PodState {
                 reason,
             } => return self.stop(container, *grace, *reason, now),
         }
+
         None
     }
 
@@ -130,8 +134,9 @@ impl PodState {
             StopReason::PodEnds => *self.ending.get_or_insert(now),
             _ => now,
         };
-        let deadline = later(since, seconds(i64::try_from(grace).unwrap_or(i64::MAX)));
-        let deadline = deadline.max(later(now, seconds(GRACE_MIN)));
+        let deadline = later(since, seconds(i64::try_from(grace).unwrap_or(i64::MAX)))
+            .max(later(now, seconds(GRACE_MIN)));
+
         let running = self.running_mut(name)?;
         if let Some(stop) = &mut running.stop {
             // The pod is deleted with a shorter grace period.
@@ -139,12 +144,14 @@ impl PodState {
             stop.deadline = stop.deadline.min(deadline);
             return None;
         }
+
         running.stop = Some(Stop {
             grace,
             deadline,
             pre_stop: Hook::Due,
             sent: None,
         });
+
         let message = match reason {
             StopReason::PodEnds => format!("Stopping container {name}"),
             StopReason::FailedStartup => format!("Container {name} failed startup probe, will be restarted"),
@@ -172,7 +179,11 @@ impl PodState {
                     self.renewal = *renewal;
                 }
                 let failure = self.volumes.take(written.map(drop), now, "FailedMount");
-                failure.or_else(|| host_paths(view).filter(|_| is_first))
+                if failure.is_none() && is_first {
+                    host_paths(view)
+                } else {
+                    failure
+                }
             }
             Observation::Connected(connected) => {
                 if let Ok(addresses) = &connected {
@@ -193,20 +204,24 @@ impl PodState {
                 let running = self.running_mut(&name)?;
                 running.post_start = if result.is_ok() { Hook::Done } else { Hook::Failed };
                 let why = result.err()?;
-                Some(Notice::warning(&name, "FailedPostStartHook", why))
+                Some(Notice::warning(&name, "FailedPostStartHook", why.to_string()))
             }
             Observation::PreStopEnded(name, result) => {
                 self.running_mut(&name)?.stop.as_mut()?.pre_stop = Hook::Done;
                 let why = result.err()?;
-                Some(Notice::warning(&name, "FailedPreStopHook", why))
+                Some(Notice::warning(&name, "FailedPreStopHook", why.to_string()))
             }
             Observation::Probed(name, kind, result) => {
                 let (_, container) = view.spec.container(&name)?;
                 let running = self.running_mut(&name)?;
-                let (probe, since) = (container.probe(kind)?, running.since);
-                let state = running.probe_mut(kind);
-                let is_counted = state.take(result.is_ok(), probe, since, now);
-                let why = result.err().filter(|_| is_counted)?;
+                let probe = container.probe(kind)?;
+                let since = running.since;
+                let is_counted = running.probe_mut(kind).take(result.is_ok(), probe, since, now);
+                if !is_counted {
+                    return None;
+                }
+
+                let why = result.err()?;
                 let message = format!("{kind:?} probe failed: {why}");
                 Some(Notice::warning(&name, "Unhealthy", message))
             }
@@ -230,6 +245,7 @@ impl PodState {
             0 => "Completed",
             _ => "Error",
         };
+
         let termination = Termination {
             id: running.id.clone(),
             code: exit.code,
@@ -238,6 +254,7 @@ impl PodState {
             started: running.since,
             finished: now,
         };
+
         self.containers.get_mut(name)?.ended(termination);
         self.backoff(view, name, exit.code, now)
     }
@@ -248,31 +265,35 @@ impl PodState {
         if !waits || is_terminating(view, self) || !restarts(view, name, code) {
             return None;
         }
+
         let message = format!(
             "Back-off restarting failed container {name} in pod {}",
             pod_text(view)
         );
-        Some(Notice::warning(name, "BackOff", message))
+        Some(Notice::warning(name, REASON_BACK_OFF, message))
     }
 }
 
 /// Returns an Event that explains what `hostPath` means in a lab.
 fn host_paths(view: &PodView) -> Option<Notice> {
-    let volumes = view
+    let paths: Vec<&str> = view
         .spec
         .volumes
         .iter()
-        .filter_map(|volume| volume.host_path.as_ref());
-    let paths: Vec<&str> = volumes.map(|host| host.path.as_str()).collect();
-    (!paths.is_empty()).then(|| Notice {
+        .filter_map(|volume| volume.host_path.as_ref())
+        .map(|host| host.path.as_str())
+        .collect();
+    if paths.is_empty() {
+        return None;
+    }
+
+    let message = format!(
+        "{}: hostPath volumes of a lab are directories of its node, not of this machine",
+        paths.join(", ")
+    );
+    Some(Notice {
         is_warning: false,
-        ..Notice::of_pod(
-            "HostPath",
-            format!(
-                "{}: hostPath volumes of a lab are directories of its node, not of this machine",
-                paths.join(", ")
-            ),
-        )
+        ..Notice::of_pod("HostPath", message)
     })
 }
 
@@ -282,9 +303,9 @@ pub(crate) fn pod_text(view: &PodView) -> String {
 }
 
 impl RetriedAction {
-    fn take(&mut self, result: Result<(), String>, now: Timestamp, reason: &'static str) -> Option<Notice> {
+    fn take(&mut self, result: Result<(), PodError>, now: Timestamp, reason: &'static str) -> Option<Notice> {
         self.ended(result.is_ok(), now);
-        result.err().map(|why| Notice::of_pod(reason, why))
+        result.err().map(|why| Notice::of_pod(reason, why.to_string()))
     }
 }
 
@@ -304,6 +325,7 @@ impl ContainerState {
     ) -> Option<Notice> {
         let name = &container.name;
         self.refusal = None;
+
         match started {
             Ok(started) => {
                 let post_start = match container.lifecycle.post_start {
@@ -325,7 +347,8 @@ impl ContainerState {
             }
             Err(StartError::Refused(refusal)) => {
                 let message = format!("Error: {}", refusal.message);
-                (self.run, self.refusal) = (Run::Created, Some(refusal));
+                self.run = Run::Created;
+                self.refusal = Some(refusal);
                 self.again = later(now, seconds(REFUSED_RETRY_SECONDS));
                 Some(Notice::warning(name, "Failed", message))
             }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path};
 
 use super::environment::PodContext;
+use super::error::PodError;
 use super::view::{Container, DownwardApi, ObjectFiles, Projection, Source, TokenFile, Volume};
 
 /// The `defaultMode` of Kubernetes.
@@ -24,7 +25,7 @@ pub(crate) fn files(
     volume: &Volume,
     context: &PodContext<'_>,
     tokens: &Tokens,
-) -> Result<Option<Files>, String> {
+) -> Result<Option<Files>, PodError> {
     let mut files = Files::new();
     let projected;
     let (mode, sources) = if let Some(given) = &volume.projected {
@@ -42,6 +43,7 @@ pub(crate) fn files(
         projected = [source];
         (None, projected.as_slice())
     };
+
     for source in sources {
         if let Some(given) = &source.config_map {
             let of = Source::ConfigMap(given.name.clone());
@@ -60,23 +62,27 @@ pub(crate) fn files(
             add(&mut files, &token.path, text.clone().into_bytes(), mode)?;
         }
     }
+
     Ok(Some(files))
 }
 
 /// The tokens that a pod's volumes project.
 pub(crate) fn tokens_needed(volumes: &[Volume]) -> impl Iterator<Item = &TokenFile> {
-    let projected = volumes.iter().filter_map(|volume| volume.projected.as_ref());
-    let sources = projected.flat_map(|projected| &projected.sources);
-    sources.filter_map(|source| source.service_account_token.as_ref())
+    volumes
+        .iter()
+        .filter_map(|volume| volume.projected.as_ref())
+        .flat_map(|projected| &projected.sources)
+        .filter_map(|source| source.service_account_token.as_ref())
 }
 
-fn add(files: &mut Files, path: &str, content: Vec<u8>, mode: Option<u32>) -> Result<(), String> {
+fn add(files: &mut Files, path: &str, content: Vec<u8>, mode: Option<u32>) -> Result<(), PodError> {
     let is_inside = Path::new(path)
         .components()
         .all(|part| matches!(part, Component::Normal(_)));
     if path.is_empty() || !is_inside {
-        return Err(format!("{path:?} is not a path within a volume"));
+        return Err(PodError::new(format!("{path:?} is not a path within a volume")));
     }
+
     let mode = mode.unwrap_or(MODE_DEFAULT);
     files.insert(path.to_string(), VolumeFile { content, mode });
     Ok(())
@@ -88,16 +94,18 @@ fn add_object(
     mode: Option<u32>,
     context: &PodContext<'_>,
     files: &mut Files,
-) -> Result<(), String> {
+) -> Result<(), PodError> {
     let Some(content) = context.content(source, given.optional)? else {
         return Ok(());
     };
+
     let mode = given.default_mode.or(mode);
     if given.items.is_empty() {
         return content
             .iter()
             .try_for_each(|(key, value)| add(files, key, value.clone(), mode));
     }
+
     for item in &given.items {
         match content.get(&item.key) {
             Some(value) => add(files, &item.path, value.clone(), item.mode.or(mode))?,
@@ -107,10 +115,14 @@ fn add_object(
                     Source::ConfigMap(_) => "config",
                     Source::Secret(_) => "secret",
                 };
-                return Err(format!("references non-existent {kind} key: {}", item.key));
+                return Err(PodError::new(format!(
+                    "references non-existent {kind} key: {}",
+                    item.key
+                )));
             }
         }
     }
+
     Ok(())
 }
 
@@ -119,7 +131,7 @@ fn add_fields(
     mode: Option<u32>,
     context: &PodContext<'_>,
     files: &mut Files,
-) -> Result<(), String> {
+) -> Result<(), PodError> {
     for item in &given.items {
         let text = match (&item.field_ref, &item.resource_field_ref) {
             (Some(field), _) => context.field(field)?,
@@ -129,6 +141,7 @@ fn add_fields(
         let mode = item.mode.or(given.default_mode).or(mode);
         add(files, &item.path, text.into_bytes(), mode)?;
     }
+
     Ok(())
 }
 
@@ -166,7 +179,8 @@ mod tests {
             sources: &sources,
         };
         let tokens = tokens_needed(&view.spec.volumes).map(|token| (token.clone(), "jwt".to_string()));
-        let found = files(&view.spec.volumes[0], &context, &tokens.collect())?;
+        let found =
+            files(&view.spec.volumes[0], &context, &tokens.collect()).map_err(|error| error.to_string())?;
         let line = |(path, file): (&String, &VolumeFile)| {
             format!(
                 "{path} {:o} {}",

@@ -78,11 +78,13 @@ impl Worker {
             work: FuturesUnordered::new(),
             report: Report::default(),
         };
+
         for (name, container) in survivors {
             if worker.state.running(&name).is_some() {
                 worker.follow(name, container);
             }
         }
+
         worker
     }
 
@@ -101,6 +103,7 @@ impl Worker {
             if !plan.operations.is_empty() {
                 continue;
             }
+
             self.report(now);
             if !self.state.removal.is_begun() {
                 self.driver.save(&self.state);
@@ -108,16 +111,21 @@ impl Worker {
             if self.state.removal.is_done() {
                 return;
             }
+
             self.wait(plan.again).await;
         }
     }
 
     async fn wait(&mut self, again: Option<Timestamp>) {
-        let pause = again.map(|again| {
-            let pause = again.duration_since(self.driver.now());
-            Instant::now() + Duration::try_from(pause).unwrap_or_default()
+        let planned = again.map(|again| {
+            let delay = again.duration_since(self.driver.now());
+            Instant::now() + Duration::try_from(delay).unwrap_or_default()
         });
-        let pause = [pause, self.report.again].into_iter().flatten().min();
+        let deadline = match (planned, self.report.again) {
+            (Some(planned), Some(retry)) => Some(planned.min(retry)),
+            (planned, retry) => planned.or(retry),
+        };
+
         let observation = tokio::select! {
             Some(outcome) = self.work.next() => return self.take(outcome),
             Ok(()) = self.views.changed() => {
@@ -129,8 +137,9 @@ impl Worker {
                 self.report.accepted = None;
                 return;
             }
-            () = svcnet_runtime::if_any(pause.map(tokio::time::sleep_until)) => return,
+            () = svcnet_runtime::if_any(deadline.map(tokio::time::sleep_until)) => return,
         };
+
         self.observe(observation);
     }
 
@@ -139,7 +148,7 @@ impl Worker {
         if before.spec.sources() != self.view.spec.sources() {
             self.sources = self.driver.watch_sources(&self.view);
         }
-        if (&before.labels, &before.annotations) != (&self.view.labels, &self.view.annotations) {
+        if before.labels != self.view.labels || before.annotations != self.view.annotations {
             self.observe(Observation::SourceChanged);
         }
     }
@@ -178,7 +187,8 @@ impl Worker {
         self.driver.register(&name, &container);
         self.containers.insert(name.clone(), container.clone());
 
-        let (driver, pod) = (self.driver.clone(), self.snapshot());
+        let driver = self.driver.clone();
+        let pod = self.snapshot();
         self.work.push(Box::pin(async move {
             let exit = container.wait().await;
             let message = driver.exited(pod, &name, exit.code).await;
@@ -200,33 +210,37 @@ impl Worker {
     }
 
     fn execute(&mut self, operation: &Operation) -> BoxFuture<'static, Outcome> {
-        let (driver, pod) = (self.driver.clone(), self.snapshot());
-        let observed = Outcome::Observed;
+        let driver = self.driver.clone();
+        let pod = self.snapshot();
+
         match operation.clone() {
             Operation::WriteVolumes => {
                 self.sources.mark_seen();
-                Box::pin(
-                    async move { observed(Observation::VolumesWritten(driver.write_volumes(pod).await)) },
-                )
+                Box::pin(async move {
+                    Outcome::Observed(Observation::VolumesWritten(driver.write_volumes(pod).await))
+                })
             }
             Operation::Connect => {
-                Box::pin(async move { observed(Observation::Connected(driver.connect(pod).await)) })
+                Box::pin(async move { Outcome::Observed(Observation::Connected(driver.connect(pod).await)) })
             }
             Operation::Disconnect => {
-                Box::pin(async move { observed(Observation::Disconnected(driver.disconnect(pod).await)) })
+                Box::pin(
+                    async move { Outcome::Observed(Observation::Disconnected(driver.disconnect(pod).await)) },
+                )
             }
             Operation::Remove => {
                 // The Job controller needs the pod's final status, and keeps its object until then.
-                let last = self.status(self.driver.now());
-                let last = last.filter(|last| self.report.accepted.as_ref() != Some(last));
-                Box::pin(async move { observed(Observation::Removed(driver.remove(pod, last).await)) })
+                let last = self.unreported_status(self.driver.now());
+                Box::pin(
+                    async move { Outcome::Observed(Observation::Removed(driver.remove(pod, last).await)) },
+                )
             }
             Operation::Start(name) => {
                 let attempt = self.attempt(&name);
                 Box::pin(async move {
                     match driver.start(pod, &name, attempt).await {
                         Ok(launched) => Outcome::Started(name, launched),
-                        Err(error) => observed(Observation::Started(name, Err(error))),
+                        Err(error) => Outcome::Observed(Observation::Started(name, Err(error))),
                     }
                 })
             }
@@ -253,9 +267,11 @@ impl Worker {
     }
 
     fn hook(&self, name: String, is_start: bool) -> BoxFuture<'static, Outcome> {
-        let (target, attempt) = (self.target(&name), self.attempt(&name));
+        let target = self.target(&name);
+        let attempt = self.attempt(&name);
         let lifecycle = target.as_ref().map(|target| target.view.lifecycle.clone());
         let handler = lifecycle.and_then(|all| if is_start { all.post_start } else { all.pre_stop });
+
         Box::pin(async move {
             let result = match (&target, &handler) {
                 (Some(target), Some(handler)) => target.handle(handler, None).await,
@@ -271,8 +287,10 @@ impl Worker {
     }
 
     fn probe(&self, name: String, kind: ProbeKind) -> BoxFuture<'static, Outcome> {
-        let (target, attempt) = (self.target(&name), self.attempt(&name));
+        let target = self.target(&name);
+        let attempt = self.attempt(&name);
         let driver = self.driver.clone();
+
         Box::pin(async move {
             let Some(target) = target else {
                 return Outcome::Nothing;
@@ -290,11 +308,13 @@ impl Worker {
         let Some(target) = self.target(name) else {
             return Box::pin(std::future::ready(Outcome::Nothing));
         };
+
         let own: Option<Signal> = target.view.lifecycle.stop_signal.parse().ok();
         let signal = match signal {
             StopSignal::Ask => own.unwrap_or(Signal::SIGTERM),
             StopSignal::Kill => Signal::SIGKILL,
         };
+
         Box::pin(async move {
             if let Err(error) = target.container.signal(signal).await {
                 tracing::debug!(%error, "cannot signal a container, which may have exited");
@@ -303,10 +323,12 @@ impl Worker {
         })
     }
 
-    /// `None` if the driver withholds the status.
-    fn status(&mut self, now: Timestamp) -> Option<Value> {
+    /// `None` if the driver withholds the status, or if the API server has it.
+    fn unreported_status(&mut self, now: Timestamp) -> Option<Value> {
         let status = status(&self.view, &mut self.state, self.driver.node_ips(), now);
-        self.driver.prepare_status(status)
+        self.driver
+            .prepare_status(status)
+            .filter(|status| self.report.accepted.as_ref() != Some(status))
     }
 
     /// Writes the status, unless the API server has it.
@@ -316,16 +338,21 @@ impl Worker {
             self.report.again = None;
             return;
         }
-        let status = self.status(now);
-        let Some(status) = status.filter(|status| self.report.accepted.as_ref() != Some(status)) else {
+
+        let Some(status) = self.unreported_status(now) else {
             self.report.again = None;
             return;
         };
+
         if self.report.is_running || self.report.again.is_some_and(|again| again > Instant::now()) {
             return;
         }
-        (self.report.is_running, self.report.again) = (true, None);
-        let (driver, view) = (self.driver.clone(), self.view.clone());
+
+        self.report.is_running = true;
+        self.report.again = None;
+
+        let driver = self.driver.clone();
+        let view = self.view.clone();
         self.work.push(Box::pin(async move {
             let result = driver.write_status(&view, &status).await;
             Outcome::Reported(status, result)

@@ -409,7 +409,7 @@ async fn a_volume_is_mounted_only_on_a_node_that_matches_its_affinity() {
     };
 
     move_to("b");
-    let refusal = executor.clone().write_volumes().await.unwrap_err();
+    let refusal = executor.clone().write_volumes().await.unwrap_err().to_string();
     assert!(
         refusal.contains("NodeAffinity check failed") && !directory.exists(),
         "{refusal}"

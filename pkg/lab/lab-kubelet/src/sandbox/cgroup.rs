@@ -61,6 +61,7 @@ impl Cgroup {
                 group.missing.push(controller.to_string());
                 continue;
             };
+
             let created = group.add(
                 Group {
                     name: if hierarchies.is_unified { "" } else { controller }.to_string(),
@@ -73,6 +74,7 @@ impl Cgroup {
                 return Err(error);
             }
         }
+
         Ok(group)
     }
 
@@ -83,6 +85,7 @@ impl Cgroup {
                 .with_context(|| format!("create the control group {}", directory.display()))?;
             self.groups.push(group);
         }
+
         for (name, value) in files {
             let path = directory.join(name);
             match fs::write(&path, value) {
@@ -91,6 +94,7 @@ impl Cgroup {
                 written => written.with_context(|| format!("write {value} to {}", path.display()))?,
             }
         }
+
         Ok(())
     }
 
@@ -108,6 +112,7 @@ impl Cgroup {
             fs::write(directory.join("cgroup.procs"), "0")
                 .with_context(|| format!("enter the control group {}", directory.display()))?;
         }
+
         Ok(())
     }
 
@@ -126,9 +131,11 @@ impl Cgroup {
 
     /// The processes in the group. All controllers have the same ones.
     pub(super) fn processes(&self) -> Vec<u32> {
-        let file = self.groups.first().map(|group| group.path.join("cgroup.procs"));
-        let listed = file.and_then(|file| fs::read_to_string(file).ok());
-        let listed = listed.unwrap_or_default();
+        let Some(group) = self.groups.first() else {
+            return Vec::new();
+        };
+
+        let listed = fs::read_to_string(group.path.join("cgroup.procs")).unwrap_or_default();
         listed.lines().filter_map(|line| line.parse().ok()).collect()
     }
 
@@ -170,6 +177,7 @@ impl Cgroup {
 fn settings(limits: &Limits, is_unified: bool) -> Vec<(&'static str, Vec<(&'static str, String)>)> {
     let count = limits.processes.unwrap_or(PROCESSES_MAX).to_string();
     let mut settings = vec![(PROCESSES, vec![("pids.max", count)])];
+
     if let Some(bytes) = limits.memory {
         let files = if is_unified {
             vec![
@@ -186,6 +194,7 @@ fn settings(limits: &Limits, is_unified: bool) -> Vec<(&'static str, Vec<(&'stat
         };
         settings.push((MEMORY, files));
     }
+
     if let Some(thousandths) = limits.cpu {
         // The kernel refuses less than a millisecond.
         let quota = (thousandths * CPU_PERIOD / 1000).max(1000);
@@ -196,17 +205,19 @@ fn settings(limits: &Limits, is_unified: bool) -> Vec<(&'static str, Vec<(&'stat
         };
         settings.push((CPU, vec![file]));
     }
+
     settings
 }
 
 impl Hierarchies {
     fn find() -> anyhow::Result<Self> {
-        let read = |path: &str| fs::read_to_string(path).with_context(|| format!("read {path}"));
-        let mounts = read("/proc/self/mountinfo")?;
-        let found = Self::of_version_1(&mounts, &read("/proc/self/cgroup")?);
+        let mounts = fs::read_to_string("/proc/self/mountinfo").context("read /proc/self/mountinfo")?;
+        let own = fs::read_to_string("/proc/self/cgroup").context("read /proc/self/cgroup")?;
+        let found = Self::of_version_1(&mounts, &own);
         if !found.controllers.is_empty() {
             return Ok(found);
         }
+
         let top = mounts
             .lines()
             .filter_map(Mount::parse)
@@ -219,24 +230,24 @@ impl Hierarchies {
         for line in own.lines() {
             // 4:memory:/user.slice
             let mut fields = line.splitn(3, ':').skip(1);
-            let (Some(names), Some(group)) = (fields.next(), fields.next()) else {
-                continue;
-            };
+            let Some(names) = fields.next() else { continue };
+            let Some(group) = fields.next() else { continue };
+
             for name in names
                 .split(',')
                 .filter(|name| [MEMORY, PROCESSES, CPU].contains(name))
             {
-                let mut mounted = mounts.lines().filter_map(Mount::parse);
-                let mount = mounted.find(|mount| {
+                let mount = mounts.lines().filter_map(Mount::parse).find(|mount| {
                     mount.kind == "cgroup" && mount.options.split(',').any(|option| option == name)
                 });
-                let below = mount.and_then(|mount| {
-                    let below = Path::new(group).strip_prefix(mount.root).ok()?;
-                    Some(mount.path.join(below))
-                });
-                controllers.extend(below.map(|path| (name.to_string(), path)));
+                if let Some(mount) = mount
+                    && let Ok(below) = Path::new(group).strip_prefix(mount.root)
+                {
+                    controllers.insert(name.to_string(), mount.path.join(below));
+                }
             }
         }
+
         Self {
             controllers,
             is_unified: false,
@@ -244,16 +255,20 @@ impl Hierarchies {
     }
 
     fn of_version_2(top: &Path) -> Self {
-        let has = fs::read_to_string(top.join("cgroup.controllers")).unwrap_or_default();
-        let controllers = [MEMORY, PROCESSES, CPU].into_iter().filter(|name| {
+        let available = fs::read_to_string(top.join("cgroup.controllers")).unwrap_or_default();
+
+        let mut controllers = BTreeMap::new();
+        for name in [MEMORY, PROCESSES, CPU] {
             // Refused in a container that does not own its control groups.
-            has.split_whitespace().any(|it| it == *name)
+            if available.split_whitespace().any(|it| it == name)
                 && fs::write(top.join("cgroup.subtree_control"), format!("+{name}")).is_ok()
-        });
+            {
+                controllers.insert(name.to_string(), top.to_path_buf());
+            }
+        }
+
         Self {
-            controllers: controllers
-                .map(|name| (name.to_string(), top.to_path_buf()))
-                .collect(),
+            controllers,
             is_unified: true,
         }
     }

@@ -66,8 +66,8 @@ impl Directory {
     }
 
     pub(super) fn record(&self) -> anyhow::Result<Record> {
-        let record = self.read("record.json")?;
-        record.with_context(|| format!("{} has no container", self.0.display()))
+        self.read("record.json")?
+            .with_context(|| format!("{} has no container", self.0.display()))
     }
 
     pub(super) fn write_record(&self, record: &Record) -> anyhow::Result<()> {
@@ -115,38 +115,40 @@ impl Directory {
                 _ => Err(error),
             })?;
         }
+
         Ok(())
     }
 
     pub(super) fn write_image(&self, files: &[ImageFile]) -> anyhow::Result<()> {
         for file in files {
             let path = self.host_path_of(&file.path)?;
-            let context = || format!("write {} of the image", file.path.display());
-            create_directories(&self.0, &path).with_context(context)?;
             let mode = if file.executable { 0o755 } else { 0o644 };
-            fs::write(&path, &file.content)
+            create_directories(&self.0, &path)
+                .and_then(|()| fs::write(&path, &file.content))
                 .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(mode)))
-                .with_context(context)?;
+                .with_context(|| format!("write {} of the image", file.path.display()))?;
         }
+
         Ok(())
     }
 
     /// Maps a path in the container to a path on the host.
     fn host_path_of(&self, path: &Path) -> anyhow::Result<PathBuf> {
-        let names: Option<Vec<&str>> = path
+        let names = path
             .components()
             .filter(|component| *component != Component::RootDir)
             .map(|component| match component {
                 Component::Normal(name) => name.to_str(),
                 _ => None,
             })
-            .collect();
-        let names = names.filter(|names| !names.is_empty());
-        let names =
-            names.with_context(|| format!("{} is not a path for a file of an image", path.display()))?;
+            .collect::<Option<Vec<&str>>>()
+            .filter(|names| !names.is_empty())
+            .with_context(|| format!("{} is not a path for a file of an image", path.display()))?;
+
         if !PROGRAMS.contains(&names[0]) {
             return Ok(self.root().join(names.iter().collect::<PathBuf>()));
         }
+
         // /bin/NAME is /usr/bin/NAME where /bin is a link.
         let target = fs::read_link(Path::new("/").join(names[0])).unwrap_or_else(|_| names[0].into());
         let target = target.strip_prefix("/").unwrap_or(&target).to_path_buf();
@@ -172,8 +174,9 @@ impl Directory {
     fn write(&self, name: &str, value: &impl Serialize) -> anyhow::Result<()> {
         let path = self.0.join(name);
         let draft = svcnet_files::draft(&path);
-        let written = fs::write(&draft, serde_json::to_vec(value)?).and_then(|()| fs::rename(&draft, &path));
-        written.with_context(|| format!("write {}", path.display()))
+        fs::write(&draft, serde_json::to_vec(value)?)
+            .and_then(|()| fs::rename(&draft, &path))
+            .with_context(|| format!("write {}", path.display()))
     }
 }
 
@@ -189,6 +192,7 @@ fn create_directories(below: &Path, file: &Path) -> io::Result<()> {
         fs::create_dir(path)?;
         fs::set_permissions(path, Permissions::from_mode(0o755))?;
     }
+
     Ok(())
 }
 

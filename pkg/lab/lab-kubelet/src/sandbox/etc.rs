@@ -59,30 +59,35 @@ pub(super) fn write(to: &Path, spec: &ContainerSpec) -> io::Result<()> {
             add(to, name, &content)?;
         }
     }
+
     for name in ["passwd", "group"] {
         let accounts = fs::read_to_string(host.join(name)).unwrap_or_default();
         add(to, name, system_accounts(&accounts).as_bytes())?;
     }
+
     // Use the namespace's file as `ip netns exec` does, or the host's for a pod with `hostNetwork`.
-    let resolv_conf = spec.netns.as_ref().map_or_else(
-        || host.join("resolv.conf"),
-        |netns| host.join("netns").join(netns).join("resolv.conf"),
-    );
+    let resolv_conf = match &spec.netns {
+        Some(netns) => host.join("netns").join(netns).join("resolv.conf"),
+        None => host.join("resolv.conf"),
+    };
     add(to, "resolv.conf", &fs::read(resolv_conf).unwrap_or_default())?;
     add(to, "hostname", format!("{}\n", spec.hostname).as_bytes())?;
     add(to, "hosts", LOCAL_HOSTS.as_bytes())?;
     add(to, "nsswitch.conf", NAME_SERVICES.as_bytes())?;
+
     let languages = fs::read_dir(host)?
         .flatten()
         .filter_map(|entry| entry.file_name().into_string().ok())
         .filter(|name| LANGUAGES.iter().any(|language| name.starts_with(language)));
     for name in SHOWN.into_iter().map(str::to_string).chain(languages) {
-        let (from, at) = (host.join(&name), to.join(&name));
+        let from = host.join(&name);
+        let at = to.join(&name);
         if from.is_dir() && !at.exists() {
             fs::create_dir_all(&at)?;
             DetachedMount::of(&from, true)?.attach(super::root::open(&at)?)?;
         }
     }
+
     Ok(())
 }
 
@@ -91,6 +96,7 @@ fn add(to: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     if path.exists() {
         return Ok(());
     }
+
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
     }
@@ -99,14 +105,17 @@ fn add(to: &Path, name: &str, content: &[u8]) -> io::Result<()> {
 
 /// The lines of /etc/passwd or /etc/group without regular users, which images do not have.
 fn system_accounts(text: &str) -> String {
-    let is_system = |line: &&str| {
-        let id = line.split(':').nth(2).and_then(|id| id.parse::<u32>().ok());
-        id.is_some_and(|id| id < FIRST_REGULAR_UID || id == NOBODY)
-    };
     text.lines()
-        .filter(is_system)
+        .filter(|line| is_system_account(line))
         .map(|line| format!("{line}\n"))
         .collect()
+}
+
+fn is_system_account(line: &str) -> bool {
+    line.split(':')
+        .nth(2)
+        .and_then(|id| id.parse::<u32>().ok())
+        .is_some_and(|id| id < FIRST_REGULAR_UID || id == NOBODY)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ const SIZE_MAX: u64 = 10 << 20;
 const LINE_MAX: usize = 16 << 10;
 
 /// See [`crate::container::ContainerSpec::log`].
-fn rotated(log: &Path) -> PathBuf {
+pub(crate) fn rotated(log: &Path) -> PathBuf {
     let mut name = log.as_os_str().to_os_string();
     name.push(".1");
     name.into()
@@ -44,6 +44,7 @@ impl Log {
             fs::rename(&self.path, rotated(&self.path))?;
             *self = Self::open(&self.path)?;
         }
+
         self.file.write_all(entries)?;
         self.size += entries.len() as u64;
         Ok(())
@@ -80,6 +81,7 @@ impl Entries {
                 self.write(&mut entries, now, 'P');
             }
         }
+
         entries
     }
 

@@ -34,12 +34,14 @@ impl StdioEnds {
             let (theirs, ours) = UnixStream::pair()?;
             return Ok((Streams::Terminal(theirs), Self::Terminal(ours)));
         }
+
         let (input, their_input) = if stdin {
             let (theirs, ours) = pipe2(OFlag::O_CLOEXEC)?;
             (Some(ours), theirs)
         } else {
             (None, File::open("/dev/null")?.into())
         };
+
         let (output, their_output) = pipe2(OFlag::O_CLOEXEC)?;
         let (errors, their_errors) = pipe2(OFlag::O_CLOEXEC)?;
         let ends = Self::Separate {
@@ -109,12 +111,14 @@ impl Output {
             // This is how a terminal reports that no process has it open.
             Err(_) => &[],
         };
+
         for client in clients
             .iter_mut()
             .filter(|client| client.is_errors == self.is_errors)
         {
             client.add(bytes);
         }
+
         if bytes.is_empty() {
             self.is_closed = true;
             return Some(self.entries.finish(now));
@@ -169,11 +173,12 @@ impl Attached {
                 }
             }
         }
+
         self.waiting = Vec::new();
     }
 }
 
-fn set_nonblocking(descriptor: impl AsFd) -> nix::Result<()> {
+pub(super) fn set_nonblocking(descriptor: impl AsFd) -> nix::Result<()> {
     let flags = OFlag::from_bits_retain(fcntl(&descriptor, FcntlArg::F_GETFL)?);
     fcntl(&descriptor, FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK)).map(drop)
 }

@@ -120,6 +120,7 @@ impl Program<'_> {
             let namespace = namespace.map_err(|_| anyhow!("the container has exited"))?;
             setns(namespace, kind).context("enter the container")?;
         }
+
         umask(Mode::from_bits_truncate(0o022));
         self.exec()
     }
@@ -129,13 +130,21 @@ impl Program<'_> {
         _ = setsid();
         let has_terminal = matches!(self.streams, Streams::Terminal(_));
         self.streams.connect(spec.user).context("connect its streams")?;
-        let directory = Some(spec.working_dir.as_path()).filter(|path| !path.as_os_str().is_empty());
-        let directory = directory.unwrap_or(Path::new("/"));
+
+        let directory = if spec.working_dir.as_os_str().is_empty() {
+            Path::new("/")
+        } else {
+            &spec.working_dir
+        };
         chdir(directory).with_context(|| format!("enter the working directory {}", directory.display()))?;
+
         let environment = environment(spec, has_terminal);
-        if let Some(bytes) = spec.limits.memory.filter(|_| self.record.cgroup.lacks_memory()) {
+        if self.record.cgroup.lacks_memory()
+            && let Some(bytes) = spec.limits.memory
+        {
             setrlimit(Resource::RLIMIT_DATA, bytes, bytes).context("limit its memory")?;
         }
+
         process::reset_signals().context("reset signals")?;
         process::close_descriptors_on_exec().context("close descriptors")?;
         restrict(spec)?;
@@ -165,6 +174,7 @@ impl Streams {
                 ]
             }
         };
+
         for stream in [&input, &output, &errors] {
             // Lets a non-root program open /dev/stdout. /dev/null is shared, so it keeps its owner.
             let about = nix::sys::stat::fstat(stream)?;
@@ -172,6 +182,7 @@ impl Streams {
                 fchown(stream, Some(Uid::from_raw(user.uid)), None)?;
             }
         }
+
         dup2_stdin(input)?;
         dup2_stdout(output)?;
         dup2_stderr(errors)?;
@@ -184,13 +195,17 @@ fn environment(spec: &ContainerSpec, has_terminal: bool) -> Vec<(String, String)
     let mut environment = spec.env.clone();
     let accounts = read_accounts().unwrap_or_default();
     let home = home_of(spec.user.uid, &accounts).unwrap_or("/");
-    let terminal = has_terminal.then_some(("TERM", "xterm"));
-    let added = [("PATH", PATH), ("HOSTNAME", &spec.hostname), ("HOME", home)];
-    for (name, value) in added.into_iter().chain(terminal) {
+    let mut added = vec![("PATH", PATH), ("HOSTNAME", &spec.hostname), ("HOME", home)];
+    if has_terminal {
+        added.push(("TERM", "xterm"));
+    }
+
+    for (name, value) in added {
         if !environment.iter().any(|(there, _)| there == name) {
             environment.push((name.to_string(), value.to_string()));
         }
     }
+
     environment
 }
 
@@ -200,8 +215,7 @@ fn read_accounts() -> std::io::Result<String> {
     use std::os::unix::fs::OpenOptionsExt as _;
     const LENGTH_MAX: u64 = 1 << 20;
 
-    let mut options = fs::File::options();
-    let file = options
+    let file = fs::File::options()
         .read(true)
         .custom_flags(nix::libc::O_NONBLOCK)
         .open("/etc/passwd")?;
@@ -211,10 +225,15 @@ fn read_accounts() -> std::io::Result<String> {
 }
 
 fn home_of(uid: u32, accounts: &str) -> Option<&str> {
-    let mut lines = accounts.lines().map(|line| line.split(':'));
-    lines.find_map(|mut fields| {
-        let id = fields.nth(2)?;
-        (id == uid.to_string()).then(|| fields.nth(2))?
+    let uid = uid.to_string();
+    accounts.lines().find_map(|line| {
+        // NAME:PASSWORD:UID:GID:COMMENT:HOME:SHELL
+        let mut fields = line.split(':');
+        if fields.nth(2)? == uid {
+            fields.nth(2)
+        } else {
+            None
+        }
     })
 }
 
@@ -224,12 +243,16 @@ fn restrict(spec: &ContainerSpec) -> anyhow::Result<()> {
     process::limit_capabilities(CAPABILITIES).context(failed)?;
     let groups: Vec<Gid> = spec.groups.iter().copied().map(Gid::from_raw).collect();
     setgroups(&groups).context(failed)?;
-    let (uid, gid) = (Uid::from_raw(spec.user.uid), Gid::from_raw(spec.user.gid));
+
+    let uid = Uid::from_raw(spec.user.uid);
+    let gid = Gid::from_raw(spec.user.gid);
     setresgid(gid, gid, gid).context(failed)?;
     setresuid(uid, uid, uid).context(failed)?;
+
     if uid.is_root() {
         process::set_capabilities(CAPABILITIES).context(failed)?;
     }
+
     // This must follow the change of user, which clears it.
     prctl::set_pdeathsig(Signal::SIGKILL).context(failed)?;
     prctl::set_no_new_privs().context(failed)?;
@@ -241,6 +264,7 @@ fn run(command: &[String], path: &str, environment: &[(String, String)]) -> anyh
     let Some(name) = command.first() else {
         bail!("no command specified");
     };
+
     let arguments: Vec<CString> = command
         .iter()
         .map(|word| CString::new(word.as_str()))
@@ -249,6 +273,7 @@ fn run(command: &[String], path: &str, environment: &[(String, String)]) -> anyh
         .iter()
         .map(|(name, value)| CString::new(format!("{name}={value}")))
         .collect::<Result<_, _>>()?;
+
     let candidates: Vec<String> = if name.contains('/') {
         vec![name.clone()]
     } else {
@@ -256,6 +281,7 @@ fn run(command: &[String], path: &str, environment: &[(String, String)]) -> anyh
             .map(|directory| format!("{directory}/{name}"))
             .collect()
     };
+
     let mut reason = None;
     for candidate in candidates {
         let Err(error) = execve(&CString::new(candidate)?, &arguments, &environment);
@@ -265,6 +291,7 @@ fn run(command: &[String], path: &str, environment: &[(String, String)]) -> anyh
             error => return Err(exec_error(name, Some(error))),
         }
     }
+
     Err(exec_error(name, reason))
 }
 

@@ -87,11 +87,13 @@ const LINKS: [(&str, &str); 3] = [
 pub(super) fn enter(directory: &Directory, record: &Record) -> anyhow::Result<()> {
     let spec = &record.spec;
     // Clone the mounts while this process still sees the host's: a source may be a descriptor of the agent.
-    let volumes = spec.mounts.iter().map(|volume| {
-        let copied = DetachedMount::of(&volume.from, volume.read_only);
-        copied.with_context(|| format!("mount {} at {}", volume.from.display(), volume.to.display()))
-    });
-    let volumes: Vec<DetachedMount> = volumes.collect::<Result<_, _>>()?;
+    let mut volumes = Vec::new();
+    for volume in &spec.mounts {
+        let cloned = DetachedMount::of(&volume.from, volume.read_only)
+            .with_context(|| format!("mount {} at {}", volume.from.display(), volume.to.display()))?;
+        volumes.push(cloned);
+    }
+
     unshare(CloneFlags::CLONE_NEWNS).context("create a mount namespace")?;
     attach(
         None,
@@ -115,6 +117,7 @@ pub(super) fn enter(directory: &Directory, record: &Record) -> anyhow::Result<()
             mount_programs(directory, &root)?
         }
     };
+
     mount_devices(&root.join("dev")).context("mount its /dev")?;
     mount_processes(&root.join("proc")).context("mount its /proc")?;
     mount_system(&root.join("sys"), &directory.writes(), record.cgroup.groups()).context("mount its /sys")?;
@@ -125,6 +128,7 @@ pub(super) fn enter(directory: &Directory, record: &Record) -> anyhow::Result<()
             .and_then(|target| Ok(volume.attach(target)?))
             .with_context(|| format!("mount {} at {}", of.from.display(), of.to.display()))?;
     }
+
     mount_point(&opened, &spec.working_dir, true)
         .with_context(|| format!("create the working directory {}", spec.working_dir.display()))?;
     if spec.read_only_root {
@@ -134,6 +138,7 @@ pub(super) fn enter(directory: &Directory, record: &Record) -> anyhow::Result<()
                 .context("make its root read-only")?;
         }
     }
+
     drop(opened);
     switch_root(&root).context("pivot_root")
 }
@@ -159,11 +164,13 @@ fn create_directories(root: &Path) -> anyhow::Result<()> {
         }
         fs::set_permissions(&path, Permissions::from_mode(mode))?;
     }
+
     for (link, target) in LINKS {
         if fs::symlink_metadata(root.join(link)).is_err() {
             symlink(target, root.join(link)).with_context(|| format!("create its /{link}"))?;
         }
     }
+
     Ok(())
 }
 
@@ -176,15 +183,18 @@ fn prepare_overlays(directory: &Directory) -> anyhow::Result<()> {
         // Inside a container: an overlay cannot be the upper layer of another one.
         attach(None, &writes, "tmpfs", MsFlags::empty(), "").context("mount tmpfs for the overlay")?;
     }
+
     Ok(chdir(directory.path())?)
 }
 
 /// Mounts an overlay of the directories in `lower`. Writes go to `writes/NAME`.
 fn mount_overlay(name: &str, lower: &str, to: &Path) -> anyhow::Result<()> {
-    let (upper, work) = (format!("writes/{name}/upper"), format!("writes/{name}/work"));
+    let upper = format!("writes/{name}/upper");
+    let work = format!("writes/{name}/work");
     for path in [to, Path::new(&upper), Path::new(&work)] {
         fs::create_dir_all(path)?;
     }
+
     // With `volatile`, nothing is synced on unmount.
     let options = format!("lowerdir={lower},upperdir={upper},workdir={work},volatile");
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
@@ -197,6 +207,7 @@ fn mount_image(directory: &Directory, image: &Path) -> anyhow::Result<()> {
     prepare_overlays(directory)?;
     fs::create_dir_all("image")?;
     symlink(image, "image/root")?;
+
     let root = directory.root();
     mount_overlay("root", "image/root", &root)?;
     for name in ["dev", "proc", "sys"] {
@@ -207,12 +218,14 @@ fn mount_image(directory: &Directory, image: &Path) -> anyhow::Result<()> {
             fs::create_dir(&path).with_context(|| format!("create its /{name}"))?;
         }
     }
+
     Ok(())
 }
 
 /// Mounts the host's programs, overlaid with the image's files. The container's writes are copy-on-write.
 fn mount_programs(directory: &Directory, root: &Path) -> anyhow::Result<Vec<PathBuf>> {
     prepare_overlays(directory)?;
+
     let mut mounted = Vec::new();
     for name in PROGRAMS {
         let host = Path::new("/").join(name);
@@ -223,6 +236,7 @@ fn mount_programs(directory: &Directory, root: &Path) -> anyhow::Result<Vec<Path
         if !host.is_dir() {
             continue;
         }
+
         let to = root.join(name);
         fs::create_dir_all(directory.image(name))?;
         mount_overlay(name, &format!("image/{name}:/{name}"), &to)?;
@@ -233,12 +247,14 @@ fn mount_programs(directory: &Directory, root: &Path) -> anyhow::Result<Vec<Path
         }
         mounted.push(to);
     }
+
     Ok(mounted)
 }
 
 fn mount_devices(dev: &Path) -> anyhow::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     attach(None, dev, "tmpfs", flags, "mode=755,size=65536k")?;
+
     for (name, major, minor) in DEVICES {
         let mode = Mode::from_bits_truncate(0o666);
         mknod(&dev.join(name), SFlag::S_IFCHR, mode, makedev(major, minor))
@@ -248,6 +264,7 @@ fn mount_devices(dev: &Path) -> anyhow::Result<()> {
     for (link, target) in DEVICE_LINKS {
         symlink(target, dev.join(link))?;
     }
+
     // 5: the group `tty`.
     for (name, kind, options) in [
         ("pts", "devpts", "newinstance,ptmxmode=0666,mode=0620,gid=5"),
@@ -256,6 +273,7 @@ fn mount_devices(dev: &Path) -> anyhow::Result<()> {
         fs::create_dir(dev.join(name))?;
         attach(None, &dev.join(name), kind, flags, options).with_context(|| format!("mount /dev/{name}"))?;
     }
+
     Ok(())
 }
 
@@ -263,6 +281,7 @@ fn mount_devices(dev: &Path) -> anyhow::Result<()> {
 fn mount_processes(proc: &Path) -> anyhow::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     attach(None, proc, "proc", flags, "")?;
+
     for name in PROC_HIDDEN {
         let path = proc.join(name);
         let Ok(about) = fs::metadata(&path) else { continue };
@@ -273,6 +292,7 @@ fn mount_processes(proc: &Path) -> anyhow::Result<()> {
         };
         hidden.with_context(|| format!("hide /proc/{name}"))?;
     }
+
     for name in PROC_READ_ONLY {
         let path = proc.join(name);
         if path.exists() {
@@ -281,6 +301,7 @@ fn mount_processes(proc: &Path) -> anyhow::Result<()> {
                 .with_context(|| format!("make /proc/{name} read-only"))?;
         }
     }
+
     Ok(())
 }
 
@@ -289,6 +310,7 @@ fn mount_system(sys: &Path, staging: &Path, limits: &[Group]) -> anyhow::Result<
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     attach(None, sys, "tmpfs", flags, "mode=755,size=64k")?;
     attach(None, staging, "sysfs", flags, "")?;
+
     let shown = SYS_SHOWN.map(|name| (staging.join(name), sys.join(name)));
     // Programs read their memory limit there.
     let limits = limits
@@ -300,6 +322,7 @@ fn mount_system(sys: &Path, staging: &Path, limits: &[Group]) -> anyhow::Result<
             DetachedMount::of(&from, true).and_then(|copy| copy.attach(open(&to)?))?;
         }
     }
+
     umount2(staging, MntFlags::MNT_DETACH)?;
     Ok(attach(
         None,
@@ -325,15 +348,16 @@ fn mount_point(root: &OwnedFd, path: &Path, is_directory: bool) -> anyhow::Resul
         .components()
         .filter(|component| *component != Component::RootDir)
         .collect();
+
     let mut opened = root.try_clone()?;
     let mut so_far = PathBuf::from("/");
     for (at, name) in names.iter().enumerate() {
         so_far.push(name);
         opened = match openat2(root, &so_far, how) {
             Err(Errno::ENOENT) => {
-                let (name, mode) = (name.as_os_str(), Mode::from_bits_truncate(0o755));
+                let name = name.as_os_str();
                 if is_directory || at + 1 < names.len() {
-                    mkdirat(&opened, name, mode)?;
+                    mkdirat(&opened, name, Mode::from_bits_truncate(0o755))?;
                 } else {
                     let flags = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
                     drop(nix::fcntl::openat(
@@ -348,5 +372,6 @@ fn mount_point(root: &OwnedFd, path: &Path, is_directory: bool) -> anyhow::Resul
             other => other?,
         };
     }
+
     Ok(opened)
 }

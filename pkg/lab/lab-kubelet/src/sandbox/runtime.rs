@@ -63,11 +63,9 @@ impl SandboxRuntime {
     /// supervisors have left.
     pub fn remove_all(directory: &Path) -> anyhow::Result<()> {
         for pod in children(directory)? {
-            for path in children(&pod)? {
-                remove(&Directory::new(path))?;
-            }
-            delete(&pod)?;
+            remove_containers(&pod)?;
         }
+
         Ok(())
     }
 
@@ -80,10 +78,12 @@ impl SandboxRuntime {
         svcnet_files::private_directory(&self.directory)?;
         let directory = Directory::new(child(&pod, &spec.name)?);
         let target = target.map(|name| child(&pod, &name)).transpose()?;
+
         // Remove an earlier attempt.
         remove(&directory)?;
         fs::create_dir_all(directory.path())
             .with_context(|| format!("create {}", directory.path().display()))?;
+
         let id = format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>());
         let cgroup = Cgroup::create(&id, &spec.limits)?;
         if !cgroup.missing.is_empty() {
@@ -97,6 +97,7 @@ impl SandboxRuntime {
                 )
             });
         }
+
         let record = Record {
             id: id.clone(),
             spec: ContainerSpec {
@@ -106,6 +107,7 @@ impl SandboxRuntime {
             cgroup,
             target,
         };
+
         let started = directory
             .write_record(&record)
             .and_then(|()| directory.write_image(&spec.files))
@@ -130,18 +132,16 @@ impl SandboxRuntime {
             .stdin(Stdio::null())
             .output()
             .context("start a supervisor")?;
+
         if output.status.success() && output.stderr.is_empty() {
             return Ok(());
         }
+
         let error = String::from_utf8_lossy(&output.stderr);
-        bail!(
-            "{}",
-            if error.is_empty() {
-                "its supervisor was killed"
-            } else {
-                error.trim_end()
-            }
-        )
+        if error.is_empty() {
+            bail!("its supervisor was killed");
+        }
+        bail!("{}", error.trim_end())
     }
 
     fn find(&self) -> anyhow::Result<Vec<(ContainerSpec, Sandbox)>> {
@@ -156,6 +156,7 @@ impl SandboxRuntime {
                 }
             }
         }
+
         Ok(found)
     }
 }
@@ -163,13 +164,16 @@ impl SandboxRuntime {
 #[async_trait]
 impl ContainerRuntime for SandboxRuntime {
     async fn start(&self, spec: &ContainerSpec) -> anyhow::Result<Arc<dyn Container>> {
-        let (runtime, spec) = (self.clone(), spec.clone());
+        let runtime = self.clone();
+        let spec = spec.clone();
         let sandbox = spawn_blocking(move || runtime.start_blocking(&spec, None)).await??;
         Ok(Arc::new(sandbox))
     }
 
     async fn start_beside(&self, spec: &ContainerSpec, target: &str) -> anyhow::Result<Arc<dyn Container>> {
-        let (runtime, spec, target) = (self.clone(), spec.clone(), target.to_string());
+        let runtime = self.clone();
+        let spec = spec.clone();
+        let target = target.to_string();
         let sandbox = spawn_blocking(move || runtime.start_blocking(&spec, Some(target))).await??;
         Ok(Arc::new(sandbox))
     }
@@ -177,21 +181,15 @@ impl ContainerRuntime for SandboxRuntime {
     async fn running(&self) -> anyhow::Result<Vec<(ContainerSpec, Arc<dyn Container>)>> {
         let runtime = self.clone();
         let found = spawn_blocking(move || runtime.find()).await??;
-        let found = found.into_iter();
         Ok(found
+            .into_iter()
             .map(|(spec, sandbox)| (spec, Arc::new(sandbox) as Arc<dyn Container>))
             .collect())
     }
 
     async fn remove_pod(&self, pod_uid: &str) -> anyhow::Result<()> {
         let pod = self.directory_of(pod_uid)?;
-        spawn_blocking(move || {
-            for path in children(&pod)? {
-                remove(&Directory::new(path))?;
-            }
-            delete(&pod)
-        })
-        .await?
+        spawn_blocking(move || remove_containers(&pod)).await?
     }
 }
 
@@ -202,8 +200,10 @@ impl Container for Sandbox {
     }
 
     fn processes(&self) -> Vec<u32> {
-        let record = self.directory.record().ok().filter(|record| record.id == self.id);
-        record.map_or_else(Vec::new, |record| record.cgroup.processes())
+        match self.directory.record() {
+            Ok(record) if record.id == self.id => record.cgroup.processes(),
+            _ => Vec::new(),
+        }
     }
 
     async fn wait(&self) -> Exit {
@@ -212,27 +212,32 @@ impl Container for Sandbox {
         {
             _ = connection.read_to_end(&mut Vec::new()).await;
         }
+
         if let Some(exit) = self.directory.exit() {
             return exit;
         }
+
         let directory = self.directory.clone();
         _ = spawn_blocking(move || kill_leftovers(&directory)).await;
         KILLED
     }
 
     async fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        let connection = Request::Signal(signal as i32).send(&self.directory, &[]);
+        let connection = Request::Signal(signal as i32)
+            .send(&self.directory, &[])
+            .map_err(ended)?;
+
         let mut error = String::new();
-        asynchronous(connection.map_err(ended)?)?
-            .read_to_string(&mut error)
-            .await?;
+        asynchronous(connection)?.read_to_string(&mut error).await?;
         anyhow::ensure!(error.is_empty(), "send {signal}: {error}");
         Ok(())
     }
 
     async fn exec(&self, command: &[String], io: Io) -> anyhow::Result<Session> {
-        let (directory, command) = (self.directory.clone(), command.to_vec());
+        let directory = self.directory.clone();
+        let command = command.to_vec();
         let program = spawn_blocking(move || StartedProgram::new(&directory, command, io)).await??;
+
         let mut connection = asynchronous(program.connection)?;
         let exit = async move {
             let mut answer = Vec::new();
@@ -274,6 +279,7 @@ impl StartedProgram {
             command,
             terminal: io.terminal,
         };
+
         let mut streams = Streams::default();
         let connection = if io.terminal {
             let connection = request.send(directory, &[report.as_fd()]).map_err(ended)?;
@@ -303,12 +309,14 @@ impl StartedProgram {
             request.send(directory, &with).map_err(ended)?
         };
         drop(report);
+
         // The pipe is closed when the program is executed.
         let mut error = String::new();
         fs::File::from(errors).read_to_string(&mut error)?;
         if !error.is_empty() {
             bail!(error);
         }
+
         anyhow::ensure!(!io.terminal || streams.terminal.is_some(), ENDED);
         Ok(Self { streams, connection })
     }
@@ -320,7 +328,8 @@ fn ended(_: io::Error) -> anyhow::Error {
 
 fn attach(directory: &Directory, io: Io) -> anyhow::Result<Streams> {
     let mut streams = Streams::default();
-    let (mut theirs, mut kinds) = (Vec::new(), Vec::new());
+    let mut theirs = Vec::new();
+    let mut kinds = Vec::new();
     for (is_errors, wanted, ours) in [
         (false, io.stdout, &mut streams.output),
         (true, io.stderr, &mut streams.errors),
@@ -332,6 +341,7 @@ fn attach(directory: &Directory, io: Io) -> anyhow::Result<Streams> {
             *ours = our_end;
         }
     }
+
     let request = Request::Attach {
         stdin: io.stdin,
         streams: kinds,
@@ -339,6 +349,7 @@ fn attach(directory: &Directory, io: Io) -> anyhow::Result<Streams> {
     let with: Vec<BorrowedFd<'_>> = theirs.iter().map(AsFd::as_fd).collect();
     let connection = request.send(directory, &with).map_err(ended)?;
     let input = descriptors::receive(&connection)?.pop();
+
     if io.terminal {
         streams.terminal = input;
     } else {
@@ -359,13 +370,19 @@ fn session(
         terminal,
     } = streams;
     if let Some(terminal) = &terminal {
-        input = Some(terminal.try_clone()?).filter(|_| io.stdin);
+        input = if io.stdin {
+            Some(terminal.try_clone()?)
+        } else {
+            None
+        };
     }
+
     Ok(Session {
         stdin: match input {
             Some(input) => Some(streams::input(input)?),
             // The container does not read, but the client may write.
-            None => io.stdin.then(|| Box::pin(tokio::io::sink()) as Input),
+            None if io.stdin => Some(Box::pin(tokio::io::sink()) as Input),
+            None => None,
         },
         stdout: output.map(streams::output).transpose()?,
         stderr: errors.map(streams::output).transpose()?,
@@ -402,15 +419,26 @@ fn asynchronous(connection: UnixStream) -> io::Result<tokio::net::UnixStream> {
     tokio::net::UnixStream::from_std(connection)
 }
 
+/// Removes all containers of a pod, and its directory.
+fn remove_containers(pod: &Path) -> anyhow::Result<()> {
+    for path in children(pod)? {
+        remove(&Directory::new(path))?;
+    }
+
+    delete(pod)
+}
+
 /// Kills a container if it is still running, and deletes its files.
 fn remove(directory: &Directory) -> anyhow::Result<()> {
     if !directory.path().exists() {
         return Ok(());
     }
+
     if let Ok(mut running) = Request::Wait.send(directory, &[]) {
         _ = Request::Signal(Signal::SIGKILL as i32).send(directory, &[]);
         _ = running.read_to_end(&mut Vec::new());
     }
+
     kill_leftovers(directory);
     delete(directory.path())
 }
@@ -447,6 +475,7 @@ fn child(of: &Path, name: &str) -> anyhow::Result<PathBuf> {
     let mut components = Path::new(name).components();
     let is_name = matches!(components.next(), Some(Component::Normal(only)) if only == name)
         && components.next().is_none();
+
     anyhow::ensure!(is_name, "{name:?} is not a valid directory name");
     Ok(of.join(name))
 }

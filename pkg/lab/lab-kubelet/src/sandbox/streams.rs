@@ -6,12 +6,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use nix::errno::Errno;
-use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use svcnet_netlink::process::resize_terminal;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::unix::pipe;
 use tokio::sync::mpsc;
 
+use super::output::set_nonblocking;
 use crate::container::{Input, Output, TerminalSize};
 
 /// Like the other functions here, this must be called within the tokio runtime.
@@ -37,11 +37,6 @@ pub(super) fn resizes(terminal: OwnedFd) -> mpsc::Sender<TerminalSize> {
         }
     });
     sender
-}
-
-fn set_nonblocking(descriptor: &OwnedFd) -> nix::Result<()> {
-    let flags = OFlag::from_bits_retain(fcntl(descriptor, FcntlArg::F_GETFL)?);
-    fcntl(descriptor, FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK)).map(drop)
 }
 
 /// Closes the pipe at shutdown, so that the program reads EOF.

@@ -43,15 +43,18 @@ pub fn supervise(directory: &Path) -> anyhow::Result<()> {
     if let ForkResult::Parent { .. } = process::fork()? {
         return Ok(());
     }
+
     setsid()?;
     // The kernel would name this process after /proc/self/exe, through which the agent starts it.
     prctl::set_name(c"svcnet")?;
+
     let directory = Directory::new(directory.to_path_buf());
     let supervisor = Supervisor::start(&directory, directory.record()?)?;
     let null = File::options().read(true).write(true).open("/dev/null")?;
     dup2_stdin(&null)?;
     dup2_stdout(&null)?;
     dup2_stderr(&null)?;
+
     // Starting takes far more code than waiting.
     memory::drop_code_pages();
     supervisor.run()
@@ -96,12 +99,14 @@ impl<'a> Supervisor<'a> {
             sysctl::set("net/ipv4/ip_unprivileged_port_start", "0")?;
             sysctl::set("net/ipv4/ping_group_range", "0\t2147483647")?;
         }
+
         let signals = block_signals().context("receive signals")?;
         let requests = directory.listen().context("listen for the agent")?;
         let log =
             Log::open(&record.spec.log).with_context(|| format!("open {}", record.spec.log.display()))?;
         let (first, ends) = start_container(directory, &record)?;
         let (input, outputs) = ends.open()?;
+
         Ok(Self {
             directory,
             record,
@@ -130,9 +135,11 @@ impl<'a> Supervisor<'a> {
                     Source::Client(at) => self.clients[at].hang_up(),
                 }
             }
+
             if let Some(code) = self.reap() {
                 return self.end(code);
             }
+
             self.outputs.retain(|output| !output.is_closed);
             let outputs = &self.outputs;
             // A client learns that a stream has ended when its copy is closed.
@@ -150,16 +157,18 @@ impl<'a> Supervisor<'a> {
             (Source::Signals, self.signals.as_fd(), PollFlags::POLLIN),
             (Source::Requests, self.requests.as_fd(), PollFlags::POLLIN),
         ];
+
         for (at, output) in self.outputs.iter().enumerate() {
-            let mut clients = self
+            // A client that does not read blocks the container, as a terminal does.
+            let is_blocked = self
                 .attached
                 .iter()
-                .filter(|client| client.is_errors == output.is_errors);
-            // A client that does not read blocks the container, as a terminal does.
-            if !clients.any(Attached::is_behind) {
+                .any(|client| client.is_errors == output.is_errors && client.is_behind());
+            if !is_blocked {
                 watched.push((Source::Output(at), output.from.as_fd(), PollFlags::POLLIN));
             }
         }
+
         for (at, client) in self.attached.iter().enumerate() {
             let events = if client.is_behind() {
                 PollFlags::POLLOUT
@@ -168,10 +177,12 @@ impl<'a> Supervisor<'a> {
             };
             watched.push((Source::Attached(at), client.to.as_fd(), events));
         }
+
         for (at, client) in self.clients.iter().enumerate() {
             // `poll` always reports a closed connection.
             watched.push((Source::Client(at), client.connection.as_fd(), PollFlags::empty()));
         }
+
         let mut polled: Vec<PollFd<'_>> = watched
             .iter()
             .map(|(_, fd, events)| PollFd::new(*fd, *events))
@@ -180,9 +191,13 @@ impl<'a> Supervisor<'a> {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(error) => return Err(error),
         }
-        let events = polled.iter().map(|fd| fd.revents().unwrap_or(PollFlags::empty()));
-        let happened = watched.iter().map(|(source, ..)| *source).zip(events);
-        Ok(happened.filter(|(_, events)| !events.is_empty()).collect())
+
+        Ok(watched
+            .iter()
+            .zip(&polled)
+            .map(|((source, ..), fd)| (*source, fd.revents().unwrap_or(PollFlags::empty())))
+            .filter(|(_, events)| !events.is_empty())
+            .collect())
     }
 
     /// Copies output to the log and to clients. Returns whether there was any.
@@ -197,10 +212,12 @@ impl<'a> Supervisor<'a> {
         let Ok((mut connection, _)) = self.requests.accept() else {
             return;
         };
+
         // This fails if the agent was killed in between.
         let Ok((request, with)) = Request::receive(&mut connection) else {
             return;
         };
+
         let program = match request {
             Request::Wait => None,
             Request::Exec { command, terminal } => {
@@ -221,6 +238,7 @@ impl<'a> Supervisor<'a> {
                 return;
             }
         };
+
         self.clients.push(Client {
             connection,
             program,
@@ -244,11 +262,13 @@ impl<'a> Supervisor<'a> {
             let streams: Result<[OwnedFd; 3], _> = with.collect::<Vec<_>>().try_into();
             Streams::Separate(streams.ok().context("the request must have three streams")?)
         };
+
         let program = Program {
             record: &self.record,
             command,
             streams,
         };
+
         match process::fork() {
             Ok(ForkResult::Parent { child }) => Ok(child),
             Ok(ForkResult::Child) => program::become_or_report(report, || program.join_container(self.first)),
@@ -270,13 +290,19 @@ impl<'a> Supervisor<'a> {
         for (is_errors, to) in streams.iter().zip(with) {
             self.attached.push(Attached::new(to, *is_errors)?);
         }
+
         let terminal = self.record.spec.terminal;
-        let input = self.input.as_ref().filter(|_| stdin || terminal).map(AsFd::as_fd);
+        let input = if stdin || terminal {
+            self.input.as_ref().map(AsFd::as_fd)
+        } else {
+            None
+        };
         descriptors::send(connection, input.as_slice())?;
         if stdin && !terminal && self.record.spec.stdin_once {
             // Stdin is closed when the client closes its copy.
             self.input = None;
         }
+
         Ok(())
     }
 
@@ -292,6 +318,7 @@ impl<'a> Supervisor<'a> {
             if pid == self.first {
                 return Some(code);
             }
+
             let exit = Exit {
                 code,
                 out_of_memory: false,
@@ -316,10 +343,12 @@ impl<'a> Supervisor<'a> {
             // The kernel only does this for PID 1 of a namespace.
             self.record.cgroup.kill();
         }
+
         for at in 0..self.outputs.len() {
             // All processes have exited, so no more output can arrive.
             while !self.outputs[at].is_closed && self.copy(at) {}
         }
+
         let deadline = Instant::now() + LAST_OUTPUT_TIMEOUT;
         while let Some(client) = self.attached.iter_mut().find(|client| client.is_behind()) {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -329,6 +358,7 @@ impl<'a> Supervisor<'a> {
             }
             client.add(&[]);
         }
+
         let exit = Exit {
             code,
             out_of_memory: self.record.cgroup.was_out_of_memory(),
@@ -364,6 +394,7 @@ fn start_container(directory: &Directory, record: &Record) -> anyhow::Result<(Pi
         None => unshare(CloneFlags::CLONE_NEWPID).context("create a process namespace")?,
         Some(target) => join_pid_namespace(&Directory::new(target.clone()))?,
     }
+
     let (errors, report) = pipe2(OFlag::O_CLOEXEC)?;
     let (streams, ends) = StdioEnds::new(record.spec.terminal, record.spec.stdin)?;
     let program = Program {
@@ -371,11 +402,14 @@ fn start_container(directory: &Directory, record: &Record) -> anyhow::Result<(Pi
         command: &record.spec.command,
         streams,
     };
+
     let first = match process::fork()? {
         ForkResult::Parent { child } => child,
         ForkResult::Child => program::become_or_report(report, || program.start_container(directory)),
     };
-    drop((program, report));
+    drop(program);
+    drop(report);
+
     // EOF means that the program is running.
     let mut error = String::new();
     File::from(errors).read_to_string(&mut error)?;
@@ -383,18 +417,21 @@ fn start_container(directory: &Directory, record: &Record) -> anyhow::Result<(Pi
         waitpid(first, None)?;
         bail!(error);
     }
+
     Ok((first, ends))
 }
 
 /// Makes later children of this process start in the PID namespace of another container.
 fn join_pid_namespace(target: &Directory) -> anyhow::Result<()> {
     let name = target.path().file_name().unwrap_or_default().display();
-    let connection = Request::Wait.send(target, &[]);
-    let connection = connection.map_err(|_| anyhow::anyhow!("the target container {name} is not running"))?;
+    let connection = Request::Wait
+        .send(target, &[])
+        .map_err(|_| anyhow::anyhow!("the target container {name} is not running"))?;
 
     // The peer is the target's supervisor, whose children are in that namespace.
     let supervisor = getsockopt(&connection, sockopt::PeerCredentials)?.pid();
-    let failed = || format!("join the processes of container {name}");
-    let namespace = File::open(format!("/proc/{supervisor}/ns/pid_for_children")).with_context(failed)?;
-    setns(namespace, CloneFlags::CLONE_NEWPID).with_context(failed)
+    File::open(format!("/proc/{supervisor}/ns/pid_for_children"))
+        .map_err(anyhow::Error::from)
+        .and_then(|namespace| Ok(setns(namespace, CloneFlags::CLONE_NEWPID)?))
+        .with_context(|| format!("join the processes of container {name}"))
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use http::StatusCode;
 use rustls_pki_types::CertificateDer;
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::json;
 use svcnet_runtime::reason;
 use tokio::time::timeout;
 
@@ -13,6 +14,17 @@ use super::request::ErrorResponse;
 
 const REVIEW: &str = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
 const REVIEW_MAX: Duration = Duration::from_secs(5);
+
+/// The part of a SubjectAccessReview that contains the decision.
+#[derive(Deserialize)]
+struct Review {
+    status: Option<ReviewStatus>,
+}
+
+#[derive(Deserialize)]
+struct ReviewStatus {
+    allowed: Option<bool>,
+}
 
 /// The holder of a client certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +41,7 @@ impl User {
         let groups = subject
             .iter_organization()
             .filter_map(|group| group.as_str().ok());
+
         Some(Self {
             name: subject.iter_common_name().next()?.as_str().ok()?.to_string(),
             groups: groups.map(str::to_string).collect(),
@@ -46,19 +59,15 @@ impl Authorizer {
     /// Fails with 401 without a user, and with 403 without permission.
     pub(super) async fn check(&self, user: Option<&User>, verb: &str) -> Result<(), ErrorResponse> {
         let user = user.ok_or_else(|| ErrorResponse::new(StatusCode::UNAUTHORIZED, "Unauthorized"))?;
-        let answer = timeout(REVIEW_MAX, self.review(user, verb)).await;
-        let failed = |why: &str| {
-            let why = format!(
-                "cannot check the authorization of {} with the API server: {why}",
-                user.name
-            );
-            ErrorResponse::new(StatusCode::INTERNAL_SERVER_ERROR, why)
+        let review = match timeout(REVIEW_MAX, self.review(user, verb)).await {
+            Ok(Ok(review)) => review,
+            Ok(Err(error)) => return Err(review_failed(user, &reason(&*error))),
+            Err(_) => return Err(review_failed(user, "no answer")),
         };
-        let review = answer.map_err(|_| failed("no answer"))?;
-        let review = review.map_err(|error| failed(&reason(&*error)))?;
-        if review["status"]["allowed"] == true {
+        if review.status.is_some_and(|status| status.allowed == Some(true)) {
             return Ok(());
         }
+
         let why = format!(
             "Forbidden (user={}, verb={verb}, resource=nodes, subresource=proxy)",
             user.name
@@ -66,15 +75,34 @@ impl Authorizer {
         Err(ErrorResponse::new(StatusCode::FORBIDDEN, why))
     }
 
-    async fn review(&self, user: &User, verb: &str) -> anyhow::Result<Value> {
-        let resource = json!({"verb": verb, "version": "v1", "resource": "nodes", "subresource": "proxy", "name": self.node});
+    async fn review(&self, user: &User, verb: &str) -> anyhow::Result<Review> {
         let review = json!({
-            "apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview",
-            "spec": {"user": user.name, "groups": user.groups, "resourceAttributes": resource},
+            "apiVersion": "authorization.k8s.io/v1",
+            "kind": "SubjectAccessReview",
+            "spec": {
+                "user": user.name,
+                "groups": user.groups,
+                "resourceAttributes": {
+                    "verb": verb,
+                    "version": "v1",
+                    "resource": "nodes",
+                    "subresource": "proxy",
+                    "name": self.node,
+                },
+            },
         });
+
         let request = http::Request::post(REVIEW)
             .header(http::header::CONTENT_TYPE, "application/json")
             .body(review.to_string().into_bytes())?;
         Ok(self.client.request(request).await?)
     }
+}
+
+fn review_failed(user: &User, why: &str) -> ErrorResponse {
+    let why = format!(
+        "cannot check the authorization of {} with the API server: {why}",
+        user.name
+    );
+    ErrorResponse::new(StatusCode::INTERNAL_SERVER_ERROR, why)
 }

@@ -65,10 +65,10 @@ pub(super) struct ClientStreams {
 impl ClientStreams {
     pub(super) fn of_websocket(mut streams: websocket::Streams, io: Io) -> Self {
         Self {
-            stdin: streams.input(STDIN).filter(|_| io.stdin),
+            stdin: if io.stdin { streams.input(STDIN) } else { None },
             stdout: io.stdout.then(|| streams.output(STDOUT)),
             stderr: io.stderr.then(|| streams.output(STDERR)),
-            sizes: streams.input(RESIZE).filter(|_| io.terminal),
+            sizes: if io.terminal { streams.input(RESIZE) } else { None },
             error: streams.output(ERROR),
         }
     }
@@ -86,27 +86,28 @@ impl ClientStreams {
             ("stderr", io.stderr),
             ("resize", io.terminal && version.has_terminal_sizes()),
         ];
-        let is_expected = |name: &str| expected.contains(&(name, true));
         let count = expected.iter().filter(|(_, is_expected)| *is_expected).count();
+
         let mut streams = HashMap::new();
         let all = async {
             while streams.len() < count {
                 let stream = opened.recv().await?;
                 let name = stream.headers.get("streamtype").to_string();
-                if is_expected(&name) {
+                if expected.contains(&(name.as_str(), true)) {
                     streams.insert(name, stream);
                 }
             }
             Some(())
         };
+
         timeout(OPEN_TIMEOUT, all).await.ok()??;
-        let mut take = |name: &str| streams.remove(name);
+
         Some(Self {
-            error: take("error")?.output,
-            stdin: take("stdin").map(|stream| stream.input),
-            stdout: take("stdout").map(|stream| stream.output),
-            stderr: take("stderr").map(|stream| stream.output),
-            sizes: take("resize").map(|stream| stream.input),
+            error: streams.remove("error")?.output,
+            stdin: streams.remove("stdin").map(|stream| stream.input),
+            stdout: streams.remove("stdout").map(|stream| stream.output),
+            stderr: streams.remove("stderr").map(|stream| stream.output),
+            sizes: streams.remove("resize").map(|stream| stream.input),
         })
     }
 }
@@ -127,17 +128,23 @@ pub(super) async fn run(
         sizes,
         error,
     } = client;
+
     let session = match command {
         Command::Exec(words) => pods.exec(of, words, io).await,
         Command::Attach => pods.attach(of, io).await,
     };
     let ended = match session {
-        Ok(session) => Ok(connect(session, stdin, sizes, [&stdout, &stderr]).await),
+        Ok(session) => Ok(connect(session, stdin, sizes, stdout.as_ref(), stderr.as_ref()).await),
         Err(failure) => Err(failure),
     };
-    for output in [&stdout, &stderr].into_iter().flatten() {
-        output.end().await;
+
+    if let Some(stdout) = &stdout {
+        stdout.end().await;
     }
+    if let Some(stderr) = &stderr {
+        stderr.end().await;
+    }
+
     // Attached clients do not receive the container's exit code.
     let ended = ended.map(|exit| if *command == Command::Attach { 0 } else { exit.code });
     if let Some(status) = status(ended, version) {
@@ -151,7 +158,8 @@ async fn connect(
     session: Session,
     input: Option<Input>,
     sizes: Option<Input>,
-    [to_stdout, to_stderr]: [&Option<Output>; 2],
+    to_stdout: Option<&Output>,
+    to_stderr: Option<&Output>,
 ) -> Exit {
     let Session {
         stdin,
@@ -160,45 +168,56 @@ async fn connect(
         resize,
         exit,
     } = session;
+
     let has_ended = CancellationToken::new();
     let exit = async {
         let exit = exit.await;
         has_ended.cancel();
         exit
     };
+
     let program = async {
-        let outputs = [(stdout, to_stdout), (stderr, to_stderr)];
-        let [stdout, stderr] = outputs.map(|(from, to)| copy_program(from, to, &has_ended));
+        let stdout = copy_program(stdout, to_stdout, &has_ended);
+        let stderr = copy_program(stderr, to_stderr, &has_ended);
         tokio::join!(exit, stdout, stderr).0
     };
+
     let client = async {
         let input = async {
-            if let (Some(input), Some(to)) = (input, stdin) {
+            if let Some(input) = input
+                && let Some(to) = stdin
+            {
                 copy_in(input, to).await;
             }
         };
         let sizes = async {
-            if let (Some(sizes), Some(to)) = (sizes, resize) {
+            if let Some(sizes) = sizes
+                && let Some(to) = resize
+            {
                 copy_sizes(sizes, to).await;
             }
         };
         tokio::join!(input, sizes);
         pending().await
     };
+
     tokio::select! {
         exit = program => exit,
         exit = client => exit,
     }
 }
 
-async fn copy_program(from: Option<container::Output>, to: &Option<Output>, has_ended: &CancellationToken) {
-    let silence = || async {
-        has_ended.cancelled().await;
-        sleep(OUTPUT_IDLE_TIMEOUT).await;
-    };
-    if let (Some(from), Some(to)) = (from, to) {
-        copy_out(from, to, silence).await;
+async fn copy_program(from: Option<container::Output>, to: Option<&Output>, has_ended: &CancellationToken) {
+    if let Some(from) = from
+        && let Some(to) = to
+    {
+        copy_out(from, to, || idle_after_exit(has_ended)).await;
     }
+}
+
+async fn idle_after_exit(has_ended: &CancellationToken) {
+    has_ended.cancelled().await;
+    sleep(OUTPUT_IDLE_TIMEOUT).await;
 }
 
 /// The size of a terminal in Go's JSON.
@@ -214,16 +233,19 @@ async fn copy_sizes(mut sizes: Input, to: mpsc::Sender<TerminalSize>) {
     let mut text = Vec::new();
     while let Some(bytes) = sizes.recv().await {
         text.extend(bytes);
+
         let mut parser = serde_json::Deserializer::from_slice(&text).into_iter::<Size>();
         let mut latest = None;
         while let Some(Ok(size)) = parser.next() {
             latest = Some(size);
         }
+
         let read = parser.byte_offset();
         text.drain(..read);
         if text.len() > SIZE_MAX {
             return;
         }
+
         if let Some(Size { width, height }) = latest
             && to.send(TerminalSize { width, height }).await.is_err()
         {
@@ -235,24 +257,37 @@ async fn copy_sizes(mut sizes: Input, to: mpsc::Sender<TerminalSize>) {
 /// The content of the `error` stream for an exit code.
 fn status(ended: Result<i32, AccessError>, version: Version) -> Option<Vec<u8>> {
     let (message, status) = match ended {
+        Ok(0) if !version.has_status() => return None,
         Ok(0) => {
             let success = json!({"metadata": {}, "status": "Success"});
-            return version.has_status().then(|| success.to_string().into_bytes());
+            return Some(success.to_string().into_bytes());
         }
         Ok(code) => {
             let message = format!("command terminated with non-zero exit code: {code}");
             // Clients treat exit codes as bytes, as the kernel does.
             let cause = json!({"reason": "ExitCode", "message": (code & 0xff).to_string()});
-            let details = json!({"causes": [cause]});
-            let status = json!({"metadata": {}, "status": "Failure", "reason": "NonZeroExitCode", "message": message, "details": details});
+            let status = json!({
+                "metadata": {},
+                "status": "Failure",
+                "reason": "NonZeroExitCode",
+                "message": message,
+                "details": {"causes": [cause]},
+            });
             (message, status)
         }
         Err(failure) => {
             let message = format!("{failure:#}");
-            let status = json!({"metadata": {}, "status": "Failure", "reason": "InternalError", "message": message, "code": 500});
+            let status = json!({
+                "metadata": {},
+                "status": "Failure",
+                "reason": "InternalError",
+                "message": message,
+                "code": 500,
+            });
             (message, status)
         }
     };
+
     let text = if version.has_status() {
         status.to_string()
     } else {

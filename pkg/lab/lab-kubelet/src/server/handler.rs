@@ -83,6 +83,7 @@ impl Handler {
         // Authorize before returning 404.
         let verb = asked.as_ref().map_or("get", Request::verb);
         self.authorizer.check(user, verb).await?;
+
         match asked? {
             Request::Health => Ok(text("ok")),
             Request::Pods => {
@@ -91,10 +92,12 @@ impl Handler {
                 Ok(document(&list))
             }
             Request::Summary => {
-                let (node, pods) = (self.authorizer.node.clone(), self.pods.clone());
-                let measured = svcnet_runtime::task::spawn_blocking(move || summary::measure(&node, &*pods));
-                let measured = measured.await.map_err(anyhow::Error::from);
-                Ok(document(&measured.map_err(|error| refusal(error.into()))?))
+                let node = self.authorizer.node.clone();
+                let pods = self.pods.clone();
+                let summary = svcnet_runtime::task::spawn_blocking(move || summary::measure(&node, &*pods))
+                    .await
+                    .map_err(|error| refusal(AccessError::Failed(error.into())))?;
+                Ok(document(&summary))
             }
             Request::Logs(of, options) => {
                 let lines = self.pods.logs(&of, &options).await.map_err(refusal)?;
@@ -117,7 +120,9 @@ impl Handler {
             is_websocket,
             version,
         } = negotiate(&request, matches!(session, Session::PortForward { .. }))?;
-        let (pods, shutdown) = (self.pods.clone(), self.shutdown.clone());
+
+        let pods = self.pods.clone();
+        let shutdown = self.shutdown.clone();
         let upgrade = hyper::upgrade::on(&mut request);
         svcnet_runtime::task::spawn(async move {
             let _permit = permit;
@@ -127,6 +132,7 @@ impl Handler {
                 shutdown.run_until_cancelled(serving).await;
             }
         });
+
         let mut response = text("");
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
         *response.headers_mut() = headers;
@@ -139,24 +145,25 @@ impl Session {
         let client = TokioIo::new(client);
         match self {
             Self::Command { of, command, io } if is_websocket => {
-                let session = async |streams| {
+                websocket::serve(client, async |streams| {
                     let streams = ClientStreams::of_websocket(streams, io);
                     command::run(pods, &of, &command, io, streams, version).await;
-                };
-                websocket::serve(client, session).await;
+                })
+                .await;
             }
             Self::Command { of, command, io } => {
-                let session = async |mut opened| {
-                    let Some(streams) = ClientStreams::of_spdy(&mut opened, io, version).await else {
-                        return;
-                    };
-                    command::run(pods, &of, &command, io, streams, version).await;
-                };
-                spdy::serve(client, session).await;
+                spdy::serve(client, async |mut opened| {
+                    if let Some(streams) = ClientStreams::of_spdy(&mut opened, io, version).await {
+                        command::run(pods, &of, &command, io, streams, version).await;
+                    }
+                })
+                .await;
             }
             Self::PortForward { namespace, pod } => {
-                let connect = |port| connect(pods, &namespace, &pod, port);
-                port_forward::serve(client, is_websocket, &pod, connect).await;
+                port_forward::serve(client, is_websocket, &pod, |port| {
+                    connect(pods, &namespace, &pod, port)
+                })
+                .await;
             }
         }
     }
@@ -168,8 +175,9 @@ pub(super) async fn connect(
     pod: &str,
     port: u16,
 ) -> Result<TcpStream, String> {
-    let connected = pods.connect(namespace, pod, port).await;
-    connected.map_err(|error| format!("{error:#}"))
+    pods.connect(namespace, pod, port)
+        .await
+        .map_err(|error| format!("{error:#}"))
 }
 
 fn negotiate<B>(
@@ -181,6 +189,7 @@ fn negotiate<B>(
     } else {
         Protocols::new(&COMMANDS, &COMMANDS_SPDY)
     };
+
     match svcnet_streams::negotiate(request, supported) {
         Ok(negotiated) => Ok(NegotiatedProtocol {
             headers: negotiated.headers,
@@ -216,6 +225,7 @@ fn text(text: impl Into<Bytes>) -> Response<Body> {
             .map_err(|never| match never {})
             .boxed_unsync(),
     );
+
     let plain = HeaderValue::from_static("text/plain; charset=utf-8");
     response.headers_mut().insert(CONTENT_TYPE, plain);
     response

@@ -27,9 +27,10 @@ pub(super) struct Identity {
 
 impl Identity {
     pub(super) async fn open(kubeconfig: &Path) -> anyhow::Result<Self> {
-        let config = server_config(kubeconfig).await;
-        let config =
-            config.with_context(|| format!("cannot use the certificate in {}", kubeconfig.display()))?;
+        let config = server_config(kubeconfig)
+            .await
+            .with_context(|| format!("cannot use the certificate in {}", kubeconfig.display()))?;
+
         Ok(Self {
             kubeconfig: kubeconfig.to_path_buf(),
             last: Mutex::new(config),
@@ -52,10 +53,12 @@ impl Identity {
 async fn server_config(path: &Path) -> anyhow::Result<Arc<ServerConfig>> {
     let kubeconfig = kubeconfig::read(path)?;
     let config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
+
     let mut roots = RootCertStore::empty();
     for authority in config.root_cert.context("it contains no CA certificate")? {
         roots.add(authority.into())?;
     }
+
     let (certificates, key) = pair(&config.auth_info)?;
     let provider = Arc::new(ring::default_provider());
     let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone())
@@ -65,6 +68,7 @@ async fn server_config(path: &Path) -> anyhow::Result<Arc<ServerConfig>> {
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(Arc::new(Lenient::new(clients)))
         .with_single_cert(certificates, key)?;
+
     // Each connection has its own configuration, so no session could be resumed.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
@@ -75,10 +79,14 @@ async fn server_config(path: &Path) -> anyhow::Result<Arc<ServerConfig>> {
 pub(super) fn pair(
     user: &AuthInfo,
 ) -> anyhow::Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
-    let certificate = user.client_certificate_data.as_ref();
-    let certificate = STANDARD.decode(certificate.context("it has no client certificate")?)?;
+    let certificate = user
+        .client_certificate_data
+        .as_ref()
+        .context("it has no client certificate")?;
+    let certificate = STANDARD.decode(certificate)?;
     let key = user.client_key_data.as_ref().context("it has no client key")?;
     let key = STANDARD.decode(key.expose_secret())?;
+
     let certificates = CertificateDer::pem_slice_iter(&certificate).collect::<Result<_, _>>()?;
     Ok((certificates, PrivateKeyDer::from_pem_slice(&key)?))
 }

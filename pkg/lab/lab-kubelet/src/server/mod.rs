@@ -53,8 +53,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// Listens on the kubelet's port until shutdown. `kubeconfig` is that of the node.
 pub async fn serve(context: &Context, kubeconfig: &Path, pods: Arc<dyn PodAccess>) -> anyhow::Result<()> {
-    let listener = svcnet_netlink::tcp::listen_dual_stack((Ipv4Addr::UNSPECIFIED, PORT).into());
-    let listener = listener.with_context(|| format!("cannot listen on the kubelet port {PORT}"))?;
+    let listener = svcnet_netlink::tcp::listen_dual_stack((Ipv4Addr::UNSPECIFIED, PORT).into())
+        .with_context(|| format!("cannot listen on the kubelet port {PORT}"))?;
     serve_on(listener, context, kubeconfig, pods).await
 }
 
@@ -74,6 +74,7 @@ pub async fn serve_on(
         },
         shutdown: context.shutdown.clone(),
     };
+
     // Leave the other descriptors for the pods' own connections and files.
     let connections = Connections::new(files_max() / 4);
     loop {
@@ -89,10 +90,13 @@ pub async fn serve_on(
                 continue;
             }
         };
+
         let Ok(permit) = connections.admit(from.ip()) else {
             continue;
         };
-        let (identity, handler) = (identity.clone(), handler.clone());
+
+        let identity = identity.clone();
+        let handler = handler.clone();
         svcnet_runtime::task::spawn(async move {
             let shutdown = handler.shutdown.clone();
             let served = serve_connection(stream, &identity, handler, Arc::new(permit));
@@ -114,16 +118,22 @@ async fn serve_connection(
     let socket = SockRef::from(&stream);
     socket.set_tcp_keepalive(&KEEPALIVE)?;
     socket.set_tcp_user_timeout(Some(STREAM_IDLE_TIMEOUT))?;
+
     let acceptor = identity.acceptor().await;
     let mut stream = timeout(REQUEST_TIMEOUT, acceptor.accept(stream)).await??;
     let certificates = stream.get_ref().1.peer_certificates();
     let user = certificates.and_then(|all| all.first()).and_then(User::of);
+
     // hyper's request timeout only starts with the first byte.
     timeout(REQUEST_TIMEOUT, stream.fill_buf()).await??;
+
     let service = hyper::service::service_fn(move |request| {
-        let (handler, user, permit) = (handler.clone(), user.clone(), permit.clone());
+        let handler = handler.clone();
+        let user = user.clone();
+        let permit = permit.clone();
         async move { handler.answer(request, user.as_ref(), permit).await }
     });
+
     let mut http = hyper::server::conn::http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT);
     http.serve_connection(TokioIo::new(stream), service)

@@ -53,25 +53,26 @@ impl Request {
     pub(super) fn parse(path: &str, query: &str, now: Timestamp) -> Result<Self, ErrorResponse> {
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
         let query = Query::parse(query);
-        let container = |namespace: &str, pod: &str, uid: Option<&str>, container: &str| ContainerRef {
-            namespace: namespace.to_string(),
-            pod: pod.to_string(),
-            uid: uid.map(str::to_string),
-            container: container.to_string(),
-        };
+
         match parts[..] {
             ["healthz"] => Ok(Self::Health),
             ["pods"] => Ok(Self::Pods),
             ["stats", "summary"] => Ok(Self::Summary),
             ["containerLogs", namespace, pod, name] => {
                 let options = query.log_options(now)?;
-                Ok(Self::Logs(container(namespace, pod, None, name), options))
+                Ok(Self::Logs(container_ref(namespace, pod, None, name), options))
             }
-            [action @ ("exec" | "attach"), namespace, pod, name] => {
-                query.command(action, container(namespace, pod, None, name))
+            ["exec", namespace, pod, name] => {
+                query.command(query.exec(), container_ref(namespace, pod, None, name))
             }
-            [action @ ("exec" | "attach"), namespace, pod, uid, name] => {
-                query.command(action, container(namespace, pod, Some(uid), name))
+            ["exec", namespace, pod, uid, name] => {
+                query.command(query.exec(), container_ref(namespace, pod, Some(uid), name))
+            }
+            ["attach", namespace, pod, name] => {
+                query.command(Command::Attach, container_ref(namespace, pod, None, name))
+            }
+            ["attach", namespace, pod, uid, name] => {
+                query.command(Command::Attach, container_ref(namespace, pod, Some(uid), name))
             }
             ["portForward", namespace, pod] | ["portForward", namespace, pod, _] => {
                 Ok(Self::Session(Session::PortForward {
@@ -92,6 +93,15 @@ impl Request {
     }
 }
 
+fn container_ref(namespace: &str, pod: &str, uid: Option<&str>, container: &str) -> ContainerRef {
+    ContainerRef {
+        namespace: namespace.to_string(),
+        pod: pod.to_string(),
+        uid: uid.map(str::to_string),
+        container: container.to_string(),
+    }
+}
+
 pub(super) fn log_options(query: &str, now: Timestamp) -> Result<LogOptions, ErrorResponse> {
     Query::parse(query).log_options(now)
 }
@@ -104,8 +114,10 @@ impl Query {
     }
 
     fn all(&self, name: &str) -> impl Iterator<Item = &str> {
-        let found = self.0.iter().filter(move |(known, _)| known == name);
-        found.map(|(_, value)| value.as_str())
+        self.0
+            .iter()
+            .filter(move |(known, _)| known == name)
+            .map(|(_, value)| value.as_str())
     }
 
     fn get(&self, name: &str) -> Option<&str> {
@@ -116,7 +128,18 @@ impl Query {
         matches!(self.get(name), Some("1" | "true"))
     }
 
-    fn command(&self, action: &str, of: ContainerRef) -> Result<Request, ErrorResponse> {
+    fn number(&self, name: &str) -> Result<Option<u64>, ErrorResponse> {
+        self.get(name)
+            .map(str::parse)
+            .transpose()
+            .map_err(|_| ErrorResponse::bad_request(format!("{name} must be a number")))
+    }
+
+    fn exec(&self) -> Command {
+        Command::Exec(self.all("command").map(str::to_string).collect())
+    }
+
+    fn command(&self, command: Command, of: ContainerRef) -> Result<Request, ErrorResponse> {
         let terminal = self.is_set("tty");
         let io = Io {
             stdin: self.is_set("input"),
@@ -125,39 +148,38 @@ impl Query {
             stderr: self.is_set("error") && !terminal,
             terminal,
         };
+
         if !(io.stdin || io.stdout || io.stderr) {
             return Err(ErrorResponse::bad_request(
                 "you must specify at least 1 of stdin, stdout, stderr",
             ));
         }
-        let command = match action {
-            "attach" => Command::Attach,
-            _ => Command::Exec(self.all("command").map(str::to_string).collect()),
-        };
+
         if command == Command::Exec(Vec::new()) {
             return Err(ErrorResponse::bad_request("you must specify a command"));
         }
+
         Ok(Request::Session(Session::Command { of, command, io }))
     }
 
     fn log_options(&self, now: Timestamp) -> Result<LogOptions, ErrorResponse> {
-        let number = |name: &str| {
-            let value = self.get(name).map(str::parse::<u64>).transpose();
-            value.map_err(|_| ErrorResponse::bad_request(format!("{name} must be a number")))
-        };
-        let time = self.get("sinceTime").map(str::parse::<Timestamp>).transpose();
-        let time = time.map_err(|_| ErrorResponse::bad_request("sinceTime must be an RFC 3339 timestamp"))?;
-        let ago = number("sinceSeconds")?.map(|seconds| {
+        let time = self
+            .get("sinceTime")
+            .map(str::parse::<Timestamp>)
+            .transpose()
+            .map_err(|_| ErrorResponse::bad_request("sinceTime must be an RFC 3339 timestamp"))?;
+        let ago = self.number("sinceSeconds")?.map(|seconds| {
             let ago = SignedDuration::from_secs(i64::try_from(seconds).unwrap_or(i64::MAX));
             now.checked_sub(ago).unwrap_or(Timestamp::MIN)
         });
+
         Ok(LogOptions {
             follow: self.is_set("follow"),
             previous: self.is_set("previous"),
             timestamps: self.is_set("timestamps"),
             since: time.max(ago),
-            tail_lines: number("tailLines")?,
-            limit_bytes: number("limitBytes")?,
+            tail_lines: self.number("tailLines")?,
+            limit_bytes: self.number("limitBytes")?,
         })
     }
 }

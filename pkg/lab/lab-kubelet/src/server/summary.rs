@@ -25,30 +25,26 @@ struct Usage {
 
 /// Measures for [`WINDOW`], during which it blocks.
 pub(super) fn measure(node: &str, pods: &dyn PodAccess) -> Value {
-    let (containers, agent) = (pods.containers(), [std::process::id()]);
+    let containers = pods.containers();
+    let agent = [std::process::id()];
+
     let started = Instant::now();
     let agent_before = ticks(&agent);
-    let before = containers.iter().map(|(_, it)| ticks(&it.processes()));
-    let before: Vec<u64> = before.collect();
+    let before: Vec<u64> = containers
+        .iter()
+        .map(|(_, container)| ticks(&container.processes()))
+        .collect();
     std::thread::sleep(WINDOW);
 
-    let since = |before: u64, processes: &[u32]| {
-        let used_ns = u128::from(ticks(processes).saturating_sub(before)) * TICK_NS;
-        let nanocores = used_ns * 1_000_000_000 / started.elapsed().as_nanos().max(1);
-        Usage {
-            nanocores: u64::try_from(nanocores).unwrap_or(u64::MAX),
-            bytes: processes.iter().filter_map(|pid| memory(*pid)).sum(),
-        }
-    };
-
-    let mut total = since(agent_before, &agent);
+    let mut total = Usage::since(started, agent_before, &agent);
     let mut by_pod: BTreeMap<_, Vec<Value>> = BTreeMap::new();
     for ((of, container), before) in containers.iter().zip(before) {
         let processes = container.processes();
         if processes.is_empty() {
             continue;
         }
-        let usage = since(before, &processes);
+
+        let usage = Usage::since(started, before, &processes);
         total.nanocores = total.nanocores.saturating_add(usage.nanocores);
         total.bytes = total.bytes.saturating_add(usage.bytes);
         let stats = usage.stats("name", &of.container);
@@ -65,6 +61,17 @@ pub(super) fn measure(node: &str, pods: &dyn PodAccess) -> Value {
 }
 
 impl Usage {
+    /// Measures processes that had used `ticks_before` at the time `started`.
+    fn since(started: Instant, ticks_before: u64, processes: &[u32]) -> Self {
+        let used_ns = u128::from(ticks(processes).saturating_sub(ticks_before)) * TICK_NS;
+        let nanocores = used_ns * 1_000_000_000 / started.elapsed().as_nanos().max(1);
+
+        Self {
+            nanocores: u64::try_from(nanocores).unwrap_or(u64::MAX),
+            bytes: processes.iter().filter_map(|pid| memory(*pid)).sum(),
+        }
+    }
+
     fn stats(self, name_field: &str, name: &str) -> Value {
         let time = format!("{:.0}", Timestamp::now());
         json!({
@@ -77,8 +84,11 @@ impl Usage {
 
 /// The CPU time of processes and of the children that they have waited for.
 fn ticks(processes: &[u32]) -> u64 {
-    let of = |pid: &u32| parse_ticks(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?);
-    processes.iter().filter_map(of).sum()
+    processes
+        .iter()
+        .filter_map(|pid| fs::read_to_string(format!("/proc/{pid}/stat")).ok())
+        .filter_map(|stat| parse_ticks(&stat))
+        .sum()
 }
 
 /// Adds fields 14 to 17 of proc_pid_stat(5). Field 2 is the program's name, which may contain anything.
@@ -94,13 +104,16 @@ fn parse_ticks(stat: &str) -> Option<u64> {
 /// A process's memory in bytes. Shared pages count proportionally where the kernel permits it: all stand-ins
 /// run the same binary.
 fn memory(pid: u32) -> Option<u64> {
-    let read = |file: &str, name: &str| {
-        let text = fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
-        let value = text.lines().find_map(|line| line.strip_prefix(name))?;
-        value.split_whitespace().next()?.parse::<u64>().ok()
-    };
-    let kibibytes = read("smaps_rollup", "Pss:").or_else(|| read("status", "VmRSS:"))?;
+    let kibibytes =
+        proc_field(pid, "smaps_rollup", "Pss:").or_else(|| proc_field(pid, "status", "VmRSS:"))?;
     Some(kibibytes * 1024)
+}
+
+/// The number that follows `name` in a file of `/proc/PID`.
+fn proc_field(pid: u32, file: &str, name: &str) -> Option<u64> {
+    let text = fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
+    let value = text.lines().find_map(|line| line.strip_prefix(name))?;
+    value.split_whitespace().next()?.parse().ok()
 }
 
 #[cfg(test)]

@@ -41,6 +41,12 @@ struct Platform {
     architecture: String,
 }
 
+impl Platform {
+    fn is_native(&self) -> bool {
+        self.os == "linux" && self.architecture == ARCHITECTURE
+    }
+}
+
 #[derive(Deserialize)]
 struct Configuration {
     #[serde(default)]
@@ -54,6 +60,7 @@ pub(super) fn find(engine: &Engine, name: &Reference) -> anyhow::Result<Option<S
     let Some(digest) = row.and_then(|row| row.split_whitespace().nth(2)) else {
         return Ok(None);
     };
+
     let mut manifest: Manifest = content(engine, digest)?;
     for _ in 0..=INDEXES_MAX {
         if let Some(Descriptor { digest, .. }) = manifest.config {
@@ -61,13 +68,17 @@ pub(super) fn find(engine: &Engine, name: &Reference) -> anyhow::Result<Option<S
             let id = digest.trim_start_matches("sha256:").to_string();
             return Ok(Some(Stored { id, config }));
         }
-        let suits = |platform: &Platform| platform.os == "linux" && platform.architecture == ARCHITECTURE;
-        let mut manifests = manifest.manifests.iter();
-        match manifests.find(|entry| entry.platform.as_ref().is_none_or(suits)) {
+
+        match manifest
+            .manifests
+            .iter()
+            .find(|entry| entry.platform.as_ref().is_none_or(Platform::is_native))
+        {
             Some(entry) => manifest = content(engine, &entry.digest)?,
             None => break,
         }
     }
+
     bail!("it has no variant for linux/{ARCHITECTURE}")
 }
 
@@ -77,12 +88,14 @@ fn content<T: DeserializeOwned>(engine: &Engine, digest: &str) -> anyhow::Result
 }
 
 pub(super) fn pull(engine: &Engine, name: &Reference) -> anyhow::Result<()> {
-    let hosts = Path::new(HOSTS).is_dir().then_some(["--hosts-dir", HOSTS]);
     let name = name.qualified();
-    let flags = hosts.into_iter().flatten();
-    engine
-        .run(["images", "pull"].into_iter().chain(flags).chain(["--", &name]))
-        .map(drop)
+    let mut args = vec!["images", "pull"];
+    if Path::new(HOSTS).is_dir() {
+        args.extend(["--hosts-dir", HOSTS]);
+    }
+    args.extend(["--", &name]);
+
+    engine.run(args).map(drop)
 }
 
 pub(super) fn mount(engine: &Engine, name: &Reference, at: &Path) -> anyhow::Result<()> {

@@ -94,15 +94,18 @@ impl Engine {
         for name in ["mounts", "pulls"] {
             fs::create_dir_all(directory.join(name))?;
         }
+
         let netns = directory.join("netns");
         File::create(&netns)?;
         let own = Some("/proc/thread-self/ns/net");
         mount(own, &netns, None::<&str>, MsFlags::MS_BIND, None::<&str>)
             .context("keep this network namespace for pulling images")?;
-        let variables = std::env::vars_os()
+
+        let variables: Vec<_> = std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-            .filter(|(name, _)| VARIABLES.iter().any(|start| name.starts_with(start)));
-        let variables: Vec<_> = variables.collect();
+            .filter(|(name, _)| VARIABLES.iter().any(|start| name.starts_with(start)))
+            .collect();
+
         let mut reasons = String::new();
         for kind in kinds.iter().copied() {
             let engine = Self {
@@ -121,6 +124,7 @@ impl Engine {
                 Err(error) => reasons += &format!("\n  {kind}: {error:#}"),
             }
         }
+
         bail!(
             "--containers needs podman, or a running containerd: install one of them (apt install podman){reasons}"
         )
@@ -133,6 +137,7 @@ impl Engine {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             text => text.with_context(|| format!("read {}", path.display()))?,
         };
+
         Ok(Some(Self {
             directory: directory.to_path_buf(),
             record: serde_json::from_slice(&text).with_context(|| format!("parse {}", path.display()))?,
@@ -153,11 +158,13 @@ impl Engine {
             .join("pulls")
             .join(&file[file.len().saturating_sub(255)..]);
         let mut pull = lock(&path)?;
+
         let stored = match self.find(name)? {
             Some(stored) => stored,
             None if may_pull => self.pull(name, &mut pull)?,
             None => return Err(PullError::NeverPull),
         };
+
         let root = self.mount(name, &stored.id)?;
         Ok(RealImage::new(self.kind(), stored, root)?)
     }
@@ -167,6 +174,7 @@ impl Engine {
             EngineKind::Podman => podman::find(self, name),
             EngineKind::Containerd => containerd::find(self, name),
         }?;
+
         if let Some(Stored { id, .. }) = &found {
             let is_digest = id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
             ensure!(is_digest, "{} reports the image ID {id:?}", self.kind());
@@ -177,23 +185,28 @@ impl Engine {
     fn pull(&self, name: &Reference, record: &mut File) -> Result<Stored, PullError> {
         let mut failure = String::new();
         _ = record.read_to_string(&mut failure);
-        let age = record.metadata().and_then(|about| about.modified()).ok();
-        let is_recent = age
+        let is_recent = record
+            .metadata()
+            .and_then(|metadata| metadata.modified())
+            .ok()
             .and_then(|at| at.elapsed().ok())
             .is_some_and(|age| age < PULL_BACKOFF);
         if !failure.is_empty() && is_recent {
             return Err(PullError::BackOff(failure));
         }
+
         let pulled = match self.kind() {
             EngineKind::Podman => podman::pull(self, name),
             EngineKind::Containerd => containerd::pull(self, name),
         };
+
         // Without the record, the next pull only comes sooner.
         _ = record.set_len(0);
         if let Err(error) = pulled {
             _ = write!(record, "{error:#}");
             return Err(error.into());
         }
+
         Ok(self.find(name)?.context("it was removed right after the pull")?)
     }
 
@@ -201,13 +214,16 @@ impl Engine {
         // Several names may refer to one image.
         let _lock = lock(&self.directory.join("pulls").join(id))?;
         let at = self.directory.join("mounts").join(id);
+
         if fs::read_dir(&at).is_ok_and(|mut files| files.next().is_some()) {
             return Ok(at);
         }
+
         match self.kind() {
             EngineKind::Podman => podman::mount(self, id, &at),
             EngineKind::Containerd => containerd::mount(self, name, &at),
         }?;
+
         Ok(at)
     }
 
@@ -218,15 +234,18 @@ impl Engine {
         let mounts = fs::read_dir(directory.join("mounts")).into_iter().flatten();
         for entry in mounts.flatten() {
             let at = entry.path();
-            let released = engine.as_ref().map(|engine| match engine.kind() {
-                EngineKind::Podman => podman::unmount(engine, &entry.file_name()),
-                EngineKind::Containerd => containerd::unmount(engine, &at),
-            });
-            if let Some(Err(error)) = released {
-                tracing::debug!("{error:#}");
+            if let Some(engine) = &engine {
+                let unmounted = match engine.kind() {
+                    EngineKind::Podman => podman::unmount(engine, &entry.file_name()),
+                    EngineKind::Containerd => containerd::unmount(engine, &at),
+                };
+                if let Err(error) = unmounted {
+                    tracing::debug!("{error:#}");
+                }
             }
             detach(&at)?;
         }
+
         detach(&directory.join("netns"))
     }
 
@@ -239,6 +258,7 @@ impl Engine {
         let mut command = Command::new(program);
         command.args(args).stdin(Stdio::null());
         command.envs(self.record.variables.iter().cloned());
+
         let netns = NetNs::open_path(self.directory.join("netns"))?;
         let output = netns
             .run(|| command.output())?
@@ -246,22 +266,33 @@ impl Engine {
                 io::ErrorKind::NotFound => anyhow!("{program} is not on the PATH"),
                 _ => anyhow!(error).context(format!("run {program}")),
             })?;
+
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
+
         // Both print their progress first.
         let errors = String::from_utf8_lossy(&output.stderr);
-        let last = errors.lines().map(str::trim).rfind(|line| !line.is_empty());
-        let last = last.map(|line| line.trim_start_matches("Error: ").trim_start_matches("ctr: "));
-        bail!(last.map_or_else(|| format!("{program}: {}", output.status), str::to_string))
+        let message = match errors.lines().map(str::trim).rfind(|line| !line.is_empty()) {
+            Some(line) => line
+                .trim_start_matches("Error: ")
+                .trim_start_matches("ctr: ")
+                .to_string(),
+            None => format!("{program}: {}", output.status),
+        };
+        bail!(message)
     }
 }
 
 /// Held until the file is closed.
 fn lock(path: &Path) -> anyhow::Result<File> {
-    let file = File::options().read(true).append(true).create(true).open(path);
-    let locked = file.and_then(|file| file.lock().map(|()| file));
-    locked.with_context(|| format!("lock {}", path.display()))
+    File::options()
+        .read(true)
+        .append(true)
+        .create(true)
+        .open(path)
+        .and_then(|file| file.lock().map(|()| file))
+        .with_context(|| format!("lock {}", path.display()))
 }
 
 fn detach(path: &Path) -> anyhow::Result<()> {

@@ -25,6 +25,7 @@ pub(super) fn find(engine: &Engine, name: &Reference) -> anyhow::Result<Option<S
         Err(error) if error.to_string().contains("image not known") => return Ok(None),
         Err(error) => return Err(error),
     };
+
     let found: Vec<InspectedImage> =
         serde_json::from_str(&text).context("parse the output of podman image inspect")?;
     Ok(found.into_iter().next().map(|found| Stored {

@@ -38,7 +38,9 @@ pub struct RealImage {
 
 impl RealImage {
     pub(super) fn new(engine: EngineKind, stored: Stored, root: PathBuf) -> anyhow::Result<Self> {
-        let [users, groups] = ["etc/passwd", "etc/group"].map(|name| read(&root, name).unwrap_or_default());
+        let users = read(&root, "etc/passwd").unwrap_or_default();
+        let groups = read(&root, "etc/group").unwrap_or_default();
+
         Ok(Self {
             engine,
             user: user(&stored.config.user, &users, &groups)?,
@@ -49,14 +51,20 @@ impl RealImage {
     }
 
     pub fn program(&self, request: &ImageRequest) -> ImageProgram {
-        let list = |list: &Option<Vec<String>>| list.clone().unwrap_or_default();
-        let variables = self.config.env.iter().flatten();
-        let variables = variables.filter_map(|text| text.split_once('='));
+        let entrypoint = self.config.entrypoint.clone().unwrap_or_default();
+        let arguments = self.config.cmd.clone().unwrap_or_default();
+        let env = self
+            .config
+            .env
+            .iter()
+            .flatten()
+            .filter_map(|text| text.split_once('='))
+            .map(|(name, value)| (name.into(), value.into()))
+            .collect();
+
         ImageProgram {
-            command: request.command_line(list(&self.config.entrypoint), list(&self.config.cmd)),
-            env: variables
-                .map(|(name, value)| (name.into(), value.into()))
-                .collect(),
+            command: request.command_line(entrypoint, arguments),
+            env,
             working_dir: Path::new("/").join(&self.config.working_dir),
             user: self.user,
             root: Some(self.root.clone()),
@@ -72,7 +80,11 @@ impl RealImage {
 /// Reads a regular file of an image. Symbolic links cannot escape to the files of this machine.
 fn read(root: &Path, name: &str) -> Option<String> {
     let opened = ConfinedPath::open(root, Path::new(name), None).ok()?;
-    let path = Some(opened.path()).filter(|path| path.is_file())?;
+    let path = opened.path();
+    if !path.is_file() {
+        return None;
+    }
+
     let mut text = Vec::new();
     File::open(path)
         .ok()?
@@ -86,21 +98,26 @@ fn read(root: &Path, name: &str) -> Option<String> {
 fn user(wanted: &str, users: &str, groups: &str) -> anyhow::Result<User> {
     let (user, group) = wanted.split_once(':').unwrap_or((wanted, ""));
     let user = if user.is_empty() { "0" } else { user };
-    // NAME:PASSWORD:ID:…
-    let field = |text: &str, key: &str, index: usize| {
-        let mut rows = text.lines().map(|line| line.split(':').collect::<Vec<_>>());
-        let row = rows.find(|row| row[0] == key || row.get(2) == Some(&key))?;
-        row.get(index)?.parse::<u32>().ok()
-    };
-    let uid = user.parse().ok().or_else(|| field(users, user, 2));
+
+    let uid = user.parse().ok().or_else(|| account_field(users, user, 2));
     let gid = match group {
-        "" => field(users, user, 3).or(Some(0)),
-        group => group.parse().ok().or_else(|| field(groups, group, 2)),
+        "" => account_field(users, user, 3).or(Some(0)),
+        group => group.parse().ok().or_else(|| account_field(groups, group, 2)),
     };
+
     Ok(User {
         uid: uid.with_context(|| format!("its /etc/passwd does not contain its user {user:?}"))?,
         gid: gid.with_context(|| format!("its /etc/group does not contain its group {group:?}"))?,
     })
+}
+
+/// Finds the row `NAME:PASSWORD:ID:…` whose name or ID is `key`, and parses one of its fields.
+fn account_field(text: &str, key: &str, index: usize) -> Option<u32> {
+    let row = text
+        .lines()
+        .map(|line| line.split(':').collect::<Vec<_>>())
+        .find(|row| row[0] == key || row.get(2) == Some(&key))?;
+    row.get(index)?.parse().ok()
 }
 
 #[cfg(test)]

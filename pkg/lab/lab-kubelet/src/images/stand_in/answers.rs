@@ -37,18 +37,16 @@ impl Answer {
     pub(super) fn whoami(name: Option<&str>) -> Self {
         let mut text = name.map(|name| format!("Name: {name}\n")).unwrap_or_default();
         _ = writeln!(text, "Hostname: {}", hostname());
+
         for link in nix::ifaddrs::getifaddrs().into_iter().flatten() {
-            let address = link.address;
-            let v4 = address
-                .as_ref()
-                .and_then(|address| Some(address.as_sockaddr_in()?.ip().to_string()));
-            let v6 = address
-                .as_ref()
-                .and_then(|address| Some(address.as_sockaddr_in6()?.ip().to_string()));
-            if let Some(ip) = v4.or(v6) {
-                _ = writeln!(text, "IP: {ip}");
+            let Some(address) = link.address else { continue };
+            if let Some(v4) = address.as_sockaddr_in() {
+                _ = writeln!(text, "IP: {}", v4.ip());
+            } else if let Some(v6) = address.as_sockaddr_in6() {
+                _ = writeln!(text, "IP: {}", v6.ip());
             }
         }
+
         text += "RemoteAddr: {client}\n{request}\n";
         Self::template(&text)
     }
@@ -94,6 +92,7 @@ fn fill(template: &str, request: &Request<'_>) -> String {
             }
         }
     }
+
     text + rest
 }
 
@@ -121,26 +120,42 @@ fn value(name: &str, request: &Request<'_>) -> Option<String> {
 }
 
 fn headers(request: &Request<'_>, line: impl Fn(&str, &str) -> String) -> String {
-    let lines = request
+    request
         .headers
         .iter()
-        .map(|header| line(header.name, &String::from_utf8_lossy(header.value)));
-    lines.collect()
+        .map(|header| line(header.name, &String::from_utf8_lossy(header.value)))
+        .collect()
 }
 
 /// Canonicalizes a header name as Go does, as in `User-Agent`.
 fn capitalized(name: &str) -> String {
+    let mut text = String::with_capacity(name.len());
     let mut after_dash = true;
-    let capital = |c: char| {
-        let c = if after_dash {
-            c.to_ascii_uppercase()
+    for c in name.chars() {
+        if after_dash {
+            text.push(c.to_ascii_uppercase());
         } else {
-            c.to_ascii_lowercase()
-        };
+            text.push(c.to_ascii_lowercase());
+        }
         after_dash = c == '-';
-        c
-    };
-    name.chars().map(capital).collect()
+    }
+
+    text
+}
+
+/// The decoded value of a query parameter; empty if it is missing.
+fn query_parameter(request: &Request<'_>, name: &str) -> String {
+    let value = request
+        .query()
+        .split('&')
+        .filter_map(|pair| pair.split_once('='))
+        .find(|(key, _)| *key == name)
+        .map_or("", |(_, value)| value)
+        .replace('+', " ");
+
+    percent_encoding::percent_decode_str(&value)
+        .decode_utf8_lossy()
+        .into_owned()
 }
 
 /// `agnhost netexec`, with which Kubernetes tests its networks and begins its tutorial.
@@ -160,20 +175,12 @@ impl Handler for Agnhost {
     }
 
     fn answer(&mut self, request: &Request<'_>) -> Response {
-        let parameter = |name: &str| {
-            let mut pairs = request.query().split('&').filter_map(|pair| pair.split_once('='));
-            let value = pairs.find(|(key, _)| *key == name).map_or("", |(_, value)| value);
-            let value = value.replace('+', " ");
-            percent_encoding::percent_decode_str(&value)
-                .decode_utf8_lossy()
-                .into_owned()
-        };
         let text = match request.path() {
             "/" => format!("NOW: {}\n", Timestamp::now()),
             "/hostname" | "/hostName" => self.hostname.clone(),
             "/clientip" => request.peer.client.to_string(),
-            "/echo" => parameter("msg"),
-            "/header" => request.header(&parameter("key")).into_owned(),
+            "/echo" => query_parameter(request, "msg"),
+            "/header" => request.header(&query_parameter(request, "key")).into_owned(),
             "/healthz" => String::new(),
             path => {
                 let text = format!(
@@ -183,6 +190,7 @@ impl Handler for Agnhost {
                 return Response::text(StatusCode::NOT_FOUND, PLAIN, text);
             }
         };
+
         Response::text(StatusCode::OK, PLAIN, text)
     }
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
@@ -80,11 +80,13 @@ impl Sockets {
         for port in BTreeSet::from_iter(tcp) {
             sockets.add_tcp(*port)?;
         }
+
         for port in udp {
             let socket = bind(*port, std::net::UdpSocket::bind)?;
             socket.set_nonblocking(true)?;
             sockets.udp.push(UdpSocket::from_std(socket));
         }
+
         Ok(sockets)
     }
 
@@ -98,9 +100,8 @@ impl Sockets {
 
 /// Binds both address families, or only IPv4 if the kernel has no IPv6.
 fn bind<T>(port: u16, bind: impl Fn(SocketAddr) -> io::Result<T>) -> io::Result<T> {
-    let of = |ip: IpAddr| bind(SocketAddr::new(ip, port));
-    of(Ipv6Addr::UNSPECIFIED.into())
-        .or_else(|_| of(Ipv4Addr::UNSPECIFIED.into()))
+    bind(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), port))
+        .or_else(|_| bind(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port)))
         .map_err(|error| io::Error::new(error.kind(), format!("cannot listen on port {port}: {error}")))
 }
 
@@ -123,38 +124,47 @@ struct Connection {
 pub(super) fn run(mut sockets: Sockets, protocol: &mut dyn Protocol) -> io::Result<()> {
     let mut poll = Poll::new()?;
     let registry = poll.registry().try_clone()?;
+
     // PID 1 of a container only receives the signals that it handles.
-    let handled = [
+    let handled = SigSet::from_iter([
         Signal::SIGTERM,
         Signal::SIGINT,
         Signal::SIGQUIT,
         Signal::SIGHUP,
         Signal::SIGCHLD,
-    ];
-    let handled = SigSet::from_iter(handled);
+    ]);
     handled.thread_block()?;
     let signals = SignalFd::with_flags(&handled, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
     registry.register(&mut SourceFd(&signals.as_raw_fd()), SIGNALS, Interest::READABLE)?;
+
     for (index, listener) in sockets.tcp.iter_mut().enumerate() {
         registry.register(listener, Token(1 + index), Interest::READABLE)?;
     }
+
     let udp_first = 1 + sockets.tcp.len();
     for (index, socket) in sockets.udp.iter_mut().enumerate() {
         registry.register(socket, Token(udp_first + index), Interest::READABLE)?;
     }
+
     let first = udp_first + sockets.udp.len();
     let mut next = first;
     let mut connections: HashMap<usize, Connection> = HashMap::new();
     let mut events = Events::with_capacity(64);
     let mut swept = Instant::now();
+
     // Starting takes more code than serving.
     memory::drop_code_pages();
     loop {
-        let timeout = (!connections.is_empty()).then_some(IDLE_TIMEOUT);
+        let timeout = if connections.is_empty() {
+            None
+        } else {
+            Some(IDLE_TIMEOUT)
+        };
         match poll.poll(&mut events, timeout) {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
             _ => {}
         }
+
         for event in &events {
             let Token(token) = event.token();
             if event.token() == SIGNALS {
@@ -185,6 +195,7 @@ pub(super) fn run(mut sockets: Sockets, protocol: &mut dyn Protocol) -> io::Resu
                 protocol.adopt(connection.stream.into(), connection.input, connection.peer);
             }
         }
+
         if swept.elapsed() > IDLE_TIMEOUT {
             swept = Instant::now();
             connections.retain(|_, connection| connection.active.elapsed() < IDLE_TIMEOUT);
@@ -205,10 +216,12 @@ fn accept(listener: &TcpListener, connections: &mut HashMap<usize, Connection>) 
         let is_full = connections.len() >= CONNECTIONS_MAX;
         let failed = matches!(&accepted, Err(error) if !is_transient(error));
         if is_full || failed {
-            let idle = connections.iter().min_by_key(|(_, connection)| connection.active);
-            let idle = *idle?.0;
+            let (&idle, _) = connections
+                .iter()
+                .min_by_key(|(_, connection)| connection.active)?;
             connections.remove(&idle);
         }
+
         match accepted {
             Ok((stream, client)) => {
                 let Ok(server) = stream.local_addr() else { continue };
@@ -275,10 +288,12 @@ impl Connection {
             if !self.send()? {
                 return Ok(true);
             }
+
             if self.close {
                 self.stream.shutdown(std::net::Shutdown::Write)?;
                 return Ok(false);
             }
+
             let next = if self.input.is_empty() {
                 Next::Incomplete
             } else {
@@ -336,9 +351,11 @@ impl Connection {
             }
             self.sent = 0;
             self.output = Vec::new();
+
             let Some(file) = &mut self.file else {
                 return Ok(true);
             };
+
             let left = file.limit();
             if file.take(CHUNK as u64).read_to_end(&mut self.output)? == 0 {
                 self.file = None;

@@ -66,10 +66,10 @@ impl<'a> Request<'a> {
 }
 
 fn header<'a>(headers: &[Header<'a>], name: &str) -> Cow<'a, str> {
-    let found = headers
+    headers
         .iter()
-        .find(|header| header.name.eq_ignore_ascii_case(name));
-    found.map_or(Cow::Borrowed(""), |header| String::from_utf8_lossy(header.value))
+        .find(|header| header.name.eq_ignore_ascii_case(name))
+        .map_or(Cow::Borrowed(""), |header| String::from_utf8_lossy(header.value))
 }
 
 impl Response {
@@ -127,7 +127,9 @@ impl<H: Handler> Protocol for Http<H> {
             }
             Err(_) => return self.refuse(StatusCode::BAD_REQUEST, peer),
         };
-        let (method, target) = (head.method.unwrap_or_default(), head.path.unwrap_or_default());
+
+        let method = head.method.unwrap_or_default();
+        let target = head.path.unwrap_or_default();
         let headers = &*head.headers;
         let (body, body_length) = match content(headers, &input[length..]) {
             Content::Complete(body, length) => (body, length),
@@ -137,6 +139,7 @@ impl<H: Handler> Protocol for Http<H> {
             Content::Incomplete => return Next::Incomplete,
             Content::Refused(status) => return self.refuse(status, peer),
         };
+
         let connection = header(headers, "Connection").to_ascii_lowercase();
         let version = head.version.unwrap_or_default();
         let exchange = Exchange {
@@ -146,6 +149,7 @@ impl<H: Handler> Protocol for Http<H> {
             is_head: method == "HEAD",
             close: connection.contains("close") || (version == 0 && !connection.contains("keep-alive")),
         };
+
         let request = Request {
             method,
             target,
@@ -188,6 +192,7 @@ impl<H: Handler> Http<H> {
             }
             Body::File(file, length) => (Vec::new(), Some(file.take(length)), length),
         };
+
         let mut head = format!(
             "HTTP/1.1 {}\r\nServer: {}\r\nDate: {}\r\n",
             response.status,
@@ -199,16 +204,18 @@ impl<H: Handler> Http<H> {
         }
         let connection = if exchange.close { "close" } else { "keep-alive" };
         head += &format!("Content-Length: {length}\r\nConnection: {connection}\r\n\r\n");
+
         let mut data = head.into_bytes();
         let sent = if exchange.is_head { 0 } else { length };
         if !exchange.is_head {
             data.extend(text);
         }
+
         log(now, exchange, response.status, sent, peer);
         Next::Reply(Reply {
             read: exchange.read,
             data,
-            file: file.filter(|_| !exchange.is_head),
+            file: if exchange.is_head { None } else { file },
             close: exchange.close,
         })
     }
@@ -216,10 +223,6 @@ impl<H: Handler> Http<H> {
 
 /// A line in the format of nginx's image, on standard output.
 fn log(now: Timestamp, exchange: &Exchange<'_>, status: StatusCode, sent: u64, peer: &Peer) {
-    let field = |name: &str| match &*header(exchange.headers, name) {
-        "" => "-".to_string(),
-        value => escaped(value),
-    };
     // A closed log must not terminate the server.
     _ = writeln!(
         io::stdout(),
@@ -228,20 +231,31 @@ fn log(now: Timestamp, exchange: &Exchange<'_>, status: StatusCode, sent: u64, p
         now.strftime("%d/%b/%Y:%H:%M:%S +0000"),
         escaped(&exchange.line),
         status.as_u16(),
-        field("Referer"),
-        field("User-Agent"),
-        field("X-Forwarded-For"),
+        log_field(exchange.headers, "Referer"),
+        log_field(exchange.headers, "User-Agent"),
+        log_field(exchange.headers, "X-Forwarded-For"),
     );
+}
+
+fn log_field(headers: &[Header<'_>], name: &str) -> String {
+    match &*header(headers, name) {
+        "" => "-".to_string(),
+        value => escaped(value),
+    }
 }
 
 /// Escapes characters that could end a field or a line, as nginx does.
 fn escaped(text: &str) -> String {
-    let escape = |c: char| match c {
-        '"' | '\\' => format!("\\x{:02X}", u32::from(c)),
-        c if c.is_control() => format!("\\x{:02X}", u32::from(c)),
-        c => c.to_string(),
-    };
-    text.chars().map(escape).collect()
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        if matches!(c, '"' | '\\') || c.is_control() {
+            escaped += &format!("\\x{:02X}", u32::from(c));
+        } else {
+            escaped.push(c);
+        }
+    }
+
+    escaped
 }
 
 fn content<'a>(headers: &[Header<'_>], rest: &'a [u8]) -> Content<'a> {
@@ -251,6 +265,7 @@ fn content<'a>(headers: &[Header<'_>], rest: &'a [u8]) -> Content<'a> {
     } else if !coding.is_empty() {
         return Content::Refused(StatusCode::NOT_IMPLEMENTED);
     }
+
     let length = match &*header(headers, "Content-Length") {
         "" => 0,
         text => match text.parse::<usize>() {
@@ -259,6 +274,7 @@ fn content<'a>(headers: &[Header<'_>], rest: &'a [u8]) -> Content<'a> {
             Err(_) => return Content::Refused(StatusCode::BAD_REQUEST),
         },
     };
+
     match rest.get(..length) {
         Some(body) => Content::Complete(body.into(), length),
         None => Content::Incomplete,
@@ -274,10 +290,12 @@ fn chunked(input: &[u8]) -> Content<'static> {
             Ok(Status::Partial) => return Content::Incomplete,
             Err(_) => return Content::Refused(StatusCode::BAD_REQUEST),
         };
+
         let size = usize::try_from(size).unwrap_or(usize::MAX);
         if size > BODY_MAX - body.len() {
             return Content::Refused(StatusCode::PAYLOAD_TOO_LARGE);
         }
+
         let begin = read + size_line;
         if size == 0 {
             // Trailers, up to an empty line.
@@ -291,6 +309,7 @@ fn chunked(input: &[u8]) -> Content<'static> {
                 None => Content::Incomplete,
             };
         }
+
         match input.get(begin..begin + size + 2) {
             Some(chunk) => body.extend_from_slice(&chunk[..size]),
             None => return Content::Incomplete,

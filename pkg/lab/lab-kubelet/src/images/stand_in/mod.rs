@@ -50,6 +50,7 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
     let Some((kind, arguments)) = arguments.split_first() else {
         bail!("the server kind is missing: this command is meant for the containers of a lab");
     };
+
     let flags = Flags(arguments);
     match kind.as_str() {
         "nginx" => nginx(&flags),
@@ -62,19 +63,22 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
         }
         "answer" => answer(arguments),
         "http-echo" => {
-            let text = flags.last("text").map(str::to_string);
-            let text = text
+            let text = flags
+                .last("text")
+                .map(str::to_string)
                 .or_else(|| std::env::var("ECHO_TEXT").ok())
-                .filter(|text| !text.is_empty());
-            let text = text.context("-text is missing, and the variable ECHO_TEXT is empty")?;
+                .filter(|text| !text.is_empty())
+                .context("-text is missing, and the variable ECHO_TEXT is empty")?;
             serve(&flags.ports("listen", &[5678])?, &[], Answer::text(&text))
         }
         "whoami" => {
             let port = std::env::var("WHOAMI_PORT_NUMBER")
                 .ok()
                 .and_then(|port| port.parse().ok());
-            let name = std::env::var("WHOAMI_NAME").ok();
-            let name = flags.last("name").map(str::to_string).or(name);
+            let name = flags
+                .last("name")
+                .map(str::to_string)
+                .or_else(|| std::env::var("WHOAMI_NAME").ok());
             serve(
                 &flags.ports("port", &[port.unwrap_or(80)])?,
                 &[],
@@ -96,6 +100,7 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
         "redis-cli" => {
             let host = flags.last("h").unwrap_or("127.0.0.1");
             let port = flags.ports("p", &[6379])?[0];
+
             // Flags and their values come first.
             let mut command = arguments;
             while let [flag, rest @ ..] = command
@@ -107,6 +112,7 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
                     rest
                 };
             }
+
             redis::client(host, port, command)
         }
         other => bail!("unknown server kind {other:?}"),
@@ -122,11 +128,13 @@ fn serve(tcp: &[u16], udp: &[u16], handler: impl http::Handler) -> anyhow::Resul
 fn answer(arguments: &[String]) -> anyhow::Result<()> {
     let flags = Flags(arguments.split(|word| word == "--").next().unwrap_or_default());
     let mut sockets = Sockets::listen(&flags.ports("port", &[])?, &[])?;
+
     for port in flags.ports("optional-port", &[])? {
         if let Err(error) = sockets.add_tcp(port) {
             eprintln!("svcnet, standing in: {error}");
         }
     }
+
     let mut protocol = AnyProtocol::new(flags.last("text").unwrap_or_default());
     Ok(event_loop::run(sockets, &mut protocol)?)
 }
@@ -145,6 +153,7 @@ fn nginx(flags: &Flags<'_>) -> anyhow::Result<()> {
         eprintln!("nginx version: {}", site::NGINX);
         return Ok(());
     }
+
     if let Some(signal) = flags.last("s") {
         let signal = match signal {
             "reload" => Signal::SIGHUP,
@@ -153,15 +162,17 @@ fn nginx(flags: &Flags<'_>) -> anyhow::Result<()> {
         };
         let pid = std::fs::read_to_string(NGINX_PID)
             .ok()
-            .and_then(|pid| pid.trim().parse().ok());
-        let pid = pid.with_context(|| format!("nginx is not running: no valid PID in {NGINX_PID}"))?;
+            .and_then(|pid| pid.trim().parse().ok())
+            .with_context(|| format!("nginx is not running: no valid PID in {NGINX_PID}"))?;
         return Ok(kill(Pid::from_raw(pid), signal)?);
     }
+
     let site = Site::nginx(Path::new(config))?;
     if flags.has("t") || flags.has("T") {
         eprintln!("nginx: configuration file {config} test is successful");
         return Ok(());
     }
+
     // Without it, only `nginx -s` fails.
     _ = std::fs::write(NGINX_PID, std::process::id().to_string());
     serve(&site.ports(), &[], site)
@@ -192,14 +203,14 @@ pub(super) struct Flags<'a>(pub(super) &'a [String]);
 
 impl<'a> Flags<'a> {
     fn all(&self, name: &str) -> impl Iterator<Item = &'a str> {
-        let value = move |(index, word): (usize, &'a String)| {
+        self.0.iter().enumerate().filter_map(move |(index, word)| {
             let flag = word.strip_prefix("--").or_else(|| word.strip_prefix('-'))?;
             match flag.split_once('=') {
-                Some((flag, value)) => (flag == name).then_some(value),
-                None => self.0.get(index + 1).filter(|_| flag == name).map(String::as_str),
+                Some((flag, value)) if flag == name => Some(value),
+                None if flag == name => self.0.get(index + 1).map(String::as_str),
+                _ => None,
             }
-        };
-        self.0.iter().enumerate().filter_map(value)
+        })
     }
 
     fn last(&self, name: &str) -> Option<&'a str> {
@@ -212,13 +223,15 @@ impl<'a> Flags<'a> {
 
     /// Port numbers, also as `:5678` or `0.0.0.0:5678`.
     pub(super) fn ports(&self, name: &str, default: &[u16]) -> anyhow::Result<Vec<u16>> {
-        let number = |text: &str| {
+        let mut ports = Vec::new();
+        for text in self.all(name) {
             let digits = text.rsplit_once(':').map_or(text, |(_, port)| port);
-            digits
+            let port = digits
                 .parse()
-                .with_context(|| format!("-{name}: {text:?} is not a port"))
-        };
-        let ports: Vec<u16> = self.all(name).map(number).collect::<Result<_, _>>()?;
+                .with_context(|| format!("-{name}: {text:?} is not a port"))?;
+            ports.push(port);
+        }
+
         Ok(if ports.is_empty() { default.to_vec() } else { ports })
     }
 }

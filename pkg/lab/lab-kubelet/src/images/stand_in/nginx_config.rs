@@ -49,10 +49,10 @@ struct Directive {
 
 pub(super) fn read(path: &Path) -> anyhow::Result<Vec<Server>> {
     let main = directives(path, 0)?;
-    let http = main.iter().filter(|directive| directive.name == "http");
+
     let mut servers = Vec::new();
-    for directive in http {
-        let outer = Rules {
+    for http in named(&main, "http") {
+        let defaults = Rules {
             root: "/etc/nginx/html".into(),
             index: vec!["index.html".to_string()],
             ..Rules::default()
@@ -60,38 +60,43 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Vec<Server>> {
         let outer = Rules {
             // Locations that need such a directive, for example `upstream`, report it themselves.
             unsupported: None,
-            ..rules(&directive.block, &outer)
+            ..rules(&http.block, &defaults)
         };
-        let blocks = directive
-            .block
-            .iter()
-            .filter(|directive| directive.name == "server");
-        servers.extend(blocks.filter_map(|block| server(&block.block, &outer)));
+        servers.extend(named(&http.block, "server").filter_map(|directive| server(&directive.block, &outer)));
     }
+
     Ok(servers)
 }
 
+fn named<'a>(block: &'a [Directive], name: &'static str) -> impl Iterator<Item = &'a Directive> {
+    block.iter().filter(move |directive| directive.name == name)
+}
+
+fn location(directive: &Directive, outer: &Rules) -> Option<Location> {
+    let (path, is_exact) = match directive.args.as_slice() {
+        [path] => (path, false),
+        [kind, path] if kind == "=" || kind == "^~" => (path, kind == "="),
+        other => {
+            eprintln!("nginx: the stand-in ignores `location {}`", other.join(" "));
+            return None;
+        }
+    };
+
+    Some(Location {
+        path: path.clone(),
+        is_exact,
+        rules: rules(&directive.block, outer),
+    })
+}
+
 fn server(block: &[Directive], outer: &Rules) -> Option<Server> {
-    let named = |name: &'static str| block.iter().filter(move |directive| directive.name == name);
     let rules = rules(block, outer);
-    let locations = named("location").filter_map(|directive| {
-        let (path, is_exact) = match directive.args.as_slice() {
-            [path] => (path, false),
-            [kind, path] if kind == "=" || kind == "^~" => (path, kind == "="),
-            other => {
-                eprintln!("nginx: the stand-in ignores `location {}`", other.join(" "));
-                return None;
-            }
-        };
-        Some(Location {
-            path: path.clone(),
-            is_exact,
-            rules: self::rules(&directive.block, &rules),
-        })
-    });
-    let locations = locations.collect();
+    let locations = named(block, "location")
+        .filter_map(|directive| location(directive, &rules))
+        .collect();
+
     let mut ports = Vec::new();
-    for listen in named("listen") {
+    for listen in named(block, "listen") {
         let address = listen.args.first().map_or("", String::as_str);
         if listen.args.iter().any(|arg| arg == "ssl" || arg == "quic") {
             eprintln!(
@@ -104,12 +109,17 @@ fn server(block: &[Directive], outer: &Rules) -> Option<Server> {
         // An address alone means port 80.
         ports.push(port.parse().unwrap_or(80));
     }
-    if ports.is_empty() && named("listen").next().is_none() {
+
+    if named(block, "listen").next().is_none() {
         ports.push(80);
     }
-    (!ports.is_empty()).then(|| Server {
+    if ports.is_empty() {
+        return None;
+    }
+
+    Some(Server {
         ports,
-        names: named("server_name")
+        names: named(block, "server_name")
             .flat_map(|directive| directive.args.clone())
             .collect(),
         locations,
@@ -136,13 +146,16 @@ fn rules(block: &[Directive], outer: &Rules) -> Rules {
                     Err(_) => (StatusCode::FOUND, first),
                 });
             }
-            "add_header" => rules
-                .headers
-                .extend(args.get(1).map(|value| (first, value.clone()))),
+            "add_header" => {
+                if let Some(value) = args.get(1) {
+                    rules.headers.push((first, value.clone()));
+                }
+            }
             name if !name.ends_with("_pass") && HARMLESS.iter().any(|known| name.starts_with(known)) => {}
             name => rules.unsupported = Some(name.to_string()),
         }
     }
+
     rules
 }
 
@@ -151,12 +164,12 @@ fn directives(path: &Path, depth: u8) -> anyhow::Result<Vec<Directive>> {
     if depth > DEPTH_MAX {
         bail!("{} includes itself", path.display());
     }
+
     let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
     let mut words = words(&text)
         .with_context(|| path.display().to_string())?
         .into_iter();
-    let parsed = block(&mut words, path, depth, false);
-    parsed.with_context(|| path.display().to_string())
+    block(&mut words, path, depth, false).with_context(|| path.display().to_string())
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -201,6 +214,7 @@ fn words(text: &str) -> anyhow::Result<Vec<Word>> {
             }
         }
     }
+
     Ok(words)
 }
 
@@ -213,13 +227,13 @@ fn block(
     let mut directives = Vec::new();
     let mut current: Vec<String> = Vec::new();
     loop {
-        let word = words.next();
-        let Some(word) = word else {
+        let Some(word) = words.next() else {
             if is_inner || !current.is_empty() {
                 bail!("unexpected end of file, expecting \";\" or \"}}\"");
             }
             return Ok(directives);
         };
+
         match word {
             Word::Text(text) => current.push(text),
             Word::Mark('}') if is_inner && current.is_empty() => return Ok(directives),
@@ -229,12 +243,14 @@ fn block(
                 let Some(name) = args.next() else {
                     bail!("unexpected {mark:?}");
                 };
+
                 let block = if mark == '{' {
                     block(words, file, depth, true)?
                 } else {
                     Vec::new()
                 };
                 let args: Vec<String> = args.collect();
+
                 if name == "include" {
                     for path in included(file, args.first().map_or("", String::as_str)) {
                         directives.extend(self::directives(&path, depth + 1)?);
@@ -250,20 +266,25 @@ fn block(
 /// Files that match `DIR/*.conf`, or the one file if it exists: `mime.types` is part of the stand-in.
 fn included(file: &Path, pattern: &str) -> Vec<PathBuf> {
     let pattern = file.parent().unwrap_or(Path::new("/")).join(pattern);
-    let (dir, name) = (
-        pattern.parent(),
-        pattern.file_name().and_then(|name| name.to_str()),
-    );
-    let (Some(dir), Some((start, end))) = (dir, name.and_then(|name| name.split_once('*'))) else {
+    let wildcard = pattern
+        .file_name()
+        .and_then(|name| name.to_str()?.split_once('*'));
+    let Some((start, end)) = wildcard else {
         return if pattern.is_file() {
             vec![pattern]
         } else {
             Vec::new()
         };
     };
-    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-    let mut found: Vec<PathBuf> = names
+
+    let dir = pattern.parent().unwrap_or(Path::new("/"));
+    let Ok(entries) = std::fs::read_dir(dir) else {
+        return Vec::new();
+    };
+
+    let mut found: Vec<PathBuf> = entries
+        .flatten()
+        .filter_map(|entry| entry.file_name().into_string().ok())
         .filter(|name| name.starts_with(start) && name.ends_with(end))
         .map(|name| dir.join(name))
         .filter(|path| path.is_file())

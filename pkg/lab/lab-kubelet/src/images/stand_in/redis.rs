@@ -41,8 +41,25 @@ enum Answer {
     List(Vec<Answer>),
 }
 
-const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
-const NOT_A_NUMBER: &str = "ERR value is not an integer or out of range";
+/// The error replies, with the texts of Redis.
+#[derive(Debug, thiserror::Error)]
+enum CommandError {
+    #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
+    WrongType,
+    #[error("ERR value is not an integer or out of range")]
+    NotAnInteger,
+    #[error("ERR wrong number of arguments for '{0}' command")]
+    MissingArgument(String),
+    #[error("ERR syntax error")]
+    Syntax,
+    #[error("ERR invalid expire time")]
+    InvalidExpiry,
+    #[error(
+        "ERR unknown command '{0}': the lab's stand-in for Redis only supports strings, counters, lists and \
+         expiry"
+    )]
+    Unknown(String),
+}
 
 impl Protocol for Redis {
     fn next(&mut self, input: &[u8], _: &Peer) -> Next {
@@ -58,13 +75,17 @@ impl Protocol for Redis {
                 });
             }
         };
+
         let command = Command::new(words);
-        let answer = command
-            .as_ref()
-            .map(|command| self.answer(command).unwrap_or_else(Answer::Error));
+        let data = match command.as_ref().map(|command| self.answer(command)) {
+            Some(Ok(answer)) => answer.to_bytes(),
+            Some(Err(error)) => Answer::Error(error.to_string()).to_bytes(),
+            None => Vec::new(),
+        };
+
         Next::Reply(Reply {
             read,
-            data: answer.map(|answer| answer.to_bytes()).unwrap_or_default(),
+            data,
             file: None,
             close: command.is_some_and(|command| command.name == "QUIT"),
         })
@@ -76,12 +97,6 @@ type Parsed = (Vec<Vec<u8>>, usize);
 
 /// Reads a command: an array of strings, or a line as from telnet.
 fn parse(input: &[u8]) -> Result<Option<Parsed>, &'static str> {
-    let number = |text: &[u8], max: usize| {
-        let number = std::str::from_utf8(text)
-            .ok()
-            .and_then(|text| text.parse::<usize>().ok());
-        number.filter(|number| *number <= max)
-    };
     let Some((first, mut end)) = line(input, 0) else {
         return if input.len() > WORD_MAX {
             Err("too big inline request")
@@ -89,27 +104,38 @@ fn parse(input: &[u8]) -> Result<Option<Parsed>, &'static str> {
             Ok(None)
         };
     };
+
     let Some(count) = first.strip_prefix(b"*") else {
         let words = first
             .split(u8::is_ascii_whitespace)
             .filter(|word| !word.is_empty());
         return Ok(Some((words.map(<[u8]>::to_vec).collect(), end)));
     };
-    let count = number(count, WORDS_MAX).ok_or("invalid multibulk length")?;
+
+    let count = parse_length(count, WORDS_MAX).ok_or("invalid multibulk length")?;
     let mut words = Vec::new();
     for _ in 0..count {
         let Some((head, begin)) = line(input, end) else {
             return Ok(None);
         };
         let size = head.strip_prefix(b"$").ok_or("expected '$'")?;
-        let size = number(size, WORD_MAX).ok_or("invalid bulk length")?;
+        let size = parse_length(size, WORD_MAX).ok_or("invalid bulk length")?;
         end = begin + size + 2;
         let Some(word) = input.get(begin..end) else {
             return Ok(None);
         };
         words.push(word[..size].to_vec());
     }
+
     Ok(Some((words, end)))
+}
+
+fn parse_length(text: &[u8], max: usize) -> Option<usize> {
+    std::str::from_utf8(text)
+        .ok()?
+        .parse()
+        .ok()
+        .filter(|length| *length <= max)
 }
 
 /// Returns the line at `start`, and the offset of the next one.
@@ -136,23 +162,19 @@ impl Command {
         })
     }
 
-    fn word(&self, index: usize) -> Result<&Vec<u8>, String> {
-        let missing = || {
-            format!(
-                "ERR wrong number of arguments for '{}' command",
-                self.name.to_ascii_lowercase()
-            )
-        };
-        self.arguments.get(index).ok_or_else(missing)
+    fn word(&self, index: usize) -> Result<&Vec<u8>, CommandError> {
+        self.arguments
+            .get(index)
+            .ok_or_else(|| CommandError::MissingArgument(self.name.to_ascii_lowercase()))
     }
 
-    fn integer(&self, index: usize) -> Result<i64, String> {
-        integer(self.word(index)?).ok_or_else(|| NOT_A_NUMBER.to_string())
+    fn integer(&self, index: usize) -> Result<i64, CommandError> {
+        integer(self.word(index)?).ok_or(CommandError::NotAnInteger)
     }
 }
 
 impl Redis {
-    fn answer(&mut self, command: &Command) -> Result<Answer, String> {
+    fn answer(&mut self, command: &Command) -> Result<Answer, CommandError> {
         let words = &command.arguments;
         Ok(match command.name.as_str() {
             "PING" => words
@@ -172,26 +194,39 @@ impl Redis {
             "INCRBY" => self.add(command.word(0)?, command.integer(1)?)?,
             "DECRBY" => self.add(
                 command.word(0)?,
-                command.integer(1)?.checked_neg().ok_or(NOT_A_NUMBER)?,
+                command
+                    .integer(1)?
+                    .checked_neg()
+                    .ok_or(CommandError::NotAnInteger)?,
             )?,
             "LPUSH" | "RPUSH" | "LLEN" | "LRANGE" => self.answer_about_list(command)?,
             _ => self.answer_about_keys(command)?,
         })
     }
 
-    fn answer_about_keys(&mut self, command: &Command) -> Result<Answer, String> {
+    fn answer_about_keys(&mut self, command: &Command) -> Result<Answer, CommandError> {
         let words = &command.arguments;
         Ok(match command.name.as_str() {
             "DEL" | "UNLINK" => {
-                let is_removed =
-                    |key: &&Vec<u8>| self.live(key).is_some() && self.entries.remove(*key).is_some();
-                count(words.iter().filter(is_removed))
+                let mut removed = 0;
+                for key in words {
+                    if self.live(key).is_some() {
+                        self.entries.remove(key);
+                        removed += 1;
+                    }
+                }
+                Answer::Integer(removed)
             }
             "EXISTS" => count(words.iter().filter(|key| self.live(key).is_some())),
             "EXPIRE" => {
                 let time = after(command.integer(1)?, 1000)?;
-                let entry = self.live(command.word(0)?);
-                count(entry.map(|entry| entry.expires = Some(time)).iter())
+                match self.live(command.word(0)?) {
+                    Some(entry) => {
+                        entry.expires = Some(time);
+                        Answer::Integer(1)
+                    }
+                    None => Answer::Integer(0),
+                }
             }
             "TTL" => match self.live(command.word(0)?).map(|entry| entry.expires) {
                 None => Answer::Integer(-2),
@@ -212,102 +247,92 @@ impl Redis {
                 self.entries.clear();
                 ok()
             }
-            name => {
-                return Err(format!(
-                    "ERR unknown command '{name}': the lab's stand-in for Redis only supports strings, \
-                     counters, lists and expiry"
-                ));
-            }
+            name => return Err(CommandError::Unknown(name.to_string())),
         })
     }
 
-    fn answer_about_list(&mut self, command: &Command) -> Result<Answer, String> {
+    fn answer_about_list(&mut self, command: &Command) -> Result<Answer, CommandError> {
         let list = self.list(command.word(0)?)?;
         match command.name.as_str() {
             "RPUSH" => list.extend(command.arguments[1..].iter().cloned()),
-            "LPUSH" => command.arguments[1..]
-                .iter()
-                .for_each(|value| list.push_front(value.clone())),
+            "LPUSH" => {
+                for value in &command.arguments[1..] {
+                    list.push_front(value.clone());
+                }
+            }
             "LRANGE" => {
-                let length = i64::try_from(list.len()).unwrap_or(i64::MAX);
-                // Negative numbers count from the end.
-                let place = |index: i64| usize::try_from(if index < 0 { index + length } else { index });
-                let (first, last) = (command.integer(1)?, command.integer(2)?);
-                let end = place(last).map_or(0, |last| last.saturating_add(1));
-                let values = list.iter().take(end).skip(place(first).unwrap_or(0));
+                let first = list_position(command.integer(1)?, list.len()).unwrap_or(0);
+                let end =
+                    list_position(command.integer(2)?, list.len()).map_or(0, |last| last.saturating_add(1));
+                let values = list.iter().take(end).skip(first);
                 return Ok(Answer::List(values.cloned().map(Answer::Text).collect()));
             }
             _ => {}
         }
+
         Ok(count(list.iter()))
     }
 
     /// An entry that has not expired. Nothing else removes expired ones, so that no timer is needed.
     fn live(&mut self, key: &[u8]) -> Option<&mut Entry> {
-        if self
-            .entries
-            .get(key)?
-            .expires
-            .is_some_and(|time| time <= Instant::now())
-        {
+        let expires = self.entries.get(key)?.expires;
+        if expires.is_some_and(|time| time <= Instant::now()) {
             self.entries.remove(key);
         }
+
         self.entries.get_mut(key)
     }
 
-    fn text(&mut self, key: &[u8]) -> Result<Option<&mut Vec<u8>>, String> {
+    fn text(&mut self, key: &[u8]) -> Result<Option<&mut Vec<u8>>, CommandError> {
         match self.live(key).map(|entry| &mut entry.value) {
             None => Ok(None),
             Some(Value::Text(text)) => Ok(Some(text)),
-            Some(Value::List(_)) => Err(WRONG_TYPE.to_string()),
+            Some(Value::List(_)) => Err(CommandError::WrongType),
         }
     }
 
-    fn list(&mut self, key: &[u8]) -> Result<&mut VecDeque<Vec<u8>>, String> {
+    fn list(&mut self, key: &[u8]) -> Result<&mut VecDeque<Vec<u8>>, CommandError> {
         self.live(key);
-        let new = || Entry {
+        let entry = self.entries.entry(key.to_vec()).or_insert_with(|| Entry {
             value: Value::List(VecDeque::new()),
             expires: None,
-        };
-        match &mut self.entries.entry(key.to_vec()).or_insert_with(new).value {
+        });
+
+        match &mut entry.value {
             Value::List(list) => Ok(list),
-            Value::Text(_) => Err(WRONG_TYPE.to_string()),
+            Value::Text(_) => Err(CommandError::WrongType),
         }
     }
 
-    fn set(&mut self, key: &[u8], text: &[u8], options: &[Vec<u8>]) -> Result<Answer, String> {
+    fn set(&mut self, key: &[u8], text: &[u8], options: &[Vec<u8>]) -> Result<Answer, CommandError> {
+        let exists = self.live(key).is_some();
+
         let mut expires = None;
-        let is_there = self.live(key).is_some();
         let mut options = options.iter();
         while let Some(option) = options.next() {
-            let mut time = |unit| {
-                let number = options
-                    .next()
-                    .and_then(|text| integer(text))
-                    .ok_or(NOT_A_NUMBER)?;
-                after(number, unit)
-            };
             match option.to_ascii_uppercase().as_slice() {
-                b"EX" => expires = Some(time(1000)?),
-                b"PX" => expires = Some(time(1)?),
-                b"NX" if is_there => return Ok(Answer::Nothing),
-                b"XX" if !is_there => return Ok(Answer::Nothing),
+                b"EX" => expires = Some(parse_expiry(options.next(), 1000)?),
+                b"PX" => expires = Some(parse_expiry(options.next(), 1)?),
+                b"NX" if exists => return Ok(Answer::Nothing),
+                b"XX" if !exists => return Ok(Answer::Nothing),
                 b"NX" | b"XX" => {}
-                _ => return Err("ERR syntax error".to_string()),
+                _ => return Err(CommandError::Syntax),
             }
         }
+
         let value = Value::Text(text.to_vec());
         self.entries.insert(key.to_vec(), Entry { value, expires });
         Ok(ok())
     }
 
-    fn add(&mut self, key: &[u8], by: i64) -> Result<Answer, String> {
+    fn add(&mut self, key: &[u8], by: i64) -> Result<Answer, CommandError> {
         let old = match self.text(key)? {
             None => 0,
-            Some(text) => integer(text).ok_or(NOT_A_NUMBER)?,
+            Some(text) => integer(text).ok_or(CommandError::NotAnInteger)?,
         };
-        let new = old.checked_add(by).ok_or(NOT_A_NUMBER)?;
+        let new = old.checked_add(by).ok_or(CommandError::NotAnInteger)?;
         let text = new.to_string().into_bytes();
+
         match self.text(key)? {
             Some(place) => *place = text,
             None => _ = self.set(key, &text, &[])?,
@@ -332,36 +357,57 @@ fn integer(text: &[u8]) -> Option<i64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
+/// Resolves an index of `LRANGE`. Negative ones count from the end.
+fn list_position(index: i64, length: usize) -> Option<usize> {
+    let length = i64::try_from(length).unwrap_or(i64::MAX);
+    usize::try_from(if index < 0 { index + length } else { index }).ok()
+}
+
+/// Parses the value of the option `EX` or `PX`. `unit` is in milliseconds.
+fn parse_expiry(value: Option<&Vec<u8>>, unit: u64) -> Result<Instant, CommandError> {
+    let count = value
+        .and_then(|text| integer(text))
+        .ok_or(CommandError::NotAnInteger)?;
+    after(count, unit)
+}
+
 /// The time `count` units from now. `unit` is in milliseconds.
-fn after(count: i64, unit: u64) -> Result<Instant, String> {
-    let wait = u64::try_from(count)
+fn after(count: i64, unit: u64) -> Result<Instant, CommandError> {
+    u64::try_from(count)
         .ok()
-        .and_then(|count| count.checked_mul(unit));
-    let time = wait.and_then(|wait| Instant::now().checked_add(Duration::from_millis(wait)));
-    time.ok_or_else(|| "ERR invalid expire time".to_string())
+        .and_then(|count| count.checked_mul(unit))
+        .and_then(|millis| Instant::now().checked_add(Duration::from_millis(millis)))
+        .ok_or(CommandError::InvalidExpiry)
 }
 
 /// Matches a glob: `*` matches any text, `?` one character.
 fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    let (mut p, mut t) = (0, 0);
+    let mut p = 0;
+    let mut t = 0;
     // The last star, and where its text ends so far.
     let mut star = None;
+
     while t < text.len() {
         match pattern.get(p) {
             Some(b'*') => {
                 star = Some((p, t));
                 p += 1;
             }
-            Some(wanted) if *wanted == b'?' || *wanted == text[t] => (p, t) = (p + 1, t + 1),
+            Some(wanted) if *wanted == b'?' || *wanted == text[t] => {
+                p += 1;
+                t += 1;
+            }
             _ => match &mut star {
                 Some((at, end)) => {
                     *end += 1;
-                    (p, t) = (*at + 1, *end);
+                    p = *at + 1;
+                    t = *end;
                 }
                 None => return false,
             },
         }
     }
+
     pattern[p..].iter().all(|b| *b == b'*')
 }
 
@@ -374,12 +420,11 @@ impl Answer {
             Self::Text(text) => [format!("${}\r\n", text.len()).as_bytes(), text, b"\r\n"].concat(),
             Self::Nothing => b"$-1\r\n".to_vec(),
             Self::List(answers) => {
-                let items = answers.iter().map(Self::to_bytes);
-                [format!("*{}\r\n", answers.len()).into_bytes()]
-                    .into_iter()
-                    .chain(items)
-                    .flatten()
-                    .collect()
+                let mut bytes = format!("*{}\r\n", answers.len()).into_bytes();
+                for answer in answers {
+                    bytes.extend(answer.to_bytes());
+                }
+                bytes
             }
         }
     }
@@ -389,14 +434,13 @@ impl Answer {
         if from.read_line(&mut line)? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let invalid = || io::Error::new(io::ErrorKind::InvalidData, format!("unexpected answer {line:?}"));
-        let (kind, rest) = line.trim_end().split_at_checked(1).ok_or_else(invalid)?;
-        let number = || rest.parse::<i64>().map_err(|_| invalid());
-        Ok(match kind {
-            "+" => Self::Status(rest.to_string()),
-            "-" => Self::Error(rest.to_string()),
-            ":" => Self::Integer(number()?),
-            "$" => match usize::try_from(number()?) {
+
+        let (kind, rest) = line.trim_end().split_at_checked(1).unwrap_or_default();
+        Ok(match (kind, rest.parse::<i64>()) {
+            ("+", _) => Self::Status(rest.to_string()),
+            ("-", _) => Self::Error(rest.to_string()),
+            (":", Ok(number)) => Self::Integer(number),
+            ("$", Ok(length)) => match usize::try_from(length) {
                 Err(_) => Self::Nothing,
                 Ok(length) => {
                     let mut text = Vec::new();
@@ -405,34 +449,36 @@ impl Answer {
                     Self::Text(text)
                 }
             },
-            "*" => {
-                let answers = (0..number()?).map(|_| Self::read(from));
-                Self::List(answers.collect::<io::Result<_>>()?)
+            ("*", Ok(count)) => Self::List((0..count).map(|_| Self::read(from)).collect::<io::Result<_>>()?),
+            _ => {
+                let message = format!("unexpected answer {line:?}");
+                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
-            _ => return Err(invalid()),
         })
     }
 
     /// Formats the reply as redis-cli does: raw for scripts, with types for terminals.
     fn shown(&self, is_plain: bool) -> String {
-        let lossy = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
         match self {
             Self::Status(text) => text.clone(),
             Self::Error(text) if is_plain => text.clone(),
             Self::Error(text) => format!("(error) {text}"),
             Self::Integer(number) if is_plain => number.to_string(),
             Self::Integer(number) => format!("(integer) {number}"),
-            Self::Text(text) if is_plain => lossy(text),
-            Self::Text(text) => format!("{:?}", lossy(text)),
+            Self::Text(text) if is_plain => String::from_utf8_lossy(text).into_owned(),
+            Self::Text(text) => format!("{:?}", String::from_utf8_lossy(text)),
             Self::Nothing if is_plain => String::new(),
             Self::Nothing => "(nil)".to_string(),
             Self::List(answers) if answers.is_empty() && !is_plain => "(empty array)".to_string(),
             Self::List(answers) => {
-                let line = |(index, answer): (usize, &Self)| match is_plain {
-                    true => answer.shown(true),
-                    false => format!("{}) {}", index + 1, answer.shown(false)),
-                };
-                let lines: Vec<String> = answers.iter().enumerate().map(line).collect();
+                let mut lines = Vec::new();
+                for (index, answer) in answers.iter().enumerate() {
+                    if is_plain {
+                        lines.push(answer.shown(true));
+                    } else {
+                        lines.push(format!("{}) {}", index + 1, answer.shown(false)));
+                    }
+                }
                 lines.join("\n")
             }
         }
@@ -441,20 +487,14 @@ impl Answer {
 
 /// `redis-cli`: sends one command, or those of its input.
 pub(super) fn client(host: &str, port: u16, command: &[String]) -> anyhow::Result<()> {
-    let connect = || format!("Could not connect to Redis at {host}:{port}");
-    let mut stream = BufReader::new(TcpStream::connect((host, port)).with_context(connect)?);
+    let stream = TcpStream::connect((host, port))
+        .with_context(|| format!("Could not connect to Redis at {host}:{port}"))?;
+    let mut stream = BufReader::new(stream);
     let is_plain = !io::stdout().is_terminal();
-    let mut send = |words: &[String]| -> anyhow::Result<()> {
-        let words = words.iter().map(|word| Answer::Text(word.clone().into_bytes()));
-        stream
-            .get_mut()
-            .write_all(&Answer::List(words.collect()).to_bytes())?;
-        println!("{}", Answer::read(&mut stream)?.shown(is_plain));
-        Ok(())
-    };
     if !command.is_empty() {
-        return send(command);
+        return send(&mut stream, command, is_plain);
     }
+
     let is_typed = io::stdin().is_terminal();
     let mut lines = io::stdin().lines();
     loop {
@@ -462,16 +502,30 @@ pub(super) fn client(host: &str, port: u16, command: &[String]) -> anyhow::Resul
             print!("{host}:{port}> ");
             io::stdout().flush()?;
         }
+
         let Some(line) = lines.next().transpose()? else {
             return Ok(());
         };
+
         let words = words(&line);
         match words.first().map(|word| word.to_ascii_lowercase()).as_deref() {
             None => {}
             Some("quit" | "exit") => return Ok(()),
-            Some(_) => send(&words)?,
+            Some(_) => send(&mut stream, &words, is_plain)?,
         }
     }
+}
+
+/// Sends a command and prints the reply.
+fn send(stream: &mut BufReader<TcpStream>, command: &[String], is_plain: bool) -> anyhow::Result<()> {
+    let words = command
+        .iter()
+        .map(|word| Answer::Text(word.clone().into_bytes()))
+        .collect();
+    stream.get_mut().write_all(&Answer::List(words).to_bytes())?;
+
+    println!("{}", Answer::read(stream)?.shown(is_plain));
+    Ok(())
 }
 
 /// Splits a line at blanks outside quotation marks.
@@ -486,11 +540,18 @@ fn words(line: &str) -> Vec<String> {
                 quote = Some(c);
                 word.get_or_insert_default();
             }
-            (c, None) if c.is_whitespace() => words.extend(word.take()),
+            (c, None) if c.is_whitespace() => {
+                if let Some(word) = word.take() {
+                    words.push(word);
+                }
+            }
             (c, _) => word.get_or_insert_default().push(c),
         }
     }
-    words.extend(word);
+
+    if let Some(word) = word {
+        words.push(word);
+    }
     words
 }
 
@@ -503,7 +564,9 @@ mod tests {
     fn run(redis: &mut Redis, line: &str) -> String {
         let command = Command::new(words(line).into_iter().map(String::into_bytes).collect());
         let answer = redis.answer(&command.unwrap());
-        answer.unwrap_or_else(Answer::Error).shown(false)
+        answer
+            .unwrap_or_else(|error| Answer::Error(error.to_string()))
+            .shown(false)
     }
 
     #[test]

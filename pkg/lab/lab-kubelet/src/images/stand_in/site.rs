@@ -53,6 +53,16 @@ pub(super) struct Rules {
     pub(super) unsupported: Option<String>,
 }
 
+impl Rules {
+    /// Maps a relative request path to a file. `matched` is the path of the location.
+    fn file_path(&self, path: &Path, matched: &str) -> PathBuf {
+        match &self.alias {
+            Some(alias) => alias.join(path.strip_prefix(matched.trim_matches('/')).unwrap_or(path)),
+            None => self.root.join(path),
+        }
+    }
+}
+
 impl Server {
     pub(super) fn of(port: u16, root: &str) -> Self {
         Self {
@@ -110,10 +120,12 @@ impl Site {
     /// The server of that name, or else the first on that port.
     fn server(&self, port: u16, host: &str) -> Option<&Server> {
         let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
-        let on_port = || self.servers.iter().filter(|server| server.ports.contains(&port));
-        let named =
-            on_port().find(|server| server.names.iter().any(|known| known.eq_ignore_ascii_case(name)));
-        named.or_else(|| on_port().next())
+        let on_port = self.servers.iter().filter(|server| server.ports.contains(&port));
+
+        on_port
+            .clone()
+            .find(|server| server.names.iter().any(|known| known.eq_ignore_ascii_case(name)))
+            .or_else(|| on_port.clone().next())
     }
 
     fn page(&self, status: StatusCode) -> Response {
@@ -125,6 +137,7 @@ impl Site {
             let text = format!("This stand-in for nginx does not support `{directive}`.\n");
             return Response::text(StatusCode::NOT_IMPLEMENTED, "text/plain", text);
         }
+
         if let Some((status, text)) = &rules.returns {
             let text = expand(text, request);
             return if status.is_redirection() {
@@ -133,31 +146,32 @@ impl Site {
                 Response::text(*status, "text/plain", text)
             };
         }
+
         if !matches!(request.method, "GET" | "HEAD") {
             return self.page(StatusCode::METHOD_NOT_ALLOWED);
         }
+
         let Some(path) = relative(request.path()) else {
             return self.page(StatusCode::BAD_REQUEST);
         };
-        let file = |path: &Path| match &rules.alias {
-            Some(alias) => alias.join(path.strip_prefix(matched.trim_matches('/')).unwrap_or(path)),
-            None => rules.root.join(path),
-        };
+
         let Some((last, tried)) = rules.try_files.split_last() else {
-            return self.file(&file(&path), request, rules);
+            return self.file(&rules.file_path(&path, matched), request, rules);
         };
+
         for candidate in tried {
             let expanded = candidate.replace("$uri", &path.to_string_lossy());
-            let wants_dir = expanded.ends_with('/');
-            let found = file(Path::new(expanded.trim_matches('/')));
-            if if wants_dir {
+            let found = rules.file_path(Path::new(expanded.trim_matches('/')), matched);
+            let exists = if expanded.ends_with('/') {
                 found.is_dir()
             } else {
                 found.is_file()
-            } {
+            };
+            if exists {
                 return self.file(&found, request, rules);
             }
         }
+
         match last.strip_prefix('=').and_then(|code| code.parse().ok()) {
             Some(status) => self.page(status),
             None => {
@@ -182,6 +196,7 @@ impl Site {
                     format!("{}/{query}", request.path()),
                 );
             }
+
             let index = rules
                 .index
                 .iter()
@@ -192,6 +207,7 @@ impl Site {
                 None => self.page(StatusCode::FORBIDDEN),
             };
         }
+
         let opened = File::open(path).and_then(|file| Ok((file.metadata()?, file)));
         let (meta, file) = match opened {
             Ok((meta, file)) if meta.is_file() => (meta, file),
@@ -200,6 +216,7 @@ impl Site {
             }
             _ => return self.page(StatusCode::NOT_FOUND),
         };
+
         let changed = meta
             .modified()
             .ok()
@@ -210,8 +227,11 @@ impl Site {
         let modified = i64::try_from(changed.as_secs())
             .ok()
             .and_then(|second| Timestamp::from_second(second).ok());
+
         let mut headers = vec![("ETag".into(), tag)];
-        headers.extend(modified.map(|time| ("Last-Modified".into(), date(time))));
+        if let Some(time) = modified {
+            headers.push(("Last-Modified".into(), date(time)));
+        }
         if is_known {
             return Response {
                 status: StatusCode::NOT_MODIFIED,
@@ -219,6 +239,7 @@ impl Site {
                 body: Body::Text(Vec::new()),
             };
         }
+
         headers.push(("Content-Type".into(), content_type(path).to_string()));
         Response {
             status: StatusCode::OK,
@@ -237,14 +258,18 @@ impl Handler for Site {
         let Some(server) = self.server(request.peer.server.port(), &request.header("Host")) else {
             return self.page(StatusCode::NOT_FOUND);
         };
+
         let location = server.location(request.path());
         let rules = location.map_or(&server.rules, |location| &location.rules);
         let matched = location.map_or("", |location| &location.path);
+
         let mut response = self.respond(request, rules, matched);
-        let more = rules.headers.iter();
-        response
-            .headers
-            .extend(more.map(|(name, value)| (name.clone().into(), expand(value, request))));
+        for (name, value) in &rules.headers {
+            response
+                .headers
+                .push((name.clone().into(), expand(value, request)));
+        }
+
         response
     }
 
@@ -263,6 +288,7 @@ fn relative(path: &str) -> Option<PathBuf> {
         .decode_utf8()
         .ok()
         .filter(|path| !path.contains('\0'))?;
+
     let mut relative = PathBuf::new();
     for part in Path::new(&*decoded).components() {
         match part {
@@ -272,6 +298,7 @@ fn relative(path: &str) -> Option<PathBuf> {
             Component::ParentDir | Component::Prefix(_) => return None,
         }
     }
+
     Some(relative)
 }
 
@@ -284,6 +311,7 @@ fn expand(text: &str, request: &Request<'_>) -> String {
             .find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
             .unwrap_or(after.len());
         let (name, after) = after.split_at(length);
+
         expanded += before;
         expanded += &match name {
             "hostname" => hostname(),
@@ -303,6 +331,7 @@ fn expand(text: &str, request: &Request<'_>) -> String {
         };
         rest = after;
     }
+
     expanded + rest
 }
 

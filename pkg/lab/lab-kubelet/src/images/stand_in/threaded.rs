@@ -75,6 +75,7 @@ impl Protocol for AnyProtocol {
         if Arc::strong_count(&self.shared) > THREADS_MAX {
             return;
         }
+
         let shared = self.shared.clone();
         // Any failure closes the connection, which the client reports.
         _ = std::thread::Builder::new().spawn(move || {
@@ -94,27 +95,34 @@ fn tls_config() -> anyhow::Result<ServerConfig> {
         .push(rcgen::DnType::CommonName, "svcnet stand-in");
     let key = rcgen::KeyPair::generate()?;
     let chain = vec![params.self_signed(&key)?.into()];
-    let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
-    let builder = builder.with_safe_default_protocol_versions()?;
-    Ok(builder
+
+    let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_safe_default_protocol_versions()?
         .with_no_client_auth()
-        .with_single_cert(chain, key.into())?)
+        .with_single_cert(chain, key.into())?;
+    Ok(config)
 }
 
 fn serve_tls(stream: TcpStream, mut hello: &[u8], peer: &Peer, shared: &Shared) -> io::Result<()> {
-    let config = shared.tls.get_or_init(|| tls_config().ok().map(Arc::new));
-    let config = config.clone().ok_or(io::ErrorKind::Unsupported)?;
+    let config = shared
+        .tls
+        .get_or_init(|| tls_config().ok().map(Arc::new))
+        .clone()
+        .ok_or(io::ErrorKind::Unsupported)?;
+
     let mut connection = ServerConnection::new(config).map_err(io::Error::other)?;
     while !hello.is_empty() && connection.read_tls(&mut hello)? > 0 {
         connection.process_new_packets().map_err(io::Error::other)?;
     }
+
     stream.set_nonblocking(false)?;
     stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
     stream.set_write_timeout(Some(IDLE_TIMEOUT))?;
     let mut stream = StreamOwned::new(connection, stream);
 
     let mut http = Http(Answer::template(&shared.template));
-    let (mut input, mut chunk) = (Vec::new(), [0; 8 << 10]);
+    let mut input = Vec::new();
+    let mut chunk = [0; 8 << 10];
     while input.len() <= INPUT_MAX {
         if let Next::Reply(reply) = http.next(&input, peer) {
             input.drain(..reply.read.min(input.len()));
@@ -124,11 +132,13 @@ fn serve_tls(stream: TcpStream, mut hello: &[u8], peer: &Peer, shared: &Shared) 
             }
             continue;
         }
+
         match stream.read(&mut chunk)? {
             0 => break,
             length => input.extend_from_slice(&chunk[..length]),
         }
     }
+
     stream.conn.send_close_notify();
     stream.flush()
 }
@@ -137,13 +147,17 @@ fn serve_grpc(stream: TcpStream, input: Vec<u8>) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
+
     runtime.block_on(async {
         let (reader, writer) = tokio::net::TcpStream::from_std(stream)?.into_split();
         let stream = tokio::io::join(tokio::io::AsyncReadExt::chain(Cursor::new(input), reader), writer);
+
         let mut server = http2::Builder::new(TokioExecutor::new());
         server.timer(TokioTimer::new()).keep_alive_interval(IDLE_TIMEOUT);
-        let served = server.serve_connection(TokioIo::new(stream), service_fn(respond));
-        served.await.map_err(io::Error::other)
+        server
+            .serve_connection(TokioIo::new(stream), service_fn(respond))
+            .await
+            .map_err(io::Error::other)
     })
 }
 
@@ -161,9 +175,14 @@ async fn respond(
     let mut trailers = HeaderMap::new();
     let status = if is_health_check { "0" } else { "12" };
     trailers.insert("grpc-status", HeaderValue::from_static(status));
-    let message = is_health_check.then(|| Frame::data(Bytes::from_static(SERVING)));
-    let frames = message.into_iter().chain([Frame::trailers(trailers)]);
-    let mut response = Response::new(StreamBody::new(futures::stream::iter(frames.map(Ok))));
+
+    let mut frames = Vec::new();
+    if is_health_check {
+        frames.push(Ok(Frame::data(Bytes::from_static(SERVING))));
+    }
+    frames.push(Ok(Frame::trailers(trailers)));
+
+    let mut response = Response::new(StreamBody::new(futures::stream::iter(frames)));
     response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));

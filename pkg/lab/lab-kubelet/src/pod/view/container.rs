@@ -6,6 +6,8 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::RestartPolicy;
+
 /// The role of a container in the pod's lifecycle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ContainerKind {
@@ -267,6 +269,16 @@ pub(crate) struct VolumeMount {
 }
 
 impl Container {
+    /// The container's own policy, which overrides the pod's.
+    pub(crate) fn restart_policy(&self) -> Option<RestartPolicy> {
+        match self.restart_policy.as_str() {
+            "Always" => Some(RestartPolicy::Always),
+            "OnFailure" => Some(RestartPolicy::OnFailure),
+            "Never" => Some(RestartPolicy::Never),
+            _ => None,
+        }
+    }
+
     pub(crate) fn probe(&self, kind: ProbeKind) -> Option<&Probe> {
         match kind {
             ProbeKind::Startup => self.startup_probe.as_ref(),
@@ -279,12 +291,12 @@ impl Container {
     pub(crate) fn port(&self, port: &IntOrString) -> Option<u16> {
         match port {
             IntOrString::Int(number) => u16::try_from(*number).ok(),
-            IntOrString::String(name) => {
-                let named = self.ports.iter().find(|port| port.name == *name);
-                named
-                    .map(|port| port.container_port)
-                    .or_else(|| name.parse().ok())
-            }
+            IntOrString::String(name) => self
+                .ports
+                .iter()
+                .find(|port| port.name == *name)
+                .map(|port| port.container_port)
+                .or_else(|| name.parse().ok()),
         }
     }
 }

@@ -38,6 +38,16 @@ pub(crate) struct ObservedStatus {
     pub(crate) conditions: Vec<ObservedCondition>,
 }
 
+impl ObservedStatus {
+    /// The status of the condition of this type.
+    pub(crate) fn condition(&self, type_: &str) -> Option<&str> {
+        self.conditions
+            .iter()
+            .find(|condition| condition.type_ == type_)
+            .map(|condition| condition.status.as_str())
+    }
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub(crate) struct ObservedCondition {
@@ -52,7 +62,7 @@ pub(crate) struct PodSpec {
     pub(crate) active_deadline_seconds: Option<i64>,
     pub(crate) containers: Vec<Container>,
     pub(crate) dns_config: DnsConfig,
-    pub(crate) dns_policy: String,
+    pub(crate) dns_policy: DnsPolicy,
     pub(crate) enable_service_links: Option<bool>,
     pub(crate) ephemeral_containers: Vec<Container>,
     pub(crate) host_aliases: Vec<HostAlias>,
@@ -81,6 +91,16 @@ pub(crate) enum RestartPolicy {
     Always,
     OnFailure,
     Never,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+pub(crate) enum DnsPolicy {
+    None,
+    Default,
+    ClusterFirstWithHostNet,
+    #[default]
+    #[serde(other)]
+    ClusterFirst,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
@@ -120,20 +140,20 @@ pub(crate) enum Source {
 
 impl PodView {
     pub(crate) fn of(object: &WholeObject) -> Result<Self, serde_json::Error> {
-        let part = |name: &str| without_nulls(object.fields.get(name).cloned().unwrap_or_default());
         let meta = &object.metadata;
         let deletion = meta.deletion_timestamp.as_ref().map(|_| {
             let seconds = meta.deletion_grace_period_seconds.unwrap_or_default();
             u64::try_from(seconds).unwrap_or_default()
         });
+
         Ok(Self {
             key: ObjectKey::of(meta),
             uid: meta.uid.clone().unwrap_or_default(),
             labels: meta.labels.clone().unwrap_or_default(),
             annotations: meta.annotations.clone().unwrap_or_default(),
             deletion,
-            spec: serde_json::from_value(part("spec"))?,
-            observed: serde_json::from_value(part("status")).unwrap_or_default(),
+            spec: serde_json::from_value(field_without_nulls(object, "spec"))?,
+            observed: serde_json::from_value(field_without_nulls(object, "status")).unwrap_or_default(),
         })
     }
 
@@ -147,6 +167,7 @@ impl PodView {
     pub(crate) fn is_task(&self, container: &str) -> bool {
         let is_awaited = LABELS_JOB.iter().any(|label| self.labels.contains_key(*label))
             || self.annotations.contains_key(ANNOTATION_HELM_HOOK);
+
         match self.spec.container(container) {
             Some((ContainerKind::Init, _)) => true,
             Some((ContainerKind::Main, _)) => is_awaited && self.spec.restart_policy != RestartPolicy::Always,
@@ -180,7 +201,7 @@ impl PodSpec {
     /// All containers, in the order in which they start.
     pub(crate) fn all(&self) -> impl DoubleEndedIterator<Item = (ContainerKind, &Container)> {
         let init = self.init_containers.iter().map(|container| {
-            let kind = if container.restart_policy == "Always" {
+            let kind = if container.restart_policy() == Some(RestartPolicy::Always) {
                 ContainerKind::Sidecar
             } else {
                 ContainerKind::Init
@@ -195,6 +216,7 @@ impl PodSpec {
             .ephemeral_containers
             .iter()
             .map(|container| (ContainerKind::Ephemeral, container));
+
         init.chain(main).chain(ephemeral)
     }
 
@@ -205,28 +227,48 @@ impl PodSpec {
     /// The objects whose content the pod uses in files and in variables.
     pub(crate) fn sources(&self) -> BTreeSet<Source> {
         let mut sources = BTreeSet::new();
-        let config_map = |name: &String| Source::ConfigMap(name.clone());
-        let secret = |name: &String| Source::Secret(name.clone());
         for volume in &self.volumes {
-            sources.extend(volume.config_map.iter().map(|files| config_map(&files.name)));
-            sources.extend(volume.secret.iter().map(|files| secret(&files.name)));
+            add_files(&mut sources, volume.config_map.as_ref(), volume.secret.as_ref());
             for source in volume.projected.iter().flat_map(|projected| &projected.sources) {
-                sources.extend(source.config_map.iter().map(|files| config_map(&files.name)));
-                sources.extend(source.secret.iter().map(|files| secret(&files.name)));
+                add_files(&mut sources, source.config_map.as_ref(), source.secret.as_ref());
             }
         }
+
         for (_, container) in self.all() {
             for from in &container.env_from {
-                sources.extend(from.config_map_ref.iter().map(|of| config_map(&of.name)));
-                sources.extend(from.secret_ref.iter().map(|of| secret(&of.name)));
+                if let Some(of) = &from.config_map_ref {
+                    sources.insert(Source::ConfigMap(of.name.clone()));
+                }
+                if let Some(of) = &from.secret_ref {
+                    sources.insert(Source::Secret(of.name.clone()));
+                }
             }
+
             for from in container.env.iter().filter_map(|env| env.value_from.as_ref()) {
-                sources.extend(from.config_map_key_ref.iter().map(|of| config_map(&of.name)));
-                sources.extend(from.secret_key_ref.iter().map(|of| secret(&of.name)));
+                if let Some(of) = &from.config_map_key_ref {
+                    sources.insert(Source::ConfigMap(of.name.clone()));
+                }
+                if let Some(of) = &from.secret_key_ref {
+                    sources.insert(Source::Secret(of.name.clone()));
+                }
             }
         }
+
         sources
     }
+}
+
+fn add_files(sources: &mut BTreeSet<Source>, config_map: Option<&ObjectFiles>, secret: Option<&ObjectFiles>) {
+    if let Some(files) = config_map {
+        sources.insert(Source::ConfigMap(files.name.clone()));
+    }
+    if let Some(files) = secret {
+        sources.insert(Source::Secret(files.name.clone()));
+    }
+}
+
+fn field_without_nulls(object: &WholeObject, name: &str) -> Value {
+    without_nulls(object.fields.get(name).cloned().unwrap_or_default())
 }
 
 /// Clients may send `null` for a field that they leave out.

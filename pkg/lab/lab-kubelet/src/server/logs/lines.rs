@@ -18,8 +18,11 @@ impl<'a> Entry<'a> {
     /// `None` if the entry is damaged.
     pub(super) fn parse(entry: &'a [u8]) -> Option<Self> {
         let mut fields = entry.splitn(4, |byte| *byte == b' ');
-        let mut field = || fields.next();
-        let (time, stream, tags) = (field()?, field()?, field()?);
+        let time = fields.next()?;
+        let stream = fields.next()?;
+        let tags = fields.next()?;
+        let text = fields.next()?;
+
         Some(Self {
             time: str::from_utf8(time).ok()?,
             is_error: match stream {
@@ -28,7 +31,7 @@ impl<'a> Entry<'a> {
                 _ => return None,
             },
             is_partial: tags.starts_with(b"P"),
-            text: field()?,
+            text,
         })
     }
 
@@ -88,16 +91,19 @@ impl Selection {
         {
             return;
         }
+
         let before = output.len();
         let has_begun = std::mem::replace(&mut self.has_begun[usize::from(entry.is_error)], entry.is_partial);
         if self.timestamps && !has_begun {
             output.extend(entry.time.as_bytes());
             output.push(b' ');
         }
+
         output.extend(entry.text);
         if entry.ends_line() {
             output.push(b'\n');
         }
+
         if let Some(left) = &mut self.left {
             let most = usize::try_from(*left).unwrap_or(usize::MAX);
             output.truncate(before.saturating_add(most));

@@ -20,6 +20,7 @@ use tokio::time::sleep;
 
 use self::lines::{Entry, Selection};
 use crate::container::LogOptions;
+use crate::sandbox::log::rotated;
 
 /// Size of one read, in bytes.
 const READ_MAX: usize = 64 << 10;
@@ -31,14 +32,10 @@ pub type LogStream = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 /// Streams the requested lines of a log file and its rotated predecessor. With `follow`, continues until
 /// `ended` completes and everything is read. A missing file counts as empty.
 pub fn read(log: PathBuf, options: LogOptions, ended: BoxFuture<'static, ()>) -> LogStream {
-    let reader = once(async move { Reader::open(log, &options, ended).await });
-    let chunks = |reader| {
-        try_unfold(reader, |mut reader: Reader| async move {
-            let chunk = reader.next().await?;
-            Ok(chunk.map(|chunk| (chunk, reader)))
-        })
-    };
-    Box::pin(reader.map_ok(chunks).try_flatten())
+    let chunks = once(async move { Reader::open(log, &options, ended).await })
+        .map_ok(Reader::into_chunks)
+        .try_flatten();
+    Box::pin(chunks)
 }
 
 /// Parses the query of `/containerLogs`.
@@ -60,7 +57,11 @@ pub fn format(
                 selection.add(&Entry::line(&format!("{time:.9}"), &text), &mut output);
             }
         }
-        Ok((!output.is_empty()).then(|| (output.into(), (batches, selection))))
+
+        if output.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some((output.into(), (batches, selection))))
     }))
 }
 
@@ -84,6 +85,7 @@ impl Reader {
         {
             files.push_back(newer);
         }
+
         let mut lines = 0;
         if options.tail_lines.is_some() {
             for file in &mut files {
@@ -91,12 +93,20 @@ impl Reader {
                 file.rewind().await?;
             }
         }
+
         Ok(Self {
             log,
             files,
             entries: Entries::default(),
             selection: Selection::new(options, lines),
-            ended: Some(ended).filter(|_| options.follow),
+            ended: if options.follow { Some(ended) } else { None },
+        })
+    }
+
+    fn into_chunks(self) -> impl Stream<Item = io::Result<Bytes>> {
+        try_unfold(self, |mut reader| async move {
+            let chunk = reader.next().await?;
+            Ok(chunk.map(|chunk| (chunk, reader)))
         })
     }
 
@@ -120,6 +130,7 @@ impl Reader {
                 break;
             }
         }
+
         Ok(None)
     }
 
@@ -132,22 +143,18 @@ impl Reader {
             self.files.push_back(newer);
             return Ok(true);
         }
+
         let Some(ended) = &mut self.ended else {
             return Ok(false);
         };
+
         tokio::select! {
             () = ended => self.ended = None,
             () = sleep(POLL_INTERVAL) => {}
         }
+
         Ok(true)
     }
-}
-
-/// See [`crate::container::ContainerSpec::log`].
-fn rotated(log: &Path) -> PathBuf {
-    let mut name = log.as_os_str().to_os_string();
-    name.push(".1");
-    name.into()
 }
 
 async fn open(path: &Path) -> io::Result<Option<File>> {
@@ -170,7 +177,8 @@ async fn read_some(file: &mut File) -> io::Result<Vec<u8>> {
 }
 
 async fn count_lines(file: &mut File) -> io::Result<u64> {
-    let (mut entries, mut lines) = (Entries::default(), 0);
+    let mut entries = Entries::default();
+    let mut lines = 0;
     loop {
         let bytes = read_some(file).await?;
         if bytes.is_empty() {
@@ -198,6 +206,7 @@ impl Entries {
             }
             self.rest.clear();
         }
+
         self.rest.extend(last);
     }
 }
