@@ -21,28 +21,33 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Finds BIRD, so that `lab up` can fail before it creates anything.
 pub fn program() -> anyhow::Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let directories = std::env::split_paths(&path).chain(["/usr/sbin".into()]);
-    let found = directories
+    std::env::split_paths(&path)
+        .chain(["/usr/sbin".into()])
         .map(|directory| directory.join("bird"))
-        .find(|bird| bird.is_file());
-    found.context("--bgp needs BIRD 2 or later: install it, for example with `apt install bird2`")
+        .find(|bird| bird.is_file())
+        .context("--bgp needs BIRD 2 or later: install it, for example with `apt install bird2`")
 }
 
 /// Starts the router, unless it is running. Returns its control socket, for `birdc -s`.
 pub fn start(lab: &LabName) -> anyhow::Result<PathBuf> {
     let dir = LabDir::of(lab);
-    let [config_path, socket, log] = ["conf", "ctl", "log"].map(|extension| dir.bird(extension));
+    let config_path = dir.bird("conf");
+    let socket = dir.bird("ctl");
+    let log = dir.bird("log");
     if UnixStream::connect(&socket).is_ok() {
         return Ok(socket);
     }
+
     std::fs::write(&config_path, config(&dir.record()?)?).context("write the router's configuration")?;
 
     let netns = NetNs::open(&lab.netns(&Member::Client))?;
     // Hash the ports too, so that the connections of this one client spread over the nodes.
     netns.run(|| {
-        ["ipv4", "ipv6"]
-            .map(|family| sysctl::set(&format!("net/{family}/fib_multipath_hash_policy"), "1").is_ok())
+        for family in ["ipv4", "ipv6"] {
+            _ = sysctl::set(&format!("net/{family}/fib_multipath_hash_policy"), "1");
+        }
     })?;
+
     let launch = Launch {
         program: program()?,
         args: vec![
@@ -55,7 +60,10 @@ pub fn start(lab: &LabName) -> anyhow::Result<PathBuf> {
         log: log.clone(),
         netns: &netns,
     };
-    let (mut child, deadline) = (launch.start()?, Instant::now() + START_TIMEOUT);
+    let mut child = launch.start()?;
+
+    let deadline = Instant::now() + START_TIMEOUT;
+
     while UnixStream::connect(&socket).is_err() {
         if child.try_wait()?.is_some() || Instant::now() > deadline {
             bail!(
@@ -65,6 +73,7 @@ pub fn start(lab: &LabName) -> anyhow::Result<PathBuf> {
         }
         std::thread::sleep(Duration::from_millis(5));
     }
+
     Ok(socket)
 }
 
@@ -84,6 +93,7 @@ template bgp node {{
 }}
 "
     );
+
     // Nodes behind NAT cannot be next hops.
     for node in NodeId::first(record.nodes)?
         .into_iter()
@@ -97,5 +107,6 @@ template bgp node {{
             )?;
         }
     }
+
     Ok(text)
 }

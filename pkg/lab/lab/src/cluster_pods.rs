@@ -23,12 +23,15 @@ pub struct ClusterPod {
 }
 
 pub fn list(lab: &LabName) -> Vec<ClusterPod> {
-    let names = netns::list().unwrap_or_default().into_iter();
-    let pods = names.filter_map(|netns| {
-        let of = PodNetns::parse(&netns)?;
-        Some(ClusterPod { of, netns })
-    });
-    pods.filter(|pod| pod.of.lab == lab.as_str()).collect()
+    netns::list()
+        .unwrap_or_default()
+        .into_iter()
+        .filter_map(|netns| {
+            let of = PodNetns::parse(&netns)?;
+            Some(ClusterPod { of, netns })
+        })
+        .filter(|pod| pod.of.lab == lab.as_str())
+        .collect()
 }
 
 pub fn find(lab: &LabName, name: &str) -> Option<ClusterPod> {
@@ -38,23 +41,28 @@ pub fn find(lab: &LabName, name: &str) -> Option<ClusterPod> {
 /// Stops the containers of a node's pods, as when the machine shuts down. The node's agent restarts them.
 pub(crate) fn stop(lab: &LabName, node: NodeId, signal: Signal) -> anyhow::Result<()> {
     let node = node.to_string();
-    let pods = list(lab).into_iter().filter(|pod| pod.of.node == node);
-    let processes: Vec<ProcessId> = pods.flat_map(|pod| pod.processes()).collect();
+    let processes: Vec<ProcessId> = list(lab)
+        .into_iter()
+        .filter(|pod| pod.of.node == node)
+        .flat_map(|pod| pod.processes())
+        .collect();
     process::stop(&processes, signal, STOP_TIMEOUT)
 }
 
 impl ClusterPod {
     pub fn processes(&self) -> Vec<ProcessId> {
-        let id = NetNs::open(&self.netns).and_then(|netns| netns.id());
-        id.map(|id| process::inside(&[id])).unwrap_or_default()
+        process::in_netns(&self.netns)
     }
 
     /// The pod's address. `None` without root, or if it has none yet.
     pub fn address(&self) -> Option<IpAddr> {
         let mut rtnl = Rtnl::open_in(&NetNs::open(&self.netns).ok()?).ok()?;
         let link = rtnl.link("eth0").ok()??.index;
-        let addresses = rtnl.addresses(Some(link)).ok()?;
-        let mut addresses = addresses.iter().map(|address| address.net.addr());
-        addresses.find(|ip| !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local()))
+
+        rtnl.addresses(Some(link))
+            .ok()?
+            .iter()
+            .map(|address| address.net.addr())
+            .find(|ip| !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local()))
     }
 }

@@ -31,7 +31,7 @@ pub fn down(lab: &LabName) -> anyhow::Result<Option<Removed>> {
     if !dir.exists() {
         return Ok(None);
     }
-    let mut failures: Vec<anyhow::Error> = Vec::new();
+
     // If the record is damaged, look for as many nodes as a lab can have.
     let record = dir.record().ok();
     let nodes = record
@@ -45,30 +45,43 @@ pub fn down(lab: &LabName) -> anyhow::Result<Option<Removed>> {
         .chain(cluster_pods)
         .filter(|name| netns::path_of(name).is_ok_and(|path| path.exists()))
         .collect();
+
+    let mut failures: Vec<anyhow::Error> = Vec::new();
     let processes = kill_all(&dir, &names).unwrap_or_else(|error| {
         failures.push(error);
         0
     });
+
     for node in NodeId::first(nodes).unwrap_or_default() {
         let containers = dir.node(node).run().join(sandbox::DIRECTORY);
-        failures.extend(SandboxRuntime::remove_all(&containers).err());
-    }
-    failures.extend(Engine::remove(&dir.engine()).err());
-    for name in &names {
-        match netns::delete(name) {
-            Err(error) if !error.is_gone() => failures.push(error.into()),
-            _ => {}
+        if let Err(error) = SandboxRuntime::remove_all(&containers) {
+            failures.push(error);
         }
-        failures.extend(remove_resolv_conf(name).err());
     }
-    if failures.is_empty() {
-        failures.extend(dir.remove().err().map(anyhow::Error::from));
+    if let Err(error) = Engine::remove(&dir.engine()) {
+        failures.push(error);
     }
-    let removed = Removed {
+
+    for name in &names {
+        if let Err(error) = netns::delete(name)
+            && !error.is_gone()
+        {
+            failures.push(error.into());
+        }
+        if let Err(error) = remove_resolv_conf(name) {
+            failures.push(error);
+        }
+    }
+
+    if let Some(first) = failures.into_iter().next() {
+        return Err(first);
+    }
+
+    dir.remove()?;
+    Ok(Some(Removed {
         processes,
         namespaces: names.len(),
-    };
-    failures.into_iter().next().map_or(Ok(Some(removed)), Err)
+    }))
 }
 
 /// Kills the processes in the namespaces, and recorded ones that have not entered theirs yet.
@@ -77,6 +90,7 @@ fn kill_all(dir: &LabDir, names: &[String]) -> anyhow::Result<usize> {
         .iter()
         .filter_map(|name| NetNs::open(name).ok()?.id().ok())
         .collect();
+
     let mut found = recorded(dir);
     let mut count = 0;
     for _ in 0..SWEEPS_MAX {
@@ -87,16 +101,18 @@ fn kill_all(dir: &LabDir, names: &[String]) -> anyhow::Result<usize> {
         if found.is_empty() {
             break;
         }
+
         count += found.len();
         process::stop(&found, Signal::SIGKILL, std::time::Duration::ZERO)?;
         found.clear();
     }
+
     Ok(count)
 }
 
 fn recorded(dir: &LabDir) -> Vec<ProcessId> {
-    let nodes = NodeId::first(u32::from(crate::names::NODES_MAX)).unwrap_or_default();
-    let nodes = nodes
+    let nodes = NodeId::first(u32::from(crate::names::NODES_MAX))
+        .unwrap_or_default()
         .into_iter()
         .filter_map(|node| dir.node(node).record().ok()??.process);
     let pods = dir
@@ -110,8 +126,9 @@ fn recorded(dir: &LabDir) -> Vec<ProcessId> {
 fn remove_resolv_conf(netns: &str) -> anyhow::Result<()> {
     let path = resolv_conf_of(netns);
     svcnet_files::remove(&path).with_context(|| format!("remove {}", path.display()))?;
-    let dir = path.parent();
-    _ = dir.map(std::fs::remove_dir);
-    _ = dir.and_then(|dir| dir.parent()).map(std::fs::remove_dir);
+
+    for dir in path.ancestors().skip(1).take(2) {
+        _ = std::fs::remove_dir(dir);
+    }
     Ok(())
 }

@@ -66,6 +66,7 @@ impl Sandbox {
         unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWUTS)
             .with_context(|| format!("create namespaces for {name}"))?;
         nix::unistd::sethostname(&self.hostname).with_context(|| format!("set the host name for {name}"))?;
+
         if self.resolv_conf.exists() && Path::new(RESOLV_CONF).exists() {
             // Slave: mounts here stay private, and unmounts on the host take effect here too.
             let slave = MsFlags::MS_REC | MsFlags::MS_SLAVE;
@@ -75,6 +76,7 @@ impl Sandbox {
             mount(from, RESOLV_CONF, None::<&str>, MsFlags::MS_BIND, None::<&str>)
                 .with_context(|| format!("bind resolv.conf for {name}"))?;
         }
+
         Ok(())
     }
 }
@@ -88,19 +90,28 @@ pub fn resolv_conf_of(netns: &str) -> PathBuf {
 /// of the container.
 fn cluster_pod(dir: &LabDir, pod: &ClusterPod) -> anyhow::Result<Sandbox> {
     let mut sandbox = Sandbox::open(&pod.netns, &pod.of.pod)?;
-    let mounts = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/mnt")).ok();
-    let host = mounts("self");
-    let mut pids = pod.processes().into_iter().map(|process| process.pid.to_string());
+
     // Skip the container's supervisor, which is in the host's mount namespace.
-    let contained = pids.find(|pid| mounts(pid) != host);
-    let resolver = contained.and_then(|pid| std::fs::read(format!("/proc/{pid}/root{RESOLV_CONF}")).ok());
-    if let Some(text) = resolver {
+    let host = mount_namespace("self");
+    let contained = pod
+        .processes()
+        .into_iter()
+        .map(|process| process.pid.to_string())
+        .find(|pid| mount_namespace(pid) != host);
+    if let Some(pid) = contained
+        && let Ok(text) = std::fs::read(format!("/proc/{pid}/root{RESOLV_CONF}"))
+    {
         // A copy: files of other mount namespaces cannot be mounted.
         let path = dir.resolv_conf(&pod.netns);
         svcnet_files::replace(&path, &text, READABLE).with_context(|| format!("write {}", path.display()))?;
         sandbox.resolv_conf = path;
     }
+
     Ok(sandbox)
+}
+
+fn mount_namespace(pid: &str) -> Option<PathBuf> {
+    std::fs::read_link(format!("/proc/{pid}/ns/mnt")).ok()
 }
 
 /// The error for a member without a network namespace.
@@ -113,10 +124,12 @@ fn absent(dir: &LabDir, member: &Member) -> anyhow::Error {
     if let Err(error) = known {
         return error.into();
     }
+
     if let Member::Pod(pod) = member
         && let Ok(Some(record)) = dir.pod(pod).record()
     {
-        let (option, node) = (lab.option(), record.node);
+        let option = lab.option();
+        let node = record.node;
         return if record.resume {
             anyhow!(
                 "pod {pod} is stopped because its node {node} is stopped: `svcnet lab node start{option} \
@@ -126,6 +139,7 @@ fn absent(dir: &LabDir, member: &Member) -> anyhow::Error {
             anyhow!("pod {pod} has exited: `svcnet lab logs{option} {pod}` shows its log")
         };
     }
+
     anyhow!("lab {lab} has no {member}; `svcnet lab list` shows its members")
 }
 
@@ -137,6 +151,7 @@ pub fn exec(lab: &LabName, member: &Member, command: &[OsString]) -> anyhow::Res
     if !dir.exists() {
         return Err(StateError::NoLab(lab.clone()).into());
     }
+
     let sandbox = match Sandbox::open(&lab.netns(member), &member.to_string()) {
         Err(error) if error.is_gone() => match cluster_pods::find(lab, &member.to_string()) {
             Some(pod) => cluster_pod(&dir, &pod)?,
@@ -144,16 +159,19 @@ pub fn exec(lab: &LabName, member: &Member, command: &[OsString]) -> anyhow::Res
         },
         opened => opened?,
     };
+
     // Without a command, open the user's shell.
     let shell = std::env::var_os("SHELL").unwrap_or_else(|| "/bin/sh".into());
     let (program, args) = command.split_first().unwrap_or((&shell, &[]));
     let mut command = Command::new(program);
     command.args(args).env("KUBECONFIG", dir.kubeconfig());
     command.env(LAB_VARIABLE, lab.to_string());
+
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let path = std::iter::once(dir.programs()).chain(std::env::split_paths(&path));
-    if let Ok(path) = std::env::join_paths(path) {
+    let directories = std::iter::once(dir.programs()).chain(std::env::split_paths(&path));
+    if let Ok(path) = std::env::join_paths(directories) {
         command.env("PATH", path);
     }
+
     sandbox.exec(&mut command)
 }

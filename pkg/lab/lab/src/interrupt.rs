@@ -17,15 +17,17 @@ pub fn catch() -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .build()?;
-    let (mut interrupt, mut terminate, mut hangup) = {
-        let _in_runtime = runtime.enter();
-        let hangup = (!ignores_hangup()).then(|| signal(SignalKind::hangup()));
-        (
-            signal(SignalKind::interrupt())?,
-            signal(SignalKind::terminate())?,
-            hangup.transpose()?,
-        )
+
+    let in_runtime = runtime.enter();
+    let mut hangup = if ignores_hangup() {
+        None
+    } else {
+        Some(signal(SignalKind::hangup())?)
     };
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    drop(in_runtime);
+
     let wait = async move {
         let caught = tokio::select! {
             _ = interrupt.recv() => Signal::SIGINT,
@@ -34,6 +36,7 @@ pub fn catch() -> io::Result<()> {
         };
         RECEIVED.store(caught as i32, Ordering::Relaxed);
     };
+
     thread::Builder::new()
         .name("signals".to_string())
         .spawn(move || runtime.block_on(wait))?;

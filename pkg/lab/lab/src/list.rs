@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use serde::Serialize;
-use svcnet_netlink::netns::{self, NetNs};
+use svcnet_netlink::netns;
 
 use crate::cluster_pods::{self, ClusterPod};
 use crate::names::{LabName, Member, NodeId, SiteName};
@@ -110,6 +110,7 @@ pub fn view(name: &LabName) -> LabView {
     let dir = LabDir::of(name);
     let record = dir.record().ok();
     let cut = segment::cut_cables(name);
+
     let mut members = Vec::new();
     if let Some(record) = &record {
         let nodes = NodeId::first(record.nodes).unwrap_or_default();
@@ -126,6 +127,7 @@ pub fn view(name: &LabName) -> LabView {
         pod(&dir, Member::Pod(name), &record)
     }));
     members.extend(cluster_pods::list(name).iter().map(cluster_pod));
+
     LabView {
         name: name.clone(),
         starting: dir.maker().map(|maker| maker.pid),
@@ -138,8 +140,8 @@ pub fn view(name: &LabName) -> LabView {
 
 fn member(dir: &LabDir, member: Member, kind: Kind) -> MemberView {
     let netns = dir.name().netns(&member);
-    let id = NetNs::open(&netns).and_then(|netns| netns.id());
-    let inside = id.map(|id| process::inside(&[id])).unwrap_or_default();
+    let inside = process::in_netns(&netns);
+
     MemberView {
         kind,
         address: member.segment_address().map(|address| address.to_string()),
@@ -172,13 +174,14 @@ fn node(dir: &LabDir, lab: &LabRecord, id: NodeId, cut: &[String]) -> MemberView
     } else {
         Kind::Agent
     };
-    let process = dir
+    let alive = dir
         .node(id)
         .record()
         .ok()
         .flatten()
-        .and_then(|record| record.process);
-    let alive = process.filter(|process| process.is_alive());
+        .and_then(|record| record.process)
+        .filter(|process| process.is_alive());
+
     MemberView {
         pid: alive.map(|process| process.pid),
         state: match alive {
@@ -202,8 +205,11 @@ fn pod(dir: &LabDir, name: Member, record: &PodRecord) -> Option<MemberView> {
     if alive.is_none() && !left && !record.resume {
         return None;
     }
-    let current = CleanupRecord::read(&dir.node(record.node).run(), &netns);
-    let current = current.ok().flatten();
+
+    let current = CleanupRecord::read(&dir.node(record.node).run(), &netns)
+        .ok()
+        .flatten();
+
     Some(MemberView {
         pid: alive.map(|process| process.pid),
         address: current

@@ -23,9 +23,12 @@ pub const LAB_VARIABLE: &str = "SVCNET_LAB";
 
 /// The name of the lab that commands without `--lab` act on. Not validated.
 pub fn default_lab() -> String {
-    let name = std::env::var(LAB_VARIABLE).ok().filter(|name| !name.is_empty());
-    name.unwrap_or_else(|| DEFAULT_LAB.to_string())
+    std::env::var(LAB_VARIABLE)
+        .ok()
+        .filter(|name| !name.is_empty())
+        .unwrap_or_else(|| DEFAULT_LAB.to_string())
 }
+
 /// A member's interface on the segment.
 pub const MEMBER_LINK: &str = "eth0";
 /// Keeps the addresses of nodes below the client's.
@@ -84,8 +87,9 @@ impl FromStr for LabName {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let right = (1..=20).contains(&text.len()) && is_label(text) && text.starts_with(char::is_alphabetic);
-        if right {
+        let is_valid =
+            (1..=20).contains(&text.len()) && is_label(text) && text.starts_with(char::is_alphabetic);
+        if is_valid {
             Ok(Self(text.to_string()))
         } else {
             Err(NameError::Lab(text.to_string()))
@@ -119,10 +123,17 @@ pub struct Network {
 impl Network {
     /// The addresses of a host, with the network's prefix length.
     pub fn addresses(self, number: u8, stack: Stack) -> Vec<IpNet> {
-        let v4 = Ipv4Net::new(self.host(number), self.v4.prefix_len()).ok();
-        let v6 = Ipv6Net::new(self.host_v6(number), self.v6.prefix_len()).ok();
-        let v6 = v6.filter(|_| stack == Stack::Dual).map(IpNet::V6);
-        v4.map(IpNet::V4).into_iter().chain(v6).collect()
+        let mut addresses = Vec::new();
+        if let Ok(v4) = Ipv4Net::new(self.host(number), self.v4.prefix_len()) {
+            addresses.push(IpNet::V4(v4));
+        }
+        if stack == Stack::Dual
+            && let Ok(v6) = Ipv6Net::new(self.host_v6(number), self.v6.prefix_len())
+        {
+            addresses.push(IpNet::V6(v6));
+        }
+
+        addresses
     }
 
     fn host(self, number: u8) -> Ipv4Addr {
@@ -247,6 +258,7 @@ impl FromStr for SiteName {
         if is_free && text.len() <= SITE_NAME_LENGTH_MAX {
             return Ok(Self(text.to_string()));
         }
+
         Err(format!(
             "{text:?} is not a valid site name: use up to {SITE_NAME_LENGTH_MAX} characters of a-z, 0-9 \
              and '-', and not the name of a member or an interface, such as n2, client or eth0"
@@ -305,6 +317,7 @@ impl FromStr for Member {
         if let Ok(node) = text.parse() {
             return Ok(Self::Node(node));
         }
+
         // n0 or n999 is more likely a mistyped node than a pod.
         let like_a_node = text
             .strip_prefix('n')
@@ -312,6 +325,7 @@ impl FromStr for Member {
         if like_a_node {
             return Err(NameError::Node(text.to_string()));
         }
+
         if (1..=63).contains(&text.len()) && is_label(text) {
             Ok(Self::Pod(PodName(text.to_string())))
         } else {

@@ -34,6 +34,7 @@ pub fn stop(lab: &LabName, node: NodeId, signal: Signal, extent: StopScope) -> a
             .filter_map(|(_, record)| record.process)
             .filter(|process| process.is_alive())
             .collect();
+
         for (name, mut record) in pods {
             record.resume = record.process.is_some_and(ProcessId::is_alive) || record.resume;
             dir.pod(&name).write_record(&record)?;
@@ -47,8 +48,10 @@ pub fn stop(lab: &LabName, node: NodeId, signal: Signal, extent: StopScope) -> a
         }
         process::stop(&supervisors, signal, STOP_TIMEOUT)?;
     }
+
     let own: Vec<ProcessId> = record.process.into_iter().collect();
     process::stop(&own, signal, STOP_TIMEOUT)?;
+
     if extent == StopScope::Machine {
         if signal == Signal::SIGKILL {
             svcnet_handover::kill_keepers(&dir.node(node).run());
@@ -58,6 +61,7 @@ pub fn stop(lab: &LabName, node: NodeId, signal: Signal, extent: StopScope) -> a
         // Stop the pods after their agent, which would restart them.
         cluster_pods::stop(lab, node, signal)?;
     }
+
     dir.node(node).write_record(&NodeRecord {
         process: None,
         args: record.args,
@@ -73,13 +77,16 @@ pub fn start(lab: &LabName, node: NodeId, more: &[String], wait: bool) -> anyhow
         pods::resume(&dir, node, wait)?;
         return Ok(false);
     }
-    let made = dir.record()?;
-    let mut plan = NodePlan::of(&made, node, Some(more));
+
+    let lab_record = dir.record()?;
+    let mut plan = NodePlan::of(&lab_record, node, Some(more));
     if more.is_empty() {
         // Reuse the arguments of the last start.
         plan.args = record.args;
     }
-    up::start_node(&dir, &made, &plan)?;
+
+    up::start_node(&dir, &lab_record, &plan)?;
+
     if wait {
         let deadline = Instant::now() + READY_TIMEOUT;
         up::wait_for_nodes(&dir, &[node], deadline, &|_| {})?;
@@ -91,6 +98,7 @@ pub fn start(lab: &LabName, node: NodeId, more: &[String], wait: bool) -> anyhow
             up::wait_for_api(&dir, &[node], deadline)?;
         }
     }
+
     pods::resume(&dir, node, wait)?;
     Ok(true)
 }
@@ -104,6 +112,7 @@ pub fn set_cable(lab: &LabName, member: &Member, up: bool) -> anyhow::Result<()>
         _ if dir.record()?.sites.find(&member.to_string()).is_some() => {}
         _ => bail!("{member} has no cable: nodes, routers and `client` have one"),
     }
+
     segment::set_cable(lab, member, up)
 }
 

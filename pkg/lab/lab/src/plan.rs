@@ -67,6 +67,7 @@ impl LabPlan {
         if record.site_of(NodeId::SERVER).is_some() {
             return Err(NameError::NoServer);
         }
+
         let members = ids.iter().copied().map(Member::Node).chain([Member::Client]);
         let cables = members.chain(record.routers());
         let routers = record.sites.iter().map(|site| RouterPlan {
@@ -74,6 +75,7 @@ impl LabPlan {
             gateways: site::gateways(record.stack),
             ports: site.ports,
         });
+
         Ok(Self {
             lan: record.name.netns(&Member::Lan),
             cables: cables.map(|member| Cable::of(record, member)).collect(),
@@ -97,12 +99,16 @@ impl Cable {
             _ => (None, record.stack.segment_addresses(&member)),
         };
         let bridge = site.map_or(Member::Lan, |site| Member::Router(site.name.clone()));
-        let gateways = site.into_iter().flat_map(|_| site::gateways(record.stack));
+        let gateways = match site {
+            Some(_) => site::gateways(record.stack).iter().map(IpNet::addr).collect(),
+            None => Vec::new(),
+        };
+
         Self {
             netns: record.name.netns(&member),
             bridge: record.name.netns(&bridge),
             addresses,
-            gateways: gateways.map(|net| net.addr()).collect(),
+            gateways,
             member,
         }
     }
@@ -118,13 +124,15 @@ impl NodePlan {
         } else {
             ("agent", &record.agent_args)
         };
+
         let mut args = vec![
             role.to_string(),
             "--config".to_string(),
             config_path.display().to_string(),
         ];
         args.extend(common.iter().cloned());
-        args.extend(more.into_iter().flatten().cloned());
+        args.extend_from_slice(more.unwrap_or_default());
+
         Self {
             node,
             config: config(&dir, node, record),
@@ -138,38 +146,47 @@ impl NodePlan {
 /// defaults.
 fn config(dir: &LabDir, node: NodeId, record: &LabRecord) -> String {
     let at = dir.node(node);
+    let mut settings = vec![
+        ("node-name", node.to_string()),
+        ("node-ip", format!("\"{}\"", record.node_ips(node))),
+        ("data-dir", quoted(&at.data())),
+        ("run-dir", quoted(&at.run())),
+        // For a container runtime inside the node.
+        ("cni-conf-dir", quoted(&at.etc().join("cni/net.d"))),
+        ("cni-bin-dir", quoted(&at.etc().join("cni/bin"))),
+        ("cri-socket", quoted(&at.run().join("containerd.sock"))),
+        ("lab-pods", dir.name().to_string()),
+    ];
+    if !record.sites.is_empty() {
+        // VXLAN does not work through NAT.
+        settings.push(("overlay", "wireguard".to_string()));
+    }
+
+    if node == NodeId::SERVER {
+        settings.push(("kubeconfig-out", quoted(&dir.kubeconfig())));
+        if record.stack == Stack::Dual {
+            settings.push((
+                "cluster-cidr",
+                format!("\"{DEFAULT_CLUSTER_CIDR},{CLUSTER_CIDR_V6}\""),
+            ));
+            settings.push((
+                "service-cluster-ip-range",
+                format!("\"{DEFAULT_SERVICE_CIDR},{SERVICE_CIDR_V6}\""),
+            ));
+        }
+    } else {
+        settings.push(("server", format!("\"{}\"", server_url())));
+        settings.push(("token-file", quoted(&at.token())));
+    }
+
     let mut text = format!(
         "# Written by `svcnet lab up`: node {node} of lab {}.\n",
         dir.name()
     );
-    let mut set = |key: &str, value: &dyn fmt::Display| _ = writeln!(text, "{key}: {value}");
-    set("node-name", &node);
-    set("node-ip", &format_args!("\"{}\"", record.node_ips(node)));
-    set("data-dir", &quoted(&at.data()));
-    set("run-dir", &quoted(&at.run()));
-    // For a container runtime inside the node.
-    set("cni-conf-dir", &quoted(&at.etc().join("cni/net.d")));
-    set("cni-bin-dir", &quoted(&at.etc().join("cni/bin")));
-    set("cri-socket", &quoted(&at.run().join("containerd.sock")));
-    set("lab-pods", dir.name());
-    if !record.sites.is_empty() {
-        // VXLAN does not work through NAT.
-        set("overlay", &"wireguard");
+    for (key, value) in settings {
+        _ = writeln!(text, "{key}: {value}");
     }
-    if node == NodeId::SERVER {
-        set("kubeconfig-out", &quoted(&dir.kubeconfig()));
-        if record.stack == Stack::Dual {
-            let both = |v4: &str, v6: &str| format!("\"{v4},{v6}\"");
-            set("cluster-cidr", &both(DEFAULT_CLUSTER_CIDR, CLUSTER_CIDR_V6));
-            set(
-                "service-cluster-ip-range",
-                &both(DEFAULT_SERVICE_CIDR, SERVICE_CIDR_V6),
-            );
-        }
-    } else {
-        set("server", &format_args!("\"{}\"", server_url()));
-        set("token-file", &quoted(&at.token()));
-    }
+
     text
 }
 
@@ -199,23 +216,31 @@ impl fmt::Display for LabPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "netns {}: bridge {BRIDGE}", self.lan)?;
         for cable in &self.cables {
-            let (netns, member) = (&cable.netns, &cable.member);
-            write!(f, "netns {netns}: {MEMBER_LINK}")?;
-            cable.addresses.iter().try_for_each(|net| write!(f, " {net}"))?;
-            cable.gateways.iter().try_for_each(|ip| write!(f, " via {ip}"))?;
-            writeln!(f, ", cable to {}:{member}", cable.bridge)?;
+            write!(f, "netns {}: {MEMBER_LINK}", cable.netns)?;
+            for net in &cable.addresses {
+                write!(f, " {net}")?;
+            }
+            for ip in &cable.gateways {
+                write!(f, " via {ip}")?;
+            }
+            writeln!(f, ", cable to {}:{}", cable.bridge, cable.member)?;
         }
+
         for router in &self.routers {
             write!(f, "netns {}: bridge {BRIDGE}", router.netns)?;
-            router.gateways.iter().try_for_each(|net| write!(f, " {net}"))?;
+            for net in &router.gateways {
+                write!(f, " {net}")?;
+            }
             match router.ports {
                 PortMapping::Preserving => writeln!(f, ", masquerading")?,
                 PortMapping::Random => writeln!(f, ", masquerading with random ports")?,
             }
         }
+
         for node in &self.nodes {
             writeln!(f, "{}: svcnet {}", node.node, node.args.join(" "))?;
         }
+
         Ok(())
     }
 }

@@ -38,27 +38,30 @@ pub struct PodOptions {
 /// Runs a pod and returns its address.
 pub fn run(lab: &LabName, options: &PodOptions) -> anyhow::Result<Option<IpAddr>> {
     let dir = LabDir::of(lab);
-    let made = dir.record()?;
+    let lab_record = dir.record()?;
     dir.expect_node(options.node)?;
-    if made.sites.find(options.name.as_str()).is_some() {
+    if lab_record.sites.find(options.name.as_str()).is_some() {
         return Err(NameError::Taken(options.name.to_string()).into());
     }
-    if let Some(there) = dir.pod(&options.name).record()? {
-        if there.process.is_some_and(ProcessId::is_alive) {
-            let (pod, option) = (&options.name, lab.option());
+
+    if let Some(existing) = dir.pod(&options.name).record()? {
+        if existing.process.is_some_and(ProcessId::is_alive) {
+            let pod = &options.name;
+            let option = lab.option();
             bail!(
                 "lab {lab} already has a pod {pod}, on {}: `svcnet lab pod rm{option} {pod}` removes it",
-                there.node
+                existing.node
             );
         }
         // It exited or was killed, and may have left objects behind, even on another node.
         remove(lab, &options.name)?;
     }
+
     let record = PodRecord {
         node: options.node,
         namespace: options.namespace.clone(),
         process: None,
-        args: supervisor_args(&dir, &made, options),
+        args: supervisor_args(&dir, &lab_record, options),
         resume: false,
     };
     start(&dir, &options.name, record)?;
@@ -73,47 +76,54 @@ fn node_netns(dir: &LabDir, node: NodeId) -> anyhow::Result<NetNs> {
     })
 }
 
-fn supervisor_args(dir: &LabDir, made: &LabRecord, options: &PodOptions) -> Vec<String> {
+fn supervisor_args(dir: &LabDir, lab_record: &LabRecord, options: &PodOptions) -> Vec<String> {
     let node = options.node;
-    let netns = dir.name().netns(&Member::Pod(options.name.clone()));
-    let run_dir = dir.node(node).run().display().to_string();
-    let mut args: Vec<String> = ["pod", "run", options.name.as_str()].map(str::to_string).to_vec();
-    let mut flag = |name: &str, value: &str| args.extend([format!("--{name}"), value.to_string()]);
-    flag("namespace", &options.namespace);
-    flag("netns", &netns);
-    flag("node-name", &node.to_string());
-    flag("node-ip", &made.node_ips(node));
-    flag("run-dir", &run_dir);
-    flag("kubeconfig", &dir.kubeconfig().display().to_string());
+    let mut flags = vec![
+        ("--namespace", options.namespace.clone()),
+        ("--netns", dir.name().netns(&Member::Pod(options.name.clone()))),
+        ("--node-name", node.to_string()),
+        ("--node-ip", lab_record.node_ips(node)),
+        ("--run-dir", dir.node(node).run().display().to_string()),
+        ("--kubeconfig", dir.kubeconfig().display().to_string()),
+    ];
     for (key, value) in &options.labels {
-        flag("label", &format!("{key}={value}"));
+        flags.push(("--label", format!("{key}={value}")));
     }
     for port in &options.ports {
-        flag("container-port", &port.to_string());
+        flags.push(("--container-port", port.to_string()));
+    }
+
+    let mut args: Vec<String> = ["pod", "run", options.name.as_str()].map(str::to_string).to_vec();
+    for (flag, value) in flags {
+        args.extend([flag.to_string(), value]);
     }
     if !options.command.is_empty() {
         args.push("--".to_string());
         args.extend(options.command.iter().cloned());
     }
+
     args
 }
 
 fn start(dir: &LabDir, name: &PodName, mut record: PodRecord) -> anyhow::Result<()> {
-    let made = dir.record()?;
+    let lab_record = dir.record()?;
     let node = dir.node(record.node).record()?.and_then(|node| node.process);
     let netns = node_netns(dir, record.node)?;
     if !node.is_some_and(ProcessId::is_alive) {
-        let (node, option) = (record.node, dir.name().option());
+        let node = record.node;
+        let option = dir.name().option();
         bail!("{node} is stopped: `svcnet lab node start{option} {node}` starts it");
     }
+
     let pod = dir.pod(name);
     pod.create()?;
     let launch = Launch {
-        program: made.binary,
+        program: lab_record.binary,
         args: record.args.iter().map(Into::into).collect(),
         log: pod.log(),
         netns: &netns,
     };
+
     let child = launch.start()?;
     record.process = i32::try_from(child.id()).ok().and_then(ProcessId::of);
     record.resume = false;
@@ -123,40 +133,50 @@ fn start(dir: &LabDir, name: &PodName, mut record: PodRecord) -> anyhow::Result<
 /// Waits until a pod is ready, or only until it has an address.
 fn wait(dir: &LabDir, name: &PodName, until_ready: bool) -> anyhow::Result<Option<IpAddr>> {
     let pod = dir.pod(name);
-    let log = || last_lines(&pod.log(), LOG_LINES);
-    let failed = |why| {
-        let (option, log) = (dir.name().option(), log());
-        anyhow!(
-            "pod {name} {why}. It keeps running; `svcnet lab pod rm{option} {name}` removes it. Last log \
-             lines:\n{log}"
-        )
-    };
     let Some(record) = pod.record()? else {
         return Ok(None);
     };
+
     let run_dir = dir.node(record.node).run();
     let netns = dir.name().netns(&Member::Pod(name.clone()));
     let deadline = Instant::now() + READY_TIMEOUT;
     loop {
         let current = CleanupRecord::read(&run_dir, &netns)?;
-        if let Some(current) = current.filter(|current| Some(current.supervisor) == record.process) {
+        if let Some(current) = current
+            && Some(current.supervisor) == record.process
+        {
             match current.stage {
                 Stage::Ready => return Ok(current.address),
                 _ if !until_ready && current.address.is_some() => return Ok(current.address),
-                Stage::Waiting => return Err(failed("exited and restarts with back-off")),
+                Stage::Waiting => return Err(not_ready(dir, name, "exited and restarts with back-off")),
                 Stage::Starting | Stage::NotReady => {}
             }
         }
+
         if !record.process.is_some_and(ProcessId::is_alive) {
-            let log = log();
+            let log = last_lines(&pod.log(), LOG_LINES);
             pod.remove()?;
             bail!("pod {name} did not start:\n{log}");
         }
         if Instant::now() > deadline {
-            return Err(failed("is not listening on all its ports after one minute"));
+            return Err(not_ready(
+                dir,
+                name,
+                "is not listening on all its ports after one minute",
+            ));
         }
         thread::sleep(POLL_INTERVAL);
     }
+}
+
+/// The error for a pod that is running, but does not become ready.
+fn not_ready(dir: &LabDir, name: &PodName, why: &str) -> anyhow::Error {
+    let option = dir.name().option();
+    let log = last_lines(&dir.pod(name).log(), LOG_LINES);
+    anyhow!(
+        "pod {name} {why}. It keeps running; `svcnet lab pod rm{option} {name}` removes it. Last log \
+         lines:\n{log}"
+    )
 }
 
 /// Removes a pod: its Pod object, its process and its network namespace.
@@ -166,19 +186,23 @@ pub fn remove(lab: &LabName, name: &PodName) -> anyhow::Result<()> {
     let pod = dir.pod(name);
     let Some(record) = pod.record()? else {
         if let Some(pod) = cluster_pods::find(lab, name.as_str()) {
-            let (option, namespace) = (lab.option(), pod.of.namespace);
+            let option = lab.option();
+            let namespace = pod.of.namespace;
             bail!(
                 "pod {name} belongs to the cluster: `svcnet lab exec{option} n1 kubectl delete pod -n {namespace} {name}` deletes it"
             );
         }
         bail!("lab {lab} has no pod {name}; `svcnet lab list` shows its members");
     };
+
     let supervisor: Vec<ProcessId> = record.process.into_iter().collect();
     process::stop(&supervisor, Signal::SIGTERM, STOP_TIMEOUT)?;
+
     let netns = lab.netns(&Member::Pod(name.clone()));
     if CleanupRecord::read(&dir.node(record.node).run(), &netns)?.is_some() {
         remove_leftovers(&dir, name, &record, &netns)?;
     }
+
     Ok(pod.remove()?)
 }
 
@@ -197,6 +221,7 @@ fn remove_leftovers(dir: &LabDir, name: &PodName, record: &PodRecord, netns: &st
         "--kubeconfig".into(),
         dir.kubeconfig().into_os_string(),
     ];
+
     let log = dir.pod(name).log();
     let launch = Launch {
         program: dir.record()?.binary,
@@ -204,6 +229,7 @@ fn remove_leftovers(dir: &LabDir, name: &PodName, record: &PodRecord, netns: &st
         log: log.clone(),
         netns: &node,
     };
+
     let ended = launch.start()?.wait();
     if !ended.is_ok_and(|status| status.success()) {
         bail!(
@@ -215,11 +241,14 @@ fn remove_leftovers(dir: &LabDir, name: &PodName, record: &PodRecord, netns: &st
 }
 
 pub fn on_node(dir: &LabDir, node: NodeId) -> Vec<(PodName, PodRecord)> {
-    let records = dir.pods().into_iter().filter_map(|name| {
-        let record = dir.pod(&name).record().ok()??;
-        Some((name, record))
-    });
-    records.filter(|(_, record)| record.node == node).collect()
+    dir.pods()
+        .into_iter()
+        .filter_map(|name| {
+            let record = dir.pod(&name).record().ok()??;
+            Some((name, record))
+        })
+        .filter(|(_, record)| record.node == node)
+        .collect()
 }
 
 /// Restarts the pods that were stopped with their node.
@@ -228,11 +257,16 @@ pub fn resume(dir: &LabDir, node: NodeId, until_ready: bool) -> anyhow::Result<(
         .into_iter()
         .filter(|(_, record)| record.resume && !record.process.is_some_and(ProcessId::is_alive))
         .collect();
+
     for (name, record) in &pods {
         start(dir, name, record.clone())?;
     }
-    for (name, _) in pods.iter().filter(|_| until_ready) {
-        wait(dir, name, true)?;
+
+    if until_ready {
+        for (name, _) in &pods {
+            wait(dir, name, true)?;
+        }
     }
+
     Ok(())
 }

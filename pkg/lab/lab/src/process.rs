@@ -3,7 +3,7 @@
 //! A process is identified by pid and start time, so a reused pid is never signalled.
 
 use std::ffi::OsString;
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -35,7 +35,11 @@ impl ProcessId {
     pub fn of(pid: i32) -> Option<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let (state, started) = parse_stat(&stat)?;
-        (!is_gone(pid, state)).then_some(Self { pid, started })
+        if is_gone(pid, state) {
+            return None;
+        }
+
+        Some(Self { pid, started })
     }
 
     pub fn this() -> Option<Self> {
@@ -58,8 +62,11 @@ impl ProcessId {
 /// Whether a process is gone, with its sockets. If its main thread is a zombie, other threads may still hold
 /// ports.
 fn is_gone(pid: i32, state: char) -> bool {
-    let threads = || fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
-    state == 'X' || (state == 'Z' && threads() <= 1)
+    match state {
+        'X' => true,
+        'Z' => fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count) <= 1,
+        _ => false,
+    }
 }
 
 /// State and start time from /proc/PID/stat. The process name, in parentheses, may itself contain spaces and
@@ -75,22 +82,34 @@ fn parse_stat(stat: &str) -> Option<(char, u64)> {
 
 /// All processes in these network namespaces, except this one.
 pub fn inside(namespaces: &[Id]) -> Vec<ProcessId> {
+    let Ok(entries) = fs::read_dir("/proc") else {
+        return Vec::new();
+    };
+
     let this = std::process::id();
-    let pids = fs::read_dir("/proc")
-        .into_iter()
-        .flatten()
+    entries
         .flatten()
         .filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok())
-        .filter(|pid| u32::try_from(*pid) != Ok(this));
-    let is_inside = |pid: &i32| {
-        fs::metadata(format!("/proc/{pid}/ns/net")).is_ok_and(|meta| {
-            namespaces.contains(&Id {
-                device: meta.dev(),
-                inode: meta.ino(),
-            })
-        })
-    };
-    pids.filter(is_inside).filter_map(ProcessId::of).collect()
+        .filter(|pid| u32::try_from(*pid) != Ok(this))
+        .filter(|pid| netns_of(*pid).is_some_and(|id| namespaces.contains(&id)))
+        .filter_map(ProcessId::of)
+        .collect()
+}
+
+/// Like [`inside`], for one named namespace. Empty if it cannot be opened.
+pub(crate) fn in_netns(name: &str) -> Vec<ProcessId> {
+    match NetNs::open(name).and_then(|netns| netns.id()) {
+        Ok(id) => inside(&[id]),
+        Err(_) => Vec::new(),
+    }
+}
+
+fn netns_of(pid: i32) -> Option<Id> {
+    let meta = fs::metadata(format!("/proc/{pid}/ns/net")).ok()?;
+    Some(Id {
+        device: meta.dev(),
+        inode: meta.ino(),
+    })
 }
 
 /// Sends the signal, then SIGKILL to processes that still run after `timeout`.
@@ -98,9 +117,11 @@ pub fn stop(processes: &[ProcessId], signal: Signal, timeout: Duration) -> anyho
     for process in processes {
         process.signal(signal);
     }
+
     if signal != Signal::SIGKILL && wait_gone(processes, timeout).is_ok() {
         return Ok(());
     }
+
     for process in processes {
         process.signal(Signal::SIGKILL);
     }
@@ -118,6 +139,7 @@ fn wait_gone(processes: &[ProcessId], timeout: Duration) -> Result<(), ProcessId
             thread::sleep(POLL_INTERVAL);
         }
     }
+
     Ok(())
 }
 
@@ -134,31 +156,36 @@ pub struct Launch<'a> {
 impl Launch<'_> {
     /// Starts it in its own process group, so that Ctrl-C in the terminal does not reach it.
     pub fn start(self) -> anyhow::Result<Child> {
-        let open = || {
-            let opened = OpenOptions::new().create(true).append(true).open(&self.log);
-            opened.with_context(|| format!("open the log {}", self.log.display()))
-        };
-        let (out, err) = (open()?, open()?);
         let mut command = Command::new(&self.program);
         command
             .args(&self.args)
             .current_dir("/")
             .stdin(Stdio::null())
-            .stdout(out)
-            .stderr(err)
+            .stdout(self.open_log()?)
+            .stderr(self.open_log()?)
             .process_group(0);
+
         // Settings of the host's svcnet must not apply to the lab.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("SVCNET_") || name == "KUBECONFIG" {
                 command.env_remove(name);
             }
         }
+
         // A child inherits the namespace of the thread that starts it.
         let spawned = self.netns.run(|| command.spawn());
         let program = self.program.display();
         spawned
             .with_context(|| format!("start {program} in its network namespace"))?
             .with_context(|| format!("start {program}"))
+    }
+
+    fn open_log(&self) -> anyhow::Result<File> {
+        OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(&self.log)
+            .with_context(|| format!("open the log {}", self.log.display()))
     }
 }
 

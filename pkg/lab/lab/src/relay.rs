@@ -68,14 +68,19 @@ impl Relay {
         state::read(&self.dir.join("relay.json")).ok()?
     }
 
+    fn running(&self) -> Option<RelayRecord> {
+        self.record().filter(|record| record.process.is_alive())
+    }
+
     fn start(&self) -> anyhow::Result<RelayRecord> {
         // Concurrent commands must not start two relays.
-        let lock = File::open(&self.dir).and_then(|dir| dir.lock().map(|()| dir));
-        let _lock = lock.with_context(|| format!("lock {}", self.dir.display()))?;
-        let running = || self.record().filter(|record| record.process.is_alive());
-        if let Some(record) = running() {
+        let _lock = File::open(&self.dir)
+            .and_then(|dir| dir.lock().map(|()| dir))
+            .with_context(|| format!("lock {}", self.dir.display()))?;
+        if let Some(record) = self.running() {
             return Ok(record);
         }
+
         let log = self.dir.join("log");
         let args = ["lab", "relay", "--lab", self.lab.name().as_str()];
         let launch = Launch {
@@ -84,14 +89,16 @@ impl Relay {
             log: log.clone(),
             netns: &NetNs::current()?,
         };
+
         let mut child = launch.start()?;
         let deadline = Instant::now() + START_TIMEOUT;
         while Instant::now() < deadline && child.try_wait()?.is_none() {
-            if let Some(record) = running() {
+            if let Some(record) = self.running() {
                 return Ok(record);
             }
             std::thread::sleep(POLL_INTERVAL);
         }
+
         _ = child.kill();
         bail!(
             "the relay to the lab did not start: {}",
@@ -108,16 +115,20 @@ impl Relay {
     /// Listens for connections to the API. Reuses the port of the previous relay if it is free, because
     /// existing kubeconfigs contain it.
     pub async fn listen(self) -> anyhow::Result<ListeningRelay> {
-        let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-        let listener = match bind(self.record().map_or(0, |record| record.api_port)).await {
+        let previous_port = self.record().map_or(0, |record| record.api_port);
+        let listener = match TcpListener::bind((Ipv4Addr::LOCALHOST, previous_port)).await {
             Ok(listener) => listener,
-            Err(_) => bind(0).await.context("listen on 127.0.0.1")?,
+            Err(_) => TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+                .await
+                .context("listen on 127.0.0.1")?,
         };
+
         let port = listener.local_addr()?.port();
         let RelayedKubeconfig { text, server } = self.read_kubeconfig(port)?;
         let kubeconfig = self.dir.join("kubeconfig.yaml");
         svcnet_files::replace(&kubeconfig, text.as_bytes(), PRIVATE)
             .with_context(|| format!("write {}", kubeconfig.display()))?;
+
         Ok(ListeningRelay {
             relay: self,
             listener,
@@ -146,6 +157,7 @@ impl ListeningRelay {
             page_url,
         };
         state::write(&self.relay.dir.join("relay.json"), &record)?;
+
         let netns = self.relay.lab.name().netns(&Member::Node(NodeId::SERVER));
         loop {
             let Ok((client, _)) = self.listener.accept().await else {
@@ -164,6 +176,7 @@ async fn forward(mut client: TcpStream, netns: String, server: SocketAddr) -> an
         SocketAddr::V6(_) => TcpSocket::new_v6,
     };
     let mut server = NetNs::open(&netns)?.run(open)??.connect(server).await?;
+
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     tokio::io::copy_bidirectional(&mut client, &mut server).await?;
@@ -191,6 +204,7 @@ fn relayed(kubeconfig: &str, lab: &LabName, port: u16) -> Option<RelayedKubeconf
     let text = kubeconfig
         .replace(server, &format!("127.0.0.1:{port}"))
         .replace(": svcnet\n", &format!(": svcnet-{lab}\n"));
+
     Some(RelayedKubeconfig {
         text,
         server: server.parse().ok()?,

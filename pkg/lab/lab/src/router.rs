@@ -34,11 +34,20 @@ pub(crate) fn start(plan: &RouterPlan, netns: &NetNs) -> anyhow::Result<()> {
 
 /// Chains of the type nat see only the first packet of a connection, so replies pass.
 fn ruleset(family: Family, ports: PortMapping) -> Ruleset {
-    let nat = |name, hook, priority| Chain::base(name, ChainKind::Nat, hook, priority);
     let leaving = Rule::new("postrouting").out_link(MEMBER_LINK);
     Ruleset::new(Table::new(family, "router"), "router of a site")
-        .chain(nat("prerouting", Hook::Prerouting, PRIORITY_DSTNAT))
-        .chain(nat("postrouting", Hook::Postrouting, PRIORITY_SRCNAT))
+        .chain(Chain::base(
+            "prerouting",
+            ChainKind::Nat,
+            Hook::Prerouting,
+            PRIORITY_DSTNAT,
+        ))
+        .chain(Chain::base(
+            "postrouting",
+            ChainKind::Nat,
+            Hook::Postrouting,
+            PRIORITY_SRCNAT,
+        ))
         .rule(Rule::new("prerouting").in_link(MEMBER_LINK).drop())
         .rule(match ports {
             PortMapping::Preserving => leaving.masquerade_keeping_port(),
@@ -49,12 +58,13 @@ fn ruleset(family: Family, ports: PortMapping) -> Ruleset {
 /// The IPv4 address that a router has on the segment now.
 pub fn address(lab: &LabName, site: &SiteName) -> anyhow::Result<Ipv4Addr> {
     let (mut rtnl, link) = uplink(lab, site)?;
-    let addresses = rtnl.addresses(Some(link))?;
-    let found = addresses.iter().find_map(|address| match address.net.addr() {
-        IpAddr::V4(address) => Some(address),
-        IpAddr::V6(_) => None,
-    });
-    found.with_context(|| format!("the router {site} has no address on {MEMBER_LINK}"))
+    rtnl.addresses(Some(link))?
+        .iter()
+        .find_map(|address| match address.net.addr() {
+            IpAddr::V4(address) => Some(address),
+            IpAddr::V6(_) => None,
+        })
+        .with_context(|| format!("the router {site} has no address on {MEMBER_LINK}"))
 }
 
 /// Gives a router a new address on the segment, as an ISP does, and returns it. Removing the old address
@@ -67,6 +77,7 @@ pub fn renumber(lab: &LabName, site: &SiteName) -> anyhow::Result<Ipv4Addr> {
             lab.option()
         );
     }
+
     let [.., old] = address(lab, site)?.octets();
     let (mut rtnl, link) = uplink(lab, site)?;
     // Remove the old addresses first: within a subnet, the kernel deletes secondary addresses with the
@@ -77,13 +88,15 @@ pub fn renumber(lab: &LabName, site: &SiteName) -> anyhow::Result<Ipv4Addr> {
     for net in LAN.addresses(site::next_router_host(old), record.stack) {
         rtnl.replace_address(Address { link, net })?;
     }
+
     address(lab, site)
 }
 
 fn uplink(lab: &LabName, site: &SiteName) -> anyhow::Result<(Rtnl, u32)> {
     let netns = NetNs::open(&lab.netns(&Member::Router(site.clone())))?;
     let mut rtnl = Rtnl::open_in(&netns)?;
-    let link = rtnl.link(MEMBER_LINK)?;
-    let link = link.with_context(|| format!("the router {site} has no interface {MEMBER_LINK}"))?;
+    let link = rtnl
+        .link(MEMBER_LINK)?
+        .with_context(|| format!("the router {site} has no interface {MEMBER_LINK}"))?;
     Ok((rtnl, link.index))
 }

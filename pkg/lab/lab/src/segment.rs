@@ -23,49 +23,72 @@ const PROTOCOL_STATIC: u8 = 4;
 /// Creates the namespaces, bridges and cables of a lab. After a failure, the rest stays for `down` to remove.
 pub fn build(plan: &LabPlan) -> anyhow::Result<()> {
     let namespaces = create_namespaces(plan)?;
-    let routers = plan
-        .routers
-        .iter()
-        .map(|router| (&router.netns, &router.gateways[..]));
-    for (name, addresses) in [(&plan.lan, &[][..])].into_iter().chain(routers) {
-        let mut rtnl = open(name, &namespaces[name])?;
-        rtnl.add_bridge(BRIDGE, None, None).with_context(inside(name))?;
-        let bridge = find(&mut rtnl, name, BRIDGE)?;
-        add_addresses(&mut rtnl, bridge, addresses).with_context(inside(name))?;
-        for cable in plan.cables.iter().filter(|cable| cable.bridge == *name) {
-            let netns = &namespaces[&cable.netns];
-            let port = cable.member.to_string();
-            let near = VethEnd {
-                name: &port,
-                mac: None,
-                master: Some(bridge),
-                netns: None,
-            };
-            let far = VethEnd {
-                name: MEMBER_LINK,
-                mac: None,
-                master: None,
-                netns: Some(netns),
-            };
-            rtnl.add_veth(near, far, None).with_context(inside(name))?;
-            connect(cable, netns).with_context(inside(&cable.netns))?;
-        }
+
+    build_bridge(plan, &namespaces, &plan.lan, &[])?;
+    for router in &plan.routers {
+        build_bridge(plan, &namespaces, &router.netns, &router.gateways)?;
     }
-    plan.routers.iter().try_for_each(|router| {
-        router::start(router, &namespaces[&router.netns]).with_context(inside(&router.netns))
-    })
+
+    for router in &plan.routers {
+        router::start(router, &namespaces[router.netns.as_str()]).with_context(inside(&router.netns))?;
+    }
+
+    Ok(())
+}
+
+/// Creates the bridge in the namespace `name`, and the cables that connect to it.
+fn build_bridge(
+    plan: &LabPlan,
+    namespaces: &BTreeMap<&str, NetNs>,
+    name: &str,
+    addresses: &[IpNet],
+) -> anyhow::Result<()> {
+    let mut rtnl = open(name, &namespaces[name])?;
+    rtnl.add_bridge(BRIDGE, None, None).with_context(inside(name))?;
+    let bridge = find(&mut rtnl, name, BRIDGE)?;
+    add_addresses(&mut rtnl, bridge, addresses).with_context(inside(name))?;
+
+    for cable in plan.cables.iter().filter(|cable| cable.bridge == name) {
+        let netns = &namespaces[cable.netns.as_str()];
+        let port = cable.member.to_string();
+        let near = VethEnd {
+            name: &port,
+            mac: None,
+            master: Some(bridge),
+            netns: None,
+        };
+        let far = VethEnd {
+            name: MEMBER_LINK,
+            mac: None,
+            master: None,
+            netns: Some(netns),
+        };
+
+        rtnl.add_veth(near, far, None).with_context(inside(name))?;
+        connect(cable, netns).with_context(inside(&cable.netns))?;
+    }
+
+    Ok(())
 }
 
 /// In parallel, because the kernel spends most of the time in RCU grace periods.
-fn create_namespaces(plan: &LabPlan) -> Result<BTreeMap<&String, NetNs>, netns::Error> {
+fn create_namespaces(plan: &LabPlan) -> Result<BTreeMap<&str, NetNs>, netns::Error> {
     thread::scope(|scope| {
-        let names = plan.cables.iter().map(|cable| &cable.netns).chain([&plan.lan]);
-        let threads: Vec<_> = names
-            .map(|name| scope.spawn(move || Ok((name, NetNs::create(name)?))))
+        let threads: Vec<_> = plan
+            .cables
+            .iter()
+            .map(|cable| &cable.netns)
+            .chain([&plan.lan])
+            .map(|name| scope.spawn(move || Ok((name.as_str(), NetNs::create(name)?))))
             .collect();
-        let created = threads.into_iter().map(|thread| thread.join());
-        created
-            .map(|created| created.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+
+        threads
+            .into_iter()
+            .map(|thread| {
+                thread
+                    .join()
+                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            })
             .collect()
     })
 }
@@ -77,6 +100,7 @@ fn connect(cable: &Cable, netns: &NetNs) -> anyhow::Result<()> {
     let link = find(&mut rtnl, &cable.netns, MEMBER_LINK)?;
     rtnl.change_link(link, &Change::up())?;
     add_addresses(&mut rtnl, link, &cable.addresses)?;
+
     for gateway in &cable.gateways {
         let everywhere = IpNet::new(*gateway, 0)?.trunc();
         rtnl.replace_route(Route {
@@ -85,6 +109,7 @@ fn connect(cable: &Cable, netns: &NetNs) -> anyhow::Result<()> {
             ..Route::via(everywhere, *gateway, link)
         })?;
     }
+
     Ok(())
 }
 
@@ -108,12 +133,18 @@ pub fn set_cable(lab: &LabName, member: &Member, up: bool) -> anyhow::Result<()>
 pub fn cut_cables(lab: &LabName) -> Vec<String> {
     let record = LabDir::of(lab).record().ok();
     let routers = record.iter().flat_map(|record| record.routers());
-    let links = [Member::Lan].into_iter().chain(routers).filter_map(|bridge| {
-        let netns = NetNs::open(&lab.netns(&bridge)).ok()?;
-        Rtnl::open_in(&netns).ok()?.links().ok()
-    });
-    let ports = links.flatten().filter(|link| link.master.is_some());
-    ports.filter(|port| !port.up).map(|port| port.name).collect()
+
+    [Member::Lan]
+        .into_iter()
+        .chain(routers)
+        .filter_map(|bridge| {
+            let netns = NetNs::open(&lab.netns(&bridge)).ok()?;
+            Rtnl::open_in(&netns).ok()?.links().ok()
+        })
+        .flatten()
+        .filter(|link| link.master.is_some() && !link.up)
+        .map(|port| port.name)
+        .collect()
 }
 
 fn inside(netns: &str) -> impl FnOnce() -> String {
@@ -125,7 +156,9 @@ fn open(name: &str, netns: &NetNs) -> anyhow::Result<Rtnl> {
 }
 
 fn find(rtnl: &mut Rtnl, netns: &str, link: &str) -> anyhow::Result<u32> {
-    let found = rtnl.link(link).with_context(inside(netns))?;
-    let found = found.with_context(|| format!("network namespace {netns} has no interface {link}"))?;
+    let found = rtnl
+        .link(link)
+        .with_context(inside(netns))?
+        .with_context(|| format!("network namespace {netns} has no interface {link}"))?;
     Ok(found.index)
 }

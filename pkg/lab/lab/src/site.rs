@@ -49,13 +49,17 @@ impl FromStr for Site {
             Some(nodes) => (nodes, PortMapping::Random),
             None => (rest, PortMapping::Preserving),
         };
-        let nodes = nodes.parse().ok().filter(|nodes| (1..NODES_MAX).contains(nodes));
-        let nodes = nodes.ok_or_else(|| {
-            format!(
-                "use NAME=NODES or NAME=NODES,strict, with 1 to {} nodes, as in home=2",
-                NODES_MAX - 1
-            )
-        })?;
+        let nodes = nodes
+            .parse()
+            .ok()
+            .filter(|nodes| (1..NODES_MAX).contains(nodes))
+            .ok_or_else(|| {
+                format!(
+                    "use NAME=NODES or NAME=NODES,strict, with 1 to {} nodes, as in home=2",
+                    NODES_MAX - 1
+                )
+            })?;
+
         Ok(Self {
             name: name.parse()?,
             nodes,
@@ -76,6 +80,7 @@ impl TryFrom<Vec<Site>> for Sites {
         if sites.len() > usize::from(SITES_MAX) {
             return Err(format!("a lab has up to {SITES_MAX} sites, not {}", sites.len()));
         }
+
         for (index, site) in sites.iter().enumerate() {
             if sites[..index].iter().any(|earlier| earlier.name == site.name) {
                 return Err(format!(
@@ -84,6 +89,7 @@ impl TryFrom<Vec<Site>> for Sites {
                 ));
             }
         }
+
         Ok(Self(sites))
     }
 }
@@ -117,8 +123,10 @@ impl Sites {
 
     /// A router's initial host number on the segment.
     pub fn router_host(&self, name: &SiteName) -> Option<u8> {
-        let mut hosts = self.iter().zip(ROUTER_HOST_FIRST..);
-        hosts.find(|(site, _)| site.name == *name).map(|(_, host)| host)
+        self.iter()
+            .zip(ROUTER_HOST_FIRST..)
+            .find(|(site, _)| site.name == *name)
+            .map(|(_, host)| host)
     }
 }
 

@@ -151,9 +151,11 @@ impl LabDir {
                 }
                 renamed => renamed.map_err(failed("create", &self.path)),
             });
+
         if claimed.is_err() {
             _ = fs::remove_dir_all(&draft);
         }
+
         claimed
     }
 
@@ -167,8 +169,9 @@ impl LabDir {
         if self.is_complete() {
             return None;
         }
+
         let maker: ProcessId = read(&self.path.join("maker.json")).ok()??;
-        maker.is_alive().then_some(maker)
+        if maker.is_alive() { Some(maker) } else { None }
     }
 
     /// Whether the lab exists, complete or not.
@@ -190,12 +193,15 @@ impl LabDir {
     /// Fails if the lab has no such node, or another process is creating the lab.
     pub fn expect_node(&self, node: NodeId) -> Result<(), StateError> {
         let nodes = self.record()?.nodes;
-        if let Some(maker) = self.maker().filter(|maker| Some(*maker) != ProcessId::this()) {
+        if let Some(maker) = self.maker()
+            && Some(maker) != ProcessId::this()
+        {
             return Err(StateError::Starting {
                 lab: self.name.clone(),
                 pid: maker.pid,
             });
         }
+
         if NodeId::first(nodes).is_ok_and(|all| all.contains(&node)) {
             return Ok(());
         }
@@ -293,6 +299,7 @@ impl LabDir {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(failed("remove", &self.path)(e)),
             _ => {}
         }
+
         // Fails while other labs exist.
         _ = fs::remove_dir(LABS_DIR).and_then(|()| fs::remove_dir(svcnet_api::wellknown::DEFAULT_RUN_DIR));
         Ok(())
@@ -384,6 +391,7 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, StateE
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(e) => return Err(failed("read", path)(e)),
     };
+
     serde_json::from_slice(&text)
         .map(Some)
         .map_err(|source| StateError::Damaged {
@@ -408,9 +416,11 @@ pub(crate) fn failed(what: &'static str, path: impl Into<PathBuf>) -> impl FnOnc
 
 /// The directory's entries that are valid names; empty if it does not exist.
 fn children<T: std::str::FromStr + Ord>(path: &Path) -> Vec<T> {
-    let mut names: Vec<T> = fs::read_dir(path)
-        .into_iter()
-        .flatten()
+    let Ok(entries) = fs::read_dir(path) else {
+        return Vec::new();
+    };
+
+    let mut names: Vec<T> = entries
         .flatten()
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .collect();

@@ -9,12 +9,13 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Api, ListParams};
 use nix::sys::signal::Signal;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::json;
 use svcnet_api::read::node;
 use svcnet_files::PRIVATE;
 use svcnet_lab_kubelet::images::engine::{Engine, EngineKind};
@@ -92,9 +93,11 @@ pub fn up(options: UpOptions, progress: &(dyn Fn(Progress) + Sync)) -> anyhow::R
     if !nix::unistd::geteuid().is_root() {
         bail!("a lab needs root to create network namespaces (try: sudo svcnet lab up)");
     }
+
     let record = record(&options);
     let plan = LabPlan::of(&record)?;
     let dir = LabDir::of(&record.name);
+
     while let Err(error) = dir.claim() {
         if !matches!(error, StateError::Exists(_)) {
             return Err(error.into());
@@ -105,11 +108,13 @@ pub fn up(options: UpOptions, progress: &(dyn Fn(Progress) + Sync)) -> anyhow::R
             return existing(&dir, &options);
         }
     }
-    let made = make(&dir, &record, &plan, &options.engines, progress);
-    if made.is_err() && !options.keep {
+
+    let created = create(&dir, &record, &plan, &options.engines, progress);
+    if created.is_err() && !options.keep {
         down::down(&record.name).context("the lab failed to start and could not be removed")?;
     }
-    made.map(|()| Outcome::Made)
+
+    created.map(|()| Outcome::Made)
 }
 
 pub fn plan(options: &UpOptions) -> Result<LabPlan, NameError> {
@@ -122,6 +127,7 @@ fn record(options: &UpOptions) -> LabRecord {
     } else {
         1
     };
+
     LabRecord {
         name: options.name.clone(),
         nodes: options
@@ -145,63 +151,78 @@ fn wait_for_maker(dir: &LabDir, progress: &(dyn Fn(Progress) + Sync)) -> anyhow:
         check_interrupt()?;
         thread::sleep(POLL_INTERVAL);
     }
+
     Ok(())
 }
 
 /// Fails after Ctrl-C or SIGTERM.
 fn check_interrupt() -> anyhow::Result<()> {
-    interrupt::received().map_or(Ok(()), |signal| Err(Interrupted(signal).into()))
+    match interrupt::received() {
+        Some(signal) => Err(Interrupted(signal).into()),
+        None => Ok(()),
+    }
 }
 
 fn existing(dir: &LabDir, options: &UpOptions) -> anyhow::Result<Outcome> {
-    let half_made = || {
-        let (lab, option) = (dir.name(), dir.name().option());
-        format!(
-            "lab {lab} is incomplete, because its `lab up` was killed or ran with --keep: `svcnet lab down{option}` removes it, \
-             then try again"
-        )
-    };
-    ensure!(dir.is_complete(), half_made());
-    let there = dir.record()?;
-    if !options.sites.is_empty() && options.sites != there.sites {
+    ensure!(dir.is_complete(), incomplete(dir.name()));
+
+    let record = dir.record()?;
+    if !options.sites.is_empty() && options.sites != record.sites {
         bail!(
             "lab {} is already up, without these sites: remove it first, or give the new one another name \
              with --lab",
-            there.name
+            record.name
         );
     }
+
     let want = options
         .nodes
-        .map(|nodes| nodes.saturating_add(there.sites.nodes()));
-    if let Some(want) = want.filter(|want| *want != there.nodes) {
+        .map(|nodes| nodes.saturating_add(record.sites.nodes()));
+    if let Some(want) = want
+        && want != record.nodes
+    {
         bail!(
             "lab {} is already up, with {} nodes instead of {want}: remove it first, or give the new one \
              another name with --lab",
-            there.name,
-            there.nodes
+            record.name,
+            record.nodes
         );
     }
-    if options.stack == Stack::Dual && there.stack == Stack::Single {
+
+    if options.stack == Stack::Dual && record.stack == Stack::Single {
         bail!(
             "lab {} is already up, without IPv6: remove it first, or give the new one another name with \
              --lab",
-            there.name
+            record.name
         );
     }
+
     let engine = Engine::open(&dir.engine())?;
     if !options.engines.is_empty() && !engine.is_some_and(|engine| options.engines.contains(&engine.kind())) {
         bail!(
             "lab {} is already up, without these --containers: remove it first, or give the new one \
              another name with --lab",
-            there.name
+            record.name
         );
     }
+
     // If /run is on a disk, the files survive a reboot, but nothing else does.
-    ensure!(NetNs::open(&there.name.netns(&Member::Lan)).is_ok(), half_made());
+    ensure!(
+        NetNs::open(&record.name.netns(&Member::Lan)).is_ok(),
+        incomplete(dir.name())
+    );
     Ok(Outcome::WasUp)
 }
 
-fn make(
+fn incomplete(lab: &LabName) -> String {
+    let option = lab.option();
+    format!(
+        "lab {lab} is incomplete, because its `lab up` was killed or ran with --keep: `svcnet lab down{option}` removes it, \
+         then try again"
+    )
+}
+
+fn create(
     dir: &LabDir,
     record: &LabRecord,
     plan: &LabPlan,
@@ -212,17 +233,20 @@ fn make(
     if !engines.is_empty() {
         Engine::create(&dir.engine(), engines)?;
     }
+
     segment::build(plan).context("create the lab's network; `svcnet check` shows what this host lacks")?;
     progress(Progress::Segment);
+
     let deadline = Instant::now() + TIMEOUT;
     for (index, node) in plan.nodes.iter().enumerate() {
         check_interrupt()?;
         start_node(dir, record, node)?;
         if index == 0 {
-            make_tokens(dir, &plan.nodes[1..], deadline)?;
+            create_tokens(dir, &plan.nodes[1..], deadline)?;
             progress(Progress::Server);
         }
     }
+
     let nodes: Vec<NodeId> = plan.nodes.iter().map(|node| node.node).collect();
     wait_for_nodes(dir, &nodes, deadline, progress)?;
     wait_for_api(dir, &nodes, deadline)?;
@@ -235,6 +259,7 @@ pub fn start_node(dir: &LabDir, record: &LabRecord, plan: &NodePlan) -> anyhow::
     at.create()?;
     fs::write(&plan.config_path, &plan.config)
         .with_context(|| format!("write {}", plan.config_path.display()))?;
+
     let netns = NetNs::open(&record.name.netns(&Member::Node(plan.node)))?;
     let launch = Launch {
         program: record.binary.clone(),
@@ -242,6 +267,7 @@ pub fn start_node(dir: &LabDir, record: &LabRecord, plan: &NodePlan) -> anyhow::
         log: at.log(),
         netns: &netns,
     };
+
     let child = launch.start()?;
     Ok(at.write_record(&NodeRecord {
         process: i32::try_from(child.id()).ok().and_then(ProcessId::of),
@@ -254,23 +280,28 @@ fn wait<T>(
     dir: &LabDir,
     node: NodeId,
     deadline: Instant,
-    mut check: impl FnMut() -> Result<T, String>,
+    mut check: impl FnMut() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let process = dir.node(node).record()?.and_then(|record| record.process);
-    let log = || last_lines(&dir.node(node).log(), LOG_LINES);
+    let log = dir.node(node).log();
+
     loop {
         let why = match check() {
             Ok(found) => return Ok(found),
             Err(why) => why,
         };
+
         check_interrupt()?;
         if !process.is_some_and(ProcessId::is_alive) {
-            bail!("the process of {node} exited. Last log lines:\n{}", log());
+            bail!(
+                "the process of {node} exited. Last log lines:\n{}",
+                last_lines(&log, LOG_LINES)
+            );
         }
         if Instant::now() > deadline {
             bail!(
                 "{node} is not ready after {TIMEOUT:?}: {why}. Last log lines:\n{}",
-                log()
+                last_lines(&log, LOG_LINES)
             );
         }
         thread::sleep(POLL_INTERVAL);
@@ -278,26 +309,28 @@ fn wait<T>(
 }
 
 /// Creates a join token for each agent, valid for its node only.
-fn make_tokens(dir: &LabDir, nodes: &[NodePlan], deadline: Instant) -> anyhow::Result<()> {
+fn create_tokens(dir: &LabDir, nodes: &[NodePlan], deadline: Instant) -> anyhow::Result<()> {
     // The server writes its own token once it listens.
     wait(dir, NodeId::SERVER, deadline, || {
         let written = fs::metadata(dir.token()).is_ok_and(|meta| meta.len() > 0);
-        written
-            .then_some(())
-            .ok_or_else(|| "it has not written its token yet".to_string())
+        ensure!(written, "it has not written its token yet");
+        Ok(())
     })?;
+
     let netns = NetNs::open(&dir.name().netns(&Member::Node(NodeId::SERVER)))?;
     for node in nodes {
         dir.node(node.node).create()?;
         let token = netns.run(|| {
             wait(dir, NodeId::SERVER, deadline, || {
-                make_token(dir, node.node).map_err(|error| format!("it cannot create a token: {error}"))
+                create_token(dir, node.node).map_err(|error| anyhow!("it cannot create a token: {error}"))
             })
         })??;
+
         let path = dir.node(node.node).token();
         svcnet_files::replace(&path, token.as_bytes(), PRIVATE)
             .with_context(|| format!("write {}", path.display()))?;
     }
+
     Ok(())
 }
 
@@ -329,14 +362,17 @@ pub fn request_on_server<T: DeserializeOwned + Send>(
     netns.run(|| request(dir, async |client| client.request(asked).await))?
 }
 
-fn make_token(dir: &LabDir, node: NodeId) -> anyhow::Result<String> {
+#[derive(Deserialize)]
+struct CreatedToken {
+    token: Option<String>,
+}
+
+fn create_token(dir: &LabDir, node: NodeId) -> anyhow::Result<String> {
     let wanted = json!({"role": "join", "node": node.to_string(), "description": "svcnet lab"});
     let post = http::Request::post("/svcnet/v1/tokens").body(wanted.to_string().into_bytes())?;
-    let made: Value = request(dir, async |client| client.request(post).await)?;
-    let token = made["token"].as_str();
-    Ok(token
-        .context("the server's response contains no token")?
-        .to_string())
+
+    let created: CreatedToken = request(dir, async |client| client.request(post).await)?;
+    created.token.context("the server's response contains no token")
 }
 
 pub fn wait_for_nodes(
@@ -352,6 +388,7 @@ pub fn wait_for_nodes(
             scope.spawn(move || sender.send((*node, wait_for_node(dir, *node, deadline))));
         }
         drop(sender);
+
         let mut failure = None;
         for (node, result) in receiver {
             match result {
@@ -359,6 +396,7 @@ pub fn wait_for_nodes(
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
+
         failure.map_or(Ok(()), Err)
     })
 }
@@ -368,8 +406,8 @@ fn wait_for_node(dir: &LabDir, node: NodeId, deadline: Instant) -> anyhow::Resul
     netns.run(|| {
         wait(dir, node, deadline, || match ready(OPS_ADDRESS) {
             Ok((true, _)) => Ok(()),
-            Ok((false, why)) => Err(why),
-            Err(error) => Err(format!("{OPS_ADDRESS}/readyz does not respond: {error}")),
+            Ok((false, why)) => Err(anyhow!(why)),
+            Err(error) => Err(anyhow!("{OPS_ADDRESS}/readyz does not respond: {error}")),
         })
     })?
 }
@@ -379,8 +417,10 @@ pub fn ready(address: SocketAddr) -> io::Result<(bool, String)> {
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(1))?;
     stream.set_read_timeout(Some(Duration::from_secs(2)))?;
     stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
+
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
+
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
     let failed: Vec<&str> = body.lines().filter_map(|line| line.strip_prefix("[-]")).collect();
     Ok((head.starts_with("HTTP/1.1 200"), failed.join("; ")))
@@ -391,12 +431,9 @@ pub fn wait_for_api(dir: &LabDir, nodes: &[NodeId], deadline: Instant) -> anyhow
     let netns = NetNs::open(&dir.name().netns(&Member::Node(NodeId::SERVER)))?;
     netns.run(|| {
         wait(dir, NodeId::SERVER, deadline, || {
-            match unready_nodes(dir, nodes) {
-                Ok(unready) => match unready.first() {
-                    None => Ok(()),
-                    Some(node) => Err(format!("its API does not show {node} as Ready with a podCIDR")),
-                },
-                Err(error) => Err(error.to_string()),
+            match unready_nodes(dir, nodes)?.first() {
+                None => Ok(()),
+                Some(node) => Err(anyhow!("its API does not show {node} as Ready with a podCIDR")),
             }
         })
     })?
@@ -408,12 +445,15 @@ fn unready_nodes(dir: &LabDir, nodes: &[NodeId]) -> anyhow::Result<Vec<NodeId>> 
             .list_leniently(&ListParams::default())
             .await
     })?;
-    let is_ready = |node: &Node| node::is_ready(node) && !node::pod_cidrs(node).is_empty();
-    let ready = |id: &NodeId| {
-        let name = id.to_string();
-        known
-            .iter()
-            .any(|node| node.metadata.name.as_deref() == Some(&name) && is_ready(node))
-    };
-    Ok(nodes.iter().copied().filter(|id| !ready(id)).collect())
+
+    let ready: Vec<&str> = known
+        .iter()
+        .filter(|node| node::is_ready(node) && !node::pod_cidrs(node).is_empty())
+        .filter_map(|node| node.metadata.name.as_deref())
+        .collect();
+    Ok(nodes
+        .iter()
+        .copied()
+        .filter(|id| !ready.contains(&id.to_string().as_str()))
+        .collect())
 }

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use kube::api::{Api, Patch, PatchParams};
+use serde::Deserialize;
 use serde_json::json;
 use svcnet_api::read::pod;
 use svcnet_api::types::{ObjectKey, Pod};
@@ -47,6 +48,29 @@ enum Verdict {
     Ignored,
 }
 
+#[derive(Deserialize)]
+struct Spec {
+    containers: Vec<Container>,
+}
+
+#[derive(Deserialize)]
+struct Container {
+    image: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Status {
+    conditions: Vec<Condition>,
+}
+
+#[derive(Deserialize)]
+struct Condition {
+    #[serde(rename = "type")]
+    type_: Option<String>,
+    status: Option<String>,
+    reason: Option<String>,
+}
+
 /// Removes the Pods of `svcnet pod run` whose processes are gone.
 pub struct AbandonedPods {
     context: Context,
@@ -69,10 +93,8 @@ impl AbandonedPods {
         let follow = async {
             let mut index = Index::default();
             while let Some(change) = self.pods.recv().await {
-                if !index
-                    .take(change, |pod| candidate(pod, &context.node_name))
-                    .is_empty()
-                {
+                let changed = index.take(change, |pod| candidate(pod, &context.node_name));
+                if !changed.is_empty() {
                     sender.send_replace(index.iter().map(|(_, pod)| pod.clone()).collect());
                 }
             }
@@ -106,6 +128,7 @@ async fn keep_checking(context: &Context, mut candidates: watch::Receiver<Vec<Ca
     let mut verdicts: BTreeMap<String, Verdict> = BTreeMap::new();
     let mut failures = Backoff::default();
     let mut interval = ticks::every(CHECK_INTERVAL);
+
     loop {
         let mut pending = candidates.borrow_and_update().clone();
         verdicts.retain(|uid, _| pending.iter().any(|pod| pod.uid == *uid));
@@ -128,6 +151,7 @@ async fn keep_checking(context: &Context, mut candidates: watch::Receiver<Vec<Ca
                 Err(error) => _ = failures.failed("cannot remove the Pod of a lost process", &reason(&error)),
             }
         }
+
         interval.tick().await;
     }
 }
@@ -136,10 +160,10 @@ async fn keep_checking(context: &Context, mut candidates: watch::Receiver<Vec<Ca
 fn abandoned(mut candidates: Vec<Candidate>, run_dir: &Path) -> Vec<Candidate> {
     let records = CleanupRecord::all(run_dir);
     candidates.retain(|pod| {
-        let mut own = records
+        !records
             .iter()
-            .filter(|record| record.pod == pod.key.name && record.namespace == pod.key.namespace);
-        !own.any(|record| record.supervisor.is_alive() || is_serving(record, &pod.ports))
+            .filter(|record| record.pod == pod.key.name && record.namespace == pod.key.namespace)
+            .any(|record| record.supervisor.is_alive() || is_serving(record, &pod.ports))
     });
     candidates
 }
@@ -188,22 +212,34 @@ async fn handle(
 
 /// The others are containers of a runtime, which the CNI daemon removes, and the Pods of the ingress.
 fn is_process(object: &WholeObject) -> bool {
-    let spec = object.fields.get("spec");
-    let image = spec.and_then(|spec| spec["containers"][0]["image"].as_str());
-    image.is_some_and(|image| image.starts_with(IMAGE_PREFIX))
+    let Some(Ok(spec)) = object.fields.get("spec").map(Spec::deserialize) else {
+        return false;
+    };
+
+    spec.containers
+        .first()
+        .and_then(|container| container.image.as_deref())
+        .is_some_and(|image| image.starts_with(IMAGE_PREFIX))
 }
 
 fn is_marked(object: &WholeObject) -> bool {
-    let status = object.fields.get("status");
-    let conditions = status.and_then(|status| status["conditions"].as_array());
-    let mut conditions = conditions.into_iter().flatten();
-    conditions
-        .any(|found| found["type"] == "Ready" && found["status"] == "False" && found["reason"] == REASON)
+    let Some(Ok(status)) = object.fields.get("status").map(Status::deserialize) else {
+        return false;
+    };
+
+    status.conditions.iter().any(|condition| {
+        condition.type_.as_deref() == Some("Ready")
+            && condition.status.as_deref() == Some("False")
+            && condition.reason.as_deref() == Some(REASON)
+    })
 }
 
 async fn mark(client: &kube::Client, pod: &Candidate) -> Result<(), kube::Error> {
     let condition = json!({
-        "type": "Ready", "status": "False", "reason": REASON, "message": MESSAGE,
+        "type": "Ready",
+        "status": "False",
+        "reason": REASON,
+        "message": MESSAGE,
         "lastTransitionTime": jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
     });
     let patch = json!({"metadata": {"uid": pod.uid}, "status": {"conditions": [condition]}});

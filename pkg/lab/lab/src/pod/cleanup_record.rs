@@ -53,13 +53,16 @@ impl CleanupRecord {
 
     /// The readable records of all pods.
     pub(super) fn all(run_dir: &Path) -> Vec<Self> {
-        let entries = std::fs::read_dir(run_dir.join("pods"))
-            .into_iter()
+        let Ok(entries) = std::fs::read_dir(run_dir.join("pods")) else {
+            return Vec::new();
+        };
+
+        entries
             .flatten()
-            .flatten();
-        let paths = entries.map(|entry| entry.path());
-        let records = paths.filter(|path| path.extension().is_some_and(|extension| extension == "json"));
-        records.filter_map(|path| state::read(&path).ok()?).collect()
+            .map(|entry| entry.path())
+            .filter(|path| path.extension().is_some_and(|extension| extension == "json"))
+            .filter_map(|path| state::read(&path).ok()?)
+            .collect()
     }
 
     pub fn write(&self, run_dir: &Path) -> Result<(), StateError> {

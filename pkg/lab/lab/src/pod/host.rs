@@ -56,13 +56,14 @@ impl PodHost for ProcessHost {
         let attachment = self.record().attachment();
         let run_dir = self.spec.run_dir.clone();
         let deadline = Instant::now() + AGENT_TIMEOUT;
-        let keep_waiting = move || Instant::now() < deadline && !stopping.is_cancelled();
 
-        let added = svcnet_runtime::task::spawn_blocking(move || {
-            cni::connect(&netns, &attachment, &run_dir, keep_waiting)
+        let connecting = svcnet_runtime::task::spawn_blocking(move || {
+            cni::connect(&netns, &attachment, &run_dir, || {
+                Instant::now() < deadline && !stopping.is_cancelled()
+            })
         });
         let node = &self.spec.node;
-        let added = added.await?.with_context(|| {
+        let added = connecting.await?.with_context(|| {
             format!("connect the pod to the network of node {node} (is `svcnet agent` running there?)")
         })?;
 
@@ -74,6 +75,7 @@ impl PodHost for ProcessHost {
                 .and_then(|()| std::fs::write(&path, text))
                 .with_context(|| format!("write {}", path.display()))?;
         }
+
         let addresses = added.addresses();
         let mut record = self.record();
         record.address = addresses.first().copied();
@@ -104,11 +106,13 @@ impl PodHost for ProcessHost {
             Health::NotReady if record.stage == Stage::Starting => Stage::Starting,
             Health::NotReady => Stage::NotReady,
         };
+
         if stage != record.stage {
             record.stage = stage;
             record.write(&self.spec.run_dir)?;
             tracing::info!(object.name = self.spec.name, ?stage, "the pod changed");
         }
+
         Ok(())
     }
 

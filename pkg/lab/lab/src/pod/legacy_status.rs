@@ -43,35 +43,22 @@ pub enum ProcessState {
 #[deprecated(note = "the pod worker of svcnet_lab_kubelet reports the status")]
 pub fn status_patch(spec: &PodSpec, status: &Status) -> Value {
     let ready = status.readiness == Readiness::Ready;
-    let condition = |kind: &str, holds: bool, since: jiff::Timestamp| {
-        let mut value = json!({
-            "type": kind,
-            "status": if holds { "True" } else { "False" },
-            "lastTransitionTime": time(since),
-        });
-        if !holds {
-            value["reason"] = json!("ContainersNotReady");
-            value["message"] = json!(match &status.readiness {
-                Readiness::NotListening(port) => format!("nothing listens on {port}"),
-                _ => "containers with unready status: [main]".to_string(),
-            });
-        }
-        value
-    };
+
     let state = match &status.process {
         ProcessState::Running(since) => json!({"running": {"startedAt": time(*since)}}),
         ProcessState::Waiting { code } => json!({
             "waiting": {"reason": "CrashLoopBackOff", "message": format!("the process exited with status {code}")},
         }),
     };
-    let mut patch = json!({"status": {
+
+    let mut fields = json!({
         "phase": "Running",
         "startTime": time(status.begun),
         "conditions": [
-            condition("Initialized", true, status.begun),
-            condition("Ready", ready, status.since),
-            condition("ContainersReady", ready, status.since),
-            condition("PodScheduled", true, status.begun),
+            condition("Initialized", &Readiness::Ready, status.begun),
+            condition("Ready", &status.readiness, status.since),
+            condition("ContainersReady", &status.readiness, status.since),
+            condition("PodScheduled", &Readiness::Ready, status.begun),
         ],
         "containerStatuses": [{
             "name": "main",
@@ -82,12 +69,34 @@ pub fn status_patch(spec: &PodSpec, status: &Status) -> Value {
             "restartCount": status.restarts,
             "state": state,
         }],
-    }});
-    if let Some(ips) = spec.host_ips {
-        patch["status"]["hostIP"] = json!(ips.primary());
-        patch["status"]["hostIPs"] = ips.iter().map(|ip| json!({"ip": ip})).collect();
+    });
+    if let Some(ips) = spec.host_ips
+        && let Some(fields) = fields.as_object_mut()
+    {
+        fields.insert("hostIP".to_string(), json!(ips.primary()));
+        fields.insert(
+            "hostIPs".to_string(),
+            ips.iter().map(|ip| json!({"ip": ip})).collect(),
+        );
     }
-    patch
+
+    json!({"status": fields})
+}
+
+fn condition(kind: &str, readiness: &Readiness, since: jiff::Timestamp) -> Value {
+    let message = match readiness {
+        Readiness::Ready => return json!({"type": kind, "status": "True", "lastTransitionTime": time(since)}),
+        Readiness::NotListening(port) => format!("nothing listens on {port}"),
+        Readiness::NotRunning => "containers with unready status: [main]".to_string(),
+    };
+
+    json!({
+        "type": kind,
+        "status": "False",
+        "lastTransitionTime": time(since),
+        "reason": "ContainersNotReady",
+        "message": message,
+    })
 }
 
 /// The API's format, with a precision of one second.

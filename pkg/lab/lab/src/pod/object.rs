@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use svcnet_api::wellknown::ANNOTATION_NOT_FOR_KUBELETS;
 
-use super::spec::PodSpec;
+use super::spec::{ContainerPort, PodSpec};
 
 #[expect(deprecated, reason = "keeps the old paths")]
 pub use super::legacy_status::{ProcessState, Readiness, Status, status_patch};
@@ -11,23 +11,15 @@ pub use super::legacy_status::{ProcessState, Readiness, Status, status_patch};
 pub(super) const IMAGE_PREFIX: &str = "(process ";
 
 pub fn pod(spec: &PodSpec) -> Value {
-    let ports: Vec<Value> = spec
-        .ports
-        .iter()
-        .map(|port| {
-            let mut value =
-                json!({"containerPort": port.number, "protocol": port.protocol.to_string().to_uppercase()});
-            if let Some(name) = &port.name {
-                value["name"] = json!(name);
-            }
-            value
-        })
-        .collect();
+    let ports: Vec<Value> = spec.ports.iter().map(container_port).collect();
+
     json!({
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": {
-            "name": spec.name, "namespace": spec.namespace, "labels": spec.labels,
+            "name": spec.name,
+            "namespace": spec.namespace,
+            "labels": spec.labels,
             "annotations": {ANNOTATION_NOT_FOR_KUBELETS: "true"},
         },
         "spec": {
@@ -42,6 +34,14 @@ pub fn pod(spec: &PodSpec) -> Value {
             }],
         },
     })
+}
+
+fn container_port(port: &ContainerPort) -> Value {
+    let protocol = port.protocol.to_string().to_uppercase();
+    match &port.name {
+        Some(name) => json!({"containerPort": port.number, "protocol": protocol, "name": name}),
+        None => json!({"containerPort": port.number, "protocol": protocol}),
+    }
 }
 
 pub(super) fn image(spec: &PodSpec) -> String {

@@ -49,10 +49,11 @@ impl PodLogs {
     /// Copies the piped output of a new process to its log, and to the output of this process.
     pub(super) fn capture(&self, child: &mut Child) {
         // Without a log, the pipes must still be read.
-        let log = self.begin();
-        let log =
-            log.inspect_err(|error| tracing::warn!(%error, "cannot keep the pod's output for kubectl logs"));
+        let log = self
+            .begin()
+            .inspect_err(|error| tracing::warn!(%error, "cannot keep the pod's output for kubectl logs"));
         let log = Arc::new(Mutex::new(log.ok()));
+
         if let Some(from) = child.stdout.take() {
             let log = log.clone();
             std::thread::spawn(move || copy(from, io::stdout(), Entries::of("stdout"), &log));
@@ -68,6 +69,7 @@ impl PodLogs {
         for (_, path) in self.files().filter(|(attempt, _)| Some(*attempt) != previous) {
             std::fs::remove_file(path)?;
         }
+
         Log::open(&self.file(previous.map_or(0, |attempt| attempt + 1)))
     }
 
@@ -76,8 +78,9 @@ impl PodLogs {
         let latest = self
             .latest()
             .context("the pod has no log: it has not started, or an earlier release started it")?;
-        let attempt = latest.checked_sub(options.previous.into());
-        let attempt = attempt.context("previous terminated container \"main\" not found")?;
+        let attempt = latest
+            .checked_sub(options.previous.into())
+            .context("previous terminated container \"main\" not found")?;
 
         let this = self.clone();
         let ended = async move {
@@ -95,20 +98,22 @@ impl PodLogs {
 
 /// Neither a full disk nor a closed output may stop the pod, so write errors are ignored.
 fn copy(mut from: impl Read, mut to: impl Write, mut entries: Entries, log: &Mutex<Option<Log>>) {
-    let append = |entries: Vec<u8>| {
-        if let Some(log) = log.lock().unwrap_or_else(PoisonError::into_inner).as_mut() {
-            _ = log.append(&entries);
-        }
-    };
     let mut buffer = [0; 8 << 10];
     loop {
         let bytes = match from.read(&mut buffer) {
             Ok(length @ 1..) => &buffer[..length],
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Ok(0) | Err(_) => return append(entries.finish(Timestamp::now())),
+            Ok(0) | Err(_) => return append(log, &entries.finish(Timestamp::now())),
         };
-        append(entries.add(bytes, Timestamp::now()));
+
+        append(log, &entries.add(bytes, Timestamp::now()));
         _ = to.write_all(bytes).and_then(|()| to.flush());
+    }
+}
+
+fn append(log: &Mutex<Option<Log>>, entries: &[u8]) {
+    if let Some(log) = log.lock().unwrap_or_else(PoisonError::into_inner).as_mut() {
+        _ = log.append(entries);
     }
 }
 

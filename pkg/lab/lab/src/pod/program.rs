@@ -58,6 +58,7 @@ impl Program {
                 sender.send_replace(status.code().or(status.signal().map(|signal| 128 + signal)));
             }
         });
+
         Ok(Self {
             pid,
             netns: spec.netns.clone(),
@@ -90,6 +91,7 @@ impl Container for Program {
         while self.is_terminating() {
             tokio::time::sleep(EXIT_POLL).await;
         }
+
         Exit {
             code: code.unwrap_or(CODE_UNKNOWN),
             out_of_memory: false,
@@ -100,10 +102,11 @@ impl Container for Program {
     async fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         let mut processes = teardown::processes(&self.netns)?;
         // The main process may have left the namespace, or the namespace may have lost its name.
-        if self.code.borrow().is_none() {
-            let main = ProcessId::of(i32::try_from(self.pid)?);
-            let missing = main.filter(|main| !processes.contains(main));
-            processes.extend(missing);
+        if self.code.borrow().is_none()
+            && let Some(main) = ProcessId::of(i32::try_from(self.pid)?)
+            && !processes.contains(&main)
+        {
+            processes.push(main);
         }
 
         self.signalled().clone_from(&processes);
@@ -130,5 +133,6 @@ fn responder_args(spec: &PodSpec) -> Vec<String> {
     for port in &spec.ports {
         args.extend(["--container-port".to_string(), port.to_string()]);
     }
+
     args
 }

@@ -21,15 +21,21 @@ pub fn first_silent(pid: u32, ports: &[ContainerPort]) -> io::Result<Option<&Con
     let Ok(Ok(open)) = netns.and_then(|netns| netns.run(listeners::list)) else {
         return first_silent_in_proc(pid, ports);
     };
-    let is_open = |port: &ContainerPort| {
+
+    for port in ports {
         let protocol = match port.protocol {
             Protocol::Udp => listeners::Protocol::Udp,
             _ => listeners::Protocol::Tcp,
         };
-        open.iter()
-            .any(|open| (open.protocol, open.port) == (protocol, port.number))
-    };
-    Ok(ports.iter().find(|port| !is_open(port)))
+        if !open
+            .iter()
+            .any(|open| open.protocol == protocol && open.port == port.number)
+        {
+            return Ok(Some(port));
+        }
+    }
+
+    Ok(None)
 }
 
 /// For kernels without `sock_diag`. Each read walks the connections of all namespaces, which takes
@@ -44,6 +50,7 @@ fn first_silent_in_proc(pid: u32, ports: &[ContainerPort]) -> io::Result<Option<
             return Ok(Some(port));
         }
     }
+
     Ok(None)
 }
 
@@ -51,7 +58,8 @@ fn first_silent_in_proc(pid: u32, ports: &[ContainerPort]) -> io::Result<Option<
 fn listens(table: &str, port: &ContainerPort) -> bool {
     table.lines().any(|line| {
         let mut fields = line.split_ascii_whitespace();
-        let (local, state) = (fields.nth(1), fields.nth(1));
+        let local = fields.nth(1);
+        let state = fields.nth(1);
         let number = local
             .and_then(|local| local.rsplit_once(':'))
             .and_then(|(_, number)| u16::from_str_radix(number, 16).ok());

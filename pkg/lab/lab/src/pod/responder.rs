@@ -59,30 +59,30 @@ impl Responder {
             Some(greeting) => format!("{greeting} {}", self.name),
             None => self.name.clone(),
         };
+
         let names = Arc::new(Names {
             name: self.name,
             greeting,
         });
+
         for port in &self.ports {
-            let names = names.clone();
-            let failed = || format!("listen on port {port}");
-            match port.protocol {
-                Protocol::Tcp => {
-                    let listener = listen_tcp(port.number).await.with_context(failed)?;
-                    servers.spawn(serve_tcp(listener, names));
-                }
-                Protocol::Udp => {
-                    let socket = bind_udp(port.number).await.with_context(failed)?;
-                    servers.spawn(serve_udp(socket, names));
-                }
-                Protocol::Sctp => {
-                    return Err(io::Error::from(io::ErrorKind::Unsupported)).with_context(failed);
-                }
-            }
+            spawn_server(&mut servers, port, names.clone())
+                .await
+                .with_context(|| format!("listen on port {port}"))?;
         }
+
         while servers.join_next().await.is_some() {}
         std::future::pending().await
     }
+}
+
+async fn spawn_server(servers: &mut JoinSet<()>, port: &ContainerPort, names: Arc<Names>) -> io::Result<()> {
+    match port.protocol {
+        Protocol::Tcp => servers.spawn(serve_tcp(listen_tcp(port.number).await?, names)),
+        Protocol::Udp => servers.spawn(serve_udp(bind_udp(port.number).await?, names)),
+        Protocol::Sctp => return Err(io::ErrorKind::Unsupported.into()),
+    };
+    Ok(())
 }
 
 /// Listens on both address families, or on IPv4 if the kernel has no IPv6.
@@ -130,6 +130,7 @@ async fn serve_connection(stream: TcpStream, caller: SocketAddr, names: Arc<Name
     if !first[0].is_ascii_uppercase() {
         return serve_plain(stream, caller, &names).await;
     }
+
     let service = service_fn(move |request: Request<Incoming>| {
         let response = respond(request.uri().path(), &names, caller);
         async move { Ok::<_, Infallible>(response) }
@@ -148,6 +149,7 @@ fn respond(path: &str, names: &Names, caller: SocketAddr) -> Response<Full<Bytes
             format!("{} answers /, /hostname and /clientip\n", names.name),
         ),
     };
+
     let mut response = Response::new(Full::new(Bytes::from(text)));
     *response.status_mut() = status;
     response.headers_mut().insert(
@@ -167,6 +169,7 @@ async fn serve_plain(stream: TcpStream, caller: SocketAddr, names: &Names) -> io
         if waiting.is_empty() {
             return Ok(());
         }
+
         let (word, length) = match waiting.iter().position(|b| *b == b'\n') {
             Some(end) => (&waiting[..end], end + 1),
             None if waiting == b"hostname" || waiting == b"clientip" => (waiting, waiting.len()),
@@ -178,6 +181,7 @@ async fn serve_plain(stream: TcpStream, caller: SocketAddr, names: &Names) -> io
                 continue;
             }
         };
+
         let text = plain(word, caller, names);
         read.consume(length);
         write.write_all(text.as_bytes()).await?;

@@ -50,7 +50,6 @@ impl FromStr for ContainerPort {
     type Err = SpecError;
 
     fn from_str(text: &str) -> Result<Self, SpecError> {
-        let wrong = || SpecError::Port(text.to_string());
         let (port, name) = match text.split_once('=') {
             Some((port, name)) => (port, Some(name)),
             None => (text, None),
@@ -59,16 +58,18 @@ impl FromStr for ContainerPort {
             None => (port, Protocol::Tcp),
             Some((number, protocol)) if protocol.eq_ignore_ascii_case("tcp") => (number, Protocol::Tcp),
             Some((number, protocol)) if protocol.eq_ignore_ascii_case("udp") => (number, Protocol::Udp),
-            Some(_) => return Err(wrong()),
+            Some(_) => return Err(SpecError::Port(text.to_string())),
         };
-        let number = number
-            .parse()
-            .ok()
-            .filter(|number| *number != 0)
-            .ok_or_else(wrong)?;
-        if let Some(name) = name.filter(|name| !is_port_name(name)) {
+
+        let Ok(number @ 1..) = number.parse::<u16>() else {
+            return Err(SpecError::Port(text.to_string()));
+        };
+        if let Some(name) = name
+            && !is_port_name(name)
+        {
             return Err(SpecError::PortName(name.to_string()));
         }
+
         Ok(Self {
             number,
             protocol,
@@ -80,7 +81,10 @@ impl FromStr for ContainerPort {
 impl fmt::Display for ContainerPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.number, self.protocol)?;
-        self.name.as_ref().map_or(Ok(()), |name| write!(f, "={name}"))
+        if let Some(name) = &self.name {
+            write!(f, "={name}")?;
+        }
+        Ok(())
     }
 }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use kube::api::{Api, DeleteParams};
 use nix::sys::signal::Signal;
-use serde_json::json;
 use svcnet_api::types::Pod;
 use svcnet_lab_kubelet::pod::standalone::StandalonePod;
 use svcnet_netlink::netns::{self, NetNs};
@@ -45,6 +44,7 @@ pub async fn run(spec: PodSpec, client: kube::Client, shutdown: CancellationToke
         }
         created => drop(created?),
     }
+
     let mut record = CleanupRecord {
         supervisor: ProcessId::this().unwrap_or(ProcessId { pid: 0, started: 0 }),
         netns: spec.netns.clone(),
@@ -91,6 +91,7 @@ pub async fn remove(
     })
     .await;
     ended.unwrap_or(Ok(()))?;
+
     match CleanupRecord::read(run_dir, netns)? {
         None => Ok(()),
         Some(left) => teardown::remove(&left, run_dir, client).await,
@@ -108,37 +109,41 @@ async fn register(
     record.uid = Some(uid.clone());
     record.write(&spec.run_dir)?;
 
-    let mut object = object::pod(spec);
-    object["metadata"]["uid"] = json!(uid);
-    Ok(serde_json::from_value(object)?)
+    let mut object: WholeObject = serde_json::from_value(object::pod(spec))?;
+    object.metadata.uid = Some(uid);
+    Ok(object)
 }
 
 /// Creates the Pod object and returns its uid. Replaces an existing one on this node: its supervisor and
 /// cleanup record are gone, for example after a reboot.
 async fn create(client: &kube::Client, spec: &PodSpec) -> anyhow::Result<String> {
-    let (namespace, name) = (&spec.namespace, &spec.name);
+    let PodSpec { namespace, name, .. } = spec;
     let pods = Api::<Pod>::namespaced(client.clone(), namespace);
-    let failed = || format!("create the Pod {namespace}/{name}");
+    let context = format!("create the Pod {namespace}/{name}");
+
     for last in [false, true] {
         let conflict = match svcnet_runtime::create::<Pod>(client, object::pod(spec)).await {
-            Ok(made) => return Ok(made.uid.unwrap_or_default()),
+            Ok(created) => return Ok(created.uid.unwrap_or_default()),
             Err(kube::Error::Api(status)) if status.code == 409 && !last => kube::Error::Api(status),
-            Err(error) => return Err(error).with_context(failed),
+            Err(error) => return Err(error).context(context),
         };
-        let Some(there) = pods.get_opt(name).await.with_context(failed)? else {
+
+        let Some(existing) = pods.get_opt(name).await.with_context(|| context.clone())? else {
             continue;
         };
-        let node = there.spec.and_then(|spec| spec.node_name).unwrap_or_default();
+        let node = existing.spec.and_then(|spec| spec.node_name).unwrap_or_default();
         if node != spec.node {
             bail!(
                 "Pod {namespace}/{name} already exists on node {node}; delete it first: kubectl delete \
                  pod -n {namespace} {name}"
             );
         }
+
         tracing::info!(object.name = spec.name, reason = %conflict, "replacing a Pod whose supervisor has exited");
         pods.delete(name, &DeleteParams::default().grace_period(0))
             .await
-            .with_context(failed)?;
+            .with_context(|| context.clone())?;
     }
+
     unreachable!("the second try returns")
 }

@@ -56,7 +56,9 @@ pub(super) async fn withdraw(client: &kube::Client, record: &CleanupRecord) {
 /// Removes the pod's remaining processes, its network and its files. Continues after a failure, returns the
 /// first one, and keeps the record in that case.
 pub(super) async fn release(record: &CleanupRecord, run_dir: &Path) -> anyhow::Result<()> {
-    let (record, run_dir) = (record.clone(), run_dir.to_path_buf());
+    let record = record.clone();
+    let run_dir = run_dir.to_path_buf();
+
     svcnet_runtime::task::spawn_blocking(move || {
         let stopped =
             processes(&record.netns).and_then(|all| process::stop(&all, Signal::SIGTERM, GRACE_PERIOD));
@@ -89,20 +91,23 @@ async fn drain(client: &kube::Client, record: &CleanupRecord) {
     let Some(address) = record.address.map(|address| address.to_string()) else {
         return;
     };
+
     let slices = Api::<EndpointSlice>::namespaced(client.clone(), &record.namespace);
     let deadline = Instant::now() + WITHDRAWAL_TIMEOUT;
     while Instant::now() < deadline {
         let listed = timeout(SERVER_TIMEOUT, slices.list_leniently(&ListParams::default())).await;
         let Ok(Ok(listed)) = listed else { return };
-        let mut endpoints = listed
+        let is_listed = listed
             .items
             .iter()
-            .flat_map(|slice| slice.endpoints.iter().flatten());
-        if !endpoints.any(|endpoint| endpoint.addresses.contains(&address)) {
+            .flat_map(|slice| slice.endpoints.iter().flatten())
+            .any(|endpoint| endpoint.addresses.contains(&address));
+        if !is_listed {
             break;
         }
         sleep(WITHDRAWAL_POLL).await;
     }
+
     sleep(DRAIN).await;
 }
 
