@@ -7,12 +7,20 @@ use crate::{mode, uplinks};
 /// Removes all proxy state, and returns the modes that had left any. Must not be called while a proxy is
 /// running.
 pub fn cleanup(sysctls: &Sysctls) -> Result<Vec<Mode>, String> {
-    let uplinks =
-        uplinks::cleanup().and_then(|_| sysctls.path().parent().map_or(Ok(()), uplinks::restore_filtering));
-    let uplinks = uplinks.map_err(|error| error.to_string());
-    match (mode::cleanup(sysctls), uplinks) {
+    let uplinks = cleanup_uplinks(sysctls);
+    let modes = mode::cleanup(sysctls);
+
+    match (modes, uplinks) {
         (Err(modes), Err(uplinks)) => Err(format!("{modes}; {uplinks}")),
-        (Err(why), Ok(())) | (Ok(_), Err(why)) => Err(why),
+        (Err(error), Ok(())) | (Ok(_), Err(error)) => Err(error.to_string()),
         (Ok(cleared), Ok(())) => Ok(cleared),
     }
+}
+
+fn cleanup_uplinks(sysctls: &Sysctls) -> anyhow::Result<()> {
+    uplinks::cleanup()?;
+    if let Some(directory) = sysctls.path().parent() {
+        uplinks::restore_filtering(directory)?;
+    }
+    Ok(())
 }

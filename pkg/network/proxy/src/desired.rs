@@ -39,8 +39,11 @@ pub struct Settings {
 impl Settings {
     /// The external IPs of a Service that are ignored.
     pub fn refused_addresses<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = IpAddr> + 'a {
-        let addresses = service.external_ips.iter().copied();
-        addresses.filter(|ip| !self.accepts_external(*ip))
+        service
+            .external_ips
+            .iter()
+            .copied()
+            .filter(|ip| !self.accepts_external(*ip))
     }
 
     fn accepts_external(&self, ip: IpAddr) -> bool {
@@ -53,6 +56,7 @@ pub fn frontends(name: &str, view: &View, settings: &Settings) -> Vec<Frontend> 
     let Some(service) = view.service(name) else {
         return Vec::new();
     };
+
     let mut frontends = Vec::new();
     for port in &service.ports {
         let comment: Arc<str> = if port.name.is_empty() {
@@ -60,10 +64,12 @@ pub fn frontends(name: &str, view: &View, settings: &Settings) -> Vec<Frontend> 
         } else {
             format!("{name}:{}", port.name).into()
         };
+
         for family in [Family::Ip, Family::Ip6] {
             if !addresses(service).any(|ip| Family::of(ip) == family) {
                 continue;
             }
+
             let weights = service.weights.as_deref();
             let pools = Pools::new(family, port, view.slices(name), weights, view.node());
             let port = PortOfFamily {
@@ -79,6 +85,7 @@ pub fn frontends(name: &str, view: &View, settings: &Settings) -> Vec<Frontend> 
             port.frontends(&mut frontends);
         }
     }
+
     frontends.sort_by_key(|f| f.key);
     // The same address may occur twice, as external IP and as LoadBalancer address.
     frontends.dedup_by_key(|f| f.key);
@@ -86,14 +93,12 @@ pub fn frontends(name: &str, view: &View, settings: &Settings) -> Vec<Frontend> 
 }
 
 fn addresses(service: &Service) -> impl Iterator<Item = IpAddr> + '_ {
-    [
-        &service.cluster_ips,
-        &service.external_ips,
-        &service.load_balancer_ips,
-    ]
-    .into_iter()
-    .flatten()
-    .copied()
+    service
+        .cluster_ips
+        .iter()
+        .chain(&service.external_ips)
+        .chain(&service.load_balancer_ips)
+        .copied()
 }
 
 /// A port of a Service in one address family.
@@ -113,6 +118,7 @@ impl PortOfFamily<'_> {
         for ip in self.service.cluster_ips.iter().filter(|ip| self.wants(**ip)) {
             frontends.push(self.inside(*ip));
         }
+
         for ip in self
             .service
             .load_balancer_ips
@@ -124,6 +130,7 @@ impl PortOfFamily<'_> {
                 ..self.announced(self.at(*ip))
             });
         }
+
         let own_port = Port(self.port.port, self.port.protocol);
         let granted = self.view.granted_addresses(self.name, own_port);
         for ip in granted.iter().filter(|ip| self.wants(**ip)) {
@@ -132,10 +139,13 @@ impl PortOfFamily<'_> {
                 ..self.outside(self.at(*ip))
             });
         }
-        let external = self.service.external_ips.iter();
-        for ip in external.filter(|ip| self.wants(**ip) && self.settings.accepts_external(**ip)) {
-            frontends.push(self.outside(self.at(*ip)));
+
+        for &ip in &self.service.external_ips {
+            if self.wants(ip) && self.settings.accepts_external(ip) {
+                frontends.push(self.outside(self.at(ip)));
+            }
         }
+
         let has_cluster_ip = self
             .service
             .cluster_ips
@@ -152,6 +162,7 @@ impl PortOfFamily<'_> {
                 port,
             }));
         }
+
         if has_cluster_ip && self.view.is_forwarded(self.name, own_port) {
             frontends.push(self.outside(FrontendKey::NodePort {
                 family: self.family,
@@ -165,18 +176,27 @@ impl PortOfFamily<'_> {
     /// client may connect.
     fn sources(&self) -> Option<Box<[IpNet]>> {
         let ranges = self.service.source_ranges.as_ref()?;
-        let is_of_family = |ip: &&IpAddr| Family::of(**ip) == self.family;
         let mut sources: Vec<IpNet> = ranges
             .iter()
             .filter(|net| Family::of(net.addr()) == self.family)
             .map(IpNet::trunc)
             .collect();
-        let is_in = |ip: &IpAddr| sources.iter().any(|net| net.contains(ip));
+
         // If the address is on a link of this node, it is also the source of this node's connections to it.
-        if self.view.node().addresses.iter().filter(is_of_family).any(is_in) {
-            let own = self.service.load_balancer_ips.iter().filter(is_of_family);
-            sources.extend(own.map(|ip| IpNet::from(*ip)));
+        let allows_node = self
+            .view
+            .node()
+            .addresses
+            .iter()
+            .any(|ip| Family::of(*ip) == self.family && sources.iter().any(|net| net.contains(ip)));
+        if allows_node {
+            for &ip in &self.service.load_balancer_ips {
+                if Family::of(ip) == self.family {
+                    sources.push(IpNet::from(ip));
+                }
+            }
         }
+
         // The kernel refuses overlapping ranges.
         Some(IpNet::aggregate(&sources).into())
     }
@@ -200,6 +220,7 @@ impl PortOfFamily<'_> {
         } else {
             self.pools.cluster()
         };
+
         Frontend {
             masquerade: if known {
                 Masquerade::ByServiceNetwork
@@ -228,14 +249,19 @@ impl PortOfFamily<'_> {
 
     fn balanced(&self, key: FrontendKey, is_local: bool) -> Frontend {
         let action = self.pools.cluster();
-        let local = is_local && action != Action::Reject;
+        let outside = if is_local && action != Action::Reject {
+            Some(self.pools.local())
+        } else {
+            None
+        };
+
         Frontend {
             masquerade: if is_local {
                 Masquerade::OwnOnly
             } else {
                 Masquerade::AllButPods
             },
-            ..self.frontend(key, false, action, local.then(|| self.pools.local()))
+            ..self.frontend(key, false, action, outside)
         }
     }
 
@@ -247,6 +273,7 @@ impl PortOfFamily<'_> {
         } else {
             Box::default()
         };
+
         Frontend {
             key,
             name: self.comment.clone(),

@@ -108,8 +108,13 @@ impl Engine {
                 let trigger = triggered_at(&change);
                 let mut dirty = BTreeSet::new();
                 self.view.change_slices(change, &mut dirty);
+
                 // Ignore changes that have no effect on this node.
-                self.triggers.extend(trigger.filter(|_| !dirty.is_empty()));
+                if let Some(trigger) = trigger
+                    && !dirty.is_empty()
+                {
+                    self.triggers.push(trigger);
+                }
                 self.dirty.append(&mut dirty);
             }
             Update::Node(change) => {
@@ -151,6 +156,7 @@ impl Engine {
         if !self.is_complete() {
             return Ok(Report::default());
         }
+
         let first = self.owners.owners.is_empty();
         let changes = self.changes();
         let result = match self.sync_state {
@@ -167,10 +173,12 @@ impl Engine {
                     .converge(&mut desired, self.sync_state == SyncState::Broken)
             }
         };
+
         if self.sync_state != SyncState::Synced {
             // Processing the initial lists made several temporary copies of them.
             svcnet_netlink::memory::trim_heap();
         }
+
         self.sync_state = match (&result, self.sync_state) {
             (Ok(_), _) => SyncState::Synced,
             (Err(_), SyncState::Synced) => SyncState::Unknown,
@@ -197,6 +205,7 @@ impl Engine {
         } else {
             self.sync_state = SyncState::Unknown;
         }
+
         Ok(std::mem::replace(&mut self.backend, backend))
     }
 
@@ -252,6 +261,7 @@ impl Engine {
         if self.sync_state != SyncState::Synced {
             return Ok(Report::default());
         }
+
         let result = self.backend.tidy();
         if result.is_err() {
             self.sync_state = SyncState::Unknown;
@@ -264,12 +274,17 @@ impl Engine {
         if self.sync_state != SyncState::Synced {
             return Ok(BTreeSet::new());
         }
+
         let keys = self.backend.crowded()?;
         if keys.is_empty() {
             return Ok(BTreeSet::new());
         }
-        let frontends = self.desired().filter(|frontend| keys.contains(&frontend.key));
-        Ok(frontends.map(|frontend| frontend.name.to_string()).collect())
+
+        Ok(self
+            .desired()
+            .filter(|frontend| keys.contains(&frontend.key))
+            .map(|frontend| frontend.name.to_string())
+            .collect())
     }
 
     /// Takes the trigger times of the changes since the last call, for objects that carry one.
@@ -285,6 +300,7 @@ impl Engine {
             None if moved => self.locals.checks(),
             changed => changed?,
         };
+
         self.checked_at.clone_from(&node_ports);
         Some(Checks::new(HealthChecks { by_port, node_ports }))
     }
@@ -334,29 +350,33 @@ impl Engine {
         let scheduler = self.settings.scheduler;
         self.warnings
             .default_scheduler(scheduler, self.backend.nearest(scheduler));
+
         // If a Service releases a frontend, the next owner is added to the queue.
         while let Some(name) = self.dirty.pop_first() {
             let wanted = frontends(&name, &self.view, &self.settings);
             self.locals.update(&name, &self.view, &wanted);
             for key in self.owners.release(&name, &wanted) {
                 match self.owners.next_owner(&key) {
-                    Some(successor) => drop(self.dirty.insert(successor)),
-                    None => drop(changes.insert(key, None)),
+                    Some(successor) => _ = self.dirty.insert(successor),
+                    None => _ = changes.insert(key, None),
                 }
             }
+
             let mut warnings = self.warnings_about(&name);
             for frontend in wanted {
                 match self.owners.claim(frontend.key, &name) {
-                    None => drop(changes.insert(frontend.key, Some(frontend))),
+                    None => _ = changes.insert(frontend.key, Some(frontend)),
                     Some(owner) => warnings.push(format!("{} belongs to the Service {owner}", frontend.key)),
                 }
             }
+
             if self.view.service(&name).is_some() {
                 self.warnings.update(&name, warnings);
             } else {
                 self.warnings.forget(&name);
             }
         }
+
         self.owners.shrink();
         changes.into_iter().collect()
     }
@@ -366,11 +386,14 @@ impl Engine {
         let Some(service) = self.view.service(name) else {
             return Vec::new();
         };
+
         let mut warnings: Vec<String> = service.warnings.iter().map(ToString::to_string).collect();
-        let refused = self.settings.refused_addresses(service);
-        warnings.extend(
-            refused.map(|ip| format!("external IP {ip} is outside the allowed ranges (--external-ip-range)")),
-        );
+        for ip in self.settings.refused_addresses(service) {
+            warnings.push(format!(
+                "external IP {ip} is outside the allowed ranges (--external-ip-range)"
+            ));
+        }
+
         if let Some(wanted) = service.scheduler {
             let used = self.backend.nearest(wanted);
             if used != wanted {
@@ -379,6 +402,7 @@ impl Engine {
                 ));
             }
         }
+
         warnings
     }
 }
@@ -401,8 +425,7 @@ fn desired<'a>(
     owners: &'a FrontendOwners,
 ) -> impl Iterator<Item = Frontend> + 'a {
     view.service_names().flat_map(move |name| {
-        let of_service = frontends(name, view, settings);
-        of_service
+        frontends(name, view, settings)
             .into_iter()
             .filter(move |frontend| owners.is_owner(&frontend.key, name))
     })
@@ -437,6 +460,7 @@ impl FrontendOwners {
         } else {
             self.by_service.insert(name.clone(), keys)
         };
+
         let mut released = Vec::new();
         for key in old.unwrap_or_default() {
             if wanted.binary_search_by_key(&key, |frontend| frontend.key).is_ok() {
@@ -449,6 +473,7 @@ impl FrontendOwners {
                 self.stop_waiting(&key, name);
             }
         }
+
         released
     }
 

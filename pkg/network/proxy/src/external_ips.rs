@@ -56,15 +56,19 @@ impl RefusedExternalIps {
     }
 
     fn report(&mut self, service: &Service, before: Option<Vec<IpAddr>>) {
-        let is_refused = |ip: &IpAddr| !self.allowed.iter().any(|net| net.contains(ip));
-        let refused: Vec<IpAddr> = service::external_ips(service).filter(is_refused).collect();
+        let refused: Vec<IpAddr> = service::external_ips(service)
+            .filter(|ip| !self.allowed.iter().any(|net| net.contains(ip)))
+            .collect();
         if refused.is_empty() || view::Service::new(service).is_err() {
             return;
         }
 
         if before.as_ref() != Some(&refused) {
             let mut listed: Vec<String> = refused.iter().take(LISTED_MAX).map(IpAddr::to_string).collect();
-            listed.extend((refused.len() > LISTED_MAX).then(|| "...".to_string()));
+            if refused.len() > LISTED_MAX {
+                listed.push("...".to_string());
+            }
+
             let message = format!(
                 "Node {} ignores spec.externalIPs {}: start svcnet there with an --external-ip-range that contains them",
                 self.node,
@@ -73,6 +77,7 @@ impl RefusedExternalIps {
             let about = reference::<Service>(&ObjectKey::of(&service.metadata), uid(service));
             self.recorder.warning(about, REASON, message);
         }
+
         self.reported.insert(service.uid().unwrap_or_default(), refused);
     }
 }

@@ -34,8 +34,8 @@ pub(crate) struct HeldPorts {
     pub(crate) addresses: BTreeSet<IpAddr>,
 }
 
-/// Follows the arbiter's decisions, and the host's addresses while they matter.
-pub(crate) struct Follower {
+/// Watches the arbiter's decisions, and the host's addresses while they matter.
+pub(crate) struct HeldPortsWatch {
     decisions: watch::Receiver<Arc<Ledger>>,
     monitor: Option<Monitor>,
     /// The link on which ipvs mode keeps the addresses of Services.
@@ -71,16 +71,18 @@ impl HeldPorts {
                 ports.confined.insert(name.clone());
             }
         }
-        let specific = ledger
+
+        ports.reserved = ledger
             .reservations()
             .iter()
-            .filter(|one| !one.address.is_unspecified());
-        ports.reserved = specific.map(|one| (one.port, one.address)).collect();
+            .filter(|reservation| !reservation.address.is_unspecified())
+            .map(|reservation| (reservation.port, reservation.address))
+            .collect();
         Some(ports)
     }
 }
 
-impl Follower {
+impl HeldPortsWatch {
     pub(crate) fn new(decisions: watch::Receiver<Arc<Ledger>>) -> Self {
         Self {
             decisions,
@@ -97,6 +99,7 @@ impl Follower {
         let ledger = self.decisions.borrow_and_update().clone();
         let mut ports = HeldPorts::of(&ledger)?;
         self.retry = None;
+
         if ports.granted.is_empty() {
             self.monitor = None;
             self.is_stale = true;
@@ -110,6 +113,7 @@ impl Follower {
                 self.retry = Some(self.failures.failed(what, &format!("{error:#}")));
             }
         }
+
         ports.addresses.clone_from(&self.addresses);
         Some(ports)
     }
@@ -122,18 +126,20 @@ impl Follower {
                 () = if_any(self.retry.map(tokio::time::sleep)) => return,
                 events = if_any(self.monitor.as_mut().map(Monitor::next)) => events,
             };
+
             match events {
-                Ok(events) if !events.iter().any(|event| self.is_news(event)) => continue,
+                Ok(events) if !events.iter().any(|event| self.is_relevant(event)) => continue,
                 Ok(_) => {}
                 Err(_) => self.monitor = None,
             }
+
             self.is_stale = true;
             return tokio::time::sleep(SETTLE).await;
         }
     }
 
-    /// A leased address, such as that of the API, is set again and again.
-    fn is_news(&self, event: &Event) -> bool {
+    /// Ignores renewals: a leased address, such as that of the API, is set repeatedly.
+    fn is_relevant(&self, event: &Event) -> bool {
         match event {
             Event::Address(_, address) if Some(address.link) == self.ipvs_link => false,
             Event::Address(ChangeKind::Set, address) => !self.addresses.contains(&address.net.addr()),
@@ -145,6 +151,7 @@ impl Follower {
         if !self.is_stale {
             return Ok(());
         }
+
         // Subscribes before reading, so that no change is missed.
         if self.monitor.is_none() {
             self.monitor = Some(Monitor::open(&[Group::Address])?);
@@ -160,10 +167,14 @@ impl Follower {
 fn read_addresses() -> Result<(Option<u32>, BTreeSet<IpAddr>), rt::Error> {
     let mut rt = Rtnl::open()?;
     let ipvs_link = rt.link(ipvs::LINK)?.map(|link| link.index);
-    let mut addresses = rt.addresses(None)?;
-    addresses.retain(|address| Some(address.link) != ipvs_link);
-    let addresses = addresses.iter().map(|address| address.net.addr());
-    Ok((ipvs_link, addresses.filter(is_reachable).collect()))
+    let addresses = rt
+        .addresses(None)?
+        .iter()
+        .filter(|address| Some(address.link) != ipvs_link)
+        .map(|address| address.net.addr())
+        .filter(is_reachable)
+        .collect();
+    Ok((ipvs_link, addresses))
 }
 
 fn is_reachable(address: &IpAddr) -> bool {

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 
-use svcnet_netlink::nft::Family;
 use svcnet_runtime::ops::shrink::Shrink as _;
 
 use crate::health::Check;
@@ -41,6 +40,7 @@ impl LocalEndpoints {
             None => self.checks.remove(name),
         };
         self.changed |= before != check;
+
         let ports = PortsWithoutLocalEndpoints::of(frontends, lacks_local_endpoints(name, view));
         let before = match ports {
             PortsWithoutLocalEndpoints {
@@ -50,6 +50,7 @@ impl LocalEndpoints {
             ports => self.lacking.insert(name.clone(), ports),
         };
         self.lacking.shrink_if_sparse();
+
         let before = before.unwrap_or_default();
         self.total.internal = self.total.internal + ports.internal - before.internal;
         self.total.external = self.total.external + ports.external - before.external;
@@ -57,19 +58,26 @@ impl LocalEndpoints {
 
     /// The results of health checks by port, if they have changed.
     pub(crate) fn take_checks(&mut self) -> Option<BTreeMap<u16, Check>> {
-        std::mem::take(&mut self.changed).then(|| self.checks())
+        if !self.changed {
+            return None;
+        }
+
+        self.changed = false;
+        Some(self.checks())
     }
 
     /// The results of health checks by port.
     pub(crate) fn checks(&self) -> BTreeMap<u16, Check> {
-        let by_port = self.checks.iter().map(|(service, (port, local_endpoints))| {
-            let check = Check {
-                service: service.clone(),
-                local_endpoints: *local_endpoints,
-            };
-            (*port, check)
-        });
-        by_port.collect()
+        self.checks
+            .iter()
+            .map(|(service, (port, local_endpoints))| {
+                let check = Check {
+                    service: service.clone(),
+                    local_endpoints: *local_endpoints,
+                };
+                (*port, check)
+            })
+            .collect()
     }
 
     pub(crate) fn ports_without_local_endpoints(&self) -> PortsWithoutLocalEndpoints {
@@ -81,23 +89,33 @@ impl PortsWithoutLocalEndpoints {
     /// Counts the affected ports. `none_here` means that policy `Local` applies to external clients and this
     /// node has no endpoint for them. An announced address then uses endpoints on other nodes.
     fn of(frontends: &[Frontend], none_here: bool) -> Self {
-        let ports = |lacks: &dyn Fn(&Frontend) -> bool| {
-            let names: BTreeSet<&str> = frontends.iter().filter(|f| lacks(f)).map(|f| &*f.name).collect();
-            names.len()
-        };
+        let mut internal = BTreeSet::new();
+        let mut external = BTreeSet::new();
+        for frontend in frontends {
+            if frontend.action == Action::Drop {
+                internal.insert(&*frontend.name);
+            }
+
+            let uses_other_nodes = none_here
+                && !frontend.inside
+                && frontend.outside.is_none()
+                && frontend.action != Action::Reject;
+            if uses_other_nodes || frontend.outside == Some(Action::Drop) {
+                external.insert(&*frontend.name);
+            }
+        }
+
         Self {
-            internal: ports(&|f| f.action == Action::Drop),
-            external: ports(&|f| {
-                let borrows = none_here && !f.inside && f.outside.is_none() && f.action != Action::Reject;
-                borrows || f.outside == Some(Action::Drop)
-            }),
+            internal: internal.len(),
+            external: external.len(),
         }
     }
 }
 
 fn local<'a>(name: &str, view: &'a View) -> impl Iterator<Item = &'a SliceEndpoint> {
-    let endpoints = view.slices(name).flat_map(|slice| &slice.endpoints);
-    endpoints.filter(|endpoint| endpoint.local)
+    view.slices(name)
+        .flat_map(|slice| &slice.endpoints)
+        .filter(|endpoint| endpoint.local)
 }
 
 fn lacks_local_endpoints(name: &str, view: &View) -> bool {
@@ -108,6 +126,7 @@ fn lacks_local_endpoints(name: &str, view: &View) -> bool {
 /// The number of ready pods of a Service on this node. A dual-stack pod has an endpoint in each family.
 fn ready_here(name: &str, view: &View) -> usize {
     let ready: BTreeSet<IpAddr> = local(name, view).filter(|e| e.ready).map(|e| e.ip).collect();
-    let of = |family| ready.iter().filter(|ip| Family::of(**ip) == family).count();
-    of(Family::Ip).max(of(Family::Ip6))
+    let ipv4 = ready.iter().filter(|ip| ip.is_ipv4()).count();
+    let ipv6 = ready.len() - ipv4;
+    ipv4.max(ipv6)
 }

@@ -10,6 +10,11 @@ use svcnet_netlink::nft::Family;
 
 use crate::scheduler::Scheduler;
 
+/// Whether the address is only valid together with a link. Every IPv6 link has one, including those of pods.
+pub(crate) fn is_link_local(ip: IpAddr) -> bool {
+    matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
+}
+
 /// An address and port that clients connect to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FrontendKey {
@@ -45,6 +50,14 @@ impl FrontendKey {
         port
     }
 
+    /// The address; `None` for a node port.
+    pub(crate) fn ip(self) -> Option<IpAddr> {
+        match self {
+            Self::Address { ip, .. } => Some(ip),
+            Self::NodePort { .. } => None,
+        }
+    }
+
     /// The existing frontend for a connection to `at`: the one at that address, or else the node port if `at`
     /// is an address of this node.
     pub(crate) fn find(
@@ -53,18 +66,23 @@ impl FrontendKey {
         exists: impl Fn(&Self) -> bool,
         is_node_address: impl FnOnce(IpAddr) -> bool,
     ) -> Option<Self> {
-        let (ip, port) = (at.ip(), at.port());
+        let ip = at.ip();
+        let port = at.port();
         let address = Self::Address { ip, protocol, port };
         if exists(&address) {
             return Some(address);
         }
+
         let family = Family::of(ip);
         let node_port = Self::NodePort {
             family,
             protocol,
             port,
         };
-        (exists(&node_port) && is_node_address(ip)).then_some(node_port)
+        if exists(&node_port) && is_node_address(ip) {
+            return Some(node_port);
+        }
+        None
     }
 }
 
@@ -176,6 +194,7 @@ impl Frontend {
 impl fmt::Display for Frontend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ({}) {}", self.key, self.name, self.action)?;
+
         if let Some(outside) = &self.outside {
             write!(f, "; external clients {outside}")?;
         }
@@ -187,12 +206,17 @@ impl fmt::Display for Frontend {
         }
         if let Some(sources) = &self.sources {
             write!(f, "; only clients in")?;
-            sources.iter().try_for_each(|net| write!(f, " {net}"))?;
+            for net in sources {
+                write!(f, " {net}")?;
+            }
         }
         if !self.draining.is_empty() {
             write!(f, "; draining")?;
-            self.draining.iter().try_for_each(|e| write!(f, " {}", e.at))?;
+            for endpoint in &self.draining {
+                write!(f, " {}", endpoint.at)?;
+            }
         }
+
         Ok(())
     }
 }

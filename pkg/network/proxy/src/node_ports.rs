@@ -28,8 +28,11 @@ impl NodePortAddresses {
         if self.all {
             return None;
         }
-        let primary = node.iter().filter(|_| self.primary).map(|ip| IpNet::from(*ip));
-        let mut networks: Vec<IpNet> = self.networks.iter().copied().chain(primary).collect();
+
+        let mut networks = self.networks.clone();
+        if self.primary {
+            networks.extend(node.iter().copied().map(IpNet::from));
+        }
         networks.compact_sort();
         networks.dedup();
         Some(networks)
@@ -81,6 +84,7 @@ impl FromStr for NodePortAddresses {
         if parts.peek().is_none() {
             return Ok(Self::default());
         }
+
         for part in parts {
             match part {
                 "all" => found.all = true,
@@ -100,6 +104,7 @@ impl FromStr for NodePortAddresses {
                 }
             }
         }
+
         Ok(found)
     }
 }
@@ -109,11 +114,12 @@ impl fmt::Display for NodePortAddresses {
         if self.all {
             return f.write_str("all");
         }
-        let primary = self.primary.then(|| "primary".to_string());
-        let parts: Vec<String> = primary
-            .into_iter()
-            .chain(self.networks.iter().map(ToString::to_string))
-            .collect();
+
+        let mut parts = Vec::new();
+        if self.primary {
+            parts.push("primary".to_string());
+        }
+        parts.extend(self.networks.iter().map(ToString::to_string));
         f.write_str(&parts.join(","))
     }
 }

@@ -53,23 +53,30 @@ impl Pools {
     ) -> Self {
         let mut all = candidates(family, port, slices);
         let serving = all.iter().map(|(at, c)| c.endpoint(*at)).collect();
-        if let Some(weights) = weights.map(|weights| weights.of_port(&port.name)) {
+
+        if let Some(weights) = weights {
+            let weights = weights.of_port(&port.name);
             for (at, candidate) in &mut all {
                 let slice = candidate.slice;
-                let (zone, node) = (slice.zone.as_deref(), slice.node.as_deref());
-                let by_name = || weights.of(slice.pod.as_deref(), &slice.ip.to_string(), node, zone);
-                candidate.weight = weights.of_socket(*at).unwrap_or_else(by_name);
+                candidate.weight = weights.of_socket(*at).unwrap_or_else(|| {
+                    weights.of(
+                        slice.pod.as_deref(),
+                        &slice.ip.to_string(),
+                        slice.node.as_deref(),
+                        slice.zone.as_deref(),
+                    )
+                });
             }
             // Treated as missing, so that others replace it by the usual rules.
             all.retain(|_, candidate| candidate.weight > 0);
         }
+
         let filter = TopologyFilter::by_hints(&all, node.zone.as_deref());
-        let ready = || all.values().filter(|candidate| candidate.ready);
         Self {
-            is_ready: ready().next().is_some(),
-            is_ready_here: ready().any(|candidate| candidate.local),
-            cluster: usable(&all, |_| true, |candidate| filter.holds(candidate.slice)),
-            local: usable(&all, |candidate| candidate.local, |_| true),
+            is_ready: all.values().any(|candidate| candidate.ready),
+            is_ready_here: all.values().any(|candidate| candidate.ready && candidate.local),
+            cluster: usable(&all, |_| true, filter),
+            local: usable(&all, |candidate| candidate.local, TopologyFilter::Anywhere),
             serving,
         }
     }
@@ -107,9 +114,13 @@ impl Pools {
         local_alone: bool,
     ) -> Box<[Endpoint]> {
         let outside = outside.map_or(&[][..], Action::endpoints);
-        let takes = |at: SocketAddr| action.endpoints().iter().chain(outside).any(|e| e.at == at);
-        let left = self.serving.iter().copied();
-        left.filter(|e| (e.local || !local_alone) && !takes(e.at))
+        let active = action.endpoints().iter().chain(outside);
+
+        self.serving
+            .iter()
+            .filter(|endpoint| endpoint.local || !local_alone)
+            .filter(|endpoint| !active.clone().any(|other| other.at == endpoint.at))
+            .copied()
             .collect()
     }
 }
@@ -127,6 +138,7 @@ fn candidates<'a>(
             .iter()
             .find(|(n, p, _)| **n == *port.name && *p == port.protocol);
         let Some((_, _, number)) = number else { continue };
+
         for endpoint in slice.endpoints.iter().filter(|e| Family::of(e.ip) == family) {
             let new = Candidate {
                 slice: endpoint,
@@ -141,6 +153,7 @@ fn candidates<'a>(
             known.serving_terminating |= endpoint.serving_terminating;
         }
     }
+
     all
 }
 
@@ -148,19 +161,23 @@ fn candidates<'a>(
 /// serve (KEP-1669).
 fn usable(
     all: &Candidates<'_>,
-    of: impl Fn(&Candidate<'_>) -> bool,
-    near: impl Fn(&Candidate<'_>) -> bool,
+    is_eligible: impl Fn(&Candidate<'_>) -> bool,
+    topology: TopologyFilter<'_>,
 ) -> Vec<Endpoint> {
-    let pick = |wanted: &dyn Fn(&Candidate<'_>) -> bool| -> Vec<Endpoint> {
-        let picked = all.iter().filter(|(_, c)| of(c) && wanted(c));
-        picked.map(|(at, c)| c.endpoint(*at)).collect()
-    };
-    let ready = pick(&|c| c.ready && near(c));
-    if ready.is_empty() {
-        pick(&|c| c.serving_terminating)
-    } else {
-        ready
+    let eligible = all.iter().filter(|(_, candidate)| is_eligible(candidate));
+    let ready: Vec<Endpoint> = eligible
+        .clone()
+        .filter(|(_, candidate)| candidate.ready && topology.holds(candidate.slice))
+        .map(|(at, candidate)| candidate.endpoint(*at))
+        .collect();
+    if !ready.is_empty() {
+        return ready;
     }
+
+    eligible
+        .filter(|(_, candidate)| candidate.serving_terminating)
+        .map(|(at, candidate)| candidate.endpoint(*at))
+        .collect()
 }
 
 /// The endpoints that topology hints allow.
@@ -175,14 +192,16 @@ impl<'a> TopologyFilter<'a> {
     /// Hints apply only if every ready endpoint has one and one of them is for this node or zone. Otherwise
     /// the few endpoints with a hint would get all the traffic.
     fn by_hints(all: &Candidates<'_>, zone: Option<&'a str>) -> Self {
-        let ready = || all.values().filter(|c| c.ready).map(|c| c.slice);
-        let every_node = ready().all(|e| e.for_nodes != NodeHint::None);
-        if every_node && ready().any(|e| e.for_nodes == NodeHint::Here) {
+        let ready = all.values().filter(|c| c.ready).map(|c| c.slice);
+
+        let every_node = ready.clone().all(|e| e.for_nodes != NodeHint::None);
+        if every_node && ready.clone().any(|e| e.for_nodes == NodeHint::Here) {
             return Self::ThisNode;
         }
-        let every_zone = ready().all(|e| !e.for_zones.is_empty());
+
+        let every_zone = ready.clone().all(|e| !e.for_zones.is_empty());
         match zone {
-            Some(zone) if every_zone && ready().any(|e| Self::Zone(zone).holds(e)) => Self::Zone(zone),
+            Some(zone) if every_zone && ready.clone().any(|e| Self::Zone(zone).holds(e)) => Self::Zone(zone),
             _ => Self::Anywhere,
         }
     }

@@ -49,7 +49,10 @@ impl FromStr for Mode {
         if text == IPTABLES {
             return Ok(Self::Nftables);
         }
-        let found = Self::ALL.into_iter().find(|mode| mode.name() == text);
-        found.ok_or_else(|| UnknownMode(text.into()))
+
+        Self::ALL
+            .into_iter()
+            .find(|mode| mode.name() == text)
+            .ok_or_else(|| UnknownMode(text.into()))
     }
 }

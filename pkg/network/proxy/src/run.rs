@@ -32,7 +32,7 @@ use crate::config::Config;
 use crate::engine::{Engine, Update};
 use crate::external_ips::RefusedExternalIps;
 use crate::health::{self, Checks, ProxyHealth};
-use crate::held_ports::Follower;
+use crate::held_ports::HeldPortsWatch;
 use crate::inspect::{Facts, Inspector, Reply};
 use crate::mode::{CONDITION, ConfigMapWatch, KubeProxyConfig, Modes, keep_condition};
 use crate::sysctls::Sysctls;
@@ -74,6 +74,7 @@ impl Proxy {
             ..Scope::default()
         };
         let (inspector, inspections) = Inspector::new();
+
         Self {
             inspector,
             inspections,
@@ -132,14 +133,17 @@ impl Proxy {
             return Ok(());
         };
         let first = configs.borrow_and_update().clone().unwrap_or_default();
+
         let (choice, desired) = watch::channel(None);
-        let [relayed, ingress] = uplinks::start(&mut tasks, &self.ctx.run_dir);
+        let (relayed, ingress) = uplinks::start(&mut tasks, &self.ctx.run_dir);
         let (condition, observed) = watch::channel(None);
         let node = self.ctx.node_name.clone();
         tasks.spawn(notices.write(client.clone(), Some(node.clone())));
         tasks.spawn(keep_condition(client, node.clone(), desired, observed));
+
         let proxy_health = ProxyHealth::default();
         let checks = self.serve_health(&mut tasks, &proxy_health);
+
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         follow_arbiter(self.arbiter.as_ref(), &mut tasks, &sender).await;
         let mut refused = RefusedExternalIps::new(&self.config.external_ranges, &node, &recorder);
@@ -153,6 +157,7 @@ impl Proxy {
             node,
         };
         let mut has_exited = self.start(&first, &sender, receiver, out)?;
+
         let mut affinity_checks = svcnet_runtime::ticks::every(AFFINITY_CHECK_INTERVAL);
         loop {
             let work = tokio::select! {
@@ -182,6 +187,7 @@ impl Proxy {
                 Ok(()) = configs.changed() => Message::Config(configs.borrow_and_update().clone().unwrap_or_default()),
                 else => break,
             };
+
             if !matches!(work, Message::Inspect(_)) {
                 proxy_health.queued(Timestamp::now());
             }
@@ -223,9 +229,11 @@ impl Proxy {
             self.restart.clone(),
         )
         .map_err(|why| anyhow!("no proxy mode is available: {why}"))?;
+
         let mut engine = Engine::new(&self.ctx.node_name, config.settings(), backend).awaiting_node();
         engine.set_node_ports(config.node_ports.clone());
         engine.set_tuning(config.tuning());
+
         let mut worker = Worker::new(engine, out, RETRY.0).context(START)?;
         worker.facts = Facts {
             node: self.ctx.node_name.clone(),
@@ -240,8 +248,10 @@ impl Proxy {
             sender: sender.downgrade(),
             watcher: None,
         });
+
         worker.report_choice(None);
         worker.watch()?;
+
         let (exited, has_exited) = oneshot::channel::<()>();
         spawn("proxy", move || {
             let _exited = exited;
@@ -256,8 +266,8 @@ async fn follow_arbiter(arbiter: Option<&Arbiter>, tasks: &mut JoinSet<()>, send
     let Some(arbiter) = arbiter else {
         return;
     };
-    let mut follower = Follower::new(arbiter.subscribe());
-    if let Some(ports) = follower.current().await {
+    let mut held_ports = HeldPortsWatch::new(arbiter.subscribe());
+    if let Some(ports) = held_ports.current().await {
         // The queue is still empty.
         _ = sender.try_send(Message::HeldPorts(ports));
     }
@@ -266,8 +276,8 @@ async fn follow_arbiter(arbiter: Option<&Arbiter>, tasks: &mut JoinSet<()>, send
     let sender = sender.downgrade();
     tasks.spawn(async move {
         loop {
-            follower.changed().await;
-            if let Some(ports) = follower.current().await
+            held_ports.changed().await;
+            if let Some(ports) = held_ports.current().await
                 && let Some(sender) = sender.upgrade()
             {
                 _ = sender.send(Message::HeldPorts(ports)).await;

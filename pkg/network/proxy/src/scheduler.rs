@@ -82,7 +82,17 @@ impl FromStr for Scheduler {
     type Err = UnknownScheduler;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let found = Self::ALL.into_iter().find(|scheduler| scheduler.name() == text);
-        found.ok_or_else(|| UnknownScheduler(text.into()))
+        Self::ALL
+            .into_iter()
+            .find(|scheduler| scheduler.name() == text)
+            .ok_or_else(|| UnknownScheduler(text.into()))
     }
+}
+
+/// The finalizer of SplitMix64, for the hashing schedulers. The hash of the standard library may change
+/// between versions, and all nodes must agree.
+pub(crate) fn mix(mut x: u64) -> u64 {
+    x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    x ^ (x >> 31)
 }

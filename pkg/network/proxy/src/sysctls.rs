@@ -90,6 +90,7 @@ impl Sysctls {
         for name in names {
             needs.remove(&((*name).into(), by));
         }
+
         let free: Vec<&str> = names
             .iter()
             .copied()

@@ -31,16 +31,17 @@ fn desired(cores: u64) -> [u64; 3] {
 /// Raises limits that are too low. If the host does not allow it, logs that and continues.
 pub(crate) fn raise(sysctls: &Sysctls) {
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
-    for (name, least) in NAMES.into_iter().zip(desired(cores)) {
-        let is = sysctl::read(name).ok().and_then(|text| text.parse::<u64>().ok());
-        if is.is_none_or(|is| is >= least) || sysctl::is_read_only(name) {
+    for (name, minimum) in NAMES.into_iter().zip(desired(cores)) {
+        let current = sysctl::read(name).ok().and_then(|text| text.parse::<u64>().ok());
+        if current.is_none_or(|current| current >= minimum) || sysctl::is_read_only(name) {
             continue;
         }
-        match sysctls.set(Mode::Nftables, name, &least.to_string()) {
+
+        match sysctls.set(Mode::Nftables, name, &minimum.to_string()) {
             Ok(()) => tracing::info!(
                 name = name.replace('/', "."),
-                from = is,
-                to = least,
+                from = current,
+                to = minimum,
                 "raised a conntrack limit"
             ),
             Err(error) => {

@@ -34,18 +34,23 @@ impl Timeouts {
         let duration = duration
             .positive()
             .ok_or_else(|| BadTimeout::Negative(text.into()))?;
-        let seconds = Some(duration.as_secs()).filter(|seconds| *seconds <= SECONDS_MAX);
-        let seconds = seconds.and_then(|seconds| u32::try_from(seconds).ok());
-        seconds.ok_or_else(|| BadTimeout::TooLong(text.into()))
+
+        match u32::try_from(duration.as_secs()) {
+            Ok(seconds) if u64::from(seconds) <= SECONDS_MAX => Ok(seconds),
+            _ => Err(BadTimeout::TooLong(text.into())),
+        }
     }
 
     /// Replaces unset values with the kernel's.
     pub(crate) fn or(self, other: kernel::Timeouts) -> kernel::Timeouts {
-        let pick = |wanted, is| if wanted == 0 { is } else { wanted };
         kernel::Timeouts {
-            tcp: pick(self.tcp, other.tcp),
-            tcp_fin: pick(self.tcp_fin, other.tcp_fin),
-            udp: pick(self.udp, other.udp),
+            tcp: if self.tcp == 0 { other.tcp } else { self.tcp },
+            tcp_fin: if self.tcp_fin == 0 {
+                other.tcp_fin
+            } else {
+                self.tcp_fin
+            },
+            udp: if self.udp == 0 { other.udp } else { self.udp },
         }
     }
 }

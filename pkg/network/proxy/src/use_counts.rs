@@ -32,9 +32,10 @@ impl<K: Ord + Copy> UseCounts<K> {
             was_used.entry(*key).or_insert(true);
             match self.0.get_mut(key) {
                 Some(count) if *count > 1 => *count -= 1,
-                _ => drop(self.0.remove(key)),
+                _ => _ = self.0.remove(key),
             }
         }
+
         for key in after.difference(before) {
             was_used.entry(*key).or_insert(self.contains(key));
             self.add(*key);

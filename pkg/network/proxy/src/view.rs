@@ -79,8 +79,11 @@ impl View {
     }
 
     pub fn slices(&self, service: &str) -> impl Iterator<Item = &Slice> {
-        let slices = self.slices.get(service).into_iter().flatten();
-        slices.map(|named| &named.slice)
+        self.slices
+            .get(service)
+            .into_iter()
+            .flatten()
+            .map(|named| &named.slice)
     }
 
     pub fn service_names(&self) -> impl Iterator<Item = &Name> {
@@ -101,9 +104,9 @@ impl View {
                 for name in missing(&self.services, listed) {
                     self.remove_service(&name, dirty);
                 }
-                services
-                    .iter()
-                    .for_each(|service| self.put_service(service, dirty));
+                for service in &services {
+                    self.put_service(service, dirty);
+                }
                 self.services_listed = true;
             }
         }
@@ -111,17 +114,24 @@ impl View {
 
     /// Applies a change of this node's Node object, and adds the affected Services to `dirty`.
     pub fn change_node(&mut self, change: Change<core::Node>, dirty: &mut BTreeSet<Name>) {
-        let is_ours = |node: &&Arc<core::Node>| node.metadata.name.as_deref() == Some(&*self.node_name);
-        let node = match &change {
-            Change::Apply(node) => Some(node).filter(is_ours),
-            Change::Reset(nodes) => nodes.iter().find(is_ours),
+        let nodes = match &change {
+            Change::Apply(node) => std::slice::from_ref(node),
+            Change::Reset(nodes) => {
+                self.node_awaited = false;
+                nodes.as_slice()
+            }
             // A deleted Node keeps its last state.
-            Change::Delete(_) => None,
+            Change::Delete(_) => return,
         };
-        self.node_awaited &= !matches!(change, Change::Reset(_));
-        if let Some(grants) = node.map(|node| node_addresses::grants(node))
-            && grants != self.grants
-        {
+        let Some(node) = nodes
+            .iter()
+            .find(|node| node.metadata.name.as_deref() == Some(&*self.node_name))
+        else {
+            return;
+        };
+
+        let grants = node_addresses::grants(node);
+        if grants != self.grants {
             dirty.extend(
                 grants
                     .keys()
@@ -131,33 +141,31 @@ impl View {
             self.grants = grants;
         }
 
-        let Some(facts) = node
-            .map(|node| NodeFacts::new(node))
-            .filter(|facts| *facts != self.node)
-        else {
-            return;
-        };
+        let facts = NodeFacts::new(node);
         if facts.zone != self.node.zone {
-            let hinted = |slice: &Slice| slice.endpoints.iter().any(|e| !e.for_zones.is_empty());
-            let concerned = self
-                .slices
-                .iter()
-                .filter(|(_, slices)| slices.iter().any(|named| hinted(&named.slice)));
-            dirty.extend(concerned.map(|(service, _)| service.clone()));
+            for (service, slices) in &self.slices {
+                if slices.iter().any(|named| has_zone_hints(&named.slice)) {
+                    dirty.insert(service.clone());
+                }
+            }
         }
+
         if facts.addresses != self.node.addresses {
-            let concerned = self
-                .services
-                .iter()
-                .filter(|(_, service)| service.source_ranges.is_some());
-            dirty.extend(concerned.map(|(name, _)| name.clone()));
+            for (name, service) in &self.services {
+                if service.source_ranges.is_some() {
+                    dirty.insert(name.clone());
+                }
+            }
             dirty.extend(self.grants.keys().map(|name| name.as_str().into()));
             self.mark_holders(dirty);
         }
+
         if facts.forwarded != self.node.forwarded {
-            let concerned = facts.forwarded.iter().chain(&self.node.forwarded);
-            dirty.extend(concerned.map(|(name, ..)| name.clone()));
+            for (name, ..) in facts.forwarded.iter().chain(&self.node.forwarded) {
+                dirty.insert(name.clone());
+            }
         }
+
         self.node = facts;
     }
 
@@ -171,7 +179,9 @@ impl View {
                 for name in missing(&self.slice_owner, listed) {
                     self.remove_slice(&name, dirty);
                 }
-                slices.iter().for_each(|slice| self.put_slice(slice, dirty));
+                for slice in &slices {
+                    self.put_slice(slice, dirty);
+                }
                 self.names.forget_unused();
                 self.slices_listed = true;
             }
@@ -215,6 +225,7 @@ impl View {
             self.remove_slice(&name, dirty);
             return;
         };
+
         if self
             .slice_owner
             .get(&name)
@@ -222,10 +233,12 @@ impl View {
         {
             self.remove_slice(&name, dirty);
         }
+
         // Shares the name instead of storing a copy.
         if let Some((service, _)) = self.services.get_key_value(&slice.service) {
             slice.service = service.clone();
         }
+
         let slices = self.slices.entry(slice.service.clone()).or_default();
         match slices.binary_search_by(|named| named.name.cmp(&name)) {
             Ok(at) if slices[at].slice == slice => {}
@@ -248,6 +261,7 @@ impl View {
         let Some(service) = self.slice_owner.remove(name) else {
             return;
         };
+
         if let Some(slices) = self.slices.get_mut(&service) {
             for removed in slices.extract_if(.., |named| named.name == *name) {
                 self.names.release(&removed.slice);
@@ -256,11 +270,19 @@ impl View {
                 self.slices.remove(&service);
             }
         }
+
         self.slices.shrink_if_sparse();
         self.slice_owner.shrink_if_sparse();
         self.names.forget_unused_if_due();
         dirty.insert(service);
     }
+}
+
+fn has_zone_hints(slice: &Slice) -> bool {
+    slice
+        .endpoints
+        .iter()
+        .any(|endpoint| !endpoint.for_zones.is_empty())
 }
 
 /// The known names that are not in a new list.

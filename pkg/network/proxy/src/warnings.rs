@@ -24,6 +24,7 @@ impl Warnings {
         for resolved in before.iter().filter(|warning| !warnings.contains(warning)) {
             tracing::info!(object.kind = "Service", object.name = %name, reason = resolved, "resolved");
         }
+
         if !warnings.is_empty() {
             self.by_service.insert(name.clone(), warnings);
         }
@@ -37,11 +38,15 @@ impl Warnings {
 
     /// Logs if the default scheduler is replaced by another one.
     pub(crate) fn default_scheduler(&mut self, wanted: Scheduler, used: Scheduler) {
-        let substituted = (wanted != used).then_some((wanted, used));
-        if substituted.is_some() && substituted != self.scheduler {
+        if wanted == used {
+            self.scheduler = None;
+            return;
+        }
+
+        if self.scheduler != Some((wanted, used)) {
             tracing::warn!(scheduler = %wanted, %used, "this proxy mode does not support the scheduler: \
                 using the closest one (--scheduler)");
         }
-        self.scheduler = substituted;
+        self.scheduler = Some((wanted, used));
     }
 }

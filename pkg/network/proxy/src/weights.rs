@@ -46,30 +46,21 @@ impl Weights {
     pub fn parse(text: &str) -> Result<Self, BadWeights> {
         let mut shares: Vec<(WeightScope, u16)> = Vec::new();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-            let form = || BadWeights::Form(part.into());
-            let (scope, number) = part.split_once('=').ok_or_else(form)?;
+            let Some((scope, number)) = part.split_once('=') else {
+                return Err(BadWeights::Form(part.into()));
+            };
+
             let number = number.trim();
             let share = number.parse().map_err(|_| BadWeights::Number(number.into()))?;
-            let scope = match scope.trim().split_once('/') {
-                None => match scope.trim().parse() {
-                    Ok(socket) => WeightScope::Socket(socket),
-                    Err(_) => WeightScope::Endpoint(scope.trim().into()),
-                },
-                Some(("node", name)) => WeightScope::Node(name.into()),
-                Some(("zone", name)) => WeightScope::Zone(name.into()),
-                Some(_) => return Err(form()),
-            };
-            if let WeightScope::Endpoint(name) | WeightScope::Node(name) | WeightScope::Zone(name) = &scope
-                && name.is_empty()
-            {
-                return Err(form());
-            }
+            let scope = WeightScope::parse(scope.trim()).ok_or_else(|| BadWeights::Form(part.into()))?;
             shares.push((scope, share));
         }
+
         shares.sort();
         if let Some(pair) = shares.windows(2).find(|pair| pair[0].0 == pair[1].0) {
             return Err(BadWeights::Twice(pair[0].0.to_string()));
         }
+
         Ok(Self {
             shares: shares.into(),
             ports: Vec::new(),
@@ -82,26 +73,48 @@ impl Weights {
 
     /// The weights that apply to the Service port with this name.
     pub(crate) fn of_port(&self, name: &str) -> &Self {
-        let own = self.ports.iter().find(|(port, _)| **port == *name);
-        own.map_or(self, |(_, weights)| weights)
+        self.ports
+            .iter()
+            .find(|(port, _)| **port == *name)
+            .map_or(self, |(_, weights)| weights)
     }
 
     /// The weight of an `ADDRESS:PORT` entry, which takes precedence over [`Self::of`].
     pub(crate) fn of_socket(&self, socket: SocketAddr) -> Option<u16> {
         let wanted = WeightScope::Socket(socket);
-        let found = self.shares.binary_search_by(|(scope, _)| scope.cmp(&wanted));
-        found.ok().map(|index| self.shares[index].1)
+        let index = self
+            .shares
+            .binary_search_by(|(scope, _)| scope.cmp(&wanted))
+            .ok()?;
+        Some(self.shares[index].1)
     }
 
     pub fn of(&self, pod: Option<&str>, address: &str, node: Option<&str>, zone: Option<&str>) -> u16 {
-        let fits = |scope: &WeightScope| match scope {
-            WeightScope::Socket(_) => false,
-            WeightScope::Endpoint(name) => Some(&**name) == pod || **name == *address,
-            WeightScope::Node(name) => Some(&**name) == node,
-            WeightScope::Zone(name) => Some(&**name) == zone,
-        };
-        let share = self.shares.iter().find(|(scope, _)| fits(scope));
-        share.map_or(1, |(_, share)| *share)
+        self.shares
+            .iter()
+            .find(|(scope, _)| match scope {
+                WeightScope::Socket(_) => false,
+                WeightScope::Endpoint(name) => Some(&**name) == pod || **name == *address,
+                WeightScope::Node(name) => Some(&**name) == node,
+                WeightScope::Zone(name) => Some(&**name) == zone,
+            })
+            .map_or(1, |(_, share)| *share)
+    }
+}
+
+impl WeightScope {
+    fn parse(text: &str) -> Option<Self> {
+        match text.split_once('/') {
+            None if text.is_empty() => None,
+            None => match text.parse() {
+                Ok(socket) => Some(Self::Socket(socket)),
+                Err(_) => Some(Self::Endpoint(text.into())),
+            },
+            Some((_, "")) => None,
+            Some(("node", name)) => Some(Self::Node(name.into())),
+            Some(("zone", name)) => Some(Self::Zone(name.into())),
+            Some(_) => None,
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::response::{IntoResponse, Response};
-use axum::routing::any;
+use axum::routing::{MethodRouter, any};
 use http::{StatusCode, header};
 use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
@@ -29,6 +29,13 @@ const JSON: [(header::HeaderName, &str); 2] = [
 /// Delay between attempts to listen.
 const RETRY: Duration = Duration::from_secs(5);
 
+#[derive(Clone, Copy)]
+enum Probe {
+    /// Also fails while the node is being deleted.
+    Healthz,
+    Livez,
+}
+
 /// Serves /healthz and /livez forever.
 pub(crate) async fn serve_proxy(at: SocketAddr, proxy_health: ProxyHealth) {
     let mut reported = false;
@@ -44,38 +51,42 @@ pub(crate) async fn serve_proxy(at: SocketAddr, proxy_health: ProxyHealth) {
             }
         }
     };
+
     if reported {
         tracing::info!(address = %at, "listening for health checks");
     }
-    let probe = |path| {
-        let proxy_health = proxy_health.clone();
-        any(async move || answer(path, &proxy_health, Timestamp::now()))
-    };
+
     let router = Router::new()
-        .route("/healthz", probe("/healthz"))
-        .route("/livez", probe("/livez"))
+        .route("/healthz", route(Probe::Healthz, proxy_health.clone()))
+        .route("/livez", route(Probe::Livez, proxy_health))
         .fallback(async || (StatusCode::NOT_FOUND, "try /healthz or /livez\n"));
     serve(listener, router).await;
 }
 
-fn answer(path: &str, proxy_health: &ProxyHealth, now: Timestamp) -> Response {
+fn route(probe: Probe, proxy_health: ProxyHealth) -> MethodRouter {
+    any(async move || answer(probe, &proxy_health, Timestamp::now()))
+}
+
+fn answer(probe: Probe, proxy_health: &ProxyHealth, now: Timestamp) -> Response {
     let state = proxy_health.status(now);
-    let (counter, healthy) = match path {
-        "/healthz" => ("kubeproxy_proxy_healthz_total", state.healthy && state.eligible),
-        _ => ("kubeproxy_proxy_livez_total", state.healthy),
+    let (counter, healthy) = match probe {
+        Probe::Healthz => ("kubeproxy_proxy_healthz_total", state.healthy && state.eligible),
+        Probe::Livez => ("kubeproxy_proxy_livez_total", state.healthy),
     };
+
     let status = if healthy {
         StatusCode::OK
     } else {
         StatusCode::SERVICE_UNAVAILABLE
     };
     metrics::counter!(counter, "code" => status.as_str().to_string()).increment(1);
+
     // While healthy, report the current time as the last update, as kube-proxy does.
     let updated = time(if healthy { Some(now) } else { state.updated });
     let now = time(Some(now));
-    let eligible = match path {
-        "/healthz" => format!(" \"nodeEligible\": {},", state.eligible),
-        _ => String::new(),
+    let eligible = match probe {
+        Probe::Healthz => format!(" \"nodeEligible\": {},", state.eligible),
+        Probe::Livez => String::new(),
     };
     let rest = format!("\"healthy\": {}{}", state.healthy, families(&state));
     // Keep the spaces: scripts may grep the body for a field.
@@ -88,11 +99,13 @@ fn families(state: &HealthStatus) -> String {
     let Some(updated) = state.updated else {
         return String::new();
     };
+
     let state = json!({ "lastUpdated": time(Some(updated)), "healthy": state.healthy });
-    let mut families = json!({ "IPv4": state });
-    if Socket::new(Domain::IPV6, Type::DGRAM, None).is_ok() {
-        families["IPv6"] = state;
-    }
+    let families = if Socket::new(Domain::IPV6, Type::DGRAM, None).is_ok() {
+        json!({ "IPv4": state, "IPv6": state })
+    } else {
+        json!({ "IPv4": state })
+    };
     format!(", \"status\": {families}")
 }
 
@@ -110,8 +123,8 @@ mod tests {
 
     use super::*;
 
-    fn ask(proxy_health: &ProxyHealth, path: &str, now: Timestamp) -> (u16, serde_json::Value) {
-        let response = answer(path, proxy_health, now);
+    fn ask(proxy_health: &ProxyHealth, probe: Probe, now: Timestamp) -> (u16, serde_json::Value) {
+        let response = answer(probe, proxy_health, now);
         let status = response.status().as_u16();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let body = runtime
@@ -132,11 +145,15 @@ mod tests {
             "2026-01-01T00:00:00Z".parse::<Timestamp>().unwrap(),
         );
         let at = |seconds: i64| begin + seconds.seconds();
-        assert_eq!(ask(&proxy_health, "/healthz", at(0)).0, 200, "while it starts");
+        assert_eq!(
+            ask(&proxy_health, Probe::Healthz, at(0)).0,
+            200,
+            "while it starts"
+        );
         proxy_health.updated(at(0));
         proxy_health.queued(at(10));
         proxy_health.queued(at(60));
-        let (status, body) = ask(&proxy_health, "/healthz", at(69));
+        let (status, body) = ask(&proxy_health, Probe::Healthz, at(69));
         assert_eq!(status, 200);
         let (now, updated) = ("2026-01-01T00:01:09Z", "2026-01-01T00:00:00Z");
         let family = json!({"lastUpdated": updated, "healthy": true});
@@ -147,7 +164,7 @@ mod tests {
                 "status": {"IPv4": family, "IPv6": family},
             })
         );
-        let (status, body) = ask(&proxy_health, "/livez", at(70));
+        let (status, body) = ask(&proxy_health, Probe::Livez, at(70));
         assert_eq!(status, 503, "what came first has waited for a minute");
         assert_eq!(body["lastUpdated"], updated);
         assert_eq!(
@@ -156,7 +173,7 @@ mod tests {
         );
         assert_eq!(body.get("nodeEligible"), None);
         proxy_health.updated(at(70));
-        assert_eq!(ask(&proxy_health, "/livez", at(200)).0, 200);
+        assert_eq!(ask(&proxy_health, Probe::Livez, at(200)).0, 200);
     }
 
     #[test]
@@ -167,11 +184,11 @@ mod tests {
         let deleted = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
         for going in [tainted, deleted] {
             proxy_health.set_node(&node(going));
-            let (status, body) = ask(&proxy_health, "/healthz", now);
+            let (status, body) = ask(&proxy_health, Probe::Healthz, now);
             assert_eq!((status, &body["nodeEligible"]), (503, &json!(false)));
-            assert_eq!(ask(&proxy_health, "/livez", now).0, 200);
+            assert_eq!(ask(&proxy_health, Probe::Livez, now).0, 200);
             proxy_health.set_node(&node(json!({})));
-            assert_eq!(ask(&proxy_health, "/healthz", now).0, 200);
+            assert_eq!(ask(&proxy_health, Probe::Healthz, now).0, 200);
         }
     }
 }

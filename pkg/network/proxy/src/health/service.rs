@@ -49,23 +49,24 @@ pub(crate) async fn keep(mut checks: watch::Receiver<Checks>, proxy_health: Prox
     loop {
         let wanted = checks.borrow_and_update().clone();
         let addresses = addresses(&wanted).await;
-        let all = wanted.by_port.iter();
-        let places: HashMap<SocketAddr, &Check> = all
-            .flat_map(|(port, check)| {
-                addresses
-                    .iter()
-                    .map(move |ip| (SocketAddr::new(*ip, *port), check))
-            })
-            .collect();
+        let mut places: HashMap<SocketAddr, &Check> = HashMap::new();
+        for (port, check) in &wanted.by_port {
+            for ip in &addresses {
+                places.insert(SocketAddr::new(*ip, *port), check);
+            }
+        }
+
         open.retain(|at, _| places.contains_key(at));
         failed.retain(|at, _| places.contains_key(at));
+
         for (at, check) in places {
             if open.contains_key(&at) {
                 continue;
             }
             match listen_dual_stack(at) {
                 Ok(listener) => {
-                    let (checks, proxy_health) = (checks.clone(), proxy_health.clone());
+                    let checks = checks.clone();
+                    let proxy_health = proxy_health.clone();
                     let router = Router::new()
                         .fallback(async move || answer(at.port(), &checks.borrow(), &proxy_health));
                     let task = svcnet_runtime::task::spawn(serve(listener, router));
@@ -83,6 +84,7 @@ pub(crate) async fn keep(mut checks: watch::Receiver<Checks>, proxy_health: Prox
                 }
             }
         }
+
         let again = async {
             match (failed.is_empty(), &wanted.node_ports) {
                 (false, _) => tokio::time::sleep(RETRY).await,
@@ -99,20 +101,20 @@ pub(crate) async fn keep(mut checks: watch::Receiver<Checks>, proxy_health: Prox
 
 /// The addresses to listen on.
 async fn addresses(checks: &HealthChecks) -> Vec<IpAddr> {
-    let everywhere = || vec![Ipv4Addr::UNSPECIFIED.into()];
     let Some(networks) = &checks.node_ports else {
-        return everywhere();
+        return vec![Ipv4Addr::UNSPECIFIED.into()];
     };
     if checks.by_port.is_empty() {
         return Vec::new();
     }
+
     match async { Rtnl::shared()?.addresses(None).await }.await {
         Ok(own) => listen_at(networks, own.iter().map(|address| address.net.addr())).into(),
         // As in kube-proxy: without a response, a load balancer would take the node out of service.
         Err(error) => {
             tracing::warn!(%error, "cannot read this node's addresses: healthCheckNodePorts listen on all of \
                 them");
-            everywhere()
+            vec![Ipv4Addr::UNSPECIFIED.into()]
         }
     }
 }
@@ -136,6 +138,7 @@ fn answer(port: u16, checks: &Checks, proxy_health: &ProxyHealth) -> Response {
     } else {
         StatusCode::SERVICE_UNAVAILABLE
     };
+
     let (namespace, name) = check.service.split_once('/').unwrap_or_default();
     let body = json!({
         "service": { "namespace": namespace, "name": name },

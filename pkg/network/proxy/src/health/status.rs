@@ -62,6 +62,7 @@ impl ProxyHealth {
             && state
                 .waiting_since
                 .is_some_and(|since| now.duration_since(since) >= SYNC_TIMEOUT);
+
         HealthStatus {
             healthy: !late,
             eligible: !state.being_deleted,

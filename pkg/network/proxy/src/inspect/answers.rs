@@ -39,6 +39,7 @@ pub fn services(proxy: &Inspector, question: &ServicesQuestion) -> anyhow::Resul
         difference,
     } = proxy.compare()?;
     let frontends = snapshot.frontends.len();
+
     // The result is still useful without the counts or the comparison.
     let connections = count(&snapshot.frontends);
     let mut warnings = Vec::new();
@@ -48,24 +49,32 @@ pub fn services(proxy: &Inspector, question: &ServicesQuestion) -> anyhow::Resul
     if let Err(error) = &difference {
         warnings.push(format!("cannot compare with the kernel: {error}"));
     }
+
     if let Some(service) = &question.service {
-        let all = &mut snapshot.frontends;
-        all.retain(|frontend| frontend.name.split(':').next() == Some(service));
+        snapshot
+            .frontends
+            .retain(|frontend| frontend.name.split(':').next() == Some(service));
     }
+
     let kinds = Kinds {
         load_balancers: snapshot.load_balancers,
     };
-    let target = |ip| {
-        let names = snapshot.targets.get(&ip);
-        Target {
-            pod: names.and_then(|names| names.pod.as_deref()),
-            node: names.and_then(|names| names.node.as_deref()),
-        }
-    };
-    let holds = |key| Some(!difference.as_ref().ok()?.concerns(key));
-    let connections = connections.as_ref().ok();
+    let services = show_with(
+        &snapshot.frontends,
+        &kinds,
+        &|ip| {
+            let names = snapshot.targets.get(&ip);
+            Target {
+                pod: names.and_then(|names| names.pod.as_deref()),
+                node: names.and_then(|names| names.node.as_deref()),
+            }
+        },
+        connections.as_ref().ok(),
+        &|key| Some(!difference.as_ref().ok()?.concerns(key)),
+    );
+
     Ok(Services {
-        services: show_with(&snapshot.frontends, &kinds, &target, connections, &holds),
+        services,
         node: snapshot.facts.node,
         mode: snapshot.facts.mode,
         frontends,
@@ -94,12 +103,16 @@ pub struct Diff {
 pub fn diff(proxy: &Inspector) -> anyhow::Result<Diff> {
     let Comparison { snapshot, difference } = proxy.compare()?;
     let difference = difference?;
-    let impossible = difference.impossible().iter();
+
     Ok(Diff {
         frontends: snapshot.frontends.len(),
         missing_operations: difference.len(),
         text: difference.to_string(),
-        not_served: impossible.map(|(key, why)| format!("{key}: {why}")).collect(),
+        not_served: difference
+            .impossible()
+            .iter()
+            .map(|(key, why)| format!("{key}: {why}"))
+            .collect(),
     })
 }
 
@@ -112,8 +125,14 @@ pub struct RulesetQuestion {
 /// The kernel's rules as text; `None` if there are none. Does not need a running proxy.
 pub fn ruleset(question: RulesetQuestion) -> anyhow::Result<Option<String>> {
     let ruleset = Ruleset::read()?;
-    Ok((!ruleset.is_empty()).then(|| match question.json {
-        true => format!("{}\n", ruleset.json(env!("CARGO_PKG_VERSION"))),
-        false => ruleset.to_string(),
-    }))
+    if ruleset.is_empty() {
+        return Ok(None);
+    }
+
+    let text = if question.json {
+        format!("{}\n", ruleset.json(env!("CARGO_PKG_VERSION")))
+    } else {
+        ruleset.to_string()
+    };
+    Ok(Some(text))
 }

@@ -25,6 +25,7 @@ pub fn affinity_of_client(
     if client.is_ipv4() != to.is_ipv4() {
         return Ok(None);
     }
+
     match mode {
         Mode::Nftables => Ok(nftables::affinity::read(
             &mut Socket::open()?,

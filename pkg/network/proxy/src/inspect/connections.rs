@@ -53,31 +53,36 @@ impl Connections {
     /// The endpoints that have connections, for each frontend.
     pub(super) fn by_endpoint(&self, frontends: &[Frontend]) -> Vec<EndpointConnections> {
         let names: HashMap<FrontendKey, &str> = frontends.iter().map(|f| (f.key, &*f.name)).collect();
-        let mut sums: BTreeMap<(&str, FrontendKey, SocketAddr), [usize; 2]> = BTreeMap::new();
-        for (column, counts) in [&self.by_endpoint, &self.recent].into_iter().enumerate() {
-            for ((key, endpoint), count) in counts {
-                if let Some(name) = names.get(key) {
-                    sums.entry((name, *key, *endpoint)).or_default()[column] += count;
-                }
+
+        let mut sums: BTreeMap<(&str, FrontendKey, SocketAddr), (usize, usize)> = BTreeMap::new();
+        for (&(key, endpoint), count) in &self.by_endpoint {
+            if let Some(name) = names.get(&key) {
+                let (live, _) = sums.entry((name, key, endpoint)).or_default();
+                *live += count;
             }
         }
-        let rows = sums.into_iter().map(|((name, key, endpoint), [live, recent])| {
-            let (service, port) = name.split_once(':').unwrap_or((name, ""));
-            EndpointConnections {
-                service: service.to_string(),
-                port: port.to_string(),
-                frontend_ip: match key {
-                    FrontendKey::Address { ip, .. } => Some(ip),
-                    FrontendKey::NodePort { .. } => None,
-                },
-                frontend_port: key.port(),
-                protocol: key.protocol(),
-                endpoint,
-                live,
-                recent,
+        for (&(key, endpoint), count) in &self.recent {
+            if let Some(name) = names.get(&key) {
+                let (_, recent) = sums.entry((name, key, endpoint)).or_default();
+                *recent += count;
             }
-        });
-        rows.collect()
+        }
+
+        sums.into_iter()
+            .map(|((name, key, endpoint), (live, recent))| {
+                let (service, port) = name.split_once(':').unwrap_or((name, ""));
+                EndpointConnections {
+                    service: service.to_string(),
+                    port: port.to_string(),
+                    frontend_ip: key.ip(),
+                    frontend_port: key.port(),
+                    protocol: key.protocol(),
+                    endpoint,
+                    live,
+                    recent,
+                }
+            })
+            .collect()
     }
 }
 
@@ -86,10 +91,11 @@ pub fn count(frontends: &[Frontend]) -> Result<Connections, Error> {
     let mut socket = Socket::open()?;
     let mut rtnl = Rtnl::open().map_err(|error| Error::Open(error.source))?;
     let ours = nftables::node_addresses(&mut rtnl).map_err(|error| Error::Open(error.source))?;
-    let is_ours = |ip: IpAddr| ip.is_loopback() || ours.contains(&ip);
+
     let keys: HashSet<FrontendKey> = frontends.iter().map(|frontend| frontend.key).collect();
     let timeouts = conntrack::EndTimeouts::read();
     let mut connections = Connections::default();
+
     for family in [Family::Ip, Family::Ip6] {
         for protocol in Protocol::ALL {
             if !keys
@@ -98,9 +104,16 @@ pub fn count(frontends: &[Frontend]) -> Result<Connections, Error> {
             {
                 continue;
             }
+
             conntrack::list(&mut socket, family, protocol.number(), |entry| {
                 let to = entry.original.destination;
-                if let Some(key) = FrontendKey::find(to, protocol, |key| keys.contains(key), is_ours) {
+                let found = FrontendKey::find(
+                    to,
+                    protocol,
+                    |key| keys.contains(key),
+                    |ip| nftables::is_node_address(&ours, ip),
+                );
+                if let Some(key) = found {
                     let counts = match entry.seconds_since_end(timeouts) {
                         Some(seconds) if u64::from(seconds) <= RECENT.as_secs() => &mut connections.recent,
                         None if entry.is_live() => &mut connections.by_endpoint,
@@ -112,5 +125,6 @@ pub fn count(frontends: &[Frontend]) -> Result<Connections, Error> {
             })?;
         }
     }
+
     Ok(connections)
 }

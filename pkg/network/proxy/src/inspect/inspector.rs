@@ -9,7 +9,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use svcnet_sort::CompactSort as _;
 use tokio::sync::mpsc;
 
@@ -25,6 +25,7 @@ const COMPARE_PAUSE: Duration = Duration::from_millis(300);
 /// Exceeds the proxy's backoff after the kernel rejects a change.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(15);
 const WAITING_MAX: usize = 16;
+const BUSY: &str = "the proxy is busy";
 
 /// A handle to a running proxy. All methods block. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -71,11 +72,16 @@ impl Inspector {
         let (sender, receiver) = sync_channel(1);
         let waiting = Arc::new(());
         let awaited = Arc::downgrade(&waiting);
-        let asked = self.0.try_send(Reply { sender, awaited }).ok();
-        let answer = asked.and_then(|()| receiver.recv_timeout(SNAPSHOT_TIMEOUT).ok());
-        let snapshot = answer.context("the proxy is busy")?;
+        if self.0.try_send(Reply { sender, awaited }).is_err() {
+            bail!(BUSY);
+        }
+
+        let Ok(answer) = receiver.recv_timeout(SNAPSHOT_TIMEOUT) else {
+            bail!(BUSY);
+        };
         let mut snapshot =
-            snapshot.context("the proxy has not received the Services from the API server yet")?;
+            answer.context("the proxy has not received the Services from the API server yet")?;
+
         snapshot
             .frontends
             .compact_sort_by(|a, b| (&a.name, a.key).cmp(&(&b.name, b.key)));
@@ -99,6 +105,7 @@ impl Inspector {
             if !differs || attempts == COMPARE_ATTEMPTS {
                 return Ok(Comparison { snapshot, difference });
             }
+
             attempts += 1;
             std::thread::sleep(COMPARE_PAUSE);
         }
@@ -123,8 +130,8 @@ impl Snapshot {
         if !engine.is_complete() {
             return None;
         }
+
         let view = engine.view();
-        let services = view.service_names().filter_map(|name| view.service(name));
         let slices = view.service_names().flat_map(|name| view.slices(name));
         let mut targets: HashMap<IpAddr, EndpointNames> = HashMap::new();
         for endpoint in slices.flat_map(|slice| &slice.endpoints) {
@@ -133,6 +140,7 @@ impl Snapshot {
             known.pod = known.pod.take().or_else(|| endpoint.pod.clone());
             known.node = known.node.take().or_else(|| endpoint.node.clone());
         }
+
         Some(Self {
             facts: Facts {
                 mode: engine.mode().parse().unwrap_or_default(),
@@ -140,7 +148,9 @@ impl Snapshot {
             },
             frontends: engine.desired().collect(),
             node: view.node().clone(),
-            load_balancers: services
+            load_balancers: view
+                .service_names()
+                .filter_map(|name| view.service(name))
                 .flat_map(|service| &service.load_balancer_ips)
                 .copied()
                 .collect(),

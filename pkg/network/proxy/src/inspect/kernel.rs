@@ -33,6 +33,7 @@ impl Kernel {
             pod_cidrs: node.pod_cidrs,
             tuning: config.tuning(),
         };
+
         Ok(match mode {
             Mode::Nftables => {
                 let mut tables = Nftables::open(&config.cluster_cidrs, &config.service_cidrs)?;

@@ -74,10 +74,12 @@ pub fn frontends(
         let node = Arc::new(node.clone());
         engine.apply_change(Update::Node(Change::Reset(vec![node])));
     }
+
     engine.apply_change(Update::Services(Change::Reset(services)));
     engine.apply_change(Update::Slices(Change::Reset(slices)));
+
     // A sync resolves conflicts between Services that request the same frontend.
-    let _settled = engine.sync();
+    _ = engine.sync();
     let mut frontends: Vec<Frontend> = engine.desired().collect();
     frontends.compact_sort_by(|a, b| (&a.name, a.key).cmp(&(&b.name, b.key)));
     frontends

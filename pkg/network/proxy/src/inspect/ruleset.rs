@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use svcnet_netlink::ipvs::{Connections, Destination, Flags, Forward, Service};
 use svcnet_netlink::nft::{self, Listing};
 
@@ -23,18 +23,15 @@ pub struct Ruleset {
 
 impl Ruleset {
     pub fn read() -> Result<Self, Error> {
-        let listings = || -> Result<Vec<Listing>, nft::Error> {
-            let mut tables = nftables::listings()?;
-            tables.extend(ipvs::listings()?);
-            Ok(tables)
-        };
-        let tables = match listings() {
+        let tables = match read_tables() {
             // A host that only supports relays.
             Err(error) if error.is_unsupported() => Vec::new(),
             tables => tables?,
         };
+
         let mut seen = relays::observe()?;
         seen.listening.retain(|(_, at)| seen.placed.contains(&at.ip()));
+
         Ok(Self {
             ipvs: ipvs::listed()?,
             tables,
@@ -50,50 +47,81 @@ impl Ruleset {
     /// `nftables` is in the format of `nft -j`; `ipvs` and `relays` are only present if they exist.
     pub fn json(&self, version: &str) -> Value {
         let about = json!({"metainfo": {"version": version, "json_schema_version": 1}});
-        let objects = self.tables.iter().flat_map(Listing::objects);
-        let all: Vec<Value> = std::iter::once(about).chain(objects).collect();
-        let mut json = json!({ "nftables": all });
+        let mut objects = vec![about];
+        objects.extend(self.tables.iter().flat_map(Listing::objects));
+
+        let mut json = Map::new();
+        json.insert("nftables".into(), objects.into());
         if let Some(listed) = &self.ipvs {
-            json["ipvs"] = listed_json(listed);
+            json.insert("ipvs".into(), listed_json(listed));
         }
         if !self.placed.is_empty() {
-            let listening = self.listening.iter();
-            let listening: Vec<Value> = listening
-                .map(|(protocol, at)| json!({"protocol": protocol.to_string(), "address": at.ip(), "port": at.port()}))
-                .collect();
-            json["relays"] = json!({ "addresses": self.placed, "listening": listening });
+            let listening: Vec<Value> = self.listening.iter().map(listener_json).collect();
+            json.insert(
+                "relays".into(),
+                json!({ "addresses": self.placed, "listening": listening }),
+            );
         }
-        json
+
+        json.into()
     }
 }
 
+fn read_tables() -> Result<Vec<Listing>, nft::Error> {
+    let mut tables = nftables::listings()?;
+    tables.extend(ipvs::listings()?);
+    Ok(tables)
+}
+
+fn listener_json((protocol, at): &Listening) -> Value {
+    json!({"protocol": protocol.to_string(), "address": at.ip(), "port": at.port()})
+}
+
 fn listed_json(listed: &ServiceListing) -> Value {
-    let destination = |(to, connections): &(Destination, Connections)| {
-        json!({
-            "address": to.at.ip(), "port": to.at.port(), "forward": forward(to.forward), "weight": to.weight,
-            "activeConnections": connections.active, "inactiveConnections": connections.inactive,
-        })
-    };
-    let service = |(service, destinations): &(Service, Vec<(Destination, Connections)>)| {
-        let (protocol, at) = ipvs::describe(service.identity);
-        let mut json = json!({
-            "protocol": protocol, "at": at, "scheduler": service.scheduler,
-            "destinations": destinations.iter().map(destination).collect::<Vec<_>>(),
-        });
-        if let Some(persistence) = service.persistence {
-            json["persistenceSeconds"] = json!(persistence.seconds);
-        }
-        let flags = flags(service);
-        if !flags.is_empty() {
-            json["flags"] = json!(flags);
-        }
-        json
-    };
     let timeouts = listed.timeouts;
+    let services: Vec<Value> = listed
+        .services
+        .iter()
+        .map(|(service, destinations)| service_json(service, destinations))
+        .collect();
+
     json!({
         "timeouts": {"tcp": timeouts.tcp, "tcpFin": timeouts.tcp_fin, "udp": timeouts.udp},
-        "services": listed.services.iter().map(service).collect::<Vec<_>>(),
+        "services": services,
         "addresses": listed.bound,
+    })
+}
+
+fn service_json(service: &Service, destinations: &[(Destination, Connections)]) -> Value {
+    let (protocol, at) = ipvs::describe(service.identity);
+    let flags = flags(service);
+
+    let mut json = Map::new();
+    json.insert("protocol".into(), json!(protocol));
+    json.insert("at".into(), json!(at));
+    json.insert("scheduler".into(), json!(service.scheduler));
+    json.insert(
+        "destinations".into(),
+        destinations.iter().map(destination_json).collect(),
+    );
+    if let Some(persistence) = service.persistence {
+        json.insert("persistenceSeconds".into(), json!(persistence.seconds));
+    }
+    if !flags.is_empty() {
+        json.insert("flags".into(), json!(flags));
+    }
+
+    json.into()
+}
+
+fn destination_json((to, connections): &(Destination, Connections)) -> Value {
+    json!({
+        "address": to.at.ip(),
+        "port": to.at.port(),
+        "forward": forward(to.forward),
+        "weight": to.weight,
+        "activeConnections": connections.active,
+        "inactiveConnections": connections.inactive,
     })
 }
 
@@ -109,19 +137,22 @@ fn forward(forward: Forward) -> &'static str {
 
 /// The flags of a scheduler as `ipvsadm` prints them.
 fn flags(service: &Service) -> Vec<String> {
-    let named = [(Flags::SCHED_1, "fallback"), (Flags::SCHED_2, "port")];
-    let set = named.iter().filter(|(flag, _)| service.flags.contains(*flag));
-    let mut flags: Vec<String> = set
-        .map(|(_, name)| format!("{}-{name}", service.scheduler))
-        .collect();
+    let mut flags = Vec::new();
+    for (flag, name) in [(Flags::SCHED_1, "fallback"), (Flags::SCHED_2, "port")] {
+        if service.flags.contains(flag) {
+            flags.push(format!("{}-{name}", service.scheduler));
+        }
+    }
     if service.flags.contains(Flags::ONE_PACKET) {
         flags.push("ops".into());
     }
+
     flags
 }
 
 fn write_listed(f: &mut fmt::Formatter<'_>, listed: &ServiceListing) -> fmt::Result {
-    let ((major, minor, patch), size) = (listed.info.version, listed.info.table_size);
+    let (major, minor, patch) = listed.info.version;
+    let size = listed.info.table_size;
     writeln!(
         f,
         "IP Virtual Server version {major}.{minor}.{patch} (size={size})"
@@ -131,6 +162,7 @@ fn write_listed(f: &mut fmt::Formatter<'_>, listed: &ServiceListing) -> fmt::Res
         f,
         "  -> RemoteAddress:Port           Forward Weight ActiveConn InActConn"
     )?;
+
     for (service, destinations) in &listed.services {
         let (protocol, at) = ipvs::describe(service.identity);
         write!(f, "{protocol:<4} {at} {}", service.scheduler)?;
@@ -142,8 +174,10 @@ fn write_listed(f: &mut fmt::Formatter<'_>, listed: &ServiceListing) -> fmt::Res
             write!(f, " persistent {}", persistence.seconds)?;
         }
         writeln!(f)?;
+
         for (to, connections) in destinations {
-            let (at, forward) = (to.at.to_string(), forward(to.forward));
+            let at = to.at.to_string();
+            let forward = forward(to.forward);
             writeln!(
                 f,
                 "  -> {at:<28} {forward:<7} {:<6} {:<10} {}",
@@ -151,10 +185,12 @@ fn write_listed(f: &mut fmt::Formatter<'_>, listed: &ServiceListing) -> fmt::Res
             )?;
         }
     }
+
     if let Some(bound) = &listed.bound {
         let all: Vec<String> = bound.iter().map(ToString::to_string).collect();
         writeln!(f, "\n{LINK}: {}", all.join(" "))?;
     }
+
     Ok(())
 }
 
@@ -169,9 +205,11 @@ impl fmt::Display for Ruleset {
             write!(f, "{separator}{table}")?;
             separator = "\n";
         }
+
         if self.placed.is_empty() {
             return Ok(());
         }
+
         let all: Vec<String> = self.placed.iter().map(ToString::to_string).collect();
         writeln!(f, "{separator}addresses of relays: {}", all.join(" "))?;
         for (protocol, at) in &self.listening {

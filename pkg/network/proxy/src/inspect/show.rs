@@ -137,8 +137,13 @@ pub fn show(
     holds: impl Fn(FrontendKey) -> Option<bool>,
 ) -> Vec<ServiceShown> {
     let targets = endpoint_slice::targets(slices.iter().map(AsRef::as_ref));
-    let target = |ip| targets.get(&ip).copied().unwrap_or_default();
-    show_with(frontends, &Kinds::of(services), &target, connections, &holds)
+    show_with(
+        frontends,
+        &Kinds::of(services),
+        &|ip| targets.get(&ip).copied().unwrap_or_default(),
+        connections,
+        &holds,
+    )
 }
 
 /// `target` returns the pod and node at an address.
@@ -151,53 +156,72 @@ pub(super) fn show_with<'a>(
 ) -> Vec<ServiceShown> {
     let mut ports: BTreeMap<(&str, Family), Vec<&Frontend>> = BTreeMap::new();
     for frontend in frontends {
-        let port = ports.entry((&frontend.name, frontend.key.family()));
-        port.or_default().push(frontend);
+        ports
+            .entry((&frontend.name, frontend.key.family()))
+            .or_default()
+            .push(frontend);
     }
-    let shown = ports.into_iter().filter_map(|((name, _), frontends)| {
-        let first = frontends.first()?;
-        let mut endpoints: BTreeMap<SocketAddr, EndpointShown> = BTreeMap::new();
-        for frontend in &frontends {
-            for endpoint in frontend.endpoints() {
-                let target = target(endpoint.at.ip());
-                let shown = endpoints.entry(endpoint.at).or_insert(EndpointShown {
-                    at: endpoint.at,
-                    local: endpoint.local,
-                    weight: endpoint.weight,
-                    pod: target.pod.map(Into::into),
-                    node: target.node.map(Into::into),
-                    connections: connections.map(|_| 0),
-                });
-                shown.weight = shown.weight.max(endpoint.weight);
-            }
-            if let Some(counted) = connections {
-                for shown in endpoints.values_mut() {
-                    shown.connections = shown
-                        .connections
-                        .map(|count| count + counted.to(frontend.key, shown.at));
-                }
-            }
-        }
-        let mut endpoints: Vec<EndpointShown> = endpoints.into_values().collect();
-        endpoints.compact_sort_by(|a, b| (&a.pod, a.at).cmp(&(&b.pod, b.at)));
+
+    let mut services = Vec::new();
+    for ((name, _), frontends) in ports {
+        let Some(first) = frontends.first() else { continue };
+        let endpoints = show_endpoints(&frontends, target, connections);
         let all = endpoints.len();
-        let frontend_shown = |frontend: &&Frontend| FrontendShown {
-            address: address(frontend.key),
-            kind: kinds.kind(frontend),
-            traffic: Traffic::of(&frontend.action, all),
-            outside: frontend.outside.as_ref().map(|action| Traffic::of(action, all)),
-            sources: frontend.sources.as_ref().map(|nets| nets.to_vec()),
-            in_kernel: holds(frontend.key),
-        };
-        Some(ServiceShown {
+
+        services.push(ServiceShown {
             name: name.to_string(),
             scheduler: first.scheduler,
             affinity_seconds: first.affinity_seconds,
-            frontends: frontends.iter().map(frontend_shown).collect(),
+            frontends: frontends
+                .iter()
+                .map(|frontend| FrontendShown {
+                    address: address(frontend.key),
+                    kind: kinds.kind(frontend),
+                    traffic: Traffic::of(&frontend.action, all),
+                    outside: frontend.outside.as_ref().map(|action| Traffic::of(action, all)),
+                    sources: frontend.sources.as_ref().map(|nets| nets.to_vec()),
+                    in_kernel: holds(frontend.key),
+                })
+                .collect(),
             endpoints,
-        })
-    });
-    shown.collect()
+        });
+    }
+    services
+}
+
+/// The endpoints behind the frontends of one port, sorted by pod name.
+fn show_endpoints<'a>(
+    frontends: &[&Frontend],
+    target: &dyn Fn(IpAddr) -> Target<'a>,
+    connections: Option<&Connections>,
+) -> Vec<EndpointShown> {
+    let mut endpoints: BTreeMap<SocketAddr, EndpointShown> = BTreeMap::new();
+    for frontend in frontends {
+        for endpoint in frontend.endpoints() {
+            let target = target(endpoint.at.ip());
+            let shown = endpoints.entry(endpoint.at).or_insert(EndpointShown {
+                at: endpoint.at,
+                local: endpoint.local,
+                weight: endpoint.weight,
+                pod: target.pod.map(Into::into),
+                node: target.node.map(Into::into),
+                connections: connections.map(|_| 0),
+            });
+            shown.weight = shown.weight.max(endpoint.weight);
+        }
+
+        if let Some(counted) = connections {
+            for shown in endpoints.values_mut() {
+                if let Some(count) = &mut shown.connections {
+                    *count += counted.to(frontend.key, shown.at);
+                }
+            }
+        }
+    }
+
+    let mut endpoints: Vec<EndpointShown> = endpoints.into_values().collect();
+    endpoints.compact_sort_by(|a, b| (&a.pod, a.at).cmp(&(&b.pod, b.at)));
+    endpoints
 }
 
 fn address(key: FrontendKey) -> String {
@@ -213,9 +237,12 @@ pub(super) struct Kinds {
 
 impl Kinds {
     fn of(services: &[Arc<core::Service>]) -> Self {
-        let known = services.iter().filter_map(|service| Service::new(service).ok());
         Self {
-            load_balancers: known.flat_map(|service| service.load_balancer_ips).collect(),
+            load_balancers: services
+                .iter()
+                .filter_map(|service| Service::new(service).ok())
+                .flat_map(|service| service.load_balancer_ips)
+                .collect(),
         }
     }
 
@@ -235,14 +262,15 @@ pub fn name_pods(shown: &mut [ServiceShown], pods: &[Pod]) {
     for pod in pods.iter().filter(|pod| !pod::is_on_host_network(pod)) {
         by_address.extend(pod::addresses(pod).into_iter().map(|address| (address, pod)));
     }
-    let endpoints = shown.iter_mut().flat_map(|service| &mut service.endpoints);
-    for endpoint in endpoints.filter(|endpoint| endpoint.pod.is_none()) {
-        if let Some(pod) = by_address.get(&endpoint.at.ip()) {
+
+    for endpoint in shown.iter_mut().flat_map(|service| &mut service.endpoints) {
+        if endpoint.pod.is_none()
+            && let Some(pod) = by_address.get(&endpoint.at.ip())
+        {
             endpoint.pod.clone_from(&pod.metadata.name);
-            endpoint.node = endpoint
-                .node
-                .take()
-                .or_else(|| pod::node_name(pod).map(Into::into));
+            if endpoint.node.is_none() {
+                endpoint.node = pod::node_name(pod).map(Into::into);
+            }
         }
     }
 }
@@ -257,6 +285,7 @@ impl fmt::Display for ServiceShown {
             write!(f, "   session affinity {seconds} s")?;
         }
         writeln!(f)?;
+
         let width = self.width();
         for frontend in &self.frontends {
             let mut line = format!("  {:width$}   {:13}", frontend.address, frontend.kind.to_string());
@@ -274,13 +303,16 @@ impl fmt::Display for ServiceShown {
             if frontend.in_kernel == Some(false) {
                 line += "   NOT AS IT SHOULD BE IN THE KERNEL";
             }
+
             writeln!(f, "{}", line.trim_end())?;
         }
+
         let places: Vec<String> = self.endpoints.iter().map(EndpointShown::place).collect();
         let place_width = places.iter().map(String::len).max().unwrap_or_default();
         for (endpoint, place) in self.endpoints.iter().zip(&places) {
             endpoint.write(f, width, &format!("{place:place_width$}"))?;
         }
+
         Ok(())
     }
 }
@@ -312,6 +344,7 @@ impl EndpointShown {
         if self.weight != 1 {
             write!(f, "   weight {}", self.weight)?;
         }
+
         match self.connections {
             Some(1) => writeln!(f, "   1 connection"),
             Some(count) => writeln!(f, "   {count} connections"),

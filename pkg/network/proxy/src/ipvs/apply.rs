@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::ipvs as kernel;
-use svcnet_netlink::nft::{self, Batch, Family, Socket};
+use svcnet_netlink::nft::{self, Batch, Socket};
 use svcnet_netlink::{Rtnl, rt, sysctl};
 
 use super::layout;
@@ -33,21 +33,25 @@ impl Kernel {
         for (name, value) in &plan.sysctls {
             match sysctls {
                 Some(sysctls) => sysctls.set(Mode::Ipvs, name, value)?,
-                None => drop(sysctl::set(name, value)?),
+                None => _ = sysctl::set(name, value)?,
             }
         }
-        if let (Some(sysctls), false) = (sysctls, plan.restore.is_empty()) {
+        if let Some(sysctls) = sysctls
+            && !plan.restore.is_empty()
+        {
             sysctls.restore(Mode::Ipvs, &plan.restore)?;
         }
         if let Some(timeouts) = plan.timeouts {
             timeouts.apply(&mut self.balancer, sysctls)?;
         }
+
         let mut before = Batch::new();
         for family in &plan.rebuild {
             before.remove_table(&layout::table(*family));
             layout::ruleset(*family, networks).create(&mut before);
         }
         let mut bytes = commit(&mut self.tables, before, &plan.before)?;
+
         if plan.add_link {
             self.links.add_dummy(LINK)?;
         }
@@ -57,6 +61,7 @@ impl Kernel {
                 self.links.delete_address(address(link, *ip))?;
             }
         }
+
         bytes += self.balancer.apply(&plan.ops)?;
         if !plan.bind.is_empty() {
             let link = self.link()?;
@@ -64,18 +69,19 @@ impl Kernel {
                 self.links.replace_address(address(link, *ip))?;
             }
         }
+
         bytes += commit(&mut self.tables, Batch::new(), &plan.after)?;
         Ok(bytes)
     }
 
     fn link(&mut self) -> Result<u32, rt::Error> {
-        let gone = || rt::Error {
+        let link = self.links.link(LINK)?.ok_or_else(|| rt::Error {
             operation: "look up",
             object: format!("link {LINK}"),
             source: nix::errno::Errno::ENODEV.into(),
             hint: None,
-        };
-        Ok(self.links.link(LINK)?.ok_or_else(gone)?.index)
+        })?;
+        Ok(link.index)
     }
 }
 
@@ -91,17 +97,22 @@ pub(super) fn commit(
     mut batch: Batch,
     elements: &Elements,
 ) -> Result<usize, nft::Error> {
-    let tables = [layout::table(Family::Ip), layout::table(Family::Ip6)];
-    let table = |family: Family| &tables[usize::from(family == Family::Ip6)];
     for element_key in &elements.deletes {
-        element_key.delete(table(element_key.family()), &mut batch);
+        element_key.delete(&layout::table(element_key.family()), &mut batch);
     }
     for (element_key, name) in &elements.adds {
-        element_key.add(Value::Member, name, table(element_key.family()), &mut batch);
+        element_key.add(
+            Value::Member,
+            name,
+            &layout::table(element_key.family()),
+            &mut batch,
+        );
     }
+
     if batch.is_empty() {
         return Ok(0);
     }
+
     let bytes = batch.len();
     socket.commit(batch)?;
     Ok(bytes)

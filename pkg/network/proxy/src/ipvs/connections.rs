@@ -2,6 +2,7 @@
 //! session affinity.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::str::SplitWhitespace;
 
 use svcnet_netlink::ipvs::{self as kernel, Identity, Virtual};
 
@@ -10,6 +11,8 @@ use crate::model::Protocol;
 
 /// The connections in the network namespace of the thread.
 const CONNECTIONS: &str = "/proc/thread-self/net/ip_vs_conn";
+/// The TCP states of a connection that both sides have closed.
+const CLOSED_STATES: [&str; 2] = ["TIME_WAIT", "CLOSE"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Connection<'a> {
@@ -36,15 +39,10 @@ fn parse(line: &str) -> Option<Connection<'_>> {
         "SCTP" => Protocol::Sctp,
         _ => return None,
     };
-    let mut address = || {
-        let ip = words.next()?;
-        let ip = match u32::from_str_radix(ip, 16) {
-            Ok(bits) => IpAddr::from(Ipv4Addr::from_bits(bits)),
-            Err(_) => IpAddr::from(ip.parse::<Ipv6Addr>().ok()?),
-        };
-        Some(SocketAddr::new(ip, u16::from_str_radix(words.next()?, 16).ok()?))
-    };
-    let (client, at, endpoint) = (address()?, address()?, address()?);
+    let client = parse_address(&mut words)?;
+    let at = parse_address(&mut words)?;
+    let endpoint = parse_address(&mut words)?;
+
     Some(Connection {
         client,
         at: Virtual {
@@ -57,37 +55,57 @@ fn parse(line: &str) -> Option<Connection<'_>> {
     })
 }
 
+/// Parses the next two words as an address and a port.
+fn parse_address(words: &mut SplitWhitespace<'_>) -> Option<SocketAddr> {
+    let word = words.next()?;
+    let ip = match u32::from_str_radix(word, 16) {
+        Ok(bits) => IpAddr::from(Ipv4Addr::from_bits(bits)),
+        Err(_) => IpAddr::from(word.parse::<Ipv6Addr>().ok()?),
+    };
+    let port = u16::from_str_radix(words.next()?, 16).ok()?;
+    Some(SocketAddr::new(ip, port))
+}
+
 fn read() -> Result<String, Error> {
     std::fs::read_to_string(CONNECTIONS).map_err(Error::Connections)
 }
 
 /// The services with TCP connections that at least one side has not closed.
 pub(super) fn with_open_connections() -> Result<Vec<Virtual>, Error> {
-    Ok(read()?.lines().filter_map(unended_in).collect())
+    Ok(read()?.lines().filter_map(open_service).collect())
 }
 
-fn unended_in(line: &str) -> Option<Virtual> {
+fn open_service(line: &str) -> Option<Virtual> {
     let connection = parse(line)?;
-    let is_open = !connection.is_template() && !["TIME_WAIT", "CLOSE"].contains(&connection.state);
-    (connection.at.protocol == Protocol::Tcp.number() && is_open).then_some(connection.at)
+    let is_open = !connection.is_template() && !CLOSED_STATES.contains(&connection.state);
+    if connection.at.protocol != Protocol::Tcp.number() || !is_open {
+        return None;
+    }
+    Some(connection.at)
 }
 
 /// The endpoint for a client with session affinity at a virtual service. IPVS ignores a template whose
 /// endpoint accepts no connections.
 pub(crate) fn affinity(client: IpAddr, at: Virtual) -> Result<Option<SocketAddr>, Error> {
     let text = read()?;
-    let of_client = |c: &Connection<'_>| c.is_template() && c.client.ip() == client && c.at == at;
-    let Some(kept) = text.lines().filter_map(parse).find(of_client) else {
+    let template = text.lines().filter_map(parse).find(|connection| {
+        connection.is_template() && connection.client.ip() == client && connection.at == at
+    });
+    let Some(template) = template else {
         return Ok(None);
     };
     let Some(mut socket) = kernel::Socket::open()? else {
         return Ok(None);
     };
-    let takes = socket
+
+    let accepts_connections = socket
         .destinations(Identity::Address(at))?
         .iter()
-        .any(|(to, _)| to.at == kept.endpoint && to.weight > 0);
-    Ok(takes.then_some(kept.endpoint))
+        .any(|(to, _)| to.at == template.endpoint && to.weight > 0);
+    if !accepts_connections {
+        return Ok(None);
+    }
+    Ok(Some(template.endpoint))
 }
 
 #[cfg(test)]
@@ -106,7 +124,7 @@ TCP fd00:0244:0001:0000:0000:0000:0000:0005 C350 fd00:0096:0000:0000:0000:0000:0
     fn connections_are_parsed_from_proc() {
         let found: Vec<SocketAddr> = LIST
             .lines()
-            .filter_map(unended_in)
+            .filter_map(open_service)
             .map(|at| SocketAddr::new(at.ip, at.port))
             .collect();
         let wanted = ["10.96.1.1:80", "[fd00:96::1]:80"].map(|at| at.parse().unwrap());

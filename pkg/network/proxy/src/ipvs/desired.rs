@@ -76,20 +76,24 @@ pub(crate) fn frontend_of(
     host: &Host,
     exists: impl Fn(&FrontendKey) -> bool,
 ) -> Option<FrontendKey> {
-    let is_node_address = |ip| host.node_ports_on.contains(&ip);
     let protocol = Protocol::from_number(at.protocol)?;
-    FrontendKey::find(SocketAddr::new(at.ip, at.port), protocol, exists, is_node_address)
+    FrontendKey::find(SocketAddr::new(at.ip, at.port), protocol, exists, |ip| {
+        host.node_ports_on.contains(&ip)
+    })
 }
 
 pub(crate) fn virtuals(key: FrontendKey, host: &Host) -> Vec<Virtual> {
-    let (protocol, port) = (key.protocol().number(), key.port());
-    let at = |ip| Virtual { ip, protocol, port };
+    let protocol = key.protocol().number();
+    let port = key.port();
+
     match key {
-        FrontendKey::Address { ip, .. } => vec![at(ip)],
-        FrontendKey::NodePort { family, .. } => {
-            let of_family = host.node_ports_on.iter().filter(|ip| Family::of(**ip) == family);
-            of_family.map(|ip| at(*ip)).collect()
-        }
+        FrontendKey::Address { ip, .. } => vec![Virtual { ip, protocol, port }],
+        FrontendKey::NodePort { family, .. } => host
+            .node_ports_on
+            .iter()
+            .filter(|ip| Family::of(**ip) == family)
+            .map(|&ip| Virtual { ip, protocol, port })
+            .collect(),
     }
 }
 
@@ -97,12 +101,20 @@ pub(crate) fn wanted(at: Virtual, frontend: &Frontend, host: &Host) -> DesiredSe
     let endpoints = endpoints(frontend);
     let scheduler = schedule::nearest(frontend.scheduler, endpoints, &host.lacking);
     let can_drain = schedule::can_drain(scheduler);
-    let draining = frontend.draining.iter().filter(|_| can_drain).map(|e| (e.at, 0));
-    let taking = endpoints.iter().filter(|e| can_drain || e.weight > 0);
+
     // If an endpoint is in both lists, the later entry applies.
-    let destinations = draining
-        .chain(taking.map(|e| (e.at, u32::from(e.weight))))
-        .collect();
+    let mut destinations = BTreeMap::new();
+    if can_drain {
+        for endpoint in &frontend.draining {
+            destinations.insert(endpoint.at, 0);
+        }
+    }
+    for endpoint in endpoints {
+        if can_drain || endpoint.weight > 0 {
+            destinations.insert(endpoint.at, u32::from(endpoint.weight));
+        }
+    }
+
     let prefix = if at.ip.is_ipv4() { 32 } else { 128 };
     let bound = matches!(frontend.key, FrontendKey::Address { .. }) && !host.addresses.contains(&at.ip);
     DesiredService {
@@ -140,29 +152,38 @@ fn element_keys(
     if bound {
         element_keys.insert(ElementKey::Bound(at.ip));
     }
+
     if let Some(sources) = &frontend.sources {
         element_keys.insert(ElementKey::Frontend(List::Restricted, at));
         element_keys.extend(sources.iter().map(|net| ElementKey::Source(at, *net)));
+
         // The source of a connection to an address on a local link is that address itself.
-        let lets_in = |ip: &IpAddr| sources.iter().any(|net| net.contains(ip));
-        if host.node.iter().any(lets_in) && !lets_in(&at.ip) {
+        let allows_node = host
+            .node
+            .iter()
+            .any(|ip| sources.iter().any(|net| net.contains(ip)));
+        if allows_node && !sources.iter().any(|net| net.contains(&at.ip)) {
             element_keys.insert(ElementKey::Source(at, at.ip.into()));
         }
     }
+
     match (&frontend.action, &frontend.outside) {
-        (Action::Reject, _) => drop(element_keys.insert(ElementKey::Frontend(List::Refused, at))),
-        (Action::Drop, _) => drop(element_keys.insert(ElementKey::Frontend(List::Dropped, at))),
+        (Action::Reject, _) => _ = element_keys.insert(ElementKey::Frontend(List::Refused, at)),
+        (Action::Drop, _) => _ = element_keys.insert(ElementKey::Frontend(List::Dropped, at)),
         (Action::Balance(_), Some(Action::Reject | Action::Drop)) => {
             element_keys.insert(ElementKey::Frontend(List::DroppedOutside, at));
         }
         (Action::Balance(_), Some(Action::Balance(_)) | None) => {}
     }
+
     // Connections from this node are always masqueraded, because their source is the service address.
     if frontend.masquerade == Masquerade::AllButPods {
         element_keys.insert(ElementKey::Frontend(List::Masquerade, at));
     }
-    let local = endpoints.iter().filter(|endpoint| endpoint.local);
-    element_keys.extend(local.map(|endpoint| ElementKey::Hairpin(endpoint.at.ip())));
+    for endpoint in endpoints.iter().filter(|endpoint| endpoint.local) {
+        element_keys.insert(ElementKey::Hairpin(endpoint.at.ip()));
+    }
+
     element_keys
 }
 

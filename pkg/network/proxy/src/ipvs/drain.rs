@@ -13,7 +13,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use nix::errno::Errno;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::ipvs::{self as kernel, Destination, Identity, Operation, Virtual};
 use svcnet_netlink::nft::{Batch, Family, Socket};
@@ -23,6 +22,7 @@ use super::plan::{Balancer, Elements, ObservedService};
 use super::{Error, apply, connections, layout, observe, support};
 use crate::model::Protocol;
 use crate::nftables::elements::List;
+use crate::nftables::is_family_unsupported;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Drained {
@@ -59,26 +59,32 @@ struct Plan {
 /// Plans one step. `listed` are the services in our tables, and `open` are the services with open
 /// connections.
 fn plan(balancer: &Balancer, listed: &BTreeSet<Virtual>, open: &BTreeSet<Virtual>) -> Plan {
-    let is_ours = |at: &Virtual| balancer.bound.contains(&at.ip) || listed.contains(at);
     let mut plan = Plan::default();
-    for (at, held) in balancer.services.iter().filter(|(at, _)| is_ours(at)) {
+    for (at, held) in &balancer.services {
+        let is_ours = balancer.bound.contains(&at.ip) || listed.contains(at);
+        if !is_ours {
+            continue;
+        }
+
         let identity = Identity::Address(*at);
         // Loopback connections would break anyway without our rules.
         if is_udp_or_sctp(at) || at.ip.is_loopback() || !open.contains(at) {
             plan.ops.push(Operation::DeleteService(identity));
             continue;
         }
+
         plan.stay.insert(*at);
-        let takes_new = held.destinations.values().map(|(destination, _)| *destination);
-        let takes_new = takes_new.filter(|destination| destination.weight != 0);
-        plan.ops.extend(takes_new.map(|destination| {
-            let none = Destination {
-                weight: 0,
-                ..destination
-            };
-            Operation::SetDestination(identity, none)
-        }));
+        for (destination, _) in held.destinations.values() {
+            if destination.weight != 0 {
+                let draining = Destination {
+                    weight: 0,
+                    ..*destination
+                };
+                plan.ops.push(Operation::SetDestination(identity, draining));
+            }
+        }
     }
+
     let needed: BTreeSet<IpAddr> = plan.stay.iter().map(|at| at.ip).collect();
     (plan.bound, plan.unbind) = balancer.bound.iter().partition(|ip| needed.contains(ip));
     plan
@@ -87,30 +93,35 @@ fn plan(balancer: &Balancer, listed: &BTreeSet<Virtual>, open: &BTreeSet<Virtual
 /// Deletes everything that no connection needs. Valid only in a mode that translates packets before IPVS sees
 /// them.
 pub fn drain() -> Result<DrainResult, Error> {
-    let (mut links, mut tables) = (Rtnl::open()?, Socket::open()?);
+    let mut links = Rtnl::open()?;
+    let mut tables = Socket::open()?;
     let Some(mut socket) = kernel::Socket::open()? else {
         return Ok(DrainResult {
             drained: support::cleanup()?.into(),
             lost_datagrams: false,
         });
     };
+
     let addresses = observe::addresses(&mut links)?;
     let balancer = observe::balancer(&mut socket, &addresses)?;
     let mut listed = observe::listed(&mut tables, Family::Ip)?;
     listed.extend(observe::listed(&mut tables, Family::Ip6)?);
     let open = open(&balancer.services)?;
+
     let plan = plan(&balancer, &listed, &open);
     tracing::debug!(stay = plan.stay.len(), operations = plan.ops.len(), "drain");
     let lost_datagrams = plan.ops.iter().any(|op| match op {
         Operation::DeleteService(Identity::Address(at)) => is_udp_or_sctp(at),
         _ => false,
     });
+
     if plan.stay.is_empty() {
         return Ok(DrainResult {
             drained: support::cleanup()?.into(),
             lost_datagrams,
         });
     }
+
     if let Some(link) = addresses.link {
         for ip in &plan.unbind {
             links.delete_address(apply::address(link, *ip))?;
@@ -118,6 +129,7 @@ pub fn drain() -> Result<DrainResult, Error> {
     }
     guard(&mut tables, &plan, &listed)?;
     socket.apply(&plan.ops)?;
+
     Ok(DrainResult {
         drained: Drained::Pending(plan.stay.len()),
         lost_datagrams,
@@ -139,18 +151,16 @@ fn guard(socket: &mut Socket, plan: &Plan, listed: &BTreeSet<Virtual>) -> Result
             .filter(|element_key| element_key.family() == family)
             .collect();
         let ruleset = layout::draining(family);
-        let of_family = |at: &&Virtual| Family::of(at.ip) == family;
-        let (stay, listed) = (
-            plan.stay.iter().filter(of_family),
-            listed.iter().filter(of_family),
-        );
+        let stay = plan.stay.iter().filter(|at| Family::of(at.ip) == family);
+        let listed = listed.iter().filter(|at| Family::of(at.ip) == family);
+
         match ruleset.holds(socket, |_| false) {
             Ok(true) if listed.eq(stay) => continue,
             Ok(_) => {}
-            // The kernel does not support this family.
-            Err(error) if matches!(error.errno(), Some(Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT)) => continue,
+            Err(error) if is_family_unsupported(&error) => continue,
             Err(error) => return Err(error.into()),
         }
+
         let mut batch = Batch::new();
         batch.remove_table(&layout::table(family));
         if !element_keys.is_empty() {
@@ -165,29 +175,26 @@ fn guard(socket: &mut Socket, plan: &Plan, listed: &BTreeSet<Virtual>) -> Result
         };
         apply::commit(socket, batch, &elements)?;
     }
+
     Ok(())
 }
 
 /// The services with connections that are open, opening or closing.
 fn open(services: &BTreeMap<Virtual, ObservedService>) -> Result<BTreeSet<Virtual>, Error> {
-    let counts = |held: &ObservedService| {
-        let all = held
-            .destinations
-            .values()
-            .filter_map(|(_, connections)| *connections);
-        all.fold((0, 0), |(active, inactive), one| {
-            (active + one.active, inactive + one.inactive)
-        })
-    };
     let mut open = BTreeSet::new();
     let mut unclear = false;
     for (at, held) in services {
-        match counts(held) {
-            (0, 0) => {}
-            (0, _) => unclear = true,
-            (1.., _) => _ = open.insert(*at),
+        let counts = held
+            .destinations
+            .values()
+            .filter_map(|(_, connections)| *connections);
+        if counts.clone().any(|connections| connections.active > 0) {
+            open.insert(*at);
+        } else if counts.clone().any(|connections| connections.inactive > 0) {
+            unclear = true;
         }
     }
+
     if unclear {
         // Inactive connections may be closed, or half-closed with data pending; check the connection table.
         open.extend(connections::with_open_connections()?);

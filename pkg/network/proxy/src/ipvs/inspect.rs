@@ -41,18 +41,24 @@ impl Ipvs {
             .into_iter()
             .filter(|frontend| families.contains(&frontend.key.family()))
             .collect();
+
         let addresses = observe::addresses(&mut self.kernel.links)?;
-        let there = observe::balancer(&mut self.kernel.balancer, &addresses)?;
-        let used = there.services.values().map(|held| &held.service.scheduler);
-        let used: BTreeSet<&str> = used.map(AsRef::as_ref).collect();
+        let balancer = observe::balancer(&mut self.kernel.balancer, &addresses)?;
+        let used: BTreeSet<&str> = balancer
+            .services
+            .values()
+            .map(|held| held.service.scheduler.as_ref())
+            .collect();
         let unseen = frontends.iter().filter(|f| !used.contains(f.scheduler.name()));
-        self.learn(unseen)?;
+        self.probe_schedulers(unseen)?;
+
         let (observed, tables, host) = self.observe()?;
         let mut state = State::new(frontends.into_iter(), host.clone());
         let (mut plan, _) = state.converge(&observed, tables, &State::default());
         plan.sysctls = self.wrong_sysctls()?;
         plan.timeouts = self.wrong_timeouts()?;
         plan.ops.retain(|op| !is_tidying(op, &observed));
+
         Ok(Differences { plan, host, observed })
     }
 }
@@ -62,6 +68,7 @@ fn is_tidying(op: &Operation, observed: &Balancer) -> bool {
     let Operation::DeleteDestination(Identity::Address(at), to) = op else {
         return false;
     };
+
     let held = observed
         .services
         .get(at)
@@ -84,16 +91,23 @@ impl Difference for Differences {
         if self.plan.rebuild.contains(&family) {
             return Some(format!("the table {}", layout::table(family)));
         }
-        self.plan.add_link.then(|| format!("the link {LINK}"))
+        if self.plan.add_link {
+            return Some(format!("the link {LINK}"));
+        }
+        None
     }
 
     fn of(&self, key: FrontendKey) -> Vec<String> {
-        let virtuals = desired::virtuals(key, &self.host).into_iter();
-        let names: Vec<String> = virtuals
+        let names: Vec<String> = desired::virtuals(key, &self.host)
+            .into_iter()
             .flat_map(|at| [format!(" {at} "), format!(" {} ", at.ip)])
             .collect();
-        let concerns = |operation: &String| names.iter().any(|name| format!("{operation} ").contains(name));
-        self.plan.operations().into_iter().filter(concerns).collect()
+
+        self.plan
+            .operations()
+            .into_iter()
+            .filter(|operation| names.iter().any(|name| format!("{operation} ").contains(name)))
+            .collect()
     }
 
     fn held(&self, key: FrontendKey) -> Option<String> {
@@ -102,8 +116,9 @@ impl Difference for Differences {
             .find(|at| self.observed.services.contains_key(at))?;
         let held = self.observed.services.get(&at)?;
 
-        let destinations = held.destinations.iter();
-        let all: Vec<String> = destinations
+        let all: Vec<String> = held
+            .destinations
+            .iter()
             .map(|(to, (destination, _))| format!("{to} (weight {})", destination.weight))
             .collect();
         let scheduler = &held.service.scheduler;
@@ -114,7 +129,7 @@ impl Difference for Differences {
         };
 
         if self.observed.bound.contains(&at.ip) {
-            let _infallible = write!(text, "; {} is on {LINK}", at.ip);
+            _ = write!(text, "; {} is on {LINK}", at.ip);
         }
         Some(text)
     }
@@ -137,22 +152,25 @@ pub fn listed() -> Result<Option<ServiceListing>, Error> {
     let Some(mut socket) = kernel::Socket::open()? else {
         return Ok(None);
     };
+
     let mut services = socket.services()?;
     let bound = addresses.link.map(|_| addresses.bound);
     if services.is_empty() && bound.is_none() {
         return Ok(None);
     }
+
     services.compact_sort_by_key(|service| service.identity);
-    let with_destinations = services.into_iter().map(|service| {
+    let mut with_destinations = Vec::new();
+    for service in services {
         let mut destinations = socket.destinations(service.identity)?;
         destinations.compact_sort_by_key(|(destination, _)| destination.at);
-        Ok((service, destinations))
-    });
-    let services = with_destinations.collect::<Result<Vec<_>, kernel::Error>>()?;
+        with_destinations.push((service, destinations));
+    }
+
     Ok(Some(ServiceListing {
         info: socket.info()?,
         timeouts: socket.timeouts()?,
-        services,
+        services: with_destinations,
         bound,
     }))
 }

@@ -42,10 +42,14 @@ pub(super) fn listed(rule: Rule, family: Family, list: List) -> Rule {
 }
 
 fn filter_chains(ruleset: Ruleset, priority: i32) -> Ruleset {
-    let base = |name, hook| Chain::base(name, ChainKind::Filter, hook, priority);
     ruleset
-        .chain(base("prerouting", Hook::Prerouting))
-        .chain(base("output", Hook::Output))
+        .chain(Chain::base(
+            "prerouting",
+            ChainKind::Filter,
+            Hook::Prerouting,
+            priority,
+        ))
+        .chain(Chain::base("output", ChainKind::Filter, Hook::Output, priority))
 }
 
 pub(crate) fn ruleset(family: Family, networks: &Networks) -> Ruleset {
@@ -68,6 +72,7 @@ pub(crate) fn ruleset(family: Family, networks: &Networks) -> Ruleset {
     for (id, comment) in SETS {
         ruleset = ruleset.set(id.declare(family, comment));
     }
+
     let ruleset = loopback::guard(loopback::rules(ruleset, family), family);
     let ruleset = filter(ruleset, family, networks);
     masquerade(reject_chain(ruleset, family), family, networks)
@@ -99,95 +104,129 @@ pub(crate) fn draining(family: Family) -> Ruleset {
         .chain(Chain::regular(REJECT_CHAIN))
         .set(set(List::Frontends).declare(family, "virtual services that are draining"))
         .set(SetId::Bound.declare(family, "Service addresses, whose other ports are refused"));
+
     for chain in ["prerouting", "output"] {
-        let rule = Rule::new(chain)
-            .ct_new()
-            .in_set(family, &[Field::Daddr], &SetId::Bound.name());
         ruleset = ruleset.rule(
-            rule.goto(REJECT_CHAIN)
+            Rule::new(chain)
+                .ct_new()
+                .in_set(family, &[Field::Daddr], &SetId::Bound.name())
+                .goto(REJECT_CHAIN)
                 .comment("not a Service port, even if the host listens on it"),
         );
     }
+
     reject_chain(ruleset, family)
 }
 
 /// Restricts and refuses new connections before IPVS sees them.
 fn filter(mut ruleset: Ruleset, family: Family, networks: &Networks) -> Ruleset {
-    let with_source = SetId::source_key();
     for chain in ["prerouting", "output"] {
-        let rule = listed(Rule::new(chain).ct_new(), family, List::Restricted).jump("restrict");
-        ruleset = ruleset.rule(rule.comment("LoadBalancer addresses with source ranges"));
+        ruleset = ruleset.rule(
+            listed(Rule::new(chain).ct_new(), family, List::Restricted)
+                .jump("restrict")
+                .comment("LoadBalancer addresses with source ranges"),
+        );
     }
-    let let_in = Rule::new("restrict").in_set(family, with_source, &SetId::Sources.name());
     ruleset = ruleset
-        .rule(let_in.verdict(Verdict::Return).comment("allowed client"))
+        .rule(
+            Rule::new("restrict")
+                .in_set(family, SetId::source_key(), &SetId::Sources.name())
+                .verdict(Verdict::Return)
+                .comment("allowed client"),
+        )
         .rule(
             Rule::new("restrict")
                 .drop()
                 .comment("client outside the source ranges"),
         );
+
     for chain in ["prerouting", "output"] {
-        let rule = Rule::new(chain).ct_new().jump("refuse");
-        ruleset = ruleset.rule(rule.comment("no endpoints: reject"));
+        ruleset = ruleset.rule(
+            Rule::new(chain)
+                .ct_new()
+                .jump("refuse")
+                .comment("no endpoints: reject"),
+        );
     }
-    let refuse = |list| listed(Rule::new("refuse"), family, list);
-    let bound = Rule::new("refuse").in_set(family, &[Field::Daddr], &SetId::Bound.name());
-    let no_port = bound.not_in_set(family, FrontendKind::Address.key(), &set(List::Frontends).name());
     ruleset = ruleset
-        .rule(refuse(List::Refused).goto(REJECT_CHAIN).comment("no endpoints"))
-        .rule(refuse(List::Dropped).drop().comment("no local endpoints"))
         .rule(
-            refuse(List::DroppedOutside)
+            listed(Rule::new("refuse"), family, List::Refused)
+                .goto(REJECT_CHAIN)
+                .comment("no endpoints"),
+        )
+        .rule(
+            listed(Rule::new("refuse"), family, List::Dropped)
+                .drop()
+                .comment("no local endpoints"),
+        )
+        .rule(
+            listed(Rule::new("refuse"), family, List::DroppedOutside)
                 .jump("outside")
                 .comment("policy Local"),
         )
         .rule(
-            no_port
+            Rule::new("refuse")
+                .in_set(family, &[Field::Daddr], &SetId::Bound.name())
+                .not_in_set(family, FrontendKind::Address.key(), &set(List::Frontends).name())
                 .goto(REJECT_CHAIN)
                 .comment("not a Service port, even if the host listens on it"),
         );
-    let outside = || Rule::new("outside");
+
     for net in of_family(&networks.pods, family) {
         ruleset = ruleset.rule(
-            outside()
+            Rule::new("outside")
                 .saddr(net)
                 .verdict(Verdict::Return)
                 .comment("pods may use endpoints of other nodes"),
         );
     }
+
     ruleset
         .rule(
-            outside()
+            Rule::new("outside")
                 .from_this_host()
                 .verdict(Verdict::Return)
                 .comment("this node may use endpoints of other nodes"),
         )
-        .rule(outside().drop().comment("no local endpoints"))
+        .rule(Rule::new("outside").drop().comment("no local endpoints"))
 }
 
 fn masquerade(mut ruleset: Ruleset, family: Family, networks: &Networks) -> Ruleset {
-    let rule = || Rule::new("postrouting");
-    let originally = |rule: Rule, protocol: Protocol, list: List| {
-        let key = FrontendKind::Address.original_key();
-        let rule = rule.l4proto(protocol.number());
-        networks.masquerade(family, rule.in_set(family, key, &set(list).name()))
-    };
     for net in of_family(&networks.services, family) {
         // The node's own DNS server listens on such an address.
-        ruleset = ruleset.rule(rule().daddr(net).accept().comment("answered by this node itself"));
+        ruleset = ruleset.rule(
+            Rule::new("postrouting")
+                .daddr(net)
+                .accept()
+                .comment("answered by this node itself"),
+        );
     }
-    let hairpin = rule().in_set(family, &[Field::Saddr, Field::Daddr], &SetId::Hairpins.name());
-    ruleset = ruleset.rule(hairpin.masquerade().comment("hairpin: a pod connects to itself"));
+    ruleset = ruleset.rule(
+        Rule::new("postrouting")
+            .in_set(family, &[Field::Saddr, Field::Daddr], &SetId::Hairpins.name())
+            .masquerade()
+            .comment("hairpin: a pod connects to itself"),
+    );
+
     for protocol in Protocol::ALL {
-        let rule = originally(rule().from_this_host(), protocol, List::Frontends);
+        let own = Rule::new("postrouting").from_this_host();
+        let rule = networks.masquerade(family, originally_listed(own, family, protocol, List::Frontends));
         ruleset = ruleset.rule(rule.comment("connections of this node, whose source is the Service address"));
     }
-    for rule in networks.to_cluster_addresses(family, &rule()) {
+    for rule in networks.to_cluster_addresses(family, &Rule::new("postrouting")) {
         ruleset = ruleset.rule(rule);
     }
     for protocol in Protocol::ALL {
-        let rule = originally(rule(), protocol, List::Masquerade);
+        let matched = originally_listed(Rule::new("postrouting"), family, protocol, List::Masquerade);
+        let rule = networks.masquerade(family, matched);
         ruleset = ruleset.rule(rule.comment("replies must return through this node"));
     }
+
     networks.source_nat(family, ruleset)
+}
+
+/// Matches connections whose destination before translation is a virtual service in a list.
+fn originally_listed(rule: Rule, family: Family, protocol: Protocol, list: List) -> Rule {
+    rule.l4proto(protocol.number())
+        .in_set(family, FrontendKind::Address.original_key(), &set(list).name())
 }

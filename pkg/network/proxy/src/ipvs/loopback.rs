@@ -50,15 +50,17 @@ pub(super) fn clean_up(links: &mut Rtnl) {
 
 pub(super) fn rules(ruleset: Ruleset, family: Family) -> Ruleset {
     let (local, stand_in) = addresses(family);
-    let own = || Rule::new(OUTPUT).saddr(local.into()).daddr(local.into());
+    let own = Rule::new(OUTPUT).saddr(local.into()).daddr(local.into());
+
     let mut ruleset = loopback::chains(ruleset, local, stand_in);
     for protocol in Protocol::ALL.into_iter().filter(|p| *p != Protocol::Tcp) {
         // The ICMP error for a rejected datagram quotes its source, and no socket is bound to the substitute
         // address.
-        let rule = listed(own().l4proto(protocol.number()), family, List::Refused);
+        let rule = listed(own.clone().l4proto(protocol.number()), family, List::Refused);
         ruleset = ruleset.rule(rule.accept().comment("refused"));
     }
-    let replace = listed(own(), family, List::Frontends).set_saddr(stand_in);
+
+    let replace = listed(own, family, List::Frontends).set_saddr(stand_in);
     ruleset.rule(replace.comment("node ports on loopback"))
 }
 

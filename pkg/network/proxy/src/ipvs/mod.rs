@@ -17,6 +17,7 @@
 //! port gets a new endpoint.
 
 mod apply;
+mod compare;
 pub(crate) mod connections;
 mod desired;
 mod drain;
@@ -55,7 +56,7 @@ pub use tuning::{NOTE as TIMEOUTS_NOTE, SetTimeouts, put_back_timeouts};
 
 use crate::backend::{Backend, HostSettings, Report};
 use crate::error::Error as BackendError;
-use crate::model::{Frontend, FrontendKey};
+use crate::model::{Frontend, FrontendKey, is_link_local};
 use crate::nftables::layout::Networks;
 use crate::nftables::loopback::RouteWatch;
 use crate::scheduler::Scheduler;
@@ -136,6 +137,7 @@ impl Ipvs {
                 "IPv6 is disabled in this kernel or for new links: Services have IPv4 frontends only"
             );
         }
+
         let watch = Watch::open()?;
         let listener = Listener::open(&[Group::Link, Group::Address])?;
         Ok(Self {
@@ -187,6 +189,7 @@ impl Ipvs {
         if plan.is_empty() {
             return Ok(Report::default());
         }
+
         let begin = Instant::now();
         let mut report = Report {
             operations: plan.len(),
@@ -197,6 +200,7 @@ impl Ipvs {
             self.link = self.kernel.links.link(LINK)?.map(|link| link.index);
         }
         report.commit = begin.elapsed();
+
         // The new state is in the kernel, so a failure here is only logged.
         match stale.clear(&mut self.kernel.tables) {
             Ok(cleared) => report.cleared = cleared,
@@ -214,14 +218,19 @@ impl Ipvs {
             .state
             .balance(&balancer, |at| balancer.bound.contains(&at.ip));
         self.verify_at = Some(Instant::now() + VERIFY_INTERVAL.max(begin.elapsed() * VERIFY_SHARE));
-        let drained = |op: &Operation| matches!(op, Operation::DeleteDestination(..));
-        let only_drained = plan.ops.iter().all(drained) && plan.len() == plan.ops.len();
+
+        let only_drained = plan.len() == plan.ops.len()
+            && plan
+                .ops
+                .iter()
+                .all(|op| matches!(op, Operation::DeleteDestination(..)));
         if !only_drained {
             tracing::info!(
                 plan.ops = plan.len(),
                 "another program changed IPVS or its link, repairing it"
             );
         }
+
         tracing::debug!(%plan, "verify");
         self.apply(&plan, &stale)
     }
@@ -233,17 +242,19 @@ impl Ipvs {
             let observed = self.kernel.balancer.destinations(Identity::Address(at))?;
             plan.ops.extend(self.state.drained(at, &observed));
         }
+
         self.apply(&plan, &StaleConnections::default())
     }
 
     /// Probes for the schedulers that frontends need, and logs missing ones once.
-    fn learn<'a>(&mut self, frontends: impl Iterator<Item = &'a Frontend>) -> Result<bool, Error> {
+    fn probe_schedulers<'a>(&mut self, frontends: impl Iterator<Item = &'a Frontend>) -> Result<bool, Error> {
         let before = self.schedulers.lacking.len();
         for frontend in frontends {
             let wanted = frontend.scheduler;
             if wanted == Scheduler::Random || !self.schedulers.known.insert(wanted.name()) {
                 continue;
             }
+
             if !has_scheduler(&mut self.kernel.balancer, wanted.name(), self.probe_mark)? {
                 self.schedulers.lacking.insert(wanted.name());
                 tracing::warn!(
@@ -252,6 +263,7 @@ impl Ipvs {
                 );
             }
         }
+
         Ok(self.schedulers.lacking.len() != before)
     }
 
@@ -261,9 +273,10 @@ impl Ipvs {
             Event::Link(ChangeKind::Deleted, link) => link.name == LINK,
             Event::Address(happened, address) => {
                 let ip = address.net.addr();
-                if observe::is_link_local(ip) {
+                if is_link_local(ip) {
                     return false;
                 }
+
                 let known = if Some(address.link) == self.link {
                     self.state.binds(ip)
                 } else {
@@ -292,20 +305,24 @@ impl Backend for Ipvs {
         let frontends: Vec<Frontend> = frontends
             .filter(|frontend| families.contains(&frontend.key.family()))
             .collect();
-        self.learn(frontends.iter())?;
+        self.probe_schedulers(frontends.iter())?;
+
         let (balancer, mut tables, host) = self.observe()?;
         if from_scratch {
             tables.rebuild = self.families.iter().copied().collect();
             tables.elements.clear();
         }
+
         let mut state = State::new(frontends.into_iter(), host);
         let (mut plan, stale) = state.converge(&balancer, tables, &self.state);
         self.claim_sysctls();
         plan.sysctls = self.wrong_sysctls()?;
         plan.restore = self.unneeded_sysctls();
         plan.timeouts = self.wrong_timeouts()?;
+
         self.state = state;
         tracing::trace!(%plan, "converge");
+
         loopback::prepare(&mut self.kernel.links, &self.families);
         let report = self.apply(&plan, &stale)?;
         self.verify_at = Some(Instant::now() + VERIFY_INTERVAL);
@@ -314,9 +331,10 @@ impl Backend for Ipvs {
 
     fn change(&mut self, mut changes: Vec<(FrontendKey, Option<Frontend>)>) -> Result<Report, BackendError> {
         changes.retain(|(key, _)| self.families.contains(&key.family()));
-        if self.learn(changes.iter().filter_map(|(_, frontend)| frontend.as_ref()))? {
+        if self.probe_schedulers(changes.iter().filter_map(|(_, frontend)| frontend.as_ref()))? {
             self.state.learn(&self.schedulers.lacking);
         }
+
         let (plan, stale) = self.state.change(changes);
         tracing::trace!(%plan, "change");
         Ok(self.apply(&plan, &stale)?)
@@ -334,7 +352,8 @@ impl Backend for Ipvs {
     fn configure(&mut self, host: &HostSettings) -> bool {
         let node = host.addresses.iter().copied().collect();
         let changed = self.networks.configure(host) || self.node != node || self.tuning != host.tuning;
-        (self.node, self.tuning) = (node, host.tuning);
+        self.node = node;
+        self.tuning = host.tuning;
         changed
     }
 
@@ -354,10 +373,8 @@ impl Backend for Ipvs {
     }
 
     fn touched(&mut self) -> Result<bool, BackendError> {
-        let (port, mut touched) = (
-            self.kernel.tables.port(),
-            self.routes.has_lost(&loopback::STAND_INS),
-        );
+        let port = self.kernel.tables.port();
+        let mut touched = self.routes.has_lost(&loopback::STAND_INS);
         self.watch
             .drain(|event| match event {
                 nft::Event::Changed { table, port: by } => {
@@ -366,6 +383,7 @@ impl Backend for Ipvs {
                 nft::Event::Overrun => touched = true,
             })
             .map_err(Error::Tables)?;
+
         let mut events = Vec::new();
         self.listener
             .drain(|event| events.push(event))

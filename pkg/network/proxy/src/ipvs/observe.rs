@@ -13,6 +13,7 @@ use super::desired::ElementKey;
 use super::layout;
 use super::loopback;
 use super::plan::{Balancer, ObservedService, Tables};
+use crate::model::is_link_local;
 use crate::nftables::elements::List;
 use crate::nftables::layout::Networks;
 
@@ -37,31 +38,35 @@ pub(super) fn addresses(rt: &mut Rtnl) -> Result<Addresses, rt::Error> {
         if is_link_local(ip) {
             continue;
         }
+
         if Some(address.link) == link {
             addresses.bound.insert(ip);
         } else {
             addresses.others.insert(ip);
         }
     }
-    Ok(addresses)
-}
 
-/// Every IPv6 link has such an address, including those of pods.
-pub(super) fn is_link_local(ip: IpAddr) -> bool {
-    matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
+    Ok(addresses)
 }
 
 /// The addresses for node ports.
 pub(super) fn node_ports_on(addresses: &Addresses, networks: &Networks) -> BTreeSet<IpAddr> {
-    let answers = |ip: &IpAddr| {
-        loopback::can_answer(*ip)
-            && !networks.services.iter().any(|net| net.contains(ip))
-            && networks
-                .node_ports
-                .as_ref()
-                .is_none_or(|nets| nets.iter().any(|net| net.contains(ip)))
-    };
-    addresses.others.iter().copied().filter(answers).collect()
+    addresses
+        .others
+        .iter()
+        .copied()
+        .filter(|ip| serves_node_ports(*ip, networks))
+        .collect()
+}
+
+fn serves_node_ports(ip: IpAddr, networks: &Networks) -> bool {
+    if !loopback::can_answer(ip) || networks.services.iter().any(|net| net.contains(&ip)) {
+        return false;
+    }
+    networks
+        .node_ports
+        .as_ref()
+        .is_none_or(|nets| nets.iter().any(|net| net.contains(&ip)))
 }
 
 pub(super) fn balancer(
@@ -73,8 +78,8 @@ pub(super) fn balancer(
         let Identity::Address(at) = service.identity else {
             continue;
         };
-        let destinations = socket.destinations(service.identity)?;
-        let destinations = destinations
+        let destinations = socket
+            .destinations(service.identity)?
             .into_iter()
             .map(|(destination, connections)| (destination.at, (destination, Some(connections))))
             .collect();
@@ -86,6 +91,7 @@ pub(super) fn balancer(
             },
         );
     }
+
     Ok(Balancer {
         link: addresses.link.is_some(),
         bound: addresses.bound.clone(),
@@ -107,6 +113,7 @@ pub(super) fn tables(
             tables.rebuild.insert(family);
             continue;
         }
+
         for (set, _) in layout::SETS {
             set.read(
                 socket,
@@ -118,6 +125,7 @@ pub(super) fn tables(
             )?;
         }
     }
+
     Ok(tables)
 }
 
@@ -129,10 +137,16 @@ pub(super) fn listed(socket: &mut Socket, family: Family) -> Result<BTreeSet<Vir
         socket,
         family,
         &layout::table(family),
-        |element_key: ElementKey, _, _| found.extend(element_key.frontend()),
+        |element_key: ElementKey, _, _| {
+            if let Some(at) = element_key.frontend() {
+                found.insert(at);
+            }
+        },
     );
+
     match result {
+        Ok(()) => Ok(found),
         Err(error) if matches!(error.errno(), Some(Errno::ENOENT | Errno::EAFNOSUPPORT)) => Ok(found),
-        result => result.map(|()| found),
+        Err(error) => Err(error),
     }
 }

@@ -20,6 +20,7 @@ use svcnet_netlink::ipvs::{Connections, Destination, Identity, Operation, Servic
 use svcnet_netlink::nft::{Family, comment_kept};
 use svcnet_runtime::ops::shrink::Shrink as _;
 
+use super::compare::{compare, compare_elements, element_keys, held, is_idle};
 use super::desired::{self, DesiredService, ElementKey, Host};
 use super::schedule::Lacking;
 use super::stale::StaleConnections;
@@ -64,34 +65,36 @@ impl Plan {
     }
 
     pub fn len(&self) -> usize {
-        let elements = |e: &Elements| e.deletes.len() + e.adds.len();
         self.sysctls.len()
             + self.restore.len()
             + usize::from(self.timeouts.is_some())
             + self.rebuild.len()
-            + elements(&self.before)
+            + self.before.len()
             + usize::from(self.add_link)
             + self.unbind.len()
             + self.ops.len()
             + self.bind.len()
-            + elements(&self.after)
+            + self.after.len()
     }
 
     /// Assigns elements to the two transactions, after links and addresses were planned.
-    fn kind(&mut self, deletes: Vec<ElementKey>, adds: Vec<(ElementKey, Arc<str>)>, after: &State) {
-        let stays_bound = |ip: IpAddr| after.binds(ip) && !self.bind.contains(&ip);
-        let replaced: BTreeSet<ElementKey> = {
-            let deleted: BTreeSet<ElementKey> = deletes.iter().copied().collect();
-            adds.iter()
-                .map(|(element_key, _)| *element_key)
-                .filter(|element_key| deleted.contains(element_key))
-                .collect()
-        };
+    fn assign_elements(
+        &mut self,
+        deletes: Vec<ElementKey>,
+        adds: Vec<(ElementKey, Arc<str>)>,
+        after: &State,
+    ) {
+        let deleted: BTreeSet<ElementKey> = deletes.iter().copied().collect();
+        let replaced: BTreeSet<ElementKey> = adds
+            .iter()
+            .map(|(element_key, _)| *element_key)
+            .filter(|element_key| deleted.contains(element_key))
+            .collect();
         for element_key in deletes {
             let first = replaced.contains(&element_key)
                 || match element_key {
                     // The service is deleted, and the same port of the host must remain unreachable.
-                    ElementKey::Frontend(List::Frontends, at) => stays_bound(at.ip),
+                    ElementKey::Frontend(List::Frontends, at) => self.stays_bound(at.ip, after),
                     // The kernel rejects overlapping ranges.
                     ElementKey::Source(at, _) => after.restricts(at),
                     _ => false,
@@ -99,6 +102,7 @@ impl Plan {
             let elements = if first { &mut self.before } else { &mut self.after };
             elements.deletes.push(element_key);
         }
+
         let added: BTreeSet<Identity> = self
             .ops
             .iter()
@@ -110,13 +114,14 @@ impl Plan {
         for (element_key, name) in adds {
             let last = match element_key {
                 ElementKey::Frontend(List::Frontends, at) => {
-                    stays_bound(at.ip) && added.contains(&Identity::Address(at))
+                    self.stays_bound(at.ip, after) && added.contains(&Identity::Address(at))
                 }
                 _ => false,
             };
             let elements = if last { &mut self.after } else { &mut self.before };
             elements.adds.push((element_key, name));
         }
+
         for elements in [&mut self.before, &mut self.after] {
             elements.deletes.sort_unstable();
             elements
@@ -124,9 +129,12 @@ impl Plan {
                 .sort_unstable_by_key(|(element_key, _)| *element_key);
         }
     }
-}
 
-impl Plan {
+    /// Whether the address is on our link both before and after this plan.
+    fn stays_bound(&self, ip: IpAddr, after: &State) -> bool {
+        after.binds(ip) && !self.bind.contains(&ip)
+    }
+
     /// A description of each operation, in order.
     pub fn operations(&self) -> Vec<String> {
         let mut all = Vec::new();
@@ -136,23 +144,32 @@ impl Plan {
                 .map(|(name, value)| format!("sysctl {name} = {value}")),
         );
         all.extend(self.restore.iter().map(|name| format!("restore sysctl {name}")));
-        all.extend(self.timeouts.iter().map(|timeouts| format!("set {timeouts}")));
+        if let Some(timeouts) = self.timeouts {
+            all.push(format!("set {timeouts}"));
+        }
         all.extend(
             self.rebuild
                 .iter()
                 .map(|family| format!("table {family}: recreate")),
         );
         all.extend(self.before.operations());
-        all.extend(self.add_link.then(|| "add the link".into()));
+        if self.add_link {
+            all.push("add the link".into());
+        }
         all.extend(self.unbind.iter().map(|ip| format!("delete {ip} from the link")));
         all.extend(self.ops.iter().map(ToString::to_string));
         all.extend(self.bind.iter().map(|ip| format!("add {ip} to the link")));
         all.extend(self.after.operations());
+
         all
     }
 }
 
 impl Elements {
+    fn len(&self) -> usize {
+        self.deletes.len() + self.adds.len()
+    }
+
     fn operations(&self) -> impl Iterator<Item = String> + '_ {
         let adds = self.adds.iter().map(|(element_key, name)| match &**name {
             "" => format!("+ {element_key}"),
@@ -201,6 +218,26 @@ pub struct Tables {
     pub listed: BTreeSet<Virtual>,
 }
 
+impl Tables {
+    /// Plans a desired element, and removes it from the observed ones so that only stale elements remain.
+    fn plan_element(
+        &mut self,
+        element_key: ElementKey,
+        name: &Arc<str>,
+        deletes: &mut Vec<ElementKey>,
+        adds: &mut Vec<(ElementKey, Arc<str>)>,
+    ) {
+        match self.elements.remove(&element_key) {
+            Some(comment) if comment.as_deref().unwrap_or_default() == comment_kept(name) => {}
+            Some(_) => {
+                deletes.push(element_key);
+                adds.push((element_key, name.clone()));
+            }
+            None => adds.push((element_key, name.clone())),
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub struct State {
     host: Host,
@@ -218,11 +255,12 @@ impl State {
             ..Self::default()
         };
         state.frontends = frontends.map(|frontend| (frontend.key, frontend)).collect();
+
         let mut shared = UseCounts::default();
         for (_, wanted) in state.all() {
-            element_keys(Some(&wanted), true)
-                .into_iter()
-                .for_each(|element_key| shared.add(element_key));
+            for element_key in element_keys(Some(&wanted), true) {
+                shared.add(element_key);
+            }
         }
         state.shared = shared;
         state
@@ -266,9 +304,10 @@ impl State {
     /// Iterates over every virtual service once.
     fn all(&self) -> impl Iterator<Item = (Virtual, DesiredService)> + '_ {
         self.frontends.values().flat_map(move |frontend| {
-            let all = desired::virtuals(frontend.key, &self.host).into_iter();
-            let owned = all.filter(|at| self.frontend_of(*at) == Some(frontend.key));
-            owned.map(move |at| (at, desired::wanted(at, frontend, &self.host)))
+            desired::virtuals(frontend.key, &self.host)
+                .into_iter()
+                .filter(|at| self.frontend_of(*at) == Some(frontend.key))
+                .map(move |at| (at, desired::wanted(at, frontend, &self.host)))
         })
     }
 
@@ -285,6 +324,7 @@ impl State {
         };
         let mut stale = StaleConnections::default();
         let mut draining = BTreeMap::new();
+
         for (at, wanted) in self.all() {
             let held = observed.services.get(&at);
             stale.add(at, held, Some(&wanted));
@@ -293,12 +333,14 @@ impl State {
                 draining.insert(at, drains);
             }
         }
+
         for (at, held) in &observed.services {
             if self.wanted(*at).is_none() && is_ours(*at) {
                 stale.add(*at, Some(held), None);
                 compare(*at, Some(held), None, &mut plan.ops);
             }
         }
+
         self.draining = draining;
         plan.unbind = observed
             .bound
@@ -306,12 +348,15 @@ impl State {
             .copied()
             .filter(|ip| !self.binds(*ip))
             .collect();
-        let bound = self.shared.0.keys().filter_map(|element_key| match element_key {
-            ElementKey::Bound(ip) => Some(*ip),
-            _ => None,
-        });
-        plan.bind = bound.filter(|ip| !observed.bound.contains(ip)).collect();
+        for element_key in self.shared.0.keys() {
+            if let ElementKey::Bound(ip) = element_key
+                && !observed.bound.contains(ip)
+            {
+                plan.bind.push(*ip);
+            }
+        }
         plan.bind.sort_unstable();
+
         (plan, stale)
     }
 
@@ -324,36 +369,31 @@ impl State {
         previous: &Self,
     ) -> (Plan, StaleConnections) {
         let listed = std::mem::take(&mut tables.listed);
-        let is_ours = |at: Virtual| {
+        let (mut plan, stale) = self.balance(balancer, |at| {
             balancer.bound.contains(&at.ip) || listed.contains(&at) || previous.wanted(at).is_some()
-        };
-        let (mut plan, stale) = self.balance(balancer, is_ours);
+        });
         plan.rebuild = std::mem::take(&mut tables.rebuild);
-        let nameless: Arc<str> = "".into();
-        let (mut deletes, mut adds) = (Vec::new(), Vec::new());
-        let mut want = |element_key: ElementKey, name: &Arc<str>| match tables.elements.remove(&element_key) {
-            Some(comment) if comment.as_deref().unwrap_or_default() == comment_kept(name) => {}
-            Some(_) => {
-                deletes.push(element_key);
-                adds.push((element_key, name.clone()));
-            }
-            None => adds.push((element_key, name.clone())),
-        };
+
+        let mut deletes = Vec::new();
+        let mut adds = Vec::new();
         for (_, wanted) in self.all() {
-            element_keys(Some(&wanted), false)
-                .into_iter()
-                .for_each(|element_key| want(element_key, &wanted.name));
+            for element_key in element_keys(Some(&wanted), false) {
+                tables.plan_element(element_key, &wanted.name, &mut deletes, &mut adds);
+            }
         }
+        let nameless: Arc<str> = "".into();
         for element_key in self.shared.0.keys() {
-            want(*element_key, &nameless);
+            tables.plan_element(*element_key, &nameless, &mut deletes, &mut adds);
         }
+
         for element_key in tables.elements.into_keys() {
             match element_key {
                 ElementKey::Hairpin(_) => self.unused_hairpins.start(element_key),
                 element_key => deletes.push(element_key),
             }
         }
-        plan.kind(deletes, adds, self);
+
+        plan.assign_elements(deletes, adds, self);
         (plan, stale)
     }
 
@@ -365,22 +405,28 @@ impl State {
             .collect();
         let before: Vec<(Virtual, Option<DesiredService>)> =
             touched.into_iter().map(|at| (at, self.wanted(at))).collect();
+
         for (key, frontend) in changes {
             match frontend {
-                Some(frontend) => drop(self.frontends.insert(key, frontend)),
-                None => drop(self.frontends.remove(&key)),
+                Some(frontend) => _ = self.frontends.insert(key, frontend),
+                None => _ = self.frontends.remove(&key),
             }
         }
         self.frontends.shrink_if_sparse();
-        let (mut plan, mut stale) = (Plan::default(), StaleConnections::default());
-        let (mut deletes, mut adds) = (Vec::new(), Vec::new());
+
+        let mut plan = Plan::default();
+        let mut stale = StaleConnections::default();
+        let mut deletes = Vec::new();
+        let mut adds = Vec::new();
         let mut shared = BTreeMap::new();
         let mut gone = Vec::new();
+
         for (at, before) in before {
             let after = self.wanted(at);
             if before == after {
                 continue;
             }
+
             let drains = self.draining.remove(&at).unwrap_or_default();
             let held = before.as_ref().map(|before| held(at, before, &drains));
             stale.add(at, held.as_ref(), after.as_ref());
@@ -389,14 +435,17 @@ impl State {
             if !drains.is_empty() {
                 self.draining.insert(at, drains);
             }
+
             self.shared.replace(
                 &element_keys(before.as_ref(), true),
                 &element_keys(after.as_ref(), true),
                 &mut shared,
             );
-            compare_slots(before.as_ref(), after.as_ref(), &mut deletes, &mut adds);
+            compare_elements(before.as_ref(), after.as_ref(), &mut deletes, &mut adds);
         }
+
         plan.ops.append(&mut gone);
+
         for (element_key, was) in shared {
             match (was, self.shared.contains(&element_key), element_key) {
                 (false, true, ElementKey::Hairpin(_)) if self.unused_hairpins.cancel(&element_key) => {}
@@ -410,7 +459,8 @@ impl State {
                 list.push(ip);
             }
         }
-        plan.kind(deletes, adds, self);
+
+        plan.assign_elements(deletes, adds, self);
         (plan, stale)
     }
 
@@ -428,6 +478,7 @@ impl State {
         let Some(draining) = self.draining.get_mut(&at) else {
             return Vec::new();
         };
+
         let mut ops = Vec::new();
         draining.retain(|endpoint| {
             let found = observed
@@ -441,120 +492,12 @@ impl State {
                 found => found.is_some(),
             }
         });
+
         if draining.is_empty() {
             self.draining.remove(&at);
         }
         ops
     }
-}
-
-/// The keys of either the shared or the exclusive elements of a virtual service.
-fn element_keys(wanted: Option<&DesiredService>, shared: bool) -> BTreeSet<ElementKey> {
-    let element_keys = wanted.into_iter().flat_map(|wanted| &wanted.element_keys);
-    element_keys
-        .copied()
-        .filter(|element_key| element_key.frontend().is_none() == shared)
-        .collect()
-}
-
-fn is_idle(connections: &Connections) -> bool {
-    connections.active == 0 && connections.inactive == 0
-}
-
-fn service(at: Virtual, wanted: &DesiredService) -> Service {
-    Service {
-        identity: Identity::Address(at),
-        scheduler: wanted.scheduler.into(),
-        flags: wanted.flags,
-        persistence: wanted.persistence,
-    }
-}
-
-/// The state of a virtual service in the kernel after a plan is applied.
-fn held(at: Virtual, wanted: &DesiredService, draining: &BTreeSet<SocketAddr>) -> ObservedService {
-    let weights = wanted.destinations.iter().map(|(at, weight)| (*at, *weight));
-    let weights = weights.chain(draining.iter().map(|at| (*at, 0)));
-    ObservedService {
-        service: service(at, wanted),
-        destinations: weights
-            .map(|(at, weight)| (at, (Destination::masquerade(at, weight), None)))
-            .collect(),
-    }
-}
-
-/// Adds the operations between two states of a virtual service, and returns the endpoints that drain from now
-/// on.
-fn compare(
-    at: Virtual,
-    held: Option<&ObservedService>,
-    wanted: Option<&DesiredService>,
-    ops: &mut Vec<Operation>,
-) -> BTreeSet<SocketAddr> {
-    let identity = Identity::Address(at);
-    let mut draining = BTreeSet::new();
-    let Some(wanted) = wanted else {
-        ops.extend(held.map(|_| Operation::DeleteService(identity)));
-        return draining;
-    };
-    let service = service(at, wanted);
-    match held {
-        None => ops.push(Operation::AddService(service)),
-        Some(held) if held.service != service => ops.push(Operation::SetService(service)),
-        Some(_) => {}
-    }
-    let none = BTreeMap::new();
-    let there = held.map_or(&none, |held| &held.destinations);
-    for (endpoint, weight) in &wanted.destinations {
-        let right = Destination::masquerade(*endpoint, *weight);
-        match there.get(endpoint) {
-            None => ops.push(Operation::AddDestination(identity, right)),
-            Some((destination, _)) if *destination != right => {
-                ops.push(Operation::SetDestination(identity, right))
-            }
-            Some(_) => {}
-        }
-    }
-    for (endpoint, (destination, connections)) in there {
-        if wanted.destinations.contains_key(endpoint) {
-            continue;
-        }
-        let takes_new = destination.weight != 0;
-        // The counters lag, so trust them only if the endpoint received no new connections.
-        let is_idle = !takes_new && connections.as_ref().is_some_and(is_idle);
-        if !wanted.drains || is_idle {
-            ops.push(Operation::DeleteDestination(identity, *endpoint));
-            continue;
-        }
-        draining.insert(*endpoint);
-        if takes_new {
-            let destination = Destination {
-                weight: 0,
-                ..*destination
-            };
-            ops.push(Operation::SetDestination(identity, destination));
-        }
-    }
-    draining
-}
-
-/// Adds the changes to the exclusive elements between two states of a virtual service.
-fn compare_slots(
-    before: Option<&DesiredService>,
-    after: Option<&DesiredService>,
-    deletes: &mut Vec<ElementKey>,
-    adds: &mut Vec<(ElementKey, Arc<str>)>,
-) {
-    let name_changed = before.map(|w| &w.name) != after.map(|w| &w.name);
-    let (old, new) = (element_keys(before, false), element_keys(after, false));
-    deletes.extend(
-        old.iter()
-            .filter(|element_key| name_changed || !new.contains(element_key)),
-    );
-    let name: Arc<str> = after.map_or_else(|| "".into(), |wanted| wanted.name.clone());
-    let fresh = new
-        .iter()
-        .filter(|element_key| name_changed || !old.contains(element_key));
-    adds.extend(fresh.map(|element_key| (*element_key, name.clone())));
 }
 
 #[cfg(test)]

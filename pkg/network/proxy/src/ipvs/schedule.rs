@@ -21,6 +21,7 @@ pub(crate) fn nearest<'a>(
     if wanted != Scheduler::Random && !lacking.contains(name) {
         return name;
     }
+
     let mut weights = endpoints.into_iter().map(|endpoint| endpoint.weight);
     let first = weights.next();
     if weights.all(|weight| Some(weight) == first) {

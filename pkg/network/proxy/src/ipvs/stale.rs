@@ -36,11 +36,13 @@ impl StaleConnections {
         if !Protocol::from_number(at.protocol).is_some_and(Protocol::outlives_endpoints) {
             return;
         }
+
         let old: BTreeSet<SocketAddr> =
             before.map_or_else(BTreeSet::new, |held| held.destinations.keys().copied().collect());
         let new: BTreeSet<SocketAddr> = after.map_or_else(BTreeSet::new, |wanted| {
             wanted.destinations.keys().copied().collect()
         });
+
         if new.is_empty() {
             if !old.is_empty() {
                 self.0.insert(at, StaleEndpoints::To(old));
@@ -62,6 +64,7 @@ impl StaleConnections {
                 cleared += usize::from(conntrack::delete(socket, &entry)?);
             }
         }
+
         Ok(cleared)
     }
 
@@ -72,6 +75,7 @@ impl StaleConnections {
             protocol: entry.original.protocol,
             port: to.port(),
         };
+
         match self.0.get(&at) {
             Some(StaleEndpoints::NotTo(right)) => !right.contains(&entry.reply.source),
             Some(StaleEndpoints::To(wrong)) => wrong.contains(&entry.reply.source),

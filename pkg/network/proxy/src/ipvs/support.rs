@@ -7,6 +7,7 @@ use svcnet_netlink::nft::{self, Batch, Family, Socket, Table};
 use svcnet_netlink::sysctl;
 
 use super::{Error, LINK, SYSCTLS, Unavailable, layout, loopback, observe};
+use crate::nftables::is_family_unsupported;
 
 /// A temporary link that probes for dummy link support.
 const PROBE_LINK: &str = "svcnet-dummy";
@@ -18,31 +19,38 @@ pub(super) const PROBE_MARK_BESIDE: u32 = PROBE_MARK + 1;
 
 /// Whether this host can use IPVS. Creates a temporary link.
 pub fn probe() -> Result<(), Unavailable> {
-    let other = |error: Error| match &error {
-        Error::Balancer(refused) if refused.errno() == Some(Errno::EPERM) => Unavailable::NotPermitted,
-        _ => Unavailable::Kernel(Box::new(error)),
-    };
     let mut socket = kernel::Socket::open()
-        .map_err(|e| other(e.into()))?
+        .map_err(unavailable)?
         .ok_or(Unavailable::NoIpvs)?;
-    socket.info().map_err(|e| other(e.into()))?;
+    socket.info().map_err(unavailable)?;
+
     match sysctl::read(SYSCTLS[0].0) {
+        Ok(_) => {}
         Err(error) if error.is_gone() => return Err(Unavailable::NoConntrack),
-        result => drop(result.map_err(|e| other(e.into()))?),
+        Err(error) => return Err(unavailable(error)),
     }
-    let mut links = Rtnl::open().map_err(|e| other(e.into()))?;
-    if links.link(LINK).map_err(|e| other(e.into()))?.is_none() {
+
+    let mut links = Rtnl::open().map_err(unavailable)?;
+    if links.link(LINK).map_err(unavailable)?.is_none() {
         match links.add_dummy(PROBE_LINK) {
             Ok(()) => {}
             Err(error) if error.is_exists() => {}
             Err(error) if error.is_unsupported() => return Err(Unavailable::NoDummy),
-            Err(error) => return Err(other(error.into())),
+            Err(error) => return Err(unavailable(error)),
         }
-        links.delete_link_named(PROBE_LINK).map_err(|e| other(e.into()))?;
+        links.delete_link_named(PROBE_LINK).map_err(unavailable)?;
     }
-    let mut tables = Socket::open().map_err(|e| other(e.into()))?;
-    families(&mut tables).map_err(|e| other(e.into()))?;
+
+    let mut tables = Socket::open().map_err(unavailable)?;
+    families(&mut tables).map_err(unavailable)?;
     Ok(())
+}
+
+fn unavailable(error: impl Into<Error>) -> Unavailable {
+    match error.into() {
+        Error::Balancer(refused) if refused.errno() == Some(Errno::EPERM) => Unavailable::NotPermitted,
+        error => Unavailable::Kernel(Box::new(error)),
+    }
 }
 
 /// Whether [`cleanup`] has anything to delete.
@@ -56,21 +64,29 @@ pub fn is_there() -> Result<bool, Error> {
 /// Deletes our virtual services, link and tables, and returns whether any existed. Services of other programs
 /// stay. Kernel parameters stay too: [`Config::sysctls`] has their original values.
 pub fn cleanup() -> Result<bool, Error> {
-    let (mut links, mut tables) = (Rtnl::open()?, Socket::open()?);
+    let mut links = Rtnl::open()?;
+    let mut tables = Socket::open()?;
     let mut any = false;
+
     if let Some(mut socket) = kernel::Socket::open()? {
         let bound = observe::addresses(&mut links)?.bound;
         let mut listed = observe::listed(&mut tables, Family::Ip)?;
         listed.extend(observe::listed(&mut tables, Family::Ip6)?);
-        let services = socket.services()?.into_iter().map(|service| service.identity);
-        let ours = services.filter(|identity| match identity {
-            Identity::Address(at) => bound.contains(&at.ip) || listed.contains(at),
-            Identity::Mark { mark, .. } => [PROBE_MARK, PROBE_MARK_BESIDE].contains(mark),
-        });
-        let ops: Vec<Operation> = ours.map(Operation::DeleteService).collect();
+
+        let ops: Vec<Operation> = socket
+            .services()?
+            .into_iter()
+            .map(|service| service.identity)
+            .filter(|identity| match identity {
+                Identity::Address(at) => bound.contains(&at.ip) || listed.contains(at),
+                Identity::Mark { mark, .. } => [PROBE_MARK, PROBE_MARK_BESIDE].contains(mark),
+            })
+            .map(Operation::DeleteService)
+            .collect();
         any |= !ops.is_empty();
         socket.apply(&ops)?;
     }
+
     if links.link(LINK)?.is_some() {
         links.delete_link_named(LINK)?;
         any = true;
@@ -78,6 +94,7 @@ pub fn cleanup() -> Result<bool, Error> {
     for family in [Family::Ip, Family::Ip6] {
         any |= tables.remove(&layout::table(family))?;
     }
+
     loopback::clean_up(&mut links);
     Ok(any)
 }
@@ -88,14 +105,13 @@ pub(super) fn families(socket: &mut Socket) -> Result<Vec<Family>, nft::Error> {
     let disabled = sysctl::read("net/ipv6/conf/default/disable_ipv6").is_ok_and(|value| value != "0");
     let mut batch = Batch::new();
     batch.remove_table(&Table::new(Family::Ip6, PROBE_LINK));
+
     match socket.commit(batch) {
-        Ok(()) if !disabled => return Ok(vec![Family::Ip, Family::Ip6]),
-        Err(error) if !matches!(error.errno(), Some(Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT)) => {
-            return Err(error);
-        }
-        _ => {}
+        Ok(()) if disabled => Ok(vec![Family::Ip]),
+        Ok(()) => Ok(vec![Family::Ip, Family::Ip6]),
+        Err(error) if is_family_unsupported(&error) => Ok(vec![Family::Ip]),
+        Err(error) => Err(error),
     }
-    Ok(vec![Family::Ip])
 }
 
 /// Probes for a scheduler by creating a service for an unused fwmark.
@@ -114,6 +130,7 @@ pub(super) fn has_scheduler(
         flags: Flags::default(),
         persistence: None,
     };
+
     match socket.apply(&[Operation::AddService(service)]) {
         Ok(_) => socket.apply(&[Operation::DeleteService(identity)]).map(|_| true),
         Err(error) if error.errno() == Some(Errno::ENOENT) => Ok(false),

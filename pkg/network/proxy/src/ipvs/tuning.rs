@@ -34,59 +34,78 @@ impl fmt::Display for SetTimeouts {
 impl SetTimeouts {
     /// Plans the timeouts, given the recorded original values in `noted`. Returns `None` if nothing needs to
     /// change.
-    fn plan(wanted: Timeouts, is: kernel::Timeouts, noted: Option<kernel::Timeouts>) -> Option<Self> {
-        let before = noted.unwrap_or(is);
+    fn plan(wanted: Timeouts, current: kernel::Timeouts, noted: Option<kernel::Timeouts>) -> Option<Self> {
+        let before = noted.unwrap_or(current);
         let to = wanted.or(before);
-        let previous = (wanted != Timeouts::default()).then_some(before);
-        // Also deletes a record that is no longer needed.
-        (to != is || (noted.is_some() && previous.is_none())).then_some(Self { to, previous })
+        let previous = if wanted == Timeouts::default() {
+            None
+        } else {
+            Some(before)
+        };
+
+        let has_obsolete_record = noted.is_some() && previous.is_none();
+        if to == current && !has_obsolete_record {
+            return None;
+        }
+        Some(Self { to, previous })
     }
 
     pub(super) fn apply(self, socket: &mut kernel::Socket, sysctls: Option<&Sysctls>) -> Result<(), Error> {
-        if let (Some(sysctls), Some(previous)) = (sysctls, self.previous) {
-            sysctls.note(NOTE, &words(previous))?;
+        if let Some(sysctls) = sysctls
+            && let Some(previous) = self.previous
+        {
+            sysctls.note(NOTE, &format_record(previous))?;
         }
+
         socket.set_timeouts(self.to)?;
-        if let (Some(sysctls), None) = (sysctls, self.previous) {
+
+        if let Some(sysctls) = sysctls
+            && self.previous.is_none()
+        {
             sysctls.delete_note(NOTE)?;
         }
         Ok(())
     }
 }
 
-fn words(timeouts: kernel::Timeouts) -> String {
+fn format_record(timeouts: kernel::Timeouts) -> String {
     format!("{} {} {}", timeouts.tcp, timeouts.tcp_fin, timeouts.udp)
 }
 
 fn noted(sysctls: &Sysctls) -> Option<kernel::Timeouts> {
-    read_words(sysctls.former().get(NOTE)?)
+    parse_record(sysctls.former().get(NOTE)?)
 }
 
-fn read_words(words: &str) -> Option<kernel::Timeouts> {
+fn parse_record(words: &str) -> Option<kernel::Timeouts> {
     let mut numbers = words.split(' ').map(str::parse);
-    let mut next = || numbers.next()?.ok();
     Some(kernel::Timeouts {
-        tcp: next()?,
-        tcp_fin: next()?,
-        udp: next()?,
+        tcp: numbers.next()?.ok()?,
+        tcp_fin: numbers.next()?.ok()?,
+        udp: numbers.next()?.ok()?,
     })
 }
 
 /// Restores the original timeouts, and returns whether any changed.
 pub(crate) fn restore(sysctls: &Sysctls) -> Result<bool, Error> {
-    let (Some(previous), Some(mut socket)) = (noted(sysctls), kernel::Socket::open()?) else {
+    let Some(mut socket) = kernel::Socket::open()? else {
         return Ok(false);
     };
-    let is = socket.timeouts()?;
-    if let Some(set) = SetTimeouts::plan(Timeouts::default(), is, Some(previous)) {
+    let Some(previous) = noted(sysctls) else {
+        return Ok(false);
+    };
+
+    let current = socket.timeouts()?;
+    if let Some(set) = SetTimeouts::plan(Timeouts::default(), current, Some(previous)) {
         set.apply(&mut socket, Some(sysctls))?;
     }
-    Ok(is != previous)
+    Ok(current != previous)
 }
 
 /// Sets the timeouts recorded under [`NOTE`]. Ignores invalid records, and does nothing without IPVS.
 pub fn put_back_timeouts(words: &str) -> Result<(), Error> {
-    if let (Some(previous), Some(mut socket)) = (read_words(words), kernel::Socket::open()?) {
+    if let Some(mut socket) = kernel::Socket::open()?
+        && let Some(previous) = parse_record(words)
+    {
         socket.set_timeouts(previous)?;
     }
     Ok(())
@@ -100,6 +119,7 @@ impl Ipvs {
         } else {
             &[]
         };
+
         let mut wrong = Vec::new();
         for (name, value) in SYSCTLS.iter().chain(strict) {
             if sysctl::read(name)? != *value {
@@ -132,9 +152,9 @@ impl Ipvs {
 
     /// The timeouts to set, if they differ.
     pub(super) fn wrong_timeouts(&mut self) -> Result<Option<SetTimeouts>, Error> {
-        let is = self.kernel.balancer.timeouts()?;
+        let current = self.kernel.balancer.timeouts()?;
         let noted = self.sysctls.as_ref().and_then(noted);
-        Ok(SetTimeouts::plan(self.tuning.timeouts, is, noted))
+        Ok(SetTimeouts::plan(self.tuning.timeouts, current, noted))
     }
 }
 
@@ -149,9 +169,9 @@ mod tests {
             tcp_fin: 120,
             udp: 300,
         };
-        assert_eq!(read_words(&words(timeouts)), Some(timeouts));
+        assert_eq!(parse_record(&format_record(timeouts)), Some(timeouts));
         for words in ["", "900 120", "900 120 x", "900s 120s 300s"] {
-            assert_eq!(read_words(words), None, "{words}");
+            assert_eq!(parse_record(words), None, "{words}");
         }
     }
 

@@ -44,6 +44,7 @@ impl ConfigMapWatch {
             .as_deref()
             .and_then(|text| KubeProxyConfig::parse(text).ok());
         let (configs, receiver) = watch::channel(config);
+
         let source = Self {
             client,
             file,
@@ -59,6 +60,7 @@ impl ConfigMapWatch {
         let mut reported = false;
         loop {
             self.watch().await;
+
             // Watching is forbidden, but reading may be allowed.
             let api = self.api();
             let pause = match api.get_opt(CONFIG_MAP).await {
@@ -79,6 +81,7 @@ impl ConfigMapWatch {
                     FORBIDDEN_RETRY_INTERVAL
                 }
             };
+
             tokio::time::sleep(pause).await;
         }
     }
@@ -126,11 +129,13 @@ impl ConfigMapWatch {
                 .and_then(|text| Ok((text.to_string(), KubeProxyConfig::parse(text)?)))
                 .map_err(|error| error.to_string()),
         };
+
         match parsed {
             Ok((text, config)) => {
                 let iptables = config.iptables;
                 self.error = None;
                 self.file.store(text.into_bytes());
+
                 let changed = self.configs.send_if_modified(|now| {
                     let changed = now.as_ref() != Some(&config);
                     *now = Some(config);
@@ -148,6 +153,7 @@ impl ConfigMapWatch {
                 if self.error.as_ref() == Some(&why) {
                     return;
                 }
+
                 tracing::warn!(
                     object.kind = "ConfigMap",
                     object.ns = NAMESPACE_SYSTEM,
@@ -155,6 +161,7 @@ impl ConfigMapWatch {
                     reason = why,
                     "invalid proxy configuration, keeping the last valid one"
                 );
+
                 let uid = found.and_then(|object| object.metadata.uid);
                 let about = reference::<ConfigMap>(
                     &ObjectKey::new(NAMESPACE_SYSTEM, CONFIG_MAP),

@@ -65,19 +65,29 @@ struct Ipvs {
 impl Ipvs {
     /// The configured timeouts; `None` if all of them keep the kernel's values.
     fn timeouts(&self) -> Result<Option<Timeouts>, Error> {
-        let seconds = |field, text: &Option<String>| {
-            let text = text.as_deref().map(str::trim).filter(|text| !text.is_empty());
-            let seconds = text.map(Timeouts::seconds).transpose();
-            let seconds = seconds.map_err(|why| Error::Timeout(field, why))?;
-            Ok::<u32, Error>(seconds.unwrap_or_default())
-        };
         let timeouts = Timeouts {
-            tcp: seconds("tcpTimeout", &self.tcp_timeout)?,
-            tcp_fin: seconds("tcpFinTimeout", &self.tcp_fin_timeout)?,
-            udp: seconds("udpTimeout", &self.udp_timeout)?,
+            tcp: timeout_seconds("tcpTimeout", self.tcp_timeout.as_deref())?,
+            tcp_fin: timeout_seconds("tcpFinTimeout", self.tcp_fin_timeout.as_deref())?,
+            udp: timeout_seconds("udpTimeout", self.udp_timeout.as_deref())?,
         };
-        Ok(Some(timeouts).filter(|timeouts| *timeouts != Timeouts::default()))
+
+        if timeouts == Timeouts::default() {
+            return Ok(None);
+        }
+        Ok(Some(timeouts))
     }
+}
+
+/// Parses a timeout; zero if it is unset.
+fn timeout_seconds(field: &'static str, text: Option<&str>) -> Result<u32, Error> {
+    match non_blank(text) {
+        Some(text) => Timeouts::seconds(text).map_err(|why| Error::Timeout(field, why)),
+        None => Ok(0),
+    }
+}
+
+fn non_blank(text: Option<&str>) -> Option<&str> {
+    text.map(str::trim).filter(|text| !text.is_empty())
 }
 
 impl KubeProxyConfig {
@@ -85,20 +95,19 @@ impl KubeProxyConfig {
         let file: Option<File> = serde_saphyr::from_str(text)
             .map_err(|error| Error::Yaml(error.render_with_formatter(&serde_saphyr::UserMessageFormatter)))?;
         let file = file.unwrap_or_default();
-        let given = |text: Option<String>| {
-            text.map(|text| text.trim().to_string())
-                .filter(|text| !text.is_empty())
-        };
-        let mode = given(file.mode);
-        let iptables = mode.as_deref() == Some(IPTABLES);
-        let mode = mode.map(|mode| mode.parse()).transpose()?;
+
+        let mode = non_blank(file.mode.as_deref());
+        let iptables = mode == Some(IPTABLES);
+        let mode = mode.map(str::parse).transpose()?;
+
         let ipvs = file.ipvs.unwrap_or_default();
         let timeouts = ipvs.timeouts()?;
-        let scheduler = given(ipvs.scheduler);
+        let scheduler = non_blank(ipvs.scheduler.as_deref());
         let node_ports = file.node_port_addresses.filter(|all| !all.is_empty());
+
         Ok(Self {
             mode,
-            scheduler: scheduler.map(|scheduler| scheduler.parse()).transpose()?,
+            scheduler: scheduler.map(str::parse).transpose()?,
             node_ports: node_ports.map(|all| all.join(",").parse()).transpose()?,
             // kubeadm writes false by default, which must not override the flag.
             strict_arp: ipvs.strict_arp.filter(|strict| *strict),
@@ -123,8 +132,12 @@ impl KubeProxyConfig {
     }
 
     pub(crate) fn text(config_map: &ConfigMap) -> Result<&str, Error> {
-        let data = config_map.data.as_ref().and_then(|data| data.get(KEY));
-        data.map(String::as_str).ok_or(Error::NoKey)
+        config_map
+            .data
+            .as_ref()
+            .and_then(|data| data.get(KEY))
+            .map(String::as_str)
+            .ok_or(Error::NoKey)
     }
 }
 

@@ -81,6 +81,7 @@ impl fmt::Display for Choice {
                 write!(f, "{} no {mode}: {why}", if index == 0 { ":" } else { ";" })?;
             }
         }
+
         if self.relaying {
             write!(f, "; {STILL_RELAYING}")?;
         }

@@ -38,18 +38,26 @@ pub(crate) async fn keep_condition(
         desired,
         observed,
     };
-    let plan = |choice: &Choice, observed: &Option<NodeCondition>| {
-        condition(choice).plan(CONDITION, observed.as_ref())
-    };
-    part.keep(client, &node, plan).await;
+
+    part.keep(
+        client,
+        &node,
+        |choice: &Choice, observed: &Option<NodeCondition>| {
+            condition(choice).plan(CONDITION, observed.as_ref())
+        },
+    )
+    .await;
 }
 
 /// Writes an Event for the Node: the mode has changed, or is not the configured one.
 pub(crate) fn report_mode(recorder: &Recorder, node: &str, previous: Option<Mode>, choice: &Choice) {
     // The uid is the Node's name, as in Events of kubelets.
     let about = reference::<Node>(&ObjectKey::new("", node), node);
-    let before = previous.map_or(String::new(), |previous| format!(", previously {previous}"));
-    let message = format!("{choice}{before}");
+    let message = match previous {
+        Some(previous) => format!("{choice}, previously {previous}"),
+        None => choice.to_string(),
+    };
+
     if choice.asked == choice.used {
         recorder.normal(about, "ProxyModeChanged", message);
     } else {

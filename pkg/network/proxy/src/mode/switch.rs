@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use anyhow::{anyhow, bail};
 use svcnet_api::connection_policy::ConnectionPolicy;
 use svcnet_runtime::backoff::Backoff;
 
@@ -44,7 +45,7 @@ impl Modes {
         sysctls: Sysctls,
         policy: Option<Arc<dyn ConnectionPolicy>>,
         restart: Restart,
-    ) -> Result<(Self, Box<dyn Backend>), String> {
+    ) -> anyhow::Result<(Self, Box<dyn Backend>)> {
         let asked = config.mode;
         let mut modes = Self {
             config,
@@ -61,6 +62,7 @@ impl Modes {
             leftovers: Vec::new(),
             draining: None,
         };
+
         for mode in fallback_order(asked) {
             match modes.open(*mode) {
                 Ok(backend) => {
@@ -69,27 +71,29 @@ impl Modes {
                     modes.choice.log();
                     return Ok((modes, backend));
                 }
-                Err(why) => modes.choice.refused.push((*mode, why)),
+                Err(error) => modes.choice.refused.push((*mode, error.to_string())),
             }
         }
-        let reasons = modes
+
+        let reasons: Vec<String> = modes
             .choice
             .refused
             .iter()
-            .map(|(mode, why)| format!("{mode}: {why}"));
-        Err(reasons.collect::<Vec<_>>().join("; "))
+            .map(|(mode, why)| format!("{mode}: {why}"))
+            .collect();
+        bail!(reasons.join("; "))
     }
 
     /// Opens a backend, or returns why this host does not support it.
-    fn open(&mut self, mode: Mode) -> Result<Box<dyn Backend>, String> {
+    fn open(&mut self, mode: Mode) -> anyhow::Result<Box<dyn Backend>> {
         self.try_open(mode).map_err(|error| match mode {
             Mode::Nftables => {
-                format!(
+                anyhow!(
                     "{error}; this mode requires root and a kernel with nf_tables (CONFIG_NF_TABLES, \
                      CONFIG_NFT_NAT)"
                 )
             }
-            Mode::Ipvs | Mode::Userspace => error.to_string(),
+            Mode::Ipvs | Mode::Userspace => error.into(),
         })
     }
 
@@ -131,6 +135,7 @@ impl Modes {
         } else {
             self.sysctls.restore(Mode::Nftables, &[ROUTE_LOCALNET]).map(drop)
         };
+
         if let Err(error) = result {
             tracing::warn!(%error, "node ports may not be reachable on 127.0.0.1 as configured");
         }
@@ -147,6 +152,7 @@ impl Modes {
         if changed && self.choice.used == Mode::Nftables {
             self.route_loopback();
         }
+
         engine.set_scheduler(config.scheduler);
         engine.set_node_ports(config.node_ports.clone());
         engine.set_tuning(config.tuning());
@@ -158,19 +164,19 @@ impl Modes {
         if asked == self.choice.asked {
             return false;
         }
+
         let previous = self.choice.used;
         let mut refused = Vec::new();
         for mode in fallback_order(asked) {
             if *mode != previous {
-                let started = self
-                    .open(*mode)
-                    .and_then(|new| engine.switch(new).map_err(|error| error.to_string()));
-                if let Err(why) = started {
+                let started = self.open(*mode).and_then(|new| Ok(engine.switch(new)?));
+                if let Err(error) = started {
                     // The backend may have programmed some objects.
                     self.leftovers.push(*mode);
-                    refused.push((*mode, why));
+                    refused.push((*mode, error.to_string()));
                     continue;
                 }
+
                 self.leftovers.retain(|leftover| leftover != mode);
                 self.leftovers.push(previous);
                 if self.draining.take().is_some() && *mode != Mode::Ipvs {
@@ -178,6 +184,7 @@ impl Modes {
                 }
                 tracing::info!(from = %previous, to = %mode, "proxy mode changed");
             }
+
             self.choice = Choice {
                 asked,
                 used: *mode,
@@ -188,6 +195,7 @@ impl Modes {
             self.choice.log();
             return *mode != previous;
         }
+
         self.choice.refused = refused;
         tracing::error!(%asked, used = %self.choice.used, "cannot switch the proxy mode, keeping the current one");
         false
@@ -209,6 +217,7 @@ impl Modes {
             // The previous process may still be relaying.
             drop(self.restart.handover.take());
         }
+
         for mode in std::mem::take(&mut self.leftovers) {
             if mode == self.choice.used {
                 continue;
@@ -229,13 +238,13 @@ impl Modes {
     }
 
     fn remove(&self, mode: Mode, engine: &Engine) -> Result<Drained, Error> {
-        let forget = || nftables::forget(engine.desired().map(|frontend| frontend.key));
         match (mode, self.choice.used) {
             (Mode::Ipvs, Mode::Nftables) => {
                 let step = ipvs::drain()?;
                 if step.lost_datagrams {
-                    forget()?;
+                    forget_connections(engine)?;
                 }
+
                 if let Drained::Pending(_) = step.drained {
                     return Ok(step.drained);
                 }
@@ -250,7 +259,7 @@ impl Modes {
             _ => {
                 let any = remove(mode, &self.sysctls)?;
                 if any && mode == Mode::Nftables {
-                    forget()?;
+                    forget_connections(engine)?;
                 }
                 Ok(any.into())
             }
@@ -270,6 +279,7 @@ impl Modes {
         let Some(mut backoff) = self.draining.take() else {
             return;
         };
+
         let mode = Mode::Ipvs;
         match self.remove(mode, engine) {
             Ok(Drained::Pending(_)) => {
@@ -291,6 +301,12 @@ impl Modes {
     }
 }
 
+/// Deletes the datagram conntrack entries of all frontends, so that clients follow the current mode.
+fn forget_connections(engine: &Engine) -> Result<(), Error> {
+    nftables::forget(engine.desired().map(|frontend| frontend.key))?;
+    Ok(())
+}
+
 /// Removes all objects of a mode, and returns whether any existed.
 fn remove(mode: Mode, sysctls: &Sysctls) -> Result<bool, Error> {
     Ok(match mode {
@@ -309,15 +325,19 @@ fn remove(mode: Mode, sysctls: &Sysctls) -> Result<bool, Error> {
 
 /// Restores the kernel parameters that ipvs mode changed, and returns whether there were any.
 fn restore_ipvs(sysctls: &Sysctls) -> Result<bool, Error> {
-    let names = ipvs::SYSCTLS.iter().chain(&ipvs::STRICT_ARP);
-    let names: Vec<&'static str> = names.map(|(name, _)| *name).collect();
+    let names: Vec<&'static str> = ipvs::SYSCTLS
+        .iter()
+        .chain(&ipvs::STRICT_ARP)
+        .map(|(name, _)| *name)
+        .collect();
     let restored = sysctls.restore(Mode::Ipvs, &names)?;
     Ok(ipvs::restore_timeouts(sysctls)? || restored)
 }
 
 /// Removes the objects of all modes, and returns the modes that had any.
-pub(crate) fn cleanup(sysctls: &Sysctls) -> Result<Vec<Mode>, String> {
-    let (mut cleared, mut failed) = (Vec::new(), Vec::new());
+pub(crate) fn cleanup(sysctls: &Sysctls) -> anyhow::Result<Vec<Mode>> {
+    let mut cleared = Vec::new();
+    let mut failed = Vec::new();
     for mode in Mode::ALL {
         match remove(mode, sysctls) {
             Ok(true) => cleared.push(mode),
@@ -325,14 +345,15 @@ pub(crate) fn cleanup(sysctls: &Sysctls) -> Result<Vec<Mode>, String> {
             Err(error) => failed.push(format!("{mode}: {error}")),
         }
     }
+
     if let Err(error) = tracking::restore(sysctls) {
         failed.push(error.to_string());
     }
-    if failed.is_empty() {
-        Ok(cleared)
-    } else {
-        Err(failed.join("; "))
+
+    if !failed.is_empty() {
+        bail!(failed.join("; "));
     }
+    Ok(cleared)
 }
 
 #[cfg(test)]

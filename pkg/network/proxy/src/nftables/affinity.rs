@@ -66,6 +66,7 @@ pub(super) fn ids(endpoints: impl Iterator<Item = SocketAddr>) -> BTreeMap<Socke
         }
         ids.insert(at, id(at, salt));
     }
+
     ids
 }
 
@@ -91,8 +92,12 @@ fn client(family: Family) -> &'static [Field] {
 
 /// Encodes the client and frontend fields as an element key.
 fn client_key(from: IpAddr, to: SocketAddr, protocol: Protocol) -> Concat {
-    let fields = Concat::new().ip(from).ip(to.ip());
-    let fields = fields.proto(protocol.number()).port(to.port());
+    let fields = Concat::new()
+        .ip(from)
+        .ip(to.ip())
+        .proto(protocol.number())
+        .port(to.port());
+
     match Family::of(from) {
         Family::Ip => fields,
         Family::Ip6 => SEEDS
@@ -134,6 +139,7 @@ fn everywhere() -> impl Iterator<Item = (FrontendKind, Pool)> {
 /// The sets, chains and rules that always exist.
 pub(super) fn declare(mut ruleset: Ruleset, family: Family) -> Ruleset {
     const HASHES: [TypeOf; 2] = [TypeOf::NumgenRandom(CLIENT_HASH_MODULUS); 2];
+
     let id = MapOf::Data(&[ClassId]);
     let affinity = match family {
         Family::Ip => Set::map(AFFINITY_MAP, types!(family, [ADDRESS, ADDRESS, Proto, Port]), id)
@@ -147,9 +153,11 @@ pub(super) fn declare(mut ruleset: Ruleset, family: Family) -> Ruleset {
         full.dynamic(AFFINITY_FULL_MAX)
             .comment("frontends with clients beyond the size of that map"),
     );
+
     for kind in FrontendKind::ALL {
         ruleset = ruleset.open_chain(Chain::regular(kind.record_chain()));
     }
+
     for (kind, pool) in everywhere() {
         let ids = SetId::Ids(kind, pool);
         let chain = kind.sticky_endpoint_chain(pool);
@@ -167,6 +175,7 @@ pub(super) fn declare(mut ruleset: Ruleset, family: Family) -> Ruleset {
             ruleset = ruleset.rule(rule);
         }
     }
+
     ruleset
 }
 
@@ -179,15 +188,15 @@ fn to_id(rule: Rule, kind: FrontendKind, family: Family, pool: Pool) -> Rule {
 /// The rules of all chains `sticky`, used while any frontend has affinity.
 pub(super) fn sticky_rules(family: Family) -> impl Iterator<Item = Rule> {
     everywhere().flat_map(move |(kind, pool)| {
-        let rule = || Rule::new(kind.sticky_chain(pool));
+        let chain = kind.sticky_chain(pool);
         [
-            rule()
+            Rule::new(chain)
                 .priority_from_map(family, client(family), AFFINITY_MAP)
                 .comment("look up the client's previous endpoint"),
-            to_id(rule(), kind, family, pool)
+            to_id(Rule::new(chain), kind, family, pool)
                 .goto(kind.sticky_endpoint_chain(pool))
                 .comment("the endpoint still exists"),
-            rule()
+            Rule::new(chain)
                 .delete(family, AFFINITY_MAP, client(family), &[Field::Priority])
                 .comment("the endpoint was removed"),
         ]
@@ -223,9 +232,8 @@ impl AffinityTimeout {
     /// The rules of this timeout's chain, which record the endpoint of a client.
     pub(super) fn rules(&self, family: Family) -> [Rule; 2] {
         let timeout_ms = u64::from(self.seconds) * 1000;
-        let rule = || Rule::new(self.chain.clone());
         [
-            rule()
+            Rule::new(self.chain.clone())
                 .update(
                     family,
                     AFFINITY_MAP,
@@ -235,7 +243,7 @@ impl AffinityTimeout {
                 )
                 .verdict(Verdict::Return),
             // If the map is full, the previous rule stops before its verdict.
-            rule().update_set(
+            Rule::new(self.chain.clone()).update_set(
                 family,
                 AFFINITY_FULL_SET,
                 FrontendKind::Address.key(),
@@ -261,13 +269,15 @@ pub(super) fn is_supported(socket: &mut Socket, family: Family) -> bool {
     let mut batch = Batch::new();
     batch.add_table(&probe, None);
     batch.add_chain(&probe, &Chain::regular("probe"));
-    let loads = client(family)
-        .iter()
-        .map(|field| Rule::new("probe").load(family, &[*field]));
-    loads.for_each(|rule| batch.add_rule(&probe, &rule));
+    for field in client(family) {
+        batch.add_rule(&probe, &Rule::new("probe").load(family, &[*field]));
+    }
     batch.remove_table(&probe);
-    let missing = Some(Errno::ENOENT);
-    socket.commit(batch).err().and_then(|error| error.errno()) != missing
+
+    match socket.commit(batch) {
+        Ok(()) => true,
+        Err(error) => error.errno() != Some(Errno::ENOENT),
+    }
 }
 
 /// An element of the map `affinity`.
@@ -304,11 +314,14 @@ pub(super) fn clients(socket: &mut Socket, family: Family) -> Result<Vec<KnownCl
                 Ok(id) => Some((element.key.into(), id)),
                 Err(_) => of_address(element.key, value, family),
             });
-            if let (Some((key, id)), Some(expires_ms)) = (known, element.expires_ms) {
+            if let Some((key, id)) = known
+                && let Some(expires_ms) = element.expires_ms
+            {
                 clients.insert(key, (id, expires_ms));
             }
         },
     );
+
     match read {
         Err(error) if error.errno() != Some(Errno::ENOENT) => Err(error),
         _ => Ok(clients
@@ -325,9 +338,12 @@ pub(super) fn clients(socket: &mut Socket, family: Family) -> Result<Vec<KnownCl
 
 /// Reads an element of earlier releases, whose map had the addresses of clients, frontends and endpoints.
 fn of_address(key: &[u8], value: &[u8], family: Family) -> Option<(Box<[u8]>, [u8; 4])> {
-    let (v6, mut fields) = (family == Family::Ip6, Fields(key));
-    let (from, to) = (fields.ip(v6)?, fields.ip(v6)?);
+    let v6 = family == Family::Ip6;
+    let mut fields = Fields(key);
+    let from = fields.ip(v6)?;
+    let to = fields.ip(v6)?;
     let protocol = Protocol::from_number(fields.proto()?)?;
+
     let key = client_key(from, SocketAddr::new(to, fields.port()?), protocol);
     let id = id(read_address(value, family)?, 0);
     Some((key.as_bytes().into(), index_code(id).to_ne_bytes()))
@@ -341,13 +357,18 @@ pub(crate) fn read(
     to: SocketAddr,
     protocol: Protocol,
 ) -> Result<Option<SocketAddr>, Error> {
-    let (family, ip, port) = (Family::of(from), to.ip(), to.port());
+    let family = Family::of(from);
     let table = table(family);
     let key = client_key(from, to, protocol);
-    let number = |bytes: Option<&[u8]>| Fields(bytes?).number().map(index_of);
-    let Some(id) = socket.element(&table, AFFINITY_MAP, key.as_bytes(), |e| number(e.value))? else {
+    let id = socket.element(&table, AFFINITY_MAP, key.as_bytes(), |element| {
+        Fields(element.value?).number().map(index_of)
+    })?;
+    let Some(id) = id else {
         return Ok(None);
     };
+
+    let ip = to.ip();
+    let port = to.port();
     let frontends = [
         FrontendKey::Address { ip, protocol, port },
         FrontendKey::NodePort {
@@ -359,11 +380,14 @@ pub(crate) fn read(
     for frontend in frontends {
         let map = SetId::Endpoints(Key::kind(frontend)).name();
         let key = Key::concat(frontend).number(index_code(id));
-        let endpoint = |value: Option<&[u8]>| read_address(value?, family);
-        if let Some(at) = socket.element(&table, &map, key.as_bytes(), |e| endpoint(e.value))? {
-            return Ok(Some(at));
+        let endpoint = socket.element(&table, &map, key.as_bytes(), |element| {
+            read_address(element.value?, family)
+        })?;
+        if endpoint.is_some() {
+            return Ok(endpoint);
         }
     }
+
     Ok(None)
 }
 

@@ -13,7 +13,10 @@ use super::plan::{AffinityTimeouts, Plan, SharedChainAt};
 /// of every lookup must exist before the change, and later chains may refuse packets only after it.
 pub(crate) fn batches(plan: &Plan, networks: &Networks) -> impl Iterator<Item = Batch> + use<> {
     let tables = Tables::default();
-    let (mut before, mut change, mut after) = (Batch::new(), Batch::new(), Batch::new());
+    let mut before = Batch::new();
+    let mut change = Batch::new();
+    let mut after = Batch::new();
+
     for family in &plan.rebuild {
         change.remove_table(tables.of(*family));
         let ruleset = layout::ruleset(*family, networks);
@@ -23,36 +26,45 @@ pub(crate) fn batches(plan: &Plan, networks: &Networks) -> impl Iterator<Item = 
     for client in &plan.clients {
         client.add(tables.of(client.family), &mut change);
     }
+
     for shared_chain in &plan.new_chains {
-        let batch = ahead(shared_chain.0, plan, &mut before, &mut change);
+        let batch = preparation_batch(shared_chain.0, plan, &mut before, &mut change);
         add_shared_chain(batch, &tables, *shared_chain, networks);
     }
     for (family, affinity_timeouts) in &plan.affinity_timeouts {
-        let batch = ahead(*family, plan, &mut before, &mut change);
+        let batch = preparation_batch(*family, plan, &mut before, &mut change);
         add_affinity_timeouts(batch, tables.of(*family), *family, affinity_timeouts);
     }
     for (family, affinity_timeouts) in &plan.affinity_timeouts {
         record_affinity_timeouts(&mut change, tables.of(*family), *family, affinity_timeouts);
     }
+
     for element_key in &plan.deletes {
         element_key.delete(tables.of(element_key.family()), &mut change);
     }
     for (element_key, value, name) in &plan.adds {
         element_key.add(*value, name, tables.of(element_key.family()), &mut change);
     }
+
     for (family, affinity_timeouts) in &plan.affinity_timeouts {
         remove_affinity_timeouts(&mut change, tables.of(*family), affinity_timeouts);
     }
     for shared_chain in &plan.old_chains {
         remove_shared_chain(&mut change, &tables, *shared_chain);
     }
+
     [before, change, after]
         .into_iter()
         .filter(|batch| !batch.is_empty())
 }
 
 /// The batch of objects that must exist before the change. A new table has no packets in flight.
-fn ahead<'a>(family: Family, plan: &Plan, before: &'a mut Batch, change: &'a mut Batch) -> &'a mut Batch {
+fn preparation_batch<'a>(
+    family: Family,
+    plan: &Plan,
+    before: &'a mut Batch,
+    change: &'a mut Batch,
+) -> &'a mut Batch {
     if plan.rebuild.contains(&family) {
         change
     } else {
@@ -61,17 +73,26 @@ fn ahead<'a>(family: Family, plan: &Plan, before: &'a mut Batch, change: &'a mut
 }
 
 /// The tables of both families, built once for all elements.
-struct Tables([Table; 2]);
+struct Tables {
+    ipv4: Table,
+    ipv6: Table,
+}
 
 impl Default for Tables {
     fn default() -> Self {
-        Self([layout::table(Family::Ip), layout::table(Family::Ip6)])
+        Self {
+            ipv4: layout::table(Family::Ip),
+            ipv6: layout::table(Family::Ip6),
+        }
     }
 }
 
 impl Tables {
     fn of(&self, family: Family) -> &Table {
-        &self.0[usize::from(family == Family::Ip6)]
+        match family {
+            Family::Ip => &self.ipv4,
+            Family::Ip6 => &self.ipv6,
+        }
     }
 }
 
@@ -88,6 +109,7 @@ fn add_shared_chain(
             batch.add_rule(table, &rule);
         }
     }
+
     let verdict = shared_chain.verdict(kind);
     let code = shared_chain.code().to_ne_bytes();
     let element = Element {
@@ -105,6 +127,7 @@ fn remove_shared_chain(batch: &mut Batch, tables: &Tables, (family, kind, shared
         &shared_chain.code().to_ne_bytes(),
         None,
     );
+
     if let Some(chain) = shared_chain.chain(kind) {
         batch.flush_chain(table, &chain);
         batch.delete_chain(table, &chain);
@@ -122,6 +145,7 @@ fn add_affinity_timeouts(
         for set in affinity.sets() {
             batch.add_set(table, &set.declare(family, "frontends with session affinity"));
         }
+
         batch.add_chain(table, &Chain::regular(affinity.chain.clone()));
         for rule in affinity.rules(family) {
             batch.add_rule(table, &rule);
@@ -145,6 +169,7 @@ fn record_affinity_timeouts(
             batch.add_rule(table, &rule);
         }
     }
+
     for kind in FrontendKind::ALL {
         batch.flush_chain(table, kind.record_chain());
     }

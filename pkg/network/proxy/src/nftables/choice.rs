@@ -13,7 +13,7 @@ use svcnet_netlink::nft::ChosenBy;
 use super::maglev;
 use super::shared_chain::ENDPOINTS_MAX;
 use crate::model::{Endpoint, FrontendKey};
-use crate::scheduler::Scheduler;
+use crate::scheduler::{Scheduler, mix};
 
 /// Maximum number of indexes for a weighted frontend, unless it has more endpoints than that.
 const SLOTS_MAX: u32 = 1024;
@@ -85,19 +85,19 @@ fn lane(key: FrontendKey) -> u8 {
 /// A hash that is the same on every node and in every build: FNV-1a with the finalizer of SplitMix64.
 pub(crate) fn hash(ip: IpAddr, port: u16, salt: u64) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325 ^ salt;
-    let mut take = |bytes: &[u8]| {
-        for byte in bytes {
-            hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-        }
+    hash = match ip {
+        IpAddr::V4(ip) => fnv1a(hash, &ip.octets()),
+        IpAddr::V6(ip) => fnv1a(hash, &ip.octets()),
     };
-    match ip {
-        IpAddr::V4(ip) => take(&ip.octets()),
-        IpAddr::V6(ip) => take(&ip.octets()),
+    hash = fnv1a(hash, &port.to_be_bytes());
+    mix(hash)
+}
+
+fn fnv1a(mut hash: u64, bytes: &[u8]) -> u64 {
+    for byte in bytes {
+        hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
     }
-    take(&port.to_be_bytes());
-    hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    hash ^ (hash >> 31)
+    hash
 }
 
 /// Whether each endpoint has exactly one index. Endpoints then keep their indexes, and a change moves few
@@ -115,6 +115,7 @@ pub(crate) fn table_len(scheduler: Scheduler, endpoints: &[Endpoint]) -> usize {
     if is_plain(scheduler, endpoints) {
         return endpoints.len();
     }
+
     let shares = shares(endpoints);
     match nearest(scheduler) {
         Scheduler::Mh => maglev::table_len(&shares),
@@ -127,10 +128,12 @@ pub(crate) fn table(scheduler: Scheduler, endpoints: &[Endpoint]) -> Vec<SocketA
     if is_plain(scheduler, endpoints) {
         return endpoints.iter().map(|endpoint| endpoint.at).collect();
     }
+
     let mut sorted = endpoints.to_vec();
     sorted.sort_by_key(|endpoint| endpoint.at);
     let shares = shares(&sorted);
     let at: Vec<SocketAddr> = sorted.iter().map(|endpoint| endpoint.at).collect();
+
     let order = match nearest(scheduler) {
         Scheduler::Mh => maglev::table(&at, &shares),
         _ => turns(&shares),
@@ -144,25 +147,24 @@ pub(crate) fn table(scheduler: Scheduler, endpoints: &[Endpoint]) -> Vec<SocketA
 /// Weights as the smallest integers of the same proportion, approximated if those would be too large; at
 /// least 1.
 fn shares(endpoints: &[Endpoint]) -> Vec<u32> {
-    let weights = || endpoints.iter().map(|endpoint| u32::from(endpoint.weight.max(1)));
-    let divisor = weights().fold(0, gcd).max(1);
-    let sum: u64 = weights().map(|weight| u64::from(weight / divisor)).sum();
+    let weights = endpoints.iter().map(|endpoint| u32::from(endpoint.weight.max(1)));
+    let divisor = weights.clone().fold(0, gcd).max(1);
+    let mut shares: Vec<u32> = weights.map(|weight| weight / divisor).collect();
+    let sum: u64 = shares.iter().copied().map(u64::from).sum();
+
     let count = u32::try_from(endpoints.len()).unwrap_or(u32::MAX);
     let most = u32::try_from(ENDPOINTS_MAX)
         .unwrap_or(u32::MAX)
         .saturating_sub(count);
-    let budget = SLOTS_MAX.max(count).min(most);
-    let fits = sum <= u64::from(budget);
-    let scaled = |weight: u32| u32::try_from(u64::from(weight) * u64::from(budget) / sum).unwrap_or(u32::MAX);
-    weights()
-        .map(|weight| {
-            if fits {
-                weight / divisor
-            } else {
-                scaled(weight / divisor).max(1)
-            }
-        })
-        .collect()
+    let budget = u64::from(SLOTS_MAX.max(count).min(most));
+    if sum > budget {
+        for share in &mut shares {
+            let scaled = u64::from(*share) * budget / sum;
+            *share = u32::try_from(scaled).unwrap_or(u32::MAX).max(1);
+        }
+    }
+
+    shares
 }
 
 fn gcd(a: u32, b: u32) -> u32 {
@@ -172,11 +174,14 @@ fn gcd(a: u32, b: u32) -> u32 {
 /// Gives each endpoint as many slots as its share, spread evenly: slot n of m is in the middle of the nth of
 /// m parts.
 fn turns(shares: &[u32]) -> Vec<usize> {
-    let of = |(index, share): (usize, &u32)| {
-        let share = u64::from(*share);
-        (0..share).map(move |turn| (2 * turn + 1, share, index))
-    };
-    let mut turns: Vec<(u64, u64, usize)> = shares.iter().enumerate().flat_map(of).collect();
+    let mut turns = Vec::new();
+    for (index, &share) in shares.iter().enumerate() {
+        let share = u64::from(share);
+        for turn in 0..share {
+            turns.push((2 * turn + 1, share, index));
+        }
+    }
+
     turns.sort_by(|(a, a_share, a_index), (b, b_share, b_index)| {
         (a * b_share, a_index).cmp(&(b * a_share, b_index))
     });

@@ -113,6 +113,7 @@ impl Key for FrontendKey {
         };
         let protocol = Protocol::from_number(fields.proto()?)?;
         let port = fields.port()?;
+
         Some(match ip {
             Some(ip) => Self::Address { ip, protocol, port },
             None => Self::NodePort {
@@ -212,6 +213,7 @@ impl SetId {
             Self::ClusterIps | Self::Bound => types!(family, [ADDRESS]),
             Self::Sources => types!(family, [ADDRESS, Proto, Port, ADDRESS]),
         };
+
         let mut set = Set::of("", key).comment(comment);
         set.name = self.name();
         set.interval = self == Self::Sources;
@@ -251,9 +253,11 @@ impl SetId {
         let element_key = match self {
             Self::List(list, kind) => {
                 let element_key = ElementKey::Frontend(list, K::read(&mut fields, family, kind)?);
-                let shared_chain = |value| SharedChain::from_code(Fields(value).number()?);
-                let value = element.value.map(|value| shared_chain(value).map(Value::Chain));
-                return Some((element_key, value.unwrap_or(Some(Value::Member))?));
+                let value = match element.value {
+                    Some(code) => Value::Chain(SharedChain::from_code(Fields(code).number()?)?),
+                    None => Value::Member,
+                };
+                return Some((element_key, value));
             }
             Self::Endpoints(kind) => {
                 let key = K::read(&mut fields, family, kind)?;
@@ -273,10 +277,10 @@ impl SetId {
             Self::Bound => ElementKey::Bound(fields.ip(v6)?),
             Self::Sources => {
                 let mut end = Fields(element.key_end.unwrap_or(element.key));
-                let (key, _) = (
-                    K::read(&mut fields, family, FrontendKind::Address)?,
-                    K::read(&mut end, family, FrontendKind::Address)?,
-                );
+                let key = K::read(&mut fields, family, FrontendKind::Address)?;
+                // The end of the range repeats the frontend.
+                K::read(&mut end, family, FrontendKind::Address)?;
+
                 let first = fields.ip(v6)?;
                 let prefix = match (first, end.ip(v6)?) {
                     (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
@@ -286,6 +290,7 @@ impl SetId {
                 ElementKey::Source(key, IpNet::new(first, u8::try_from(prefix).ok()?).ok()?)
             }
         };
+
         Some((element_key, Value::Member))
     }
 }
@@ -363,13 +368,15 @@ impl<K: Key> ElementKey<K> {
     }
 
     pub(crate) fn add(self, value: Value, name: &str, table: &Table, batch: &mut Batch) {
-        let ((key, key_end), value) = (self.keys(), value.concat());
+        let (key, key_end) = self.keys();
+        let value = value.concat();
+
         let element = Element {
             key_end: key_end.as_ref().map(Concat::as_bytes),
             data: value
                 .as_ref()
                 .map_or(Data::None, |value| Data::Value(value.as_bytes())),
-            comment: Some(name).filter(|name| !name.is_empty()),
+            comment: if name.is_empty() { None } else { Some(name) },
             ..Element::key(key.as_bytes())
         };
         batch.add_element(table, &self.set().name(), &element);

@@ -67,8 +67,9 @@ impl Networks {
     /// Whether node ports are served on `::1`.
     pub(crate) fn answers_on_loopback6(&self) -> bool {
         let loopback = IpAddr::from(Ipv6Addr::LOCALHOST);
-        let nets = self.node_ports.as_ref();
-        nets.is_none_or(|nets| nets.iter().any(|net| net.contains(&loopback)))
+        self.node_ports
+            .as_ref()
+            .is_none_or(|nets| nets.iter().any(|net| net.contains(&loopback)))
     }
 
     /// The rule with a match on the addresses for node ports: one rule for each network.
@@ -97,26 +98,34 @@ impl Networks {
         let Some(pods) = of_family(&self.own_pods, family).next() else {
             return ruleset;
         };
+
         for link in [VXLAN_NAME, WIREGUARD_NAME, RELAYED_NAME] {
             let rule = Rule::new(SOURCE_NAT).out_link(link).snat(pods.network());
             ruleset = ruleset.rule(rule.comment("into the overlay"));
         }
+
         let others = Rule::new(SOURCE_NAT).masquerade().comment("to other links");
         ruleset.chain(Chain::regular(SOURCE_NAT)).rule(others)
     }
 
     /// Masquerades connections to cluster IPs, unless they come from pods.
     pub(crate) fn to_cluster_addresses(&self, family: Family, rule: &Rule) -> Vec<Rule> {
-        let pods = of_family(&self.pods, family).map(|net| {
-            let rule = rule.clone().saddr(net).accept();
-            rule.comment("pods need no masquerading")
-        });
-        let mut rules: Vec<Rule> = pods.collect();
-        if !rules.is_empty() {
-            rules.extend(of_family(&self.services, family).map(|net| {
-                let rule = self.masquerade(family, rule.clone().original_daddr(net));
-                rule.comment("to a cluster IP, not from a pod")
-            }));
+        let mut rules = Vec::new();
+        for net in of_family(&self.pods, family) {
+            rules.push(
+                rule.clone()
+                    .saddr(net)
+                    .accept()
+                    .comment("pods need no masquerading"),
+            );
+        }
+        if rules.is_empty() {
+            return rules;
+        }
+
+        for net in of_family(&self.services, family) {
+            let rule = self.masquerade(family, rule.clone().original_daddr(net));
+            rules.push(rule.comment("to a cluster IP, not from a pod"));
         }
         rules
     }
@@ -173,13 +182,15 @@ pub(crate) fn ruleset(family: Family, networks: &Networks) -> Ruleset {
     for chain in [REJECT_CHAIN, REFUSE, "services", "node-ports"] {
         ruleset = ruleset.chain(Chain::regular(chain));
     }
+
     for kind in FrontendKind::ALL {
         ruleset = sets(ruleset, family, kind).chain(Chain::regular(kind.outside_chain()));
         for pool in Pool::ALL {
             ruleset = ruleset.chain(Chain::regular(kind.endpoint_chain(pool)));
         }
     }
-    let ruleset = affinity::declare(ruleset, family)
+
+    ruleset = affinity::declare(ruleset, family)
         .set(SetId::Hairpins.declare(family, "local endpoints, each with itself"))
         .set(SetId::ClusterIps.declare(family, "cluster IPs, whose other ports are refused"))
         .set(
@@ -187,13 +198,15 @@ pub(crate) fn ruleset(family: Family, networks: &Networks) -> Ruleset {
                 .declare(family, "frontends with source ranges"),
         )
         .set(SetId::Sources.declare(family, "frontend . allowed clients"));
-    let ruleset = translate(restrict(ruleset, family), family, networks);
-    let ruleset = refuse(masquerade(ruleset, family, networks), family, networks);
+
+    ruleset = restrict(ruleset, family);
+    ruleset = translate(ruleset, family, networks);
+    ruleset = masquerade(ruleset, family, networks);
+    ruleset = refuse(ruleset, family, networks);
     if family == Family::Ip6 && networks.answers_on_loopback6() {
-        loopback::rules(ruleset)
-    } else {
-        ruleset
+        ruleset = loopback::rules(ruleset);
     }
+    ruleset
 }
 
 /// Adds the source restrictions. They run before DNAT, which hides the original destination, and in the NAT
@@ -240,13 +253,14 @@ fn translate(mut ruleset: Ruleset, family: Family, networks: &Networks) -> Rules
                     .comment("go to the frontend's chain"),
             )
             .rule(policy_gone(kind, family));
-        for rule in Pool::ALL
-            .into_iter()
-            .flat_map(|pool| to_endpoint(kind.endpoint_chain(pool), kind, family, pool))
-        {
-            ruleset = ruleset.rule(rule);
+
+        for pool in Pool::ALL {
+            for rule in to_endpoint(kind.endpoint_chain(pool), kind, family, pool) {
+                ruleset = ruleset.rule(rule);
+            }
         }
     }
+
     for rule in networks.to_node_ports(family, &Rule::new("services")) {
         ruleset = ruleset.rule(rule.goto("node-ports").comment("addresses of this node"));
     }
@@ -260,38 +274,44 @@ fn translate(mut ruleset: Ruleset, family: Family, networks: &Networks) -> Rules
 }
 
 fn masquerade(mut ruleset: Ruleset, family: Family, networks: &Networks) -> Ruleset {
-    let rule = || Rule::new("postrouting");
     ruleset = ruleset
-        .rule(rule().ct_not_dnat().accept().comment("not translated by DNAT"))
-        .rule(clear(rule()))
         .rule(
-            rule()
+            Rule::new("postrouting")
+                .ct_not_dnat()
+                .accept()
+                .comment("not translated by DNAT"),
+        )
+        .rule(clear(Rule::new("postrouting")))
+        .rule(
+            Rule::new("postrouting")
                 .in_set(family, &[Field::Saddr, Field::Daddr], &SetId::Hairpins.name())
                 .masquerade()
                 .comment("hairpin: a pod connects to itself"),
         )
         .rule(clear(Rule::new("input")));
-    for rule in networks.to_cluster_addresses(family, &rule()) {
+
+    for rule in networks.to_cluster_addresses(family, &Rule::new("postrouting")) {
         ruleset = ruleset.rule(rule);
     }
+
     for (list, comment) in [
         (List::Masquerade, "replies must return through this node"),
         (List::MasqueradeOwn, "connections of this node, policy Local"),
     ] {
         for kind in FrontendKind::ALL {
             for protocol in Protocol::ALL {
-                let rule = if list == List::Masquerade {
-                    rule()
-                } else {
-                    rule().from_this_host()
-                };
-                let rule =
-                    rule.l4proto(protocol.number())
-                        .in_set(family, kind.original_key(), &kind.set(list));
+                let mut rule = Rule::new("postrouting");
+                if list == List::MasqueradeOwn {
+                    rule = rule.from_this_host();
+                }
+                rule = rule
+                    .l4proto(protocol.number())
+                    .in_set(family, kind.original_key(), &kind.set(list));
                 ruleset = ruleset.rule(networks.masquerade(family, rule).comment(comment));
             }
         }
     }
+
     networks.source_nat(family, ruleset)
 }
 
@@ -305,6 +325,7 @@ fn refuse(mut ruleset: Ruleset, family: Family, networks: &Networks) -> Ruleset 
         // Node ports on 127.0.0.1 need route_localnet, which must not expose loopback to other hosts.
         ruleset = ruleset.rule(rule.comment("no access to loopback from other hosts"));
     }
+
     // Packets from this node to itself were checked in `output` and do not traverse `prerouting` as new. But
     // the ICMP error or reset that rejects a connection does: it belongs to that untranslated connection and
     // is sent to its source, which is the rejected address itself if this node has it.
@@ -314,29 +335,35 @@ fn refuse(mut ruleset: Ruleset, family: Family, networks: &Networks) -> Ruleset 
             .rule(clear(Rule::new(chain)))
             .rule(rule.comment("new connections that were not translated"));
     }
-    let refuse = || Rule::new(REFUSE);
-    let refused = |kind: FrontendKind| refuse().in_set(family, kind.key(), &kind.set(List::Refused));
+
     ruleset = ruleset
         .rule(
-            refused(FrontendKind::Address)
+            refused(family, FrontendKind::Address)
                 .goto(REJECT_CHAIN)
                 .comment("no endpoints"),
         )
         .rule(
-            refuse()
+            Rule::new(REFUSE)
                 .in_set(family, &[Field::Daddr], &SetId::ClusterIps.name())
                 .goto(REJECT_CHAIN)
                 .comment("not a Service port"),
         );
-    for rule in networks.to_node_ports(family, &refused(FrontendKind::NodePort)) {
+
+    for rule in networks.to_node_ports(family, &refused(family, FrontendKind::NodePort)) {
         ruleset = ruleset.rule(rule.goto(REJECT_CHAIN).comment("no endpoints"));
     }
     for net in of_family(&networks.services, family) {
         // Exempt addresses that this node serves itself.
-        let rule = refuse().daddr(net).not_to_this_host().drop();
+        let rule = Rule::new(REFUSE).daddr(net).not_to_this_host().drop();
         ruleset = ruleset.rule(rule.comment("unassigned Service address"));
     }
+
     reject_chain(ruleset, family)
+}
+
+/// Matches connections to frontends without endpoints.
+fn refused(family: Family, kind: FrontendKind) -> Rule {
+    Rule::new(REFUSE).in_set(family, kind.key(), &kind.set(List::Refused))
 }
 
 /// Rejects connections, depending on the protocol.
@@ -352,25 +379,29 @@ pub(crate) fn reject_chain(mut ruleset: Ruleset, family: Family) -> Ruleset {
     ruleset
 }
 
-fn sets(ruleset: Ruleset, family: Family, kind: FrontendKind) -> Ruleset {
-    let list = |list, comment| SetId::List(list, kind).declare(family, comment);
-    let dispatch = |name| Set::map(name, &[ClassId], MapOf::Verdict).comment("id : chain");
-    ruleset
-        .set(list(List::Services, "frontend : id of its chain"))
-        .set(SetId::Endpoints(kind).declare(family, "frontend . index : endpoint"))
-        .set(list(
-            List::External,
+fn sets(mut ruleset: Ruleset, family: Family, kind: FrontendKind) -> Ruleset {
+    for (id, comment) in [
+        (SetId::List(List::Services, kind), "frontend : id of its chain"),
+        (SetId::Endpoints(kind), "frontend . index : endpoint"),
+        (
+            SetId::List(List::External, kind),
             "frontend : id of the chain for external clients",
-        ))
-        .set(list(List::Refused, "frontends without endpoints"))
-        .set(list(
-            List::Masquerade,
+        ),
+        (SetId::List(List::Refused, kind), "frontends without endpoints"),
+        (
+            SetId::List(List::Masquerade, kind),
             "frontends whose clients are masqueraded, except pods",
-        ))
-        .set(list(
-            List::MasqueradeOwn,
+        ),
+        (
+            SetId::List(List::MasqueradeOwn, kind),
             "frontends that preserve client addresses",
-        ))
-        .set(dispatch(kind.dispatch()))
-        .set(dispatch(kind.external_dispatch()))
+        ),
+    ] {
+        ruleset = ruleset.set(id.declare(family, comment));
+    }
+
+    for name in [kind.dispatch(), kind.external_dispatch()] {
+        ruleset = ruleset.set(Set::map(name, &[ClassId], MapOf::Verdict).comment("id : chain"));
+    }
+    ruleset
 }

@@ -39,11 +39,14 @@ impl RouteWatch {
 
     /// Whether the route of one of these addresses may have been deleted since the last call. Does not block.
     pub(crate) fn has_lost(&mut self, stand_ins: &[IpAddr]) -> bool {
-        let is_loss = |notification: &Notification| match notification {
+        let Ok(notifications) = self.0.drain() else {
+            return true;
+        };
+
+        notifications.iter().any(|notification| match notification {
             Notification::Route(ChangeKind::Deleted, route) => stand_ins.contains(&route.destination.addr()),
             other => *other == Notification::Event(Event::Lost),
-        };
-        self.0.drain().map_or(true, |all| all.iter().any(is_loss))
+        })
     }
 }
 
@@ -61,21 +64,28 @@ pub(crate) fn clean_up(links: &mut Rtnl, purpose: LocalFor, stand_in: IpAddr) {
 
 /// The chains that replace a loopback address and restore it. The caller adds the rules of the first.
 pub(crate) fn chains(ruleset: Ruleset, local: IpAddr, stand_in: IpAddr) -> Ruleset {
-    let base = |name, hook, priority| Chain::base(name, ChainKind::Filter, hook, priority);
     let restore = Rule::new("loopback-input")
         .saddr(local.into())
         .daddr(stand_in.into())
         .set_daddr(local);
+
     ruleset
-        .chain(base(OUTPUT, Hook::Output, PRIORITY_RAW))
-        .chain(base("loopback-input", Hook::Input, PRIORITY_SRCNAT + 10))
+        .chain(Chain::base(OUTPUT, ChainKind::Filter, Hook::Output, PRIORITY_RAW))
+        .chain(Chain::base(
+            "loopback-input",
+            ChainKind::Filter,
+            Hook::Input,
+            PRIORITY_SRCNAT + 10,
+        ))
         .rule(restore.comment("replies to loopback"))
 }
 
 pub(crate) const OUTPUT: &str = "loopback-output";
 
 pub(crate) fn rules(ruleset: Ruleset) -> Ruleset {
-    let (local, kind) = (IpAddr::from(Ipv6Addr::LOCALHOST), FrontendKind::NodePort);
+    let local = IpAddr::from(Ipv6Addr::LOCALHOST);
+    let kind = FrontendKind::NodePort;
+
     chains(ruleset, local, STAND_IN).rule(
         Rule::new(OUTPUT)
             .saddr(local.into())

@@ -19,6 +19,7 @@ pub(crate) fn table_len(shares: &[u32]) -> usize {
     let total: usize = shares.iter().map(|share| *share as usize).sum();
     let even = shares.windows(2).all(|pair| pair[0] == pair[1]);
     let wanted = (shares.len() * SLOTS_PER_ENDPOINT_MIN).max(if even { 0 } else { total * 8 });
+
     let longest = LENGTHS[LENGTHS.len() - 1];
     LENGTHS
         .into_iter()
@@ -32,6 +33,7 @@ pub(crate) fn table(endpoints: &[SocketAddr], shares: &[u32]) -> Vec<usize> {
     let mut walks: Vec<Permutation> = endpoints.iter().map(|at| Permutation::new(*at, length)).collect();
     let mut table: Vec<Option<usize>> = vec![None; length];
     let mut left = length;
+
     // In each round, an endpoint takes as many free slots of its permutation as its share, until the table is
     // full.
     while left > 0 && !walks.is_empty() {
@@ -40,15 +42,17 @@ pub(crate) fn table(endpoints: &[SocketAddr], shares: &[u32]) -> Vec<usize> {
                 if left == 0 {
                     break;
                 }
-                let mut kind = walk.next(length);
-                while table[kind].is_some() {
-                    kind = walk.next(length);
+
+                let mut slot = walk.next(length);
+                while table[slot].is_some() {
+                    slot = walk.next(length);
                 }
-                table[kind] = Some(index);
+                table[slot] = Some(index);
                 left -= 1;
             }
         }
     }
+
     table.into_iter().flatten().collect()
 }
 
@@ -60,21 +64,22 @@ struct Permutation {
 
 impl Permutation {
     fn new(endpoint: SocketAddr, length: usize) -> Self {
-        let below = |salt: u64, bound: usize| {
-            let bound = u64::try_from(bound).unwrap_or(u64::MAX).max(1);
-            usize::try_from(hash(endpoint.ip(), endpoint.port(), salt) % bound).unwrap_or_default()
-        };
         Self {
-            at: below(1, length),
-            stride: below(2, length - 1) + 1,
+            at: hash_below(endpoint, 1, length),
+            stride: hash_below(endpoint, 2, length - 1) + 1,
         }
     }
 
     fn next(&mut self, length: usize) -> usize {
-        let kind = self.at;
+        let slot = self.at;
         self.at = (self.at + self.stride) % length;
-        kind
+        slot
     }
+}
+
+fn hash_below(endpoint: SocketAddr, salt: u64, bound: usize) -> usize {
+    let bound = u64::try_from(bound).unwrap_or(u64::MAX).max(1);
+    usize::try_from(hash(endpoint.ip(), endpoint.port(), salt) % bound).unwrap_or_default()
 }
 
 #[cfg(test)]

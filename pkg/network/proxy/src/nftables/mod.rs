@@ -3,8 +3,8 @@
 //! Few static rules, maps for everything that is numerous, and chains that frontends with the same number of
 //! endpoints share (see `shared_chain.rs`): a change costs the same with 1,000 and with 100,000 Services.
 //! `layout.rs` declares the tables, `elements.rs` their elements, `choice.rs` implements schedulers and
-//! `affinity.rs` session affinity, `plan.rs` decides, `apply.rs` and `observe.rs` talk to the kernel, and
-//! `stale.rs` clears conntrack entries after a change.
+//! `affinity.rs` session affinity, `desired.rs` converts frontends to elements, `plan.rs` decides, `apply.rs`
+//! and `observe.rs` talk to the kernel, and `stale.rs` clears conntrack entries after a change.
 //!
 //! Each lookup of a packet sees the newest generation of the sets, so a packet may find the number of
 //! endpoints from before a change and the endpoints from after it. Therefore each `dnat` rule is followed by
@@ -14,6 +14,7 @@
 pub(crate) mod affinity;
 mod apply;
 mod choice;
+mod desired;
 pub(crate) mod elements;
 pub(crate) mod layout;
 pub(crate) mod loopback;
@@ -38,7 +39,7 @@ pub use choice::Choice;
 pub use elements::{ElementKey, FrontendKind, Key, List, Value};
 pub use plan::{AffinityTimeouts, Observed, Plan, SharedChainAt, State};
 pub use shared_chain::{Pool, SharedChain, Spread};
-pub(crate) use stale::node_addresses;
+pub(crate) use stale::{is_node_address, node_addresses};
 
 use crate::backend::{Backend, HostSettings, Report};
 use crate::error::Error as BackendError;
@@ -81,11 +82,13 @@ impl Nftables {
         } else {
             tracing::warn!("this kernel lacks nf_tables support for IPv6: Services have IPv4 frontends only");
         }
+
         let mut sticky = families.clone();
         sticky.retain(|family| affinity::is_supported(&mut socket, *family));
         if sticky != families {
             tracing::warn!("this kernel lacks jhash (CONFIG_NFT_HASH): session affinity works for IPv4 only");
         }
+
         Ok(Self {
             sticky,
             socket,
@@ -113,12 +116,24 @@ impl Nftables {
     /// The plan that would replace all frontends in the kernel with these. Changes nothing.
     pub fn diff(&mut self, frontends: impl IntoIterator<Item = Frontend>) -> Result<Plan, Error> {
         let observed = self.observe()?;
-        let (families, sticky) = (&self.families, &self.sticky);
         let frontends = frontends
             .into_iter()
-            .filter_map(|frontend| supported(frontend, families, sticky));
+            .filter_map(|frontend| self.supported(frontend));
         let (_, plan, _) = plan::converge(observed, frontends);
         Ok(plan)
+    }
+
+    /// Reduces the frontend to the features that this kernel supports.
+    fn supported(&self, mut frontend: Frontend) -> Option<Frontend> {
+        let family = frontend.key.family();
+        if !self.families.contains(&family) {
+            return None;
+        }
+
+        if !self.sticky.contains(&family) {
+            frontend.affinity_seconds = None;
+        }
+        Some(frontend)
     }
 
     /// Commits while the watch is paused. The generation shows whether other programs changed anything in the
@@ -128,6 +143,7 @@ impl Nftables {
         let before = self.socket.generation();
         let result = self.socket.commit(batch);
         self.watch.resume()?;
+
         let own = if result.is_ok() { 1 } else { 0 };
         self.missed_change |= self.socket.generation()? != before?.wrapping_add(own);
         result
@@ -154,9 +170,11 @@ impl Nftables {
             }
             report.commit = begin.elapsed();
         }
+
         if stale.is_empty() {
             return Ok(report);
         }
+
         // The new state is in the kernel, so a failure here is only logged.
         match stale.clear(
             &mut self.socket,
@@ -190,10 +208,11 @@ impl Backend for Nftables {
         } else {
             observe::observe(&mut self.socket, &self.families, &self.networks)?
         };
-        let (families, sticky) = (&self.families, &self.sticky);
-        let frontends = frontends.filter_map(|frontend| supported(frontend, families, sticky));
+
+        let frontends = frontends.filter_map(|frontend| self.supported(frontend));
         let (state, plan, gone) = plan::converge(observed, frontends);
         self.state = state;
+
         tracing::trace!(%plan, "converge");
         self.prepare_loopback();
         Ok(self.apply(&plan, &StaleConnections::of_everything(gone))?)
@@ -202,15 +221,15 @@ impl Backend for Nftables {
     fn change(&mut self, mut changes: Vec<(FrontendKey, Option<Frontend>)>) -> Result<Report, BackendError> {
         changes.retain(|(key, _)| self.families.contains(&key.family()));
         for (_, after) in &mut changes {
-            *after = after
-                .take()
-                .and_then(|frontend| supported(frontend, &self.families, &self.sticky));
+            *after = after.take().and_then(|frontend| self.supported(frontend));
         }
+
         let mut stale = StaleConnections::default();
         for (key, after) in &changes {
             stale.add(*key, self.state.frontend(key), after.as_ref());
         }
         self.stale_pending.merge(stale.take_tcp());
+
         let plan = plan::change(&mut self.state, changes);
         tracing::trace!(%plan, "change");
         Ok(self.apply(&plan, &stale)?)
@@ -237,21 +256,19 @@ impl Backend for Nftables {
     fn crowded(&mut self) -> Result<Vec<FrontendKey>, BackendError> {
         let mut found = Vec::new();
         for family in self.families.clone() {
-            let read = |key: &[u8]| {
-                let mut fields = Fields(key);
-                let ip = fields.ip(family == Family::Ip6)?;
-                let protocol = Protocol::from_number(fields.proto()?)?;
-                let at = SocketAddr::new(ip, fields.port()?);
-                FrontendKey::find(at, protocol, |key| self.state.frontend(key).is_some(), |_| true)
-            };
             let table = layout::table(family);
             self.socket.elements(
                 &table,
                 affinity::AFFINITY_FULL_SET,
                 || {},
-                |element| found.extend(read(element.key)),
+                |element| {
+                    if let Some(key) = decode_frontend(element.key, family, &self.state) {
+                        found.push(key);
+                    }
+                },
             )?;
         }
+
         Ok(found)
     }
 
@@ -259,7 +276,9 @@ impl Backend for Nftables {
         if self.routes.has_lost(&[loopback::STAND_IN]) {
             self.prepare_loopback();
         }
-        let (port, mut touched) = (self.socket.port(), std::mem::take(&mut self.missed_change));
+
+        let port = self.socket.port();
+        let mut touched = std::mem::take(&mut self.missed_change);
         self.watch.drain(|event| match event {
             Event::Changed { table, port: by } => touched |= table.name == layout::TABLE && by != port,
             Event::Overrun => touched = true,
@@ -272,22 +291,28 @@ impl Backend for Nftables {
     }
 }
 
-/// Reduces the frontend to the features that this kernel supports.
-fn supported(mut frontend: Frontend, families: &[Family], sticky: &[Family]) -> Option<Frontend> {
-    let family = frontend.key.family();
-    if !sticky.contains(&family) {
-        frontend.affinity_seconds = None;
-    }
-    families.contains(&family).then_some(frontend)
+/// Finds the frontend for a key of the set `affinity-full`, which has an address even for node ports.
+fn decode_frontend(key: &[u8], family: Family, state: &State) -> Option<FrontendKey> {
+    let mut fields = Fields(key);
+    let ip = fields.ip(family == Family::Ip6)?;
+    let protocol = Protocol::from_number(fields.proto()?)?;
+    let at = SocketAddr::new(ip, fields.port()?);
+
+    FrontendKey::find(at, protocol, |key| state.frontend(key).is_some(), |_| true)
+}
+
+pub(crate) fn is_family_unsupported(error: &Error) -> bool {
+    matches!(error.errno(), Some(Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT))
 }
 
 /// Whether the kernel supports tables of that family.
 fn is_supported(socket: &mut Socket, family: Family) -> Result<bool, Error> {
     let mut batch = Batch::new();
     batch.remove_table(&Table::new(family, "svcnet-probe"));
+
     match socket.commit(batch) {
         Ok(()) => Ok(true),
-        Err(error) if matches!(error.errno(), Some(Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT)) => Ok(false),
+        Err(error) if is_family_unsupported(&error) => Ok(false),
         Err(error) => Err(error),
     }
 }
@@ -310,11 +335,13 @@ pub(crate) fn listings_of(table: impl Fn(Family) -> Table) -> Result<Vec<Listing
     for family in [Family::Ip, Family::Ip6] {
         // A kernel without IPv6 has no IPv6 tables.
         match socket.listing(&table(family)) {
-            Ok(listing) => listings.extend(listing),
-            Err(error) if matches!(error.errno(), Some(Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT)) => {}
+            Ok(Some(listing)) => listings.push(listing),
+            Ok(None) => {}
+            Err(error) if is_family_unsupported(&error) => {}
             Err(error) => return Err(error),
         }
     }
+
     Ok(listings)
 }
 
@@ -323,6 +350,7 @@ pub fn cleanup() -> Result<bool, Error> {
     let mut socket = Socket::open()?;
     let v4 = socket.remove(&layout::table(Family::Ip))?;
     let v6 = socket.remove(&layout::table(Family::Ip6))?;
+
     let mut links = Rtnl::open().map_err(|error| Error::Open(error.source))?;
     loopback::clean_up(&mut links, LocalFor::Loopback, loopback::STAND_IN);
     Ok(v6 || v4)

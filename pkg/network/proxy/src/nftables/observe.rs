@@ -32,6 +32,7 @@ pub(crate) fn observe_at_once(
         }
         before = after;
     }
+
     observe(socket, families, networks)
 }
 
@@ -73,6 +74,7 @@ fn read_table(
     if !layout::ruleset(family, networks).holds(socket, |_| true)? {
         return Ok(false);
     }
+
     let mut shared_chains = BTreeSet::new();
     for kind in FrontendKind::ALL {
         let Some(found) = dispatched(socket, family, kind)? else {
@@ -80,6 +82,7 @@ fn read_table(
         };
         shared_chains.extend(found);
     }
+
     let sets = socket.sets(&table)?;
     let affinity_timeouts: BTreeSet<u32> = sets
         .iter()
@@ -88,15 +91,15 @@ fn read_table(
     if !chains_as_expected(socket, family, networks, &shared_chains, &affinity_timeouts)? {
         return Ok(false);
     }
-    let affinity_lists = affinity_timeouts.iter().map(|seconds| List::Affinity(*seconds));
-    let lists = [
+
+    let mut lists = vec![
         List::Services,
         List::External,
         List::Refused,
         List::Masquerade,
         List::MasqueradeOwn,
     ];
-    let lists: Vec<List> = lists.into_iter().chain(affinity_lists).collect();
+    lists.extend(affinity_timeouts.iter().map(|seconds| List::Affinity(*seconds)));
     let mut sets = vec![
         SetId::List(List::Restricted, FrontendKind::Address),
         SetId::Sources,
@@ -108,6 +111,7 @@ fn read_table(
         sets.extend(Pool::ALL.map(|pool| SetId::Ids(kind, pool)));
         sets.extend(lists.iter().map(|list| SetId::List(*list, kind)));
     }
+
     for set in sets {
         set.read(socket, family, &table, |element_key, value, comment| {
             observed
@@ -115,6 +119,7 @@ fn read_table(
                 .insert(element_key, (value, comment.map(Into::into)));
         })?;
     }
+
     observed.shared_chains.extend(shared_chains);
     observed
         .affinity_timeouts
@@ -136,19 +141,22 @@ fn dispatched(
             map,
             || {},
             |element| {
-                let shared_chain = Fields(element.key).number().and_then(SharedChain::from_code);
-                let right = |shared_chain: &SharedChain| {
-                    shared_chain.dispatch(kind) == map
-                        && element.verdict() == Some(shared_chain.verdict(kind))
-                };
-                match shared_chain.filter(right) {
-                    Some(shared_chain) => drop(shared_chains.insert((family, kind, shared_chain))),
-                    None => as_expected = false,
+                if let Some(shared_chain) = Fields(element.key).number().and_then(SharedChain::from_code)
+                    && shared_chain.dispatch(kind) == map
+                    && element.verdict() == Some(shared_chain.verdict(kind))
+                {
+                    shared_chains.insert((family, kind, shared_chain));
+                } else {
+                    as_expected = false;
                 }
             },
         )?;
     }
-    Ok(as_expected.then_some(shared_chains))
+
+    if !as_expected {
+        return Ok(None);
+    }
+    Ok(Some(shared_chains))
 }
 
 /// Whether the dynamic chains have the expected number of rules, and no other chain exists.
@@ -170,6 +178,7 @@ fn chains_as_expected(
         let affinity = AffinityTimeout::new(*seconds);
         wanted.insert(affinity.chain.clone(), affinity.rules(family).len());
     }
+
     for kind in FrontendKind::ALL {
         wanted.insert(kind.record_chain().to_string(), affinity_timeouts.len());
     }
@@ -181,20 +190,19 @@ fn chains_as_expected(
             *wanted.entry(rule.chain.into_owned()).or_default() += 1;
         }
     }
+
     let declared = layout::ruleset(family, networks);
-    let is_declared = |name: &str| declared.chains().iter().any(|chain| chain.name == name);
     let mut found: BTreeMap<String, usize> = BTreeMap::new();
-    for chain in socket
-        .chains(&table)?
-        .into_iter()
-        .filter(|chain| !is_declared(&chain.name))
-    {
-        found.insert(chain.name, 0);
+    for chain in socket.chains(&table)? {
+        if !declared.chains().iter().any(|known| known.name == chain.name) {
+            found.insert(chain.name, 0);
+        }
     }
     for rule in socket.rules(&table)? {
         if let Some(count) = found.get_mut(&rule.chain) {
             *count += 1;
         }
     }
+
     Ok(wanted == found)
 }

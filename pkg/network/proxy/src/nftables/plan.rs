@@ -17,13 +17,15 @@ use std::sync::Arc;
 use svcnet_netlink::nft::{Family, comment_kept};
 use svcnet_runtime::ops::shrink::Shrink as _;
 
-use super::affinity::{self, KnownClient};
-use super::choice::{self, Choice};
-use super::elements::{ElementKey, FrontendKind, Key, List, Value};
-use super::shared_chain::{ENDPOINTS_MAX, LOCAL_POOL, Pool, SharedChain, Spread};
+use super::affinity::KnownClient;
+use super::choice;
+use super::desired::{chain_pair, elements};
+use super::elements::{ElementKey, FrontendKind, Key, Value};
+use super::shared_chain::{ENDPOINTS_MAX, LOCAL_POOL, SharedChain};
 use crate::backend::Difference;
 use crate::grace_period::GracePeriod;
-use crate::model::{Action, Endpoint, Frontend, FrontendKey, Masquerade};
+use crate::model::{Action, Endpoint, Frontend, FrontendKey};
+use crate::scheduler::Scheduler;
 use crate::use_counts::UseCounts;
 
 /// A shared chain in the tables of a family.
@@ -92,17 +94,19 @@ impl Difference for Plan {
     }
 
     fn of(&self, key: FrontendKey) -> Vec<String> {
-        let (plan, key) = (self.to_string(), key.to_string());
-        plan.lines()
+        let key = key.to_string();
+        self.to_string()
+            .lines()
             .filter(|line| line.contains(&key))
             .map(str::to_string)
             .collect()
     }
 
     fn missing(&self, family: Family) -> Option<String> {
-        self.rebuild
-            .contains(&family)
-            .then(|| "the nftables tables of svcnet".into())
+        if self.rebuild.contains(&family) {
+            return Some("the nftables tables of svcnet".into());
+        }
+        None
     }
 
     fn concerns(&self, key: FrontendKey) -> bool {
@@ -120,11 +124,6 @@ impl Difference for Plan {
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let chain = |kind: FrontendKind, shared_chain: SharedChain| {
-            shared_chain
-                .chain(kind)
-                .unwrap_or_else(|| shared_chain.to_string())
-        };
         for family in &self.rebuild {
             writeln!(f, "table {family}: recreate")?;
         }
@@ -135,8 +134,9 @@ impl fmt::Display for Plan {
                 self.clients.len()
             )?;
         }
+
         for (family, kind, shared_chain) in &self.new_chains {
-            writeln!(f, "+ {family} chain {}", chain(*kind, *shared_chain))?;
+            writeln!(f, "+ {family} chain {}", chain_label(*kind, *shared_chain))?;
         }
         for (family, affinity_timeouts) in &self.affinity_timeouts {
             writeln!(
@@ -145,6 +145,7 @@ impl fmt::Display for Plan {
                 affinity_timeouts.new, affinity_timeouts.old
             )?;
         }
+
         for element_key in &self.deletes {
             writeln!(f, "- {element_key}")?;
         }
@@ -158,11 +159,18 @@ impl fmt::Display for Plan {
             };
             writeln!(f, "+ {element_key}{gap}{value}{name}")?;
         }
+
         for (family, kind, shared_chain) in &self.old_chains {
-            writeln!(f, "- {family} chain {}", chain(*kind, *shared_chain))?;
+            writeln!(f, "- {family} chain {}", chain_label(*kind, *shared_chain))?;
         }
         Ok(())
     }
+}
+
+fn chain_label(kind: FrontendKind, shared_chain: SharedChain) -> String {
+    shared_chain
+        .chain(kind)
+        .unwrap_or_else(|| shared_chain.to_string())
 }
 
 #[derive(Debug, Default)]
@@ -201,6 +209,11 @@ impl State {
         self.held.get(key).map(|frontend| &**frontend)
     }
 
+    fn has_endpoint(&self, key: &FrontendKey, at: SocketAddr) -> bool {
+        self.frontend(key)
+            .is_some_and(|frontend| frontend.endpoints().any(|endpoint| endpoint.at == at))
+    }
+
     /// Whether [`tidy`] has something to delete, now or next time.
     pub(crate) fn needs_cleanup(&self) -> bool {
         !self.unused.is_empty()
@@ -220,18 +233,20 @@ pub(crate) fn change(
         if held == wanted.as_ref() {
             continue;
         }
+
         compare(held, wanted.as_ref(), &mut plan);
-        let shared = |frontend: Option<&Frontend>| frontend.map(shared).unwrap_or_default();
-        state
-            .uses
-            .replace(&shared(held), &shared(wanted.as_ref()), &mut was_used);
+        let before = held.map(shared).unwrap_or_default();
+        let after = wanted.as_ref().map(shared).unwrap_or_default();
+        state.uses.replace(&before, &after, &mut was_used);
+
         // Replaced in place: removing and inserting again would fill the hash table with tombstones.
         match wanted {
-            Some(wanted) => drop(state.held.insert(key, Box::new(wanted))),
-            None => drop(state.held.remove(&key)),
+            Some(wanted) => _ = state.held.insert(key, Box::new(wanted)),
+            None => _ = state.held.remove(&key),
         }
     }
     state.held.shrink_if_sparse();
+
     for (shared, was_used) in was_used {
         match (was_used, state.uses.contains(&shared)) {
             (false, true) if !state.unused.cancel(&shared) => plan.create(shared),
@@ -239,6 +254,7 @@ pub(crate) fn change(
             _ => {}
         }
     }
+
     finish(state, &mut plan);
     plan
 }
@@ -246,14 +262,14 @@ pub(crate) fn change(
 impl Plan {
     fn create(&mut self, shared: Shared) {
         match shared {
-            Shared::Affinity(family, seconds) => drop(
+            Shared::Affinity(family, seconds) => {
                 self.affinity_timeouts
                     .entry(family)
                     .or_default()
                     .new
-                    .insert(seconds),
-            ),
-            Shared::Chain(shared_chain) => drop(self.new_chains.insert(shared_chain)),
+                    .insert(seconds);
+            }
+            Shared::Chain(shared_chain) => _ = self.new_chains.insert(shared_chain),
             Shared::Element(element_key) => self.adds.push((element_key, Value::Member, "".into())),
         }
     }
@@ -261,13 +277,13 @@ impl Plan {
     /// Deletes an object that no frontend uses any more, or starts its grace period.
     fn retire(&mut self, shared: Shared, unused: &mut GracePeriod<Shared>) {
         match shared {
-            Shared::Affinity(family, seconds) => drop(
+            Shared::Affinity(family, seconds) => {
                 self.affinity_timeouts
                     .entry(family)
                     .or_default()
                     .old
-                    .insert(seconds),
-            ),
+                    .insert(seconds);
+            }
             Shared::Chain(_) | Shared::Element(ElementKey::Hairpin(_)) => unused.start(shared),
             Shared::Element(element_key) => self.deletes.push(element_key),
         }
@@ -288,6 +304,7 @@ pub(crate) fn converge(
         ..Plan::default()
     };
     let before = endpoints_with_lasting_conntrack(&observed);
+
     for frontend in frontends {
         let key = frontend.key;
         let frontend = arrange(frontend, |pool, index| {
@@ -296,21 +313,23 @@ pub(crate) fn converge(
                 _ => None,
             }
         });
-        shared(&frontend)
-            .into_iter()
-            .for_each(|shared| state.uses.add(shared));
+
+        for object in shared(&frontend) {
+            state.uses.add(object);
+        }
         for (element_key, value) in elements(&frontend) {
-            want(&mut observed, &mut plan, element_key, value, &frontend.name);
+            plan_element(&mut observed, &mut plan, element_key, value, &frontend.name);
         }
         state.held.insert(key, Box::new(frontend));
     }
+
     let nameless: Arc<str> = "".into();
     for shared in state.uses.0.keys() {
         let exists = match shared {
             Shared::Affinity(family, seconds) => observed.affinity_timeouts.remove(&(*family, *seconds)),
             Shared::Chain(shared_chain) => observed.shared_chains.remove(shared_chain),
             Shared::Element(element_key) => {
-                want(&mut observed, &mut plan, *element_key, Value::Member, &nameless);
+                plan_element(&mut observed, &mut plan, *element_key, Value::Member, &nameless);
                 continue;
             }
         };
@@ -318,29 +337,32 @@ pub(crate) fn converge(
             plan.create(*shared);
         }
     }
-    let affinity_timeouts = observed
-        .affinity_timeouts
-        .into_iter()
-        .map(|(family, seconds)| Shared::Affinity(family, seconds));
-    let shared_chains = observed.shared_chains.into_iter().map(Shared::Chain);
-    let element_keys = observed.elements.into_keys().map(Shared::Element);
-    affinity_timeouts
-        .chain(shared_chains)
-        .chain(element_keys)
-        .for_each(|shared| plan.retire(shared, &mut state.unused));
+
+    for (family, seconds) in observed.affinity_timeouts {
+        plan.retire(Shared::Affinity(family, seconds), &mut state.unused);
+    }
+    for shared_chain in observed.shared_chains {
+        plan.retire(Shared::Chain(shared_chain), &mut state.unused);
+    }
+    for element_key in observed.elements.into_keys() {
+        plan.retire(Shared::Element(element_key), &mut state.unused);
+    }
+
     finish(&state, &mut plan);
-    let is_sticky = |client: &KnownClient| plan.affinity_timeouts.contains_key(&client.family);
-    plan.clients = observed.clients.into_iter().filter(is_sticky).collect();
-    let gone = plan.deletes.iter().filter_map(|element_key| match element_key {
-        ElementKey::Endpoint(key, _) => Some((*key, *before.get(element_key)?)),
-        _ => None,
-    });
-    let serves = |key: &FrontendKey, at: SocketAddr| {
-        state
-            .frontend(key)
-            .is_some_and(|frontend| frontend.endpoints().any(|e| e.at == at))
-    };
-    let gone = gone.filter(|(key, at)| !serves(key, *at)).collect();
+    plan.clients = observed.clients;
+    plan.clients
+        .retain(|client| plan.affinity_timeouts.contains_key(&client.family));
+
+    let mut gone = Vec::new();
+    for element_key in &plan.deletes {
+        if let ElementKey::Endpoint(key, _) = element_key
+            && let Some(at) = before.get(element_key)
+            && !state.has_endpoint(key, *at)
+        {
+            gone.push((*key, *at));
+        }
+    }
+
     (state, plan, gone)
 }
 
@@ -351,53 +373,57 @@ pub(crate) fn tidy(state: &mut State) -> Plan {
     let mut plan = Plan::default();
     for shared in state.unused.expire() {
         match shared {
-            Shared::Chain(shared_chain) => drop(plan.old_chains.insert(shared_chain)),
+            Shared::Chain(shared_chain) => _ = plan.old_chains.insert(shared_chain),
             Shared::Element(element_key) => plan.deletes.push(element_key),
             // These have no grace period.
             Shared::Affinity(..) => {}
         }
     }
+
     plan
 }
 
 /// Endpoints whose conntrack entries outlive them. Listing all others would waste memory.
 fn endpoints_with_lasting_conntrack(observed: &Observed) -> HashMap<ElementKey, SocketAddr> {
-    let endpoints =
-        observed
-            .elements
-            .iter()
-            .filter_map(|(element_key, (value, _))| match (element_key, value) {
-                (ElementKey::Endpoint(key, _), Value::Endpoint(at))
-                    if key.protocol().outlives_endpoints() =>
-                {
-                    Some((*element_key, *at))
-                }
-                _ => None,
-            });
-    endpoints.collect()
+    let mut endpoints = HashMap::new();
+    for (element_key, (value, _)) in &observed.elements {
+        if let ElementKey::Endpoint(key, _) = element_key
+            && let Value::Endpoint(at) = value
+            && key.protocol().outlives_endpoints()
+        {
+            endpoints.insert(*element_key, *at);
+        }
+    }
+    endpoints
 }
 
 fn finish(state: &State, plan: &mut Plan) {
     for (family, affinity_timeouts) in &mut plan.affinity_timeouts {
-        let all = state
+        affinity_timeouts.all = state
             .uses
             .0
-            .range(Shared::Affinity(*family, 0)..=Shared::Affinity(*family, u32::MAX));
-        affinity_timeouts.all = all
+            .range(Shared::Affinity(*family, 0)..=Shared::Affinity(*family, u32::MAX))
             .filter_map(|(shared, _)| match shared {
                 Shared::Affinity(_, seconds) => Some(*seconds),
                 _ => None,
             })
             .collect();
     }
+
     plan.sort();
 }
 
 /// Compares one desired element with the kernel's.
-fn want(observed: &mut Observed, plan: &mut Plan, element_key: ElementKey, value: Value, name: &Arc<str>) {
+fn plan_element(
+    observed: &mut Observed,
+    plan: &mut Plan,
+    element_key: ElementKey,
+    value: Value,
+    name: &Arc<str>,
+) {
     match observed.elements.remove(&element_key) {
-        Some((there, comment))
-            if there == value && comment.as_deref().unwrap_or_default() == comment_kept(name) =>
+        Some((current, comment))
+            if current == value && comment.as_deref().unwrap_or_default() == comment_kept(name) =>
         {
             return;
         }
@@ -412,122 +438,47 @@ fn compare(held: Option<&Frontend>, wanted: Option<&Frontend>, plan: &mut Plan) 
     let name_changed = held.map(|f| &f.name) != wanted.map(|f| &f.name);
     let mut before: BTreeMap<ElementKey, Value> =
         held.map(elements).unwrap_or_default().into_iter().collect();
+
     if let Some(wanted) = wanted {
         for (element_key, value) in elements(wanted) {
             match before.remove(&element_key) {
-                Some(there) if there == value && !name_changed => continue,
+                Some(current) if current == value && !name_changed => continue,
                 Some(_) => plan.deletes.push(element_key),
                 None => {}
             }
             plan.adds.push((element_key, value, wanted.name.clone()));
         }
     }
+
     plan.deletes.extend(before.into_keys());
-}
-
-/// The elements of a frontend, excluding shared ones.
-fn elements(frontend: &Frontend) -> Vec<(ElementKey, Value)> {
-    let key = frontend.key;
-    let mut elements = Vec::with_capacity(frontend.action.endpoints().len() + 2);
-    if frontend.action == Action::Reject {
-        return vec![(ElementKey::Frontend(List::Refused, key), Value::Member)];
-    }
-    if let Some(sources) = &frontend.sources {
-        elements.push((ElementKey::Frontend(List::Restricted, key), Value::Member));
-        elements.extend(
-            sources
-                .iter()
-                .map(|net| (ElementKey::Source(key, *net), Value::Member)),
-        );
-    }
-    let [first, outside] = chain_pair(frontend);
-    elements.extend(first.map(|shared_chain| {
-        (
-            ElementKey::Frontend(List::Services, key),
-            Value::Chain(shared_chain),
-        )
-    }));
-    elements.extend(outside.map(|shared_chain| {
-        (
-            ElementKey::Frontend(List::External, key),
-            Value::Chain(shared_chain),
-        )
-    }));
-    let ids = match frontend.affinity_seconds {
-        Some(_) => affinity::ids(frontend.endpoints().map(|endpoint| endpoint.at)),
-        None => BTreeMap::new(),
-    };
-    elements.extend(
-        ids.iter()
-            .map(|(at, id)| (ElementKey::Endpoint(key, *id), Value::Endpoint(*at))),
-    );
-    for (pool, action) in [
-        (Pool::All, Some(&frontend.action)),
-        (Pool::Local, frontend.outside.as_ref()),
-    ] {
-        let endpoints = action.map_or(&[][..], Action::endpoints);
-        let table = choice::table(frontend.scheduler, endpoints);
-        for (index, at) in (pool.first()..).zip(table) {
-            elements.push((ElementKey::Endpoint(key, index), Value::Endpoint(at)));
-            elements.extend(
-                ids.get(&at)
-                    .map(|id| (ElementKey::Id(key, pool, index), Value::Id(*id))),
-            );
-        }
-        let valid = endpoints.iter().filter_map(|endpoint| ids.get(&endpoint.at));
-        elements.extend(valid.map(|id| (ElementKey::Id(key, pool, *id), Value::Id(*id))));
-    }
-    match frontend.masquerade {
-        Masquerade::ByServiceNetwork => {}
-        Masquerade::AllButPods => elements.push((ElementKey::Frontend(List::Masquerade, key), Value::Member)),
-        Masquerade::OwnOnly => elements.push((ElementKey::Frontend(List::MasqueradeOwn, key), Value::Member)),
-    }
-    if let Some(seconds) = frontend.affinity_seconds {
-        elements.push((ElementKey::Frontend(List::Affinity(seconds), key), Value::Member));
-    }
-    elements
-}
-
-/// The chain for all clients (or for in-cluster clients), and the chain for external clients.
-fn chain_pair(frontend: &Frontend) -> [Option<SharedChain>; 2] {
-    let spread = |action: &Action, affinity| Spread {
-        count: u16::try_from(choice::table_len(frontend.scheduler, action.endpoints())).unwrap_or(u16::MAX),
-        affinity,
-        choice: Choice::of(frontend.scheduler, frontend.key),
-    };
-    let affinity = frontend.affinity_seconds.is_some();
-    let first = match (&frontend.action, &frontend.outside) {
-        (Action::Reject, _) => return [None, None],
-        (Action::Drop, _) => SharedChain::Drop,
-        (action, None) => SharedChain::Balance(spread(action, affinity)),
-        (action, Some(_)) => SharedChain::Policy(spread(action, affinity)),
-    };
-    let outside = frontend.outside.as_ref().map(|action| match action {
-        Action::Balance(_) => SharedChain::Local(spread(action, affinity)),
-        Action::Reject | Action::Drop => SharedChain::LocalDrop,
-    });
-    [Some(first), outside]
 }
 
 /// The objects that a frontend may share with others.
 fn shared(frontend: &Frontend) -> BTreeSet<Shared> {
-    let (family, kind) = (frontend.key.family(), frontend.key.kind());
-    let shared_chains = chain_pair(frontend).into_iter().flatten();
-    let mut shared: BTreeSet<Shared> = shared_chains
-        .map(|shared_chain| Shared::Chain((family, kind, shared_chain)))
-        .collect();
-    shared.extend(
-        frontend
-            .affinity_seconds
-            .map(|seconds| Shared::Affinity(family, seconds)),
-    );
-    let local = frontend.endpoints().filter(|endpoint| endpoint.local);
-    shared.extend(local.map(|endpoint| Shared::Element(ElementKey::Hairpin(endpoint.at.ip()))));
+    let family = frontend.key.family();
+    let kind = frontend.key.kind();
+    let mut shared = BTreeSet::new();
+
+    let (main, external) = chain_pair(frontend);
+    if let Some(shared_chain) = main {
+        shared.insert(Shared::Chain((family, kind, shared_chain)));
+    }
+    if let Some(shared_chain) = external {
+        shared.insert(Shared::Chain((family, kind, shared_chain)));
+    }
+    if let Some(seconds) = frontend.affinity_seconds {
+        shared.insert(Shared::Affinity(family, seconds));
+    }
+
+    for endpoint in frontend.endpoints().filter(|endpoint| endpoint.local) {
+        shared.insert(Shared::Element(ElementKey::Hairpin(endpoint.at.ip())));
+    }
     if let FrontendKey::Address { ip, .. } = frontend.key
         && frontend.inside
     {
         shared.insert(Shared::Element(ElementKey::ClusterIp(ip)));
     }
+
     shared
 }
 
@@ -543,28 +494,27 @@ fn endpoint_at(frontend: &Frontend, pool: u32, index: u32) -> Option<SocketAddr>
 /// Gives each endpoint the index that it has in the kernel, if that is still valid. Scheduler tables define
 /// their own order.
 fn arrange(mut frontend: Frontend, holds: impl Fn(u32, u32) -> Option<SocketAddr>) -> Frontend {
-    let scheduler = frontend.scheduler;
-    let arrange = |endpoints: &mut Vec<Endpoint>, pool: u32| {
-        endpoints.truncate(ENDPOINTS_MAX);
-        if choice::is_plain(scheduler, endpoints) {
-            order(endpoints, |index| holds(pool, index));
-        }
-    };
     if let Action::Balance(endpoints) = &mut frontend.action {
-        arrange(endpoints, 0);
+        order(endpoints, frontend.scheduler, |index| holds(0, index));
     }
     if let Some(Action::Balance(endpoints)) = &mut frontend.outside {
-        arrange(endpoints, LOCAL_POOL);
+        order(endpoints, frontend.scheduler, |index| holds(LOCAL_POOL, index));
     }
     frontend
 }
 
-fn order(endpoints: &mut Vec<Endpoint>, holds: impl Fn(u32) -> Option<SocketAddr>) {
+fn order(endpoints: &mut Vec<Endpoint>, scheduler: Scheduler, holds: impl Fn(u32) -> Option<SocketAddr>) {
+    endpoints.truncate(ENDPOINTS_MAX);
+    if !choice::is_plain(scheduler, endpoints) {
+        return;
+    }
+
     let mut waiting: BTreeMap<SocketAddr, Endpoint> = endpoints.iter().map(|e| (e.at, *e)).collect();
     let keep: Vec<Option<Endpoint>> = (0u32..)
         .take(endpoints.len())
         .map(|index| waiting.remove(&holds(index)?))
         .collect();
+
     let mut rest = waiting.into_values();
     *endpoints = keep
         .into_iter()

@@ -4,7 +4,8 @@ use proptest::collection::{btree_map, btree_set, vec};
 use proptest::prelude::*;
 
 use super::*;
-use crate::model::Protocol;
+use crate::model::{Masquerade, Protocol};
+use crate::nftables::{List, Pool};
 use crate::scheduler::Scheduler;
 
 fn key(number: u8) -> FrontendKey {

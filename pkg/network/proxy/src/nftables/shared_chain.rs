@@ -17,6 +17,7 @@ use svcnet_netlink::nft::{Family, Field, Rule, Verdict};
 
 use super::choice::{Choice, LANES};
 use super::elements::{FrontendKind, List, SetId, name_at};
+use super::layout::of_family;
 
 /// The prefix of every code, which distinguishes it from a priority that another program has set.
 const MAGIC: u32 = 0x5000_0000;
@@ -97,6 +98,50 @@ pub struct Spread {
     pub choice: Choice,
 }
 
+impl Spread {
+    /// The bits of a chain's code that describe the distribution.
+    fn code(self) -> u32 {
+        let affinity = if self.affinity { AFFINITY } else { 0 };
+        let choice = match self.choice {
+            Choice::Random => 0,
+            Choice::Turn { lane } => TURN | u32::from(lane) << LANE_SHIFT,
+            Choice::Source => SOURCE,
+        };
+        u32::from(self.count) | affinity | choice
+    }
+
+    /// Appends the rules that choose an endpoint for the packets that `matched` selects.
+    fn push_rules(
+        self,
+        rules: &mut Vec<Rule>,
+        matched: Rule,
+        kind: FrontendKind,
+        family: Family,
+        pool: Pool,
+    ) {
+        let index = Field::Choice {
+            by: self.choice.chosen_by(),
+            modulus: u32::from(self.count),
+            offset: index_code(pool.first()),
+        };
+
+        if self.affinity {
+            rules.push(matched.clone().jump(kind.sticky_chain(pool)));
+            rules.push(
+                matched
+                    .set_priority(family, index)
+                    .goto(kind.sticky_endpoint_chain(pool)),
+            );
+        } else {
+            rules.push(
+                matched
+                    .set_priority(family, index)
+                    .goto(kind.endpoint_chain(pool)),
+            );
+        }
+    }
+}
+
 /// What happens to a connection, regardless of the individual endpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SharedChain {
@@ -113,23 +158,14 @@ pub enum SharedChain {
 impl SharedChain {
     /// The code that identifies the chain in maps.
     pub(crate) fn code(self) -> u32 {
-        let code = |spread: Spread| {
-            let affinity = if spread.affinity { AFFINITY } else { 0 };
-            let choice = match spread.choice {
-                Choice::Random => 0,
-                Choice::Turn { lane } => TURN | u32::from(lane) << LANE_SHIFT,
-                Choice::Source => SOURCE,
-            };
-            u32::from(spread.count) | affinity | choice
+        let code = match self {
+            Self::Balance(spread) => spread.code(),
+            Self::Policy(spread) => spread.code() | POLICY,
+            Self::Local(spread) => spread.code() | LOCAL,
+            Self::Drop => DROP,
+            Self::LocalDrop => LOCAL_DROP,
         };
-        MAGIC
-            | match self {
-                Self::Balance(spread) => code(spread),
-                Self::Policy(spread) => code(spread) | POLICY,
-                Self::Local(spread) => code(spread) | LOCAL,
-                Self::Drop => DROP,
-                Self::LocalDrop => LOCAL_DROP,
-            }
+        MAGIC | code
     }
 
     pub(crate) fn from_code(code: u32) -> Option<Self> {
@@ -145,6 +181,7 @@ impl SharedChain {
                 _ => return None,
             },
         };
+
         let shared_chain = match code & (POLICY | LOCAL | DROP) {
             0 => Self::Balance(spread),
             POLICY => Self::Policy(spread),
@@ -153,7 +190,11 @@ impl SharedChain {
             LOCAL_DROP => Self::LocalDrop,
             _ => return None,
         };
-        (shared_chain.code() == code).then_some(shared_chain)
+
+        if shared_chain.code() != code {
+            return None;
+        }
+        Some(shared_chain)
     }
 
     /// The verdict map that dispatches the code to the chain.
@@ -170,7 +211,12 @@ impl SharedChain {
     }
 
     pub(crate) fn chain(self, kind: FrontendKind) -> Option<String> {
-        (!matches!(self, Self::Drop | Self::LocalDrop)).then(|| format!("{}{self}", name_at!(kind, "")))
+        match self {
+            Self::Balance(_) | Self::Policy(_) | Self::Local(_) => {
+                Some(format!("{}{self}", name_at!(kind, "")))
+            }
+            Self::Drop | Self::LocalDrop => None,
+        }
     }
 
     /// The rules of the chain.
@@ -180,35 +226,17 @@ impl SharedChain {
             Self::Local(spread) => (Pool::Local, spread),
             Self::Drop | Self::LocalDrop => return Vec::new(),
         };
-        let chain = self.chain(kind).unwrap_or_default();
-        let rule = || Rule::new(chain.clone());
-        // The action of the chain for packets that a rule matches.
-        let choose = |rule: Rule| {
-            let index = Field::Choice {
-                by: spread.choice.chosen_by(),
-                modulus: u32::from(spread.count),
-                offset: index_code(pool.first()),
-            };
-            let (sticky, endpoint) = if spread.affinity {
-                (
-                    Some(rule.clone().jump(kind.sticky_chain(pool))),
-                    kind.sticky_endpoint_chain(pool),
-                )
-            } else {
-                (None, kind.endpoint_chain(pool))
-            };
-            sticky
-                .into_iter()
-                .chain([rule.set_priority(family, index).goto(endpoint)])
-        };
+        let rule = Rule::new(self.chain(kind).unwrap_or_default());
+
         let mut rules = Vec::new();
         if let Self::Policy(_) = self {
-            let pods = pod_networks.iter().filter(|net| Family::of(net.addr()) == family);
-            rules.extend(pods.flat_map(|net| choose(rule().saddr(*net))));
-            rules.extend(choose(rule().from_this_host()));
-            rules.push(rule().goto(kind.outside_chain()));
+            for net in of_family(pod_networks, family) {
+                spread.push_rules(&mut rules, rule.clone().saddr(net), kind, family, pool);
+            }
+            spread.push_rules(&mut rules, rule.clone().from_this_host(), kind, family, pool);
+            rules.push(rule.goto(kind.outside_chain()));
         } else {
-            rules.extend(choose(rule()));
+            spread.push_rules(&mut rules, rule, kind, family, pool);
         }
         rules
     }
@@ -219,10 +247,10 @@ impl SharedChain {
 /// Every lookup sees the newest generation of the sets. So a packet that found its chain before a change may
 /// look for an index that is gone. The first index exists as long as there is any endpoint.
 pub(crate) fn to_endpoint(chain: &'static str, kind: FrontendKind, family: Family, pool: Pool) -> [Rule; 2] {
-    let rule = || Rule::new(chain);
     [
-        translate(rule(), kind, family).comment("translate to the chosen endpoint"),
-        to_first(rule(), kind, family, pool).comment("the endpoint was just removed: use the first one"),
+        translate(Rule::new(chain), kind, family).comment("translate to the chosen endpoint"),
+        to_first(Rule::new(chain), kind, family, pool)
+            .comment("the endpoint was just removed: use the first one"),
     ]
 }
 
@@ -247,8 +275,9 @@ pub(crate) const fn index_of(code: u32) -> u32 {
 /// Clears the priority after the last lookup. The rule belongs in a later chain, since a NAT rule is the last
 /// one evaluated in its hook.
 pub(crate) fn clear(rule: Rule) -> Rule {
-    let ours = rule.priority_masked(MAGIC_MASK, MAGIC);
-    ours.clear_priority().comment("clear svcnet's scratch value")
+    rule.priority_masked(MAGIC_MASK, MAGIC)
+        .clear_priority()
+        .comment("clear svcnet's scratch value")
 }
 
 /// The rule for a packet that matched policy `Local` just before a change removed the policy; see

@@ -40,6 +40,12 @@ struct CheckContext<'a> {
     node_addresses: HashSet<IpAddr>,
 }
 
+impl CheckContext<'_> {
+    fn is_node_address(&self, ip: IpAddr) -> bool {
+        is_node_address(&self.node_addresses, ip)
+    }
+}
+
 /// The endpoints for clients outside the cluster.
 fn for_outside(frontend: Option<&Frontend>) -> &[Endpoint] {
     frontend.map_or(&[], |f| f.outside.as_ref().unwrap_or(&f.action).endpoints())
@@ -48,6 +54,10 @@ fn for_outside(frontend: Option<&Frontend>) -> &[Endpoint] {
 /// The endpoints for all other clients.
 fn for_inside(frontend: Option<&Frontend>) -> &[Endpoint] {
     frontend.map_or(&[], |f| f.action.endpoints())
+}
+
+fn balances(frontend: Option<&Frontend>) -> bool {
+    frontend.is_some_and(|frontend| matches!(frontend.action, Action::Balance(_)))
 }
 
 fn lost(before: &[Endpoint], after: &[Endpoint]) -> BTreeSet<SocketAddr> {
@@ -66,10 +76,10 @@ impl StaleConnections {
         gone.extend(lost(for_outside(before), for_outside(after)));
         let drained = before.map_or(&[][..], |f| &f.draining);
         let drained = lost(drained, after.map_or(&[], |f| &f.draining));
-        let serves = |f: Option<&Frontend>| f.is_some_and(|f| matches!(f.action, Action::Balance(_)));
+
         // Connections from before the first endpoint, or before the frontend, are not translated.
         let is_new = before.is_none() && after.is_some();
-        if !gone.is_empty() || !drained.is_empty() || is_new || (serves(after) && !serves(before)) {
+        if !gone.is_empty() || !drained.is_empty() || is_new || (balances(after) && !balances(before)) {
             self.changed.insert(key, gone.union(&drained).copied().collect());
         }
     }
@@ -120,65 +130,81 @@ impl StaleConnections {
     ) -> Result<usize, Error> {
         let mut cleared = 0;
         for family in [Family::Ip, Family::Ip6] {
-            let is_changed = |protocol: &Protocol| {
-                let mut keys = self.changed.keys();
-                self.everything || keys.any(|key| key.family() == family && key.protocol() == *protocol)
-            };
             let protocols: Vec<u8> = Protocol::ALL
                 .into_iter()
-                .filter(is_changed)
+                .filter(|protocol| self.covers(family, *protocol))
                 .map(Protocol::number)
                 .collect();
             if protocols.is_empty() {
                 continue;
             }
+
             let context = CheckContext {
                 state,
                 pods,
                 node_addresses: node_addresses(links).unwrap_or_default(),
             };
-            let is_stale = |entry: &Entry| self.is_stale(entry, &context);
             let entries = if protocols == [Protocol::Tcp.number()] {
-                conntrack::list_unanswered(socket, family, is_stale)
+                conntrack::list_unanswered(socket, family, |entry| self.is_stale(entry, &context))?
             } else {
-                conntrack::list_of(socket, family, &protocols, is_stale)
-            }?;
+                conntrack::list_of(socket, family, &protocols, |entry| self.is_stale(entry, &context))?
+            };
+
             for entry in entries {
                 cleared += usize::from(conntrack::delete(socket, &entry)?);
             }
         }
+
         Ok(cleared)
     }
 
+    /// Whether any connection of this family and protocol must be checked.
+    fn covers(&self, family: Family, protocol: Protocol) -> bool {
+        self.everything
+            || self
+                .changed
+                .keys()
+                .any(|key| key.family() == family && key.protocol() == protocol)
+    }
+
     fn is_stale(&self, entry: &Entry, context: &CheckContext<'_>) -> bool {
-        let protocol = Protocol::from_number(entry.original.protocol);
-        let Some(protocol) =
-            protocol.filter(|protocol| protocol.outlives_endpoints() || entry.is_unanswered())
-        else {
+        let Some(protocol) = Protocol::from_number(entry.original.protocol) else {
             return false;
         };
-        let client = entry.original.source.ip();
-        let is_ours = |ip: IpAddr| ip.is_loopback() || context.node_addresses.contains(&ip);
-        let is_known = |key: &FrontendKey| {
-            self.changed.contains_key(key) || (self.everything && context.state.frontend(key).is_some())
-        };
-        let Some(key) = FrontendKey::find(entry.original.destination, protocol, is_known, is_ours) else {
+        if !protocol.outlives_endpoints() && !entry.is_unanswered() {
+            return false;
+        }
+
+        let key = FrontendKey::find(
+            entry.original.destination,
+            protocol,
+            |key| {
+                self.changed.contains_key(key) || (self.everything && context.state.frontend(key).is_some())
+            },
+            |ip| context.is_node_address(ip),
+        );
+        let Some(key) = key else {
             return false;
         };
+
         let at = entry.reply.source;
         let Some(frontend) = context.state.frontend(&key) else {
             return self.changed.get(&key).is_some_and(|lost| lost.contains(&at));
         };
-        let is_inside = context.pods.iter().any(|net| net.contains(&client)) || is_ours(client);
-        let bound = frontend.outside.is_some() && !is_inside;
-        let right = if bound {
+
+        let client = entry.original.source.ip();
+        let is_inside =
+            context.pods.iter().any(|net| net.contains(&client)) || context.is_node_address(client);
+        let is_local_only = frontend.outside.is_some() && !is_inside;
+        let active = if is_local_only {
             for_outside(Some(frontend))
         } else {
             for_inside(Some(frontend))
         };
-        let kept = frontend.draining.iter().filter(|e| e.local || !bound);
+        let draining = frontend.draining.iter().filter(|e| e.local || !is_local_only);
+
         // Without endpoints, every entry is stale: new connections are refused and leave none.
-        !right.iter().chain(kept).any(|e| e.at == at)
+        !active.iter().chain(draining).any(|e| e.at == at)
     }
 }
 
@@ -193,18 +219,29 @@ pub(crate) fn forget(
     let mut cleared = 0;
     for family in [Family::Ip, Family::Ip6] {
         for protocol in Protocol::ALL.into_iter().filter(|p| p.outlives_endpoints()) {
-            let is_ours = |ip: IpAddr| ip.is_loopback() || ours.contains(&ip);
-            let concerns = |entry: &Entry| {
+            let entries = conntrack::list(socket, family, protocol.number(), |entry| {
                 let to = entry.original.destination;
-                let key = FrontendKey::find(to, protocol, |key| frontends.contains(key), is_ours);
+                let key = FrontendKey::find(
+                    to,
+                    protocol,
+                    |key| frontends.contains(key),
+                    |ip| is_node_address(&ours, ip),
+                );
                 entry.reply.source != to && key.is_some()
-            };
-            for entry in conntrack::list(socket, family, protocol.number(), concerns)? {
+            })?;
+
+            for entry in entries {
                 cleared += usize::from(conntrack::delete(socket, &entry)?);
             }
         }
     }
+
     Ok(cleared)
+}
+
+/// Whether `ip` belongs to this host, given its [`node_addresses`].
+pub(crate) fn is_node_address(addresses: &HashSet<IpAddr>, ip: IpAddr) -> bool {
+    ip.is_loopback() || addresses.contains(&ip)
 }
 
 /// All addresses of this host.

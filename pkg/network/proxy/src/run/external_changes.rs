@@ -16,11 +16,14 @@ const SETTLE: Duration = Duration::from_millis(50);
 /// reads the sockets. Returns when the other end of `stop` is closed.
 pub(super) fn watch_for_changes(sockets: &[OwnedFd], sender: &mpsc::WeakSender<Message>, stop: &UnixStream) {
     loop {
-        let all = std::iter::once(stop.as_fd()).chain(sockets.iter().map(AsFd::as_fd));
-        let mut fds: Vec<_> = all.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
+        let mut fds = vec![PollFd::new(stop.as_fd(), PollFlags::POLLIN)];
+        for socket in sockets {
+            fds.push(PollFd::new(socket.as_fd(), PollFlags::POLLIN));
+        }
         if poll(&mut fds, PollTimeout::NONE).is_ok() && fds[0].any() == Some(true) {
             return;
         }
+
         std::thread::sleep(SETTLE);
         // The worker exits when the last strong sender is dropped, so do not hold one while waiting.
         if let Some(sender) = sender.upgrade() {

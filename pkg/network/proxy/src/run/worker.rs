@@ -138,10 +138,17 @@ impl Worker {
         }
     }
 
+    fn needs_cleanup(&self) -> bool {
+        self.engine.needs_cleanup()
+            || self
+                .switching
+                .as_ref()
+                .is_some_and(|switching| switching.modes.needs_cleanup())
+    }
+
     /// Waits for the next message, and runs periodic cleanup in the meantime.
     fn next(&mut self, receiver: &mut mpsc::Receiver<Message>) -> Option<Message> {
-        let drains = |switching: &Switching| switching.modes.needs_cleanup();
-        while self.engine.needs_cleanup() || self.switching.as_ref().is_some_and(drains) {
+        while self.needs_cleanup() {
             let left = TIDY_INTERVAL.saturating_sub(self.tidied.elapsed());
             if !left.is_zero()
                 && let Ok(work) = self
@@ -156,6 +163,7 @@ impl Worker {
                 switching.modes.tidy(&self.engine);
             }
             self.report_choice(None);
+
             match self.engine.tidy() {
                 Ok(report) if report.operations > 0 => {
                     tracing::debug!(plan.ops = report.operations, "deleted unused objects");
@@ -167,6 +175,7 @@ impl Worker {
                 }
             }
         }
+
         receiver.blocking_recv()
     }
 
@@ -197,6 +206,7 @@ impl Worker {
                 return;
             }
         };
+
         for service in affinity_full.difference(&self.affinity_full) {
             tracing::warn!(
                 object.name = %service,
@@ -212,6 +222,7 @@ impl Worker {
         let Some(switching) = &mut self.switching else {
             return;
         };
+
         self.facts.config = config.over(&switching.flags);
         let previous = switching.modes.choice().used;
         let switched = switching.modes.configure(&self.facts.config, &mut self.engine);
@@ -223,6 +234,7 @@ impl Worker {
                 tracing::warn!(%error, "cannot watch for changes by other programs");
             }
         }
+
         self.report_choice(Some(previous));
         // Commands such as `svcnet proxy diff` need the mode.
         if switched && self.engine.is_complete() {
@@ -236,11 +248,13 @@ impl Worker {
         let choice = switching.modes.choice().clone();
         let previous = previous.filter(|previous| *previous != choice.used);
         let fell_back = choice.asked != choice.used;
+
         let mut known = None;
         self.out.choice.send_if_modified(|current| {
             known = current.replace(choice.clone());
             known.as_ref() != Some(&choice)
         });
+
         let stopped_relaying = known
             .as_ref()
             .is_some_and(|known| known.relaying && !choice.relaying);
@@ -254,12 +268,19 @@ impl Worker {
         let Some(switching) = &mut self.switching else {
             return Ok(());
         };
+
         switching.watcher = None;
-        let sockets = self.engine.wake().into_iter().map(|fd| fd.try_clone_to_owned());
-        let sockets: Vec<OwnedFd> = sockets.collect::<Result<_, _>>().context(START)?;
+        let sockets: Vec<OwnedFd> = self
+            .engine
+            .wake()
+            .into_iter()
+            .map(|fd| fd.try_clone_to_owned())
+            .collect::<Result<_, _>>()
+            .context(START)?;
         if sockets.is_empty() {
             return Ok(());
         }
+
         let (needed, watched) = UnixStream::pair().context(START)?;
         let sender = switching.sender.clone();
         switching.watcher = Some(needed);
@@ -277,15 +298,14 @@ impl Worker {
         self.facts.frontends = self.engine.frontend_count();
         self.facts.last_sync = Some(now);
         self.out.health.tell(&self.facts);
-        let relayed = (self.facts.mode == Mode::Userspace).then(|| self.engine.desired());
-        uplinks::publish(
-            &self.out.relayed,
-            relayed
-                .into_iter()
-                .flatten()
-                .map(|frontend| frontend.key)
-                .collect(),
-        );
+
+        let relayed = if self.facts.mode == Mode::Userspace {
+            self.engine.desired().map(|frontend| frontend.key).collect()
+        } else {
+            BTreeSet::new()
+        };
+        uplinks::publish(&self.out.relayed, relayed);
+
         if let Some(checks) = self.engine.take_checks() {
             self.out.checks.send_replace(checks);
         }
@@ -332,8 +352,11 @@ impl Worker {
 }
 
 pub(super) fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> anyhow::Result<()> {
-    let thread = std::thread::Builder::new().name(name.into());
-    thread.spawn(body).map(drop).context(START)
+    std::thread::Builder::new()
+        .name(name.into())
+        .spawn(body)
+        .context(START)?;
+    Ok(())
 }
 
 #[cfg(test)]

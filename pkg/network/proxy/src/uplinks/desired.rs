@@ -12,6 +12,8 @@ use svcnet_netlink::route::{MAIN, PROTOCOL_KERNEL, PROTOCOL_SVCNET, Route};
 use svcnet_netlink::routing_rule::RoutingRule;
 use svcnet_sort::CompactSort as _;
 
+use crate::model::is_link_local;
+
 /// The base routing table number, to which the link index is added.
 const ROUTING_TABLES: u32 = 115_000;
 /// The priority of the rules, unless another program has a rule before it.
@@ -61,14 +63,11 @@ pub(super) fn is_own_table(table: u32) -> bool {
 pub(super) fn desired(routes: &[(u32, Route)], links: &[Link]) -> Desired {
     let mut desired = Desired::default();
     for family in [Family::Ip, Family::Ip6] {
-        let is_of_host = |(table, route): &&(u32, Route)| {
-            let address = route.destination.addr();
-            let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
-            Family::of(address) == family
-                && !is_link_local
-                && (*table == MAIN || route.protocol != PROTOCOL_SVCNET)
-        };
-        let mut routes: Vec<(u32, Route)> = routes.iter().filter(is_of_host).copied().collect();
+        let mut routes: Vec<(u32, Route)> = routes
+            .iter()
+            .filter(|(table, route)| is_host_route(family, *table, route))
+            .copied()
+            .collect();
         // Sort the main table first, and the best route first within each table.
         routes.compact_sort_by_key(|(table, route)| (*table != MAIN, route.metric, *table));
 
@@ -77,7 +76,27 @@ pub(super) fn desired(routes: &[(u32, Route)], links: &[Link]) -> Desired {
             desired.0.insert(family, uplinks);
         }
     }
+
     desired
+}
+
+/// Whether a route is the host's own, rather than a copy in one of our tables. Ignores link-local routes.
+fn is_host_route(family: Family, table: u32, route: &Route) -> bool {
+    let address = route.destination.addr();
+    Family::of(address) == family
+        && !is_link_local(address)
+        && (table == MAIN || route.protocol != PROTOCOL_SVCNET)
+}
+
+/// Whether a route diverts packets from the main table's default route.
+fn diverts(table: u32, route: &Route, tunnels: &BTreeSet<u32>) -> bool {
+    let length = route.destination.prefix_len();
+    let is_into_tunnel = length > 0 && route.protocol != PROTOCOL_KERNEL && tunnels.contains(&route.link);
+    table != MAIN || length == 1 || is_into_tunnel
+}
+
+fn is_connected_network(route: &Route) -> bool {
+    route.protocol == PROTOCOL_KERNEL && route.destination.prefix_len() < route.destination.max_prefix_len()
 }
 
 fn uplinks(family: Family, routes: &[(u32, Route)], links: &[Link]) -> BTreeSet<Uplink> {
@@ -86,23 +105,15 @@ fn uplinks(family: Family, routes: &[(u32, Route)], links: &[Link]) -> BTreeSet<
         .filter(|link| is_tunnel(link))
         .map(|link| link.index)
         .collect();
-    let is_main_default =
-        |(table, route): &&(u32, Route)| *table == MAIN && route.destination.prefix_len() == 0;
     // A multipath route (link 0) is deliberate load balancing.
     let first = routes
         .iter()
-        .find(is_main_default)
+        .find(|(table, route)| *table == MAIN && route.destination.prefix_len() == 0)
         .map(|(_, route)| route.link)
         .filter(|link| *link != 0);
-    // Find the links that divert packets from the main table's route.
-    let diverts = |(table, route): &&(u32, Route)| {
-        let length = route.destination.prefix_len();
-        let is_into_tunnel = length > 0 && route.protocol != PROTOCOL_KERNEL && tunnels.contains(&route.link);
-        *table != MAIN || length == 1 || is_into_tunnel
-    };
     let diverting: BTreeSet<u32> = routes
         .iter()
-        .filter(diverts)
+        .filter(|(table, route)| diverts(*table, route, &tunnels))
         .map(|(_, route)| route.link)
         .collect();
 
@@ -112,6 +123,7 @@ fn uplinks(family: Family, routes: &[(u32, Route)], links: &[Link]) -> BTreeSet<
         if is_inner || source(family, link.index).is_none() {
             continue;
         }
+
         let own: Vec<(u32, Route)> = routes
             .iter()
             .filter(|(_, route)| route.link == link.index)
@@ -122,11 +134,8 @@ fn uplinks(family: Family, routes: &[(u32, Route)], links: &[Link]) -> BTreeSet<
         let default = default_route(&own, has_lost_default);
 
         let is_second = default.is_some() && first.is_some_and(|first| first != link.index);
-        let is_network = |(_, route): &(u32, Route)| {
-            route.protocol == PROTOCOL_KERNEL
-                && route.destination.prefix_len() < route.destination.max_prefix_len()
-        };
-        let has_clients = default.is_some() || own.iter().any(is_network) && !link.is_inner_bridge(links);
+        let has_network = own.iter().any(|(_, route)| is_connected_network(route));
+        let has_clients = default.is_some() || has_network && !link.is_inner_bridge(links);
         if is_second || is_diverted && has_clients {
             uplinks.insert(Uplink {
                 link: link.index,
@@ -135,20 +144,22 @@ fn uplinks(family: Family, routes: &[(u32, Route)], links: &[Link]) -> BTreeSet<
             });
         }
     }
+
     uplinks
 }
 
 /// The default route of a link among its `routes`. OpenVPN overrides it with two /1 routes, or replaces it
 /// and leaves only a host route to its server; the latter counts if the link `has_lost_default`.
 fn default_route(routes: &[(u32, Route)], has_lost_default: bool) -> Option<Route> {
-    let routes = || routes.iter().map(|(_, route)| route);
-    let of_length = |length| routes().find(|route| route.destination.prefix_len() == length);
-    let to_server = routes().find(|route| {
+    let routes = routes.iter().map(|(_, route)| route);
+    let default = routes.clone().find(|route| route.destination.prefix_len() == 0);
+    let half = routes.clone().find(|route| route.destination.prefix_len() == 1);
+    let to_server = routes.clone().find(|route| {
         let is_host = route.destination.prefix_len() == route.destination.max_prefix_len();
         has_lost_default && is_host && route.gateway.is_some() && route.protocol != PROTOCOL_SVCNET
     });
 
-    let route = of_length(0).or(of_length(1)).or(to_server)?;
+    let route = default.or(half).or(to_server)?;
     Some(Route {
         destination: IpNet::new(route.destination.addr(), 0).ok()?.trunc(),
         ..*route
@@ -158,17 +169,22 @@ fn default_route(routes: &[(u32, Route)], has_lost_default: bool) -> Option<Rout
 /// The best route to each destination, in the form in which the kernel reports svcnet's.
 fn table_routes(routes: &[(u32, Route)], default: Option<Route>) -> Vec<Route> {
     let mut seen = BTreeSet::new();
-    let all = default.iter().chain(routes.iter().map(|(_, route)| route));
-    let copies = all
-        .filter(|route| seen.insert(route.destination))
-        .map(|route| Route {
+    let mut copies = Vec::new();
+    for route in default.iter().chain(routes.iter().map(|(_, route)| route)) {
+        if !seen.insert(route.destination) {
+            continue;
+        }
+
+        let copy = match route.gateway {
+            Some(gateway) => Route::via(route.destination, gateway, route.link),
+            None => Route::on_link(route.destination, route.link),
+        };
+        copies.push(Route {
             mtu: route.mtu,
-            ..match route.gateway {
-                Some(gateway) => Route::via(route.destination, gateway, route.link),
-                None => Route::on_link(route.destination, route.link),
-            }
+            ..copy
         });
-    copies.collect()
+    }
+    copies
 }
 
 /// The source address that represents a link while a reply is routed. No packet leaves the host with it:

@@ -44,7 +44,8 @@ pub(super) fn converge(
     sysctls: Option<&Sysctls>,
 ) -> anyhow::Result<UplinkState> {
     let mut rtnl = Rtnl::open()?;
-    let (routes, links) = (read_routes(&mut rtnl)?, rtnl.links()?);
+    let routes = read_routes(&mut rtnl)?;
+    let links = rtnl.links()?;
     let mut uplinks = desired(&routes, &links);
     let mut socket = open_tables()?;
     if socket.is_none() {
@@ -61,18 +62,19 @@ pub(super) fn converge(
     }
 
     let changed = apply(&mut rtnl, socket.as_mut(), &routes, &uplinks, served)?;
-    if let Some(sysctls) = sysctls.filter(|_| !uplinks.0.contains_key(&Family::Ip)) {
+    if let Some(sysctls) = sysctls
+        && !uplinks.0.contains_key(&Family::Ip)
+    {
         sysctls.restore(&[RP_FILTER])?;
     }
     accepted?;
 
-    let matters = |(table, route): &&(u32, Route)| *table != MAIN || route.destination.prefix_len() <= 1;
     Ok(UplinkState {
         uplinks,
         changed,
         links: routes
             .iter()
-            .filter(matters)
+            .filter(|(table, route)| *table != MAIN || route.destination.prefix_len() <= 1)
             .map(|(_, route)| route.link)
             .collect(),
         tunnels: links
@@ -105,19 +107,23 @@ fn read_routes(rtnl: &mut Rtnl) -> Result<Vec<(u32, Route)>, rt::Error> {
 /// Strict reverse path filtering would drop the requests, whose source is routed through another link, and
 /// the replies, whose source represents a link. Loose filtering only needs any route to those.
 fn accept_asymmetric_paths(rtnl: &mut Rtnl, links: &[Link], sysctls: Option<&Sysctls>) -> anyhow::Result<()> {
-    let value = |of: &str| sysctl::read(&format!("net/ipv4/conf/{of}/rp_filter")).unwrap_or_default();
     // New links inherit `default`.
-    let names = links.iter().map(|link| link.name.as_str());
-    let values: BTreeSet<String> = names.chain(["all", "default"]).map(value).collect();
+    let values: BTreeSet<String> = links
+        .iter()
+        .map(|link| link.name.as_str())
+        .chain(["all", "default"])
+        .map(rp_filter)
+        .collect();
 
     let is_filtering = values.contains("1") || values.contains("2");
-    if let Some(source) = source(Family::Ip, 1).filter(|_| is_filtering)
+    if is_filtering
+        && let Some(source) = source(Family::Ip, 1)
         && !matches!(rtnl.route_to(source), Ok(Some(_)))
     {
         bail!("reverse path filtering needs a route to 240.115.0.0/16, such as a default route");
     }
 
-    if values.contains("1") && value("all") != "2" {
+    if values.contains("1") && rp_filter("all") != "2" {
         let Some(sysctls) = sysctls else {
             bail!("reverse path filtering is strict; set net.ipv4.conf.all.rp_filter=2");
         };
@@ -127,13 +133,21 @@ fn accept_asymmetric_paths(rtnl: &mut Rtnl, links: &[Link], sysctls: Option<&Sys
              on a link other than the one that the host's routes select"
         );
     }
+
     Ok(())
 }
 
+fn rp_filter(link: &str) -> String {
+    sysctl::read(&format!("net/ipv4/conf/{link}/rp_filter")).unwrap_or_default()
+}
+
 fn observe(rtnl: &mut Rtnl, routes: &[(u32, Route)]) -> Result<Routing, rt::Error> {
-    let is_ours = |(table, route): &&(u32, Route)| is_own_table(*table) && route.protocol == PROTOCOL_SVCNET;
     Ok(Routing {
-        routes: routes.iter().filter(is_ours).copied().collect(),
+        routes: routes
+            .iter()
+            .filter(|(table, route)| is_own_table(*table) && route.protocol == PROTOCOL_SVCNET)
+            .copied()
+            .collect(),
         rules: rtnl.routing_rules()?.into_iter().collect(),
     })
 }
@@ -146,7 +160,9 @@ fn routing(rtnl: &mut Rtnl, desired: &Desired) -> Result<Routing, rt::Error> {
             routing
                 .routes
                 .extend(uplink.routes.iter().map(|route| (uplink.routing_table(), *route)));
-            routing.rules.extend(uplink.rule(*family, priority));
+            if let Some(rule) = uplink.rule(*family, priority) {
+                routing.rules.insert(rule);
+            }
         }
     }
     Ok(routing)
@@ -160,8 +176,10 @@ fn apply(
     wanted: &Desired,
     served: &BTreeSet<FrontendKey>,
 ) -> anyhow::Result<bool> {
-    let (observed, desired) = (observe(rtnl, routes)?, routing(rtnl, wanted)?);
+    let observed = observe(rtnl, routes)?;
+    let desired = routing(rtnl, wanted)?;
     let mut changed = observed != desired;
+
     for (table, route) in desired.routes.difference(&observed.routes) {
         rtnl.replace_route_in(*table, *route)?;
     }
@@ -178,15 +196,17 @@ fn apply(
     for rule in observed.rules.difference(&desired.rules) {
         rtnl.delete_routing_rule(*rule)?;
     }
-    let key = |(table, route): &(u32, Route)| (*table, route.destination, route.metric);
-    let replaced: BTreeSet<_> = desired.routes.iter().map(key).collect();
-    for (table, route) in observed
+    let replaced: BTreeSet<_> = desired
         .routes
         .iter()
-        .filter(|route| !replaced.contains(&key(route)))
-    {
-        rtnl.delete_route_in(*table, *route)?;
+        .map(|(table, route)| (*table, route.destination, route.metric))
+        .collect();
+    for (table, route) in &observed.routes {
+        if !replaced.contains(&(*table, route.destination, route.metric)) {
+            rtnl.delete_route_in(*table, *route)?;
+        }
     }
+
     Ok(changed)
 }
 
@@ -205,7 +225,8 @@ fn apply_table(
         };
     };
 
-    let (ruleset, mut batch) = (ruleset(family, uplinks), Batch::new());
+    let ruleset = ruleset(family, uplinks);
+    let mut batch = Batch::new();
     let is_intact = ruleset.holds(socket, |_| false)?;
     let observed = if is_intact {
         socket.contents(&table, &SETS)?
@@ -214,6 +235,7 @@ fn apply_table(
         ruleset.create(&mut batch);
         Contents::default()
     };
+
     for change in contents(family, served).changes_from(&observed) {
         batch.change(&table, &change);
     }
@@ -228,10 +250,11 @@ pub fn is_there() -> anyhow::Result<bool> {
     if observe(&mut rtnl, &routes)? != Routing::default() {
         return Ok(true);
     }
-    Ok(open_tables()?
-        .map(|mut socket| socket.has_any(table))
-        .transpose()?
-        == Some(true))
+
+    match open_tables()? {
+        Some(mut socket) => Ok(socket.has_any(table)?),
+        None => Ok(false),
+    }
 }
 
 /// Deletes the tables, rules and routes, and returns whether any existed.

@@ -58,20 +58,26 @@ pub fn program() -> anyhow::Result<String> {
 
 /// The ports on which the ingress of a node listens.
 pub(crate) fn ingress_ports(node: &Node) -> BTreeSet<FrontendKey> {
-    let annotations = node.metadata.annotations.as_ref();
-    let text = annotations.and_then(|all| all.get(ANNOTATION_INGRESS_PORTS));
-    let ports = text
-        .into_iter()
-        .flat_map(|text| text.split(','))
-        .filter_map(|port| port.parse().ok());
-    let in_both_families = |port| {
-        [Family::Ip, Family::Ip6].map(|family| FrontendKey::NodePort {
-            family,
-            protocol: Protocol::Tcp,
-            port,
-        })
+    let mut frontends = BTreeSet::new();
+    let Some(text) = node
+        .metadata
+        .annotations
+        .as_ref()
+        .and_then(|all| all.get(ANNOTATION_INGRESS_PORTS))
+    else {
+        return frontends;
     };
-    ports.flat_map(in_both_families).collect()
+
+    for port in text.split(',').filter_map(|port| port.parse().ok()) {
+        for family in [Family::Ip, Family::Ip6] {
+            frontends.insert(FrontendKey::NodePort {
+                family,
+                protocol: Protocol::Tcp,
+                port,
+            });
+        }
+    }
+    frontends
 }
 
 /// Passes frontends to [`keep`], and wakes it only if they have changed.
@@ -92,18 +98,28 @@ fn sysctls(run_dir: &Path) -> Sysctls {
 }
 
 /// Starts the task, and returns the channels for the frontends of relays and of the ingress.
-pub(crate) fn start(tasks: &mut JoinSet<()>, run_dir: &Path) -> [watch::Sender<Served>; 2] {
-    let (relays, ingress) = (watch::Sender::default(), watch::Sender::default());
+pub(crate) fn start(
+    tasks: &mut JoinSet<()>,
+    run_dir: &Path,
+) -> (watch::Sender<Served>, watch::Sender<Served>) {
+    let relays = watch::Sender::default();
+    let ingress = watch::Sender::default();
     tasks.spawn(keep(relays.subscribe(), ingress.subscribe(), sysctls(run_dir)));
-    [relays, ingress]
+    (relays, ingress)
 }
 
 /// Maintains the kernel's state. State left by an earlier process is kept until the served frontends are
 /// known.
 async fn keep(mut relays: watch::Receiver<Served>, mut ingress: watch::Receiver<Served>, sysctls: Sysctls) {
-    let topics = [Group::Link, Group::Address, Group::Route].map(Topic::Of);
-    let topics = [&topics[..], &[Topic::Rules, Topic::Ipv4Settings]].concat();
-    let (mut reported, mut tables) = (None, None);
+    let topics = [
+        Topic::Of(Group::Link),
+        Topic::Of(Group::Address),
+        Topic::Of(Group::Route),
+        Topic::Rules,
+        Topic::Ipv4Settings,
+    ];
+    let mut reported = None;
+    let mut tables = None;
     if relays.wait_for(Option::is_some).await.is_err() {
         return;
     }
@@ -111,15 +127,14 @@ async fn keep(mut relays: watch::Receiver<Served>, mut ingress: watch::Receiver<
     loop {
         // Subscribes before reading, so that no change is missed.
         let monitor = ChangeMonitor::open(&topics);
-        let both = [
-            relays.borrow_and_update().clone(),
-            ingress.borrow_and_update().clone(),
-        ];
-        let served = both
-            .iter()
-            .flatten()
-            .flat_map(|keys| keys.iter().copied())
-            .collect();
+        let mut served = BTreeSet::new();
+        for receiver in [&mut relays, &mut ingress] {
+            let frontends = receiver.borrow_and_update().clone();
+            if let Some(frontends) = frontends {
+                served.extend(frontends.iter().copied());
+            }
+        }
+
         let sysctls = sysctls.clone();
         let converged =
             svcnet_runtime::task::spawn_blocking(move || kernel::converge(&served, Some(&sysctls)));
@@ -169,15 +184,30 @@ fn report(result: &anyhow::Result<UplinkState>, reported: &mut Option<String>) {
 
 /// Waits for a change that may alter the uplinks, or that has removed one of our objects.
 async fn next_change(mut monitor: ChangeMonitor, found: &UplinkState) {
+    // If the subscription ends, the caller opens another one.
+    while let Ok(notifications) = monitor.next().await {
+        if notifications
+            .iter()
+            .any(|notification| is_relevant(notification, found))
+        {
+            break;
+        }
+    }
+
+    tokio::time::sleep(SETTLE).await;
+}
+
+fn is_relevant(notification: &Notification, found: &UplinkState) -> bool {
     let has_uplinks = !found.uplinks.is_empty();
-    let has_tunnel_default = !found.links.is_disjoint(&found.tunnels);
-    let concerns = |notification: &Notification| match notification {
+
+    match notification {
         Notification::Route(_, route) if route.table == LOCAL || !route.is_unicast() => false,
         Notification::Route(change, route) if route.table != MAIN => {
             route.protocol != PROTOCOL_SVCNET
                 || *change == ChangeKind::Deleted && desired::is_own_table(route.table)
         }
         Notification::Route(_, route) => {
+            let has_tunnel_default = !found.links.is_disjoint(&found.tunnels);
             has_uplinks
                 || has_tunnel_default
                 || route.destination.prefix_len() <= 1
@@ -191,12 +221,5 @@ async fn next_change(mut monitor: ChangeMonitor, found: &UplinkState) {
         Notification::Rule(..) | Notification::Ipv4Settings => has_uplinks,
         Notification::Event(Event::Lost) => true,
         _ => false,
-    };
-    // If the subscription ends, the caller opens another one.
-    while let Ok(notifications) = monitor.next().await {
-        if notifications.iter().any(concerns) {
-            break;
-        }
     }
-    tokio::time::sleep(SETTLE).await;
 }

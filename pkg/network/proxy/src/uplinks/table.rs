@@ -49,7 +49,9 @@ pub(super) fn ruleset(family: Family, uplinks: &BTreeSet<Uplink>) -> Ruleset {
         let Some(source) = source(family, uplink.link) else {
             continue;
         };
-        let (name, link) = (format!("from-{}", uplink.link), &uplink.name);
+
+        let name = format!("from-{}", uplink.link);
+        let link = &uplink.name;
         let mut set = Set::of("", client)
             .dynamic(CLIENTS_MAX)
             .comment("client . address of a Service");
@@ -72,6 +74,7 @@ pub(super) fn ruleset(family: Family, uplinks: &BTreeSet<Uplink>) -> Ruleset {
             .rule(moved.comment(format!("clients that have left {link}")))
             .rule(reply.comment(format!("replies through {link}")));
     }
+
     ruleset
 }
 
@@ -90,13 +93,16 @@ fn base_chains(ruleset: Ruleset, family: Family) -> Ruleset {
             (FrontendKind::Address, ADDRESSES),
             (FrontendKind::NodePort, PORTS),
         ] {
-            let served = |rule: Rule| {
-                rule.l4proto(protocol.number())
-                    .in_set(family, kind.original_key(), set)
-            };
-            let request = served(Rule::new("input").ct_original()).goto(REQUEST);
-            let reply = served(Rule::new("output").ct_reply()).goto(REPLY);
-            rules.extend([request, reply].map(|rule| rule.comment("connections to svcnet's sockets")));
+            let request = Rule::new("input").ct_original();
+            let reply = Rule::new("output").ct_reply();
+            for (rule, target) in [(request, REQUEST), (reply, REPLY)] {
+                rules.push(
+                    rule.l4proto(protocol.number())
+                        .in_set(family, kind.original_key(), set)
+                        .goto(target)
+                        .comment("connections to svcnet's sockets"),
+                );
+            }
         }
     }
 

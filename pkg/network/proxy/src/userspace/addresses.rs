@@ -36,6 +36,7 @@ impl Inner {
         self.rtnl.delete_local_address(LocalFor::Relays, ip)?;
         self.local.remove(&ip);
         self.local.shrink_if_sparse();
+
         if self.local.is_empty()
             && let Err(error) = self
                 .sysctls
@@ -82,10 +83,13 @@ impl Addresses {
                 }
             }
         }
+
         // Keep the source address that would be used if the address were not local: a translated connection
         // must not have a source that may be deleted.
-        let way = inner.rtnl.route_to(ip)?;
-        let source = way.and_then(|way| way.source).filter(|source| *source != ip);
+        let route = inner.rtnl.route_to(ip)?;
+        let source = route
+            .and_then(|route| route.source)
+            .filter(|source| *source != ip);
         inner.rtnl.add_local_address(LocalFor::Relays, ip, source)?;
         inner.local.entry(ip).or_default().wanted = true;
         Ok(())
@@ -93,8 +97,10 @@ impl Addresses {
 
     pub(crate) fn release(&self, ip: IpAddr) -> Result<(), rt::Error> {
         let mut inner = self.lock();
-        if let Some(place) = inner.local.get_mut(&ip).filter(|place| place.holds > 0) {
-            place.wanted = false;
+        if let Some(address) = inner.local.get_mut(&ip)
+            && address.holds > 0
+        {
+            address.wanted = false;
             return Ok(());
         }
         inner.remove(ip)
@@ -113,26 +119,28 @@ impl Addresses {
     /// close.
     pub(crate) fn observe(&self) -> Result<BTreeSet<IpAddr>, rt::Error> {
         let mut inner = self.lock();
-        let mut there: BTreeSet<IpAddr> = inner
+        let mut observed: BTreeSet<IpAddr> = inner
             .rtnl
             .local_addresses(LocalFor::Relays)?
             .into_iter()
             .collect();
-        there.retain(|ip| inner.local.get(ip).is_none_or(|place| place.wanted));
-        Ok(there)
+        observed.retain(|ip| inner.local.get(ip).is_none_or(|address| address.wanted));
+        Ok(observed)
     }
 }
 
 impl Drop for AddressGuard {
     fn drop(&mut self) {
         let mut inner = self.addresses.lock();
-        let Some(place) = inner.local.get_mut(&self.ip) else {
+        let Some(address) = inner.local.get_mut(&self.ip) else {
             return;
         };
-        place.holds -= 1;
-        if place.holds > 0 || place.wanted {
+
+        address.holds -= 1;
+        if address.holds > 0 || address.wanted {
             return;
         }
+
         if let Err(error) = inner.remove(self.ip) {
             tracing::warn!(%error, "cannot release an unused address");
         }

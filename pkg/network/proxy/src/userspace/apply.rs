@@ -7,6 +7,7 @@ use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use svcnet_handover::Inherited;
 use svcnet_netlink::nft::Family;
 use svcnet_netlink::rt;
@@ -77,8 +78,11 @@ impl OpenSockets {
     }
 
     pub(crate) fn descriptors(&self) -> Vec<BorrowedFd<'_>> {
-        let all = self.sockets.values().flat_map(|socket| &socket.listening);
-        all.map(Listening::descriptor).collect()
+        self.sockets
+            .values()
+            .flat_map(|socket| &socket.listening)
+            .map(Listening::descriptor)
+            .collect()
     }
 
     /// Stops reading from the sockets, which the next process now owns.
@@ -104,11 +108,12 @@ impl OpenSockets {
 
     /// The last known state, without reading the kernel.
     pub(crate) fn known(&self) -> Observed {
-        let sockets = self.sockets.iter();
         // Include failed addresses, so that they are not retried on every change.
         let unplaced = self.unplaced.keys().copied();
         Observed {
-            sockets: sockets
+            sockets: self
+                .sockets
+                .iter()
                 .map(|(key, held)| (*key, (held.filter.clone(), held.rules.clone())))
                 .collect(),
             addresses: self.addresses.iter().copied().chain(unplaced).collect(),
@@ -119,6 +124,7 @@ impl OpenSockets {
     pub(crate) fn apply(&mut self, plan: &Plan, desired: &Desired) {
         let mut failed = BTreeMap::new();
         let mut touched: BTreeSet<FrontendKey> = BTreeSet::new();
+
         for operation in &plan.0 {
             let (key, result) = match operation {
                 Operation::Place(ip) => {
@@ -140,16 +146,18 @@ impl OpenSockets {
                     (key, Ok(()))
                 }
             };
+
             touched.insert(*key);
-            if let Err(why) = result {
-                failed.insert(*key, why);
+            if let Err(error) = result {
+                failed.insert(*key, error.to_string());
             }
         }
-        let impossible = desired.wanted.iter().filter_map(|(key, wanted)| match wanted {
-            DesiredFrontend::Impossible(why) => Some((*key, (*why).to_string())),
-            _ => None,
-        });
-        failed.extend(impossible);
+
+        for (key, wanted) in &desired.wanted {
+            if let DesiredFrontend::Impossible(why) = wanted {
+                failed.insert(*key, (*why).to_string());
+            }
+        }
         self.report_unserved(failed, &touched, desired);
     }
 
@@ -161,23 +169,26 @@ impl OpenSockets {
         desired: &Desired,
     ) {
         let before = std::mem::take(&mut self.unserved);
-        let news: Vec<&FrontendKey> = failed.keys().filter(|key| !before.contains_key(key)).collect();
-        if let Some(reason) = news.first().and_then(|key| failed.get(key)) {
-            let named: Vec<String> = news.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+        let new: Vec<&FrontendKey> = failed.keys().filter(|key| !before.contains_key(key)).collect();
+        if let Some(reason) = new.first().and_then(|key| failed.get(key)) {
+            let named: Vec<String> = new.iter().take(NAMED_MAX).map(ToString::to_string).collect();
             tracing::warn!(
-                count = news.len(),
+                count = new.len(),
                 frontends = named.join(", "),
                 reason,
                 "frontends are not served"
             );
         }
-        let had = !before.is_empty();
-        let stays = |key: &FrontendKey| desired.wanted.contains_key(key) && !touched.contains(key);
-        self.unserved = before.into_iter().filter(|(key, _)| stays(key)).collect();
+
+        let had_unserved = !before.is_empty();
+        self.unserved = before;
+        self.unserved
+            .retain(|key, _| desired.wanted.contains_key(key) && !touched.contains(key));
         self.unserved.extend(failed);
-        if had && self.unserved.is_empty() {
+        if had_unserved && self.unserved.is_empty() {
             tracing::info!("all frontends are served");
         }
+
         #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
         metrics::gauge!("svcnet_proxy_unserved_frontends").set(self.unserved.len() as f64);
     }
@@ -205,36 +216,33 @@ impl OpenSockets {
         self.addresses.remove(&ip);
     }
 
-    fn open(&mut self, key: FrontendKey, filter: &SocketFilter, rules: &Arc<Rules>) -> Result<(), String> {
+    fn open(&mut self, key: FrontendKey, filter: &SocketFilter, rules: &Arc<Rules>) -> anyhow::Result<()> {
         if self.sockets.len() >= self.shared.limits.sockets {
-            return Err(format!(
+            bail!(
                 "only {} frontends have a socket: the open file limit (ulimit -n) is reached",
                 self.shared.limits.sockets
-            ));
+            );
         }
-        let ip = match key {
-            FrontendKey::Address { ip, .. } => Some(ip),
-            FrontendKey::NodePort { .. } => None,
-        };
+
+        let ip = key.ip();
         let placed = ip.is_some_and(|ip| self.addresses.contains(&ip));
-        let opened = self.try_open(key, filter, rules, ip, placed);
-        opened.map_err(|error| {
+        self.try_open(key, filter, rules, ip, placed).map_err(|error| {
             let unplaced = ip.and_then(|ip| self.unplaced.get(&ip));
             match (unplaced, error.kind()) {
                 (Some(why), io::ErrorKind::AddrNotAvailable) => {
-                    format!(
+                    anyhow!(
                         "{why}; the host does not have the address, and CAP_NET_ADMIN is needed to add it"
                     )
                 }
                 (_, io::ErrorKind::AddrInUse) => {
-                    format!("{error}: another process on this host listens on that port on all addresses")
+                    anyhow!("{error}: another process on this host listens on that port on all addresses")
                 }
                 (_, io::ErrorKind::PermissionDenied) => {
-                    format!(
+                    anyhow!(
                         "{error}: ports below net.ipv4.ip_unprivileged_port_start need CAP_NET_BIND_SERVICE"
                     )
                 }
-                _ => error.to_string(),
+                _ => error.into(),
             }
         })
     }
@@ -252,20 +260,25 @@ impl OpenSockets {
             key.protocol(),
             rules.clone(),
         ));
+
         let (closing, closed) = watch::channel(None);
         let mut listening = Vec::new();
         for at in sockets::places(key, filter) {
             let socket = match self.inherited.claim(sockets::kind(key), at).pop() {
-                Some(socket) => sockets::guard(&socket, filter, at.is_ipv6()).map(|()| socket.into())?,
+                Some(socket) => {
+                    sockets::guard(&socket, filter, at.is_ipv6())?;
+                    socket.into()
+                }
                 // The node may get the address later.
                 None => sockets::open(key, at, filter, placed || filter.at.is_some())?,
             };
             let hold = ip.and_then(|ip| self.shared.addresses.hold(ip));
-            listening.push(if key.protocol() == Protocol::Udp {
+
+            if key.protocol() == Protocol::Udp {
                 let socket = UdpSocket::from_std(socket.into())?;
                 let relay = Arc::new(UdpRelay::new(socket, choice.clone(), key.port()));
                 svcnet_runtime::task::spawn(relay.clone().serve(closed.clone(), hold));
-                Listening::Udp(relay)
+                listening.push(Listening::Udp(relay));
             } else {
                 let listener = Arc::new(TcpListener::from_std(socket.into())?);
                 svcnet_runtime::task::spawn(tcp::serve(
@@ -274,9 +287,10 @@ impl OpenSockets {
                     closed.clone(),
                     hold,
                 ));
-                Listening::Tcp(listener)
-            });
+                listening.push(Listening::Tcp(listener));
+            }
         }
+
         let held = Socket {
             filter: filter.clone(),
             rules: rules.clone(),
@@ -288,14 +302,15 @@ impl OpenSockets {
         Ok(())
     }
 
-    fn guard(&mut self, key: FrontendKey, filter: &SocketFilter) -> Result<(), String> {
+    fn guard(&mut self, key: FrontendKey, filter: &SocketFilter) -> anyhow::Result<()> {
         let Some(held) = self.sockets.get_mut(&key) else {
             return Ok(());
         };
+
         for listening in &held.listening {
-            sockets::guard(&listening.descriptor(), filter, key.family() == Family::Ip6)
-                .map_err(|error| error.to_string())?;
+            sockets::guard(&listening.descriptor(), filter, key.family() == Family::Ip6)?;
         }
+
         held.filter = filter.clone();
         Ok(())
     }
@@ -304,6 +319,7 @@ impl OpenSockets {
         let Some(held) = self.sockets.get_mut(&key) else {
             return;
         };
+
         held.choice.direct(rules.clone());
         for listening in &held.listening {
             if let Listening::Udp(relay) = listening {

@@ -1,11 +1,12 @@
 //! Selects the endpoint of a new connection.
 
+use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use crate::model::Endpoint;
-use crate::scheduler::Scheduler;
+use crate::scheduler::{Scheduler, mix};
 
 /// Maximum number of clients with session affinity per frontend. Further clients are balanced on every
 /// connection.
@@ -36,77 +37,97 @@ pub(crate) struct ChoiceContext<'a> {
 
 impl Balancer {
     /// Chooses an endpoint; `None` if no endpoint accepts new connections.
-    pub(crate) fn choose(&mut self, ask: &ChoiceContext<'_>) -> Option<SocketAddr> {
-        let able = |endpoint: &&Endpoint| endpoint.weight > 0 && !ask.not.contains(&endpoint.at);
-        let able: Vec<Endpoint> = ask.endpoints.iter().filter(able).copied().collect();
-        let Some(affinity) = ask.affinity else {
-            return self.schedule(&able, ask);
+    pub(crate) fn choose(&mut self, context: &ChoiceContext<'_>) -> Option<SocketAddr> {
+        let eligible: Vec<Endpoint> = context
+            .endpoints
+            .iter()
+            .filter(|endpoint| endpoint.weight > 0 && !context.not.contains(&endpoint.at))
+            .copied()
+            .collect();
+        let Some(affinity) = context.affinity else {
+            return self.schedule(&eligible, context);
         };
-        let kept = self.clients.get(&ask.client).filter(|(at, last)| {
-            ask.now.duration_since(*last) < affinity && able.iter().any(|endpoint| endpoint.at == *at)
+
+        let kept = self.clients.get(&context.client).filter(|(at, last)| {
+            context.now.duration_since(*last) < affinity && eligible.iter().any(|endpoint| endpoint.at == *at)
         });
         let chosen = match kept {
             Some((at, _)) => *at,
-            None => self.schedule(&able, ask)?,
+            None => self.schedule(&eligible, context)?,
         };
-        if self.clients.len() >= CLIENTS_MAX && !self.clients.contains_key(&ask.client) {
+
+        if self.clients.len() >= CLIENTS_MAX && !self.clients.contains_key(&context.client) {
             self.clients
-                .retain(|_, (_, last)| ask.now.duration_since(*last) < affinity);
+                .retain(|_, (_, last)| context.now.duration_since(*last) < affinity);
         }
-        if self.clients.len() < CLIENTS_MAX || self.clients.contains_key(&ask.client) {
-            self.clients.insert(ask.client, (chosen, ask.now));
+        if self.clients.len() < CLIENTS_MAX || self.clients.contains_key(&context.client) {
+            self.clients.insert(context.client, (chosen, context.now));
         }
+
         Some(chosen)
     }
 
-    fn schedule(&mut self, able: &[Endpoint], ask: &ChoiceContext<'_>) -> Option<SocketAddr> {
-        let count = able.len();
+    fn schedule(&mut self, eligible: &[Endpoint], context: &ChoiceContext<'_>) -> Option<SocketAddr> {
+        let count = eligible.len();
         if count == 0 {
             return None;
         }
+
         self.turn = self.turn.wrapping_add(1);
         // Rotates, so that equal endpoints take turns.
-        let turned = || able.iter().cycle().skip(self.turn % count).take(count);
-        let (active, weight) = (
-            |e: &Endpoint| self.active(e.at),
-            |e: &Endpoint| u64::from(e.weight),
-        );
-        let chosen = match ask.scheduler {
-            Scheduler::Random => by_weight(able, ask.random),
-            Scheduler::Rr => turned().next(),
-            Scheduler::Wrr => return self.smooth(able),
-            Scheduler::Lc => turned().min_by_key(|e| active(e)),
+        let mut rotated = eligible.iter().cycle().skip(self.turn % count).take(count);
+
+        let chosen = match context.scheduler {
+            Scheduler::Random => by_weight(eligible, context.random),
+            Scheduler::Rr => rotated.next(),
+            Scheduler::Wrr => return self.smooth(eligible),
+            Scheduler::Lc => rotated.min_by_key(|e| self.active(e.at)),
             // The destination is the same for all connections of a frontend, so the last two are equivalent
             // to the first.
             Scheduler::Wlc | Scheduler::Lblc | Scheduler::Lblcr => {
-                turned().min_by(|a, b| (active(a) * weight(b)).cmp(&(active(b) * weight(a))))
+                rotated.min_by(|a, b| self.compare_load(a, b))
             }
-            Scheduler::Sed => turned().min_by(|a, b| delay(active(a), active(b), weight(a), weight(b))),
+            Scheduler::Sed => rotated.min_by(|a, b| self.compare_delay(a, b)),
             Scheduler::Nq => {
-                let idle = turned().find(|e| active(e) == 0);
-                idle.or_else(|| turned().min_by(|a, b| delay(active(a), active(b), weight(a), weight(b))))
+                let idle = rotated.clone().find(|e| self.active(e.at) == 0);
+                idle.or_else(|| rotated.min_by(|a, b| self.compare_delay(a, b)))
             }
-            Scheduler::Dh => by_hash(able, hash_address(ask.destination)),
-            Scheduler::Sh | Scheduler::Mh => by_hash(able, hash_ip(ask.client, SEED)),
+            Scheduler::Dh => by_hash(eligible, hash_address(context.destination)),
+            Scheduler::Sh | Scheduler::Mh => by_hash(eligible, hash_ip(context.client, SEED)),
         };
         chosen.map(|endpoint| endpoint.at)
     }
 
     /// Smooth weighted round-robin: turns in proportion to weights, spread evenly.
-    fn smooth(&mut self, able: &[Endpoint]) -> Option<SocketAddr> {
-        self.credit.retain(|at, _| able.iter().any(|e| e.at == *at));
-        let total: i64 = able.iter().map(|e| i64::from(e.weight)).sum();
-        for endpoint in able {
+    fn smooth(&mut self, eligible: &[Endpoint]) -> Option<SocketAddr> {
+        self.credit.retain(|at, _| eligible.iter().any(|e| e.at == *at));
+        let total: i64 = eligible.iter().map(|e| i64::from(e.weight)).sum();
+        for endpoint in eligible {
             *self.credit.entry(endpoint.at).or_default() += i64::from(endpoint.weight);
         }
-        let richest = able
+
+        let best = eligible
             .iter()
             .rev()
             .max_by_key(|e| self.credit.get(&e.at).copied())?;
-        if let Some(credit) = self.credit.get_mut(&richest.at) {
+        if let Some(credit) = self.credit.get_mut(&best.at) {
             *credit -= total;
         }
-        Some(richest.at)
+        Some(best.at)
+    }
+
+    /// Compares the number of connections per weight.
+    fn compare_load(&self, a: &Endpoint, b: &Endpoint) -> Ordering {
+        let load_a = self.active(a.at) * u64::from(b.weight);
+        let load_b = self.active(b.at) * u64::from(a.weight);
+        load_a.cmp(&load_b)
+    }
+
+    /// Compares the expected delays, including the new connection.
+    fn compare_delay(&self, a: &Endpoint, b: &Endpoint) -> Ordering {
+        let delay_a = (self.active(a.at) + 1) * u64::from(b.weight);
+        let delay_b = (self.active(b.at) + 1) * u64::from(a.weight);
+        delay_a.cmp(&delay_b)
     }
 
     fn active(&self, at: SocketAddr) -> u64 {
@@ -129,52 +150,46 @@ impl Balancer {
     }
 }
 
-/// Compares the expected delays, including the new connection.
-fn delay(active_a: u64, active_b: u64, weight_a: u64, weight_b: u64) -> std::cmp::Ordering {
-    ((active_a + 1) * weight_b).cmp(&((active_b + 1) * weight_a))
-}
+fn by_weight(eligible: &[Endpoint], random: u64) -> Option<&Endpoint> {
+    let total: u64 = eligible.iter().map(|e| u64::from(e.weight)).sum();
+    let mut remaining = random % total.max(1);
 
-fn by_weight(able: &[Endpoint], random: u64) -> Option<&Endpoint> {
-    let total: u64 = able.iter().map(|e| u64::from(e.weight)).sum();
-    let mut at = random % total.max(1);
-    able.iter().find(|e| {
-        let weight = u64::from(e.weight);
-        let here = at < weight;
-        at = at.saturating_sub(weight);
-        here
-    })
+    for endpoint in eligible {
+        let weight = u64::from(endpoint.weight);
+        if remaining < weight {
+            return Some(endpoint);
+        }
+        remaining -= weight;
+    }
+    None
 }
 
 /// Rendezvous hashing: each endpoint gets a score for the key, and the highest wins. The result is identical
 /// on all nodes, regardless of order; adding or removing an endpoint moves only its own keys.
-fn by_hash(able: &[Endpoint], key: u64) -> Option<&Endpoint> {
-    #[expect(clippy::cast_precision_loss, reason = "53 bits are enough")]
-    let lot = |endpoint: &Endpoint| {
-        let draw = (hash_address(endpoint.at) ^ key).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let uniform = ((mix(draw) >> 11) as f64 + 0.5) / (1_u64 << 53) as f64;
-        f64::from(endpoint.weight) / -uniform.ln()
-    };
-    able.iter().max_by(|a, b| lot(a).total_cmp(&lot(b)))
+fn by_hash(eligible: &[Endpoint], key: u64) -> Option<&Endpoint> {
+    eligible
+        .iter()
+        .max_by(|a, b| score(a, key).total_cmp(&score(b, key)))
+}
+
+#[expect(clippy::cast_precision_loss, reason = "53 bits are enough")]
+fn score(endpoint: &Endpoint, key: u64) -> f64 {
+    let draw = (hash_address(endpoint.at) ^ key).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let uniform = ((mix(draw) >> 11) as f64 + 0.5) / (1_u64 << 53) as f64;
+    f64::from(endpoint.weight) / -uniform.ln()
 }
 
 /// An arbitrary seed, identical on all nodes.
 const SEED: u64 = 0x7376_636e_6574;
-
-/// The finalizer of splitmix64. The hash of the standard library may change between versions, and all nodes
-/// must agree.
-fn mix(mut x: u64) -> u64 {
-    x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    x ^ (x >> 31)
-}
 
 fn hash_ip(ip: IpAddr, seed: u64) -> u64 {
     match ip {
         IpAddr::V4(ip) => mix(seed ^ u64::from(ip.to_bits())),
         IpAddr::V6(ip) => {
             let bits = ip.to_bits();
+            let high = (bits >> 64) as u64;
             #[expect(clippy::cast_possible_truncation, reason = "both halves are hashed")]
-            let (high, low) = ((bits >> 64) as u64, bits as u64);
+            let low = bits as u64;
             mix(mix(seed ^ high) ^ low)
         }
     }

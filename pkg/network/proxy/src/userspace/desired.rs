@@ -9,7 +9,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 use super::socket_filter::{AllowedClients, SocketFilter};
-use crate::model::{Action, Endpoint, Frontend, FrontendKey, Protocol};
+use crate::model::{Action, Endpoint, Frontend, FrontendKey, Protocol, is_link_local};
 use crate::scheduler::Scheduler;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,11 +52,11 @@ impl fmt::Display for DesiredFrontend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Relay { filter, rules } => {
-                let (inside, outside) = (rules.inside.len(), rules.outside.as_ref());
-                write!(f, "{filter}, to {inside} endpoints")?;
-                outside.map_or(Ok(()), |outside| {
-                    write!(f, ", external clients to {}", outside.len())
-                })
+                write!(f, "{filter}, to {} endpoints", rules.inside.len())?;
+                if let Some(outside) = &rules.outside {
+                    write!(f, ", external clients to {}", outside.len())?;
+                }
+                Ok(())
             }
             Self::Refuse => f.write_str("refused"),
             Self::Impossible(why) => f.write_str(why),
@@ -77,7 +77,8 @@ impl Desired {
     pub(crate) fn listen_at(&mut self, at: Option<&[IpAddr]>) -> bool {
         let mut changed = false;
         for (key, wanted) in &mut self.wanted {
-            if let (FrontendKey::NodePort { .. }, DesiredFrontend::Relay { filter, .. }) = (key, wanted)
+            if let FrontendKey::NodePort { .. } = key
+                && let DesiredFrontend::Relay { filter, .. } = wanted
                 && filter.at.as_deref() != at
             {
                 filter.at = at.map(Into::into);
@@ -89,15 +90,16 @@ impl Desired {
 
     /// Adds, replaces or deletes a frontend.
     pub(crate) fn set(&mut self, key: FrontendKey, wanted: Option<DesiredFrontend>) {
-        let is = wanted.is_some();
-        let was = match wanted {
+        let exists = wanted.is_some();
+        let existed = match wanted {
             Some(wanted) => self.wanted.insert(key, wanted).is_some(),
             None => self.wanted.remove(&key).is_some(),
         };
+
         let FrontendKey::Address { ip, .. } = key else {
             return;
         };
-        match (was, is) {
+        match (existed, exists) {
             (false, true) => *self.addresses.entry(ip).or_default() += 1,
             (true, false) => {
                 let left = self.addresses.get(&ip).map_or(0, |count| count - 1);
@@ -114,14 +116,11 @@ impl Desired {
 
 /// The addresses in `own` that are in these networks, sorted.
 pub(crate) fn listen_at(networks: &[IpNet], own: impl IntoIterator<Item = IpAddr>) -> Box<[IpAddr]> {
-    let answers = |ip: &IpAddr| networks.iter().any(|net| net.contains(ip)) && !is_link_local(*ip);
-    let found: BTreeSet<IpAddr> = own.into_iter().filter(answers).collect();
+    let found: BTreeSet<IpAddr> = own
+        .into_iter()
+        .filter(|ip| networks.iter().any(|net| net.contains(ip)) && !is_link_local(*ip))
+        .collect();
     found.into_iter().collect()
-}
-
-/// Whether the address is link-local, and so only valid together with a link.
-fn is_link_local(ip: IpAddr) -> bool {
-    matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
 }
 
 /// Decides how to serve a frontend. `pods` are the pod CIDRs, and `node_ports` the addresses that serve node
@@ -130,6 +129,7 @@ pub(crate) fn wanted(frontend: &Frontend, pods: &[IpNet], node_ports: Option<&[I
     if frontend.key.protocol() == Protocol::Sctp {
         return DesiredFrontend::Impossible("userspace mode relays TCP and UDP, not SCTP");
     }
+
     let mut from = AllowedClients::AllClients;
     let inside = match &frontend.action {
         Action::Reject => return DesiredFrontend::Refuse,
@@ -151,10 +151,12 @@ pub(crate) fn wanted(frontend: &Frontend, pods: &[IpNet], node_ports: Option<&[I
             None
         }
     };
+
     let at = match frontend.key {
         FrontendKey::Address { .. } => None,
         FrontendKey::NodePort { .. } => node_ports.map(Into::into),
     };
+
     DesiredFrontend::Relay {
         filter: SocketFilter {
             sources: frontend.sources.clone(),

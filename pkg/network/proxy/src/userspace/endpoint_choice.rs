@@ -133,18 +133,20 @@ impl EndpointChoice {
     ) -> Result<SelectedEndpoint, NoEndpointReason> {
         let mut state = self.lock();
         let rules = state.rules.clone();
+
         // Only checked if necessary, because it takes a system call.
-        let matters = rules.outside.is_some() || self.shared.policy.is_some();
-        let whose = if matters {
+        let needs_origin = rules.outside.is_some() || self.shared.policy.is_some();
+        let origin = if needs_origin {
             Client::of(client, local.ip())
         } else {
             Client::Other(client)
         };
         let endpoints = match &rules.outside {
-            Some(outside) if !self.is_inside(whose) => outside,
+            Some(outside) if !self.is_inside(origin) => outside,
             _ => &rules.inside,
         };
-        let mut ask = ChoiceContext {
+
+        let mut context = ChoiceContext {
             endpoints,
             scheduler: rules.scheduler,
             affinity: rules.affinity,
@@ -154,26 +156,40 @@ impl EndpointChoice {
             random: rand::random(),
             now: Instant::now(),
         };
-        let decide = |at| self.shared.decide(whose, at, self.protocol);
-        let mut at = state.balancer.choose(&ask).ok_or(NoEndpointReason::NoEndpoint)?;
-        let mut decision = decide(at);
-        let passed_over: Vec<SocketAddr>;
+
+        let mut at = state
+            .balancer
+            .choose(&context)
+            .ok_or(NoEndpointReason::NoEndpoint)?;
+        let mut decision = self.shared.decide(origin, at, self.protocol);
+        let mut excluded = Vec::new();
         if !decision.is_allowed() {
             // Most clients may reach all endpoints or none, so the others are checked only now.
-            let denied = endpoints.iter().map(|endpoint| endpoint.at);
-            let denied = denied.filter(|at| !decide(*at).is_allowed());
-            passed_over = denied.chain([at]).chain(not.iter().copied()).collect();
-            ask.not = &passed_over;
-            at = state.balancer.choose(&ask).ok_or(NoEndpointReason::Denied)?;
-            decision = decide(at);
+            for endpoint in endpoints {
+                if !self
+                    .shared
+                    .decide(origin, endpoint.at, self.protocol)
+                    .is_allowed()
+                {
+                    excluded.push(endpoint.at);
+                }
+            }
+            excluded.push(at);
+            excluded.extend_from_slice(not);
+
+            context.not = &excluded;
+            at = state.balancer.choose(&context).ok_or(NoEndpointReason::Denied)?;
+            decision = self.shared.decide(origin, at, self.protocol);
         }
+
         let PolicyDecision::Allowed { from } = decision else {
             return Err(NoEndpointReason::Denied);
         };
+
         state.balancer.begin(at);
         Ok(SelectedEndpoint {
             choice: self.clone(),
-            client: whose,
+            client: origin,
             at,
             from: from.and_then(|ip| self.shared.sources.hold(ip)),
         })

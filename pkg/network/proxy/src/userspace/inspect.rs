@@ -42,27 +42,30 @@ pub struct Observed {
 
 pub fn observe() -> Result<Observed, Error> {
     let mut links = Rtnl::open()?;
-    let own = links.addresses(None)?.into_iter();
+    let own = links.addresses(None)?;
     let mut observed = Observed {
         placed: links.local_addresses(LocalFor::Relays)?.into_iter().collect(),
-        own: own.map(|address| address.net.addr()).collect(),
+        own: own.iter().map(|address| address.net.addr()).collect(),
         ..Observed::default()
     };
-    for (path, protocol, takes) in LISTS {
+
+    for (path, protocol, listening_state) in LISTS {
         let text = match std::fs::read_to_string(path) {
             Ok(text) => text,
             // The kernel may lack IPv6.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             Err(error) => return Err(Error::Sockets(error)),
         };
+
         for (at, state) in text.lines().skip(1).filter_map(socket) {
-            if state == takes {
+            if state == listening_state {
                 observed.listening.insert((protocol, at));
             } else if protocol == Protocol::Tcp {
                 observed.connected.insert(at.ip());
             }
         }
     }
+
     Ok(observed)
 }
 
@@ -74,20 +77,24 @@ fn socket(line: &str) -> Option<(SocketAddr, &str)> {
     let state = words.nth(1)?;
     let (ip, port) = at.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
-    let word = |index: usize| {
-        let digits = ip.get(index * 8..index * 8 + 8)?;
-        Some(u32::from_str_radix(digits, 16).ok()?.to_ne_bytes())
-    };
+
     let ip: IpAddr = if ip.len() == 8 {
-        Ipv4Addr::from(word(0)?).into()
+        Ipv4Addr::from(address_word(ip, 0)?).into()
     } else {
         let mut bytes = [0; 16];
         for (index, chunk) in bytes.chunks_exact_mut(4).enumerate() {
-            chunk.copy_from_slice(&word(index)?);
+            chunk.copy_from_slice(&address_word(ip, index)?);
         }
         Ipv6Addr::from(bytes).into()
     };
+
     Some((SocketAddr::new(ip, port), state))
+}
+
+/// The bytes of the address's 32-bit word at `index`.
+fn address_word(hex: &str, index: usize) -> Option<[u8; 4]> {
+    let digits = hex.get(index * 8..index * 8 + 8)?;
+    Some(u32::from_str_radix(digits, 16).ok()?.to_ne_bytes())
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,6 +104,18 @@ pub enum Operation {
     Open(FrontendKey),
     /// Closes a socket that has no frontend with endpoints.
     Close(Protocol, SocketAddr),
+}
+
+impl Operation {
+    fn concerns(&self, key: FrontendKey) -> bool {
+        match self {
+            Self::Place(ip) | Self::Release(ip) => key.ip() == Some(*ip),
+            Self::Open(other) => *other == key,
+            Self::Close(protocol, at) => {
+                *protocol == key.protocol() && at.port() == key.port() && key.ip() == Some(at.ip())
+            }
+        }
+    }
 }
 
 impl fmt::Display for Operation {
@@ -140,19 +159,12 @@ impl Difference for Differences {
 
     /// The operations for a frontend, including the reason if it cannot be served.
     fn of(&self, key: FrontendKey) -> Vec<String> {
-        let at = match key {
-            FrontendKey::Address { ip, .. } => Some(ip),
-            FrontendKey::NodePort { .. } => None,
-        };
-        let concerns = |operation: &&Operation| match operation {
-            Operation::Place(ip) | Operation::Release(ip) => at == Some(*ip),
-            Operation::Open(other) => *other == key,
-            Operation::Close(protocol, place) => {
-                *protocol == key.protocol() && place.port() == key.port() && at == Some(place.ip())
-            }
-        };
         let impossible = self.impossible.iter().filter(|(other, _)| *other == key);
-        let operations = self.operations.iter().filter(concerns).map(ToString::to_string);
+        let operations = self
+            .operations
+            .iter()
+            .filter(|operation| operation.concerns(key))
+            .map(ToString::to_string);
         operations
             .chain(impossible.map(|(_, why)| (*why).to_string()))
             .collect()
@@ -173,20 +185,23 @@ pub fn diff(
     for frontend in frontends {
         desired.set(frontend.key, Some(wanted(&frontend, pods, node_ports)));
     }
+
     let mut difference = Differences::default();
+    for ip in desired.addresses.keys() {
+        if !observed.placed.contains(ip) && !observed.own.contains(ip) {
+            difference.operations.push(Operation::Place(*ip));
+        }
+    }
+
     let mut listen = BTreeSet::new();
-    let missing = desired
-        .addresses
-        .keys()
-        .filter(|ip| !observed.placed.contains(ip) && !observed.own.contains(ip));
-    difference
-        .operations
-        .extend(missing.map(|ip| Operation::Place(*ip)));
+
     for (key, wanted) in &desired.wanted {
         match wanted {
             DesiredFrontend::Relay { filter, .. } => {
-                let places = sockets::places(*key, filter).into_iter();
-                let places: Vec<Listening> = places.map(|at| (key.protocol(), at)).collect();
+                let places: Vec<Listening> = sockets::places(*key, filter)
+                    .into_iter()
+                    .map(|at| (key.protocol(), at))
+                    .collect();
                 if !places.iter().all(|place| observed.listening.contains(place)) {
                     difference.operations.push(Operation::Open(*key));
                 }
@@ -196,18 +211,21 @@ pub fn diff(
             DesiredFrontend::Impossible(why) => difference.impossible.push((*key, *why)),
         }
     }
-    // Sockets at other addresses belong to other programs.
-    let relays = |ip: &IpAddr| observed.placed.contains(ip) && !observed.own.contains(ip);
-    let unneeded = observed.listening.iter().filter(|(_, at)| relays(&at.ip()));
-    let unneeded = unneeded.filter(|at| !listen.contains(at));
-    difference
-        .operations
-        .extend(unneeded.map(|(protocol, at)| Operation::Close(*protocol, *at)));
-    let stays = |ip: &&IpAddr| desired.addresses.contains_key(ip) || observed.connected.contains(ip);
-    let released = observed.placed.iter().filter(|ip| !stays(ip));
-    difference
-        .operations
-        .extend(released.map(|ip| Operation::Release(*ip)));
+
+    for &(protocol, at) in &observed.listening {
+        // Sockets at other addresses belong to other programs.
+        let is_relay = observed.placed.contains(&at.ip()) && !observed.own.contains(&at.ip());
+        if is_relay && !listen.contains(&(protocol, at)) {
+            difference.operations.push(Operation::Close(protocol, at));
+        }
+    }
+
+    for ip in &observed.placed {
+        if !desired.addresses.contains_key(ip) && !observed.connected.contains(ip) {
+            difference.operations.push(Operation::Release(*ip));
+        }
+    }
+
     difference
 }
 

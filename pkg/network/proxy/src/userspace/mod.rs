@@ -104,6 +104,7 @@ impl Relays {
         let running = stop.clone().drop_guard();
         let threads = Threads::start(&restart.handover, &stop).map_err(Error::Start)?;
         let limits = Limits::raise();
+
         Ok(Arc::new(Self {
             shared: Arc::new(Shared {
                 addresses: Addresses::open(sysctls)?,
@@ -149,6 +150,7 @@ impl Userspace {
             "userspace mode relays connections through sockets: it is slower than the kernel modes, pods see \
                 this node's address instead of the client's, and a restart closes connections after --drain-timeout"
         );
+
         relays.shared.sources.begin();
         let inner = Arc::new(Mutex::new(Inner {
             desired: Desired::default(),
@@ -157,6 +159,7 @@ impl Userspace {
             node_port_addresses: None,
             rtnl,
         }));
+
         let restoring = keep(Arc::downgrade(&inner), relays.shared.sources.clone());
         relays.shared.threads.first().spawn(restoring);
         Ok(Self {
@@ -188,13 +191,14 @@ impl Inner {
         self.node_port_addresses = match &self.node_port_networks {
             None => None,
             Some(networks) => {
-                let own = self.rtnl.addresses(None)?.into_iter();
+                let own = self.rtnl.addresses(None)?;
                 Some(desired::listen_at(
                     networks,
-                    own.map(|address| address.net.addr()),
+                    own.iter().map(|address| address.net.addr()),
                 ))
             }
         };
+
         self.desired.listen_at(self.node_port_addresses.as_deref());
         Ok(())
     }
@@ -214,6 +218,7 @@ impl Inner {
         let begin = Instant::now();
         tracing::debug!(operations = plan.0.len(), "plan");
         tracing::trace!(%plan);
+
         self.held.apply(plan, &self.desired);
         Report {
             operations: plan.0.len(),
@@ -238,6 +243,7 @@ impl Backend for Userspace {
             if from_scratch {
                 inner.held.close_all(Duration::ZERO);
             }
+
             inner.desired = Desired::default();
             inner.update_addresses()?;
             for frontend in frontends {
@@ -259,6 +265,7 @@ impl Backend for Userspace {
             for (key, frontend) in &changes {
                 inner.set(*key, frontend.as_ref(), pods);
             }
+
             let keys = changes.into_iter().map(|(key, _)| key).collect();
             let plan = plan::some(&inner.desired, &inner.held.known(), keys);
             Ok(inner.apply(&plan))
@@ -292,8 +299,10 @@ impl Drop for Userspace {
         self.run(|inner| {
             if self.relays.restart.hands_over() {
                 let none = OpenSockets::new(self.relays.shared.clone());
-                return restart::hand_over(self.relays.clone(), std::mem::replace(&mut inner.held, none));
+                restart::hand_over(self.relays.clone(), std::mem::replace(&mut inner.held, none));
+                return;
             }
+
             inner.held.close_all(GRACE);
             self.relays.shared.sources.end();
             inner.desired = Desired::default();
@@ -311,6 +320,7 @@ async fn keep(inner: Weak<Mutex<Inner>>, sources: Sources) {
             |error| tracing::warn!(%error, "cannot watch addresses: deleted ones will not be restored"),
         )
         .ok();
+
     loop {
         let disturbed = match &mut monitor {
             Some(monitor) => tokio::time::timeout(RETRY, monitor.next()).await.ok(),
@@ -321,6 +331,7 @@ async fn keep(inner: Weak<Mutex<Inner>>, sources: Sources) {
         };
         let Some(inner) = inner.upgrade() else { return };
         sources.repair();
+
         let mut inner = lock(&inner);
         let needed = match &disturbed {
             None => inner.held.has_unserved(),
@@ -350,6 +361,7 @@ pub fn cleanup(sysctls: &Sysctls) -> Result<bool, Error> {
     for ip in &addresses {
         rtnl.delete_local_address(LocalFor::Relays, *ip)?;
     }
+
     let sources = source_addresses::cleanup(&mut rtnl)?;
     let restored = sysctls.restore(Mode::Userspace, &SYSCTLS.map(|(name, _)| name))?;
     Ok(restored || sources || !addresses.is_empty())

@@ -67,11 +67,7 @@ pub(crate) fn all(desired: &Desired, observed: &Observed) -> Plan {
 }
 
 pub(crate) fn some(desired: &Desired, observed: &Observed, keys: BTreeSet<FrontendKey>) -> Plan {
-    let addresses = keys.iter().filter_map(|key| match key {
-        FrontendKey::Address { ip, .. } => Some(*ip),
-        FrontendKey::NodePort { .. } => None,
-    });
-    let addresses = addresses.collect();
+    let addresses = keys.iter().filter_map(|key| key.ip()).collect();
     plan(desired, observed, keys, addresses)
 }
 
@@ -81,45 +77,50 @@ fn plan(
     keys: BTreeSet<FrontendKey>,
     addresses: BTreeSet<IpAddr>,
 ) -> Plan {
-    let (mut first, mut last) = (Vec::new(), Vec::new());
+    let mut operations = Vec::new();
+    let mut releases = Vec::new();
     for ip in addresses {
         match (
             desired.addresses.contains_key(&ip),
             observed.addresses.contains(&ip),
         ) {
-            (true, false) => first.push(Operation::Place(ip)),
-            (false, true) => last.push(Operation::Release(ip)),
+            (true, false) => operations.push(Operation::Place(ip)),
+            (false, true) => releases.push(Operation::Release(ip)),
             _ => {}
         }
     }
+
     for key in keys {
-        let is = observed.sockets.get(&key);
         let wanted = match desired.wanted.get(&key) {
             Some(DesiredFrontend::Relay { filter, rules }) => Some((filter, rules)),
             Some(DesiredFrontend::Refuse | DesiredFrontend::Impossible(_)) | None => None,
         };
-        match (wanted, is) {
-            (Some((filter, rules)), None) => first.push(Operation::Open(key, filter.clone(), rules.clone())),
-            (None, Some(_)) => first.push(Operation::Close(key)),
-            (Some((filter, rules)), Some((is_filter, _))) if filter.at != is_filter.at => {
-                // Existing connections continue.
-                first.push(Operation::Close(key));
-                first.push(Operation::Open(key, filter.clone(), rules.clone()));
+
+        match (wanted, observed.sockets.get(&key)) {
+            (Some((filter, rules)), None) => {
+                operations.push(Operation::Open(key, filter.clone(), rules.clone()))
             }
-            (Some((filter, rules)), Some((is_filter, is_rules))) => {
+            (None, Some(_)) => operations.push(Operation::Close(key)),
+            (Some((filter, rules)), Some((old_filter, _))) if filter.at != old_filter.at => {
+                // Existing connections continue.
+                operations.push(Operation::Close(key));
+                operations.push(Operation::Open(key, filter.clone(), rules.clone()));
+            }
+            (Some((filter, rules)), Some((old_filter, old_rules))) => {
                 // Update the filter first, so that no client reaches endpoints meant for other clients.
-                if filter != is_filter {
-                    first.push(Operation::Guard(key, filter.clone()));
+                if filter != old_filter {
+                    operations.push(Operation::Guard(key, filter.clone()));
                 }
-                if rules != is_rules {
-                    first.push(Operation::Direct(key, rules.clone()));
+                if rules != old_rules {
+                    operations.push(Operation::Direct(key, rules.clone()));
                 }
             }
             (None, None) => {}
         }
     }
-    first.append(&mut last);
-    Plan(first)
+
+    operations.append(&mut releases);
+    Plan(operations)
 }
 
 #[cfg(test)]

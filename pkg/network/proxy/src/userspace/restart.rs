@@ -48,6 +48,7 @@ pub(super) fn hand_over(relays: Arc<Relays>, mut sockets: OpenSockets) {
     runtime.spawn(async move {
         handover.released().await;
         sockets.hand_over();
+
         let shared = &relays.shared;
         let drained = async {
             while shared.is_relaying() {

@@ -39,6 +39,7 @@ impl fmt::Display for SocketFilter {
             }
             AllowedClients::NoClient => f.write_str("for no client")?,
         }
+
         if let Some(networks) = &self.sources {
             f.write_str(" from")?;
             networks.iter().try_for_each(|net| write!(f, " {net}"))?;
@@ -47,6 +48,7 @@ impl fmt::Display for SocketFilter {
             f.write_str(" on")?;
             addresses.iter().try_for_each(|ip| write!(f, " {ip}"))?;
         }
+
         Ok(())
     }
 }
@@ -58,10 +60,12 @@ impl SocketFilter {
         if self.from == AllowedClients::NoClient {
             return Some(vec![instruction(RETURN, 0, 0, NOTHING)]);
         }
+
         let mut filter = Vec::new();
         if let Some(networks) = &self.sources {
             filter = only_from(networks, ipv6);
         }
+
         match &self.from {
             AllowedClients::AllClients | AllowedClients::NoClient if filter.is_empty() => return None,
             AllowedClients::AllClients | AllowedClients::NoClient => {
@@ -79,6 +83,7 @@ impl SocketFilter {
                 filter.push(instruction(RETURN, 0, 0, NOTHING));
             }
         }
+
         Some(filter)
     }
 }
@@ -133,22 +138,29 @@ fn compare(net: &IpNet, then: SockFilter, filter: &mut Vec<SockFilter>) {
         (IpAddr::V6(address), IpAddr::V6(mask)) => (address.octets().into(), mask.octets().into()),
         _ => return,
     };
-    let words = |bytes: &[u8]| -> Vec<u32> {
-        let chunks = bytes.chunks_exact(4);
-        chunks
-            .map(|word| word.iter().fold(0, |sum, byte| sum << 8 | u32::from(*byte)))
-            .collect()
-    };
-    let parts: Vec<(u32, (u32, u32))> = (0..).zip(words(&address).into_iter().zip(words(&mask))).collect();
-    let parts: Vec<_> = parts.into_iter().filter(|(_, (_, mask))| *mask != 0).collect();
-    for (index, (word, (address, mask))) in parts.iter().enumerate() {
+
+    // The offset, value and mask of each 32-bit word that the prefix covers.
+    let mut parts = Vec::new();
+    for (word, (address, mask)) in (0..).zip(words(&address).zip(words(&mask))) {
+        if mask != 0 {
+            parts.push((NETWORK_HEADER + offset + word * 4, address, mask));
+        }
+    }
+
+    for (index, (word_offset, address, mask)) in parts.iter().enumerate() {
         // Three instructions for each of the following words, and one for `then`.
         let rest = u8::try_from((parts.len() - index - 1) * 3 + 1).unwrap_or(u8::MAX);
-        filter.push(instruction(LOAD_WORD, 0, 0, NETWORK_HEADER + offset + word * 4));
+        filter.push(instruction(LOAD_WORD, 0, 0, *word_offset));
         filter.push(instruction(AND, 0, 0, *mask));
         filter.push(instruction(JUMP_IF_EQUAL, 0, rest, *address));
     }
+
     filter.push(then);
+}
+
+/// The bytes as big-endian 32-bit words.
+fn words(bytes: &[u8]) -> impl Iterator<Item = u32> {
+    bytes.as_chunks().0.iter().copied().map(u32::from_be_bytes)
 }
 
 #[cfg(test)]

@@ -57,11 +57,13 @@ pub(crate) fn open(
     } else {
         socket.set_freebind_v4(anywhere)?;
     }
+
     socket.set_reuse_address(true)?;
     // Needed if a node port equals the port of an address, and for a new socket while the old one is closing.
     socket.set_reuse_port(true)?;
     guard(&socket, filter, at.is_ipv6())?;
     socket.bind(&at.into())?;
+
     if kind == Type::DGRAM {
         // Replies must come from the address that the client sent to.
         if at.is_ipv6() {
@@ -72,6 +74,7 @@ pub(crate) fn open(
     } else {
         socket.listen(BACKLOG)?;
     }
+
     Ok(socket)
 }
 

@@ -59,6 +59,7 @@ impl Sources {
             tracing::info!(src.addr = %ip, "relays connect from this address to pods of other nodes");
             inner.held.insert(ip, 0);
         }
+
         *inner.held.entry(ip).or_default() += 1;
         Some(Source {
             sources: self.clone(),
@@ -99,6 +100,7 @@ impl Inner {
         if self.backends > 0 {
             return;
         }
+
         let rtnl = &mut self.rtnl;
         self.held.retain(|ip, count| {
             if *count > 0 {

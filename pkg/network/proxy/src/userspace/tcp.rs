@@ -52,6 +52,7 @@ pub(crate) async fn serve(
             () = take_one(&listener, &choice) => {}
         }
     }
+
     let grace = (*closing.borrow()).unwrap_or_default();
     let deadline = tokio::time::Instant::now() + grace;
     while tokio::time::timeout_at(deadline, take_one(&listener, &choice))
@@ -68,7 +69,8 @@ async fn take_one(listener: &TcpListener, choice: &Arc<EndpointChoice>) {
     match listener.accept().await {
         Ok((client, peer)) => {
             // A socket belongs to the runtime that registered it.
-            let (client, choice) = (client.into_std(), choice.clone());
+            let client = client.into_std();
+            let choice = choice.clone();
             choice.shared.threads.next().clone().spawn(async move {
                 if let Ok(client) = client.and_then(TcpStream::from_std) {
                     relay(client, peer, choice, permit).await;
@@ -92,25 +94,21 @@ async fn relay(
     let _address = choice.shared.addresses.hold(local.ip());
     // Subscribed before the first check, so that no change is missed.
     let mut changes = choice.shared.changes();
-    let found = match connect(peer, local, &choice).await {
+
+    let (server, chosen, _permit) = match connect(peer, local, &choice).await {
+        Ok((server, chosen)) => (server, chosen, Some(permit)),
+        Err(NoEndpointReason::NoEndpoint) => return reset(&client),
         // Waiting connections have their own limit, so that they do not block others.
         Err(NoEndpointReason::Denied) => {
             drop(permit);
-            let served = wait(&client, &mut changes, peer, local, &choice).await;
-            match served {
-                Some(served) => Ok((
-                    served,
-                    choice.shared.connections.clone().acquire_owned().await.ok(),
-                )),
-                None => Err(()),
-            }
+            let Some((server, chosen)) = wait(&client, &mut changes, peer, local, &choice).await else {
+                return reset(&client);
+            };
+            let permit = choice.shared.connections.clone().acquire_owned().await.ok();
+            (server, chosen, permit)
         }
-        Err(NoEndpointReason::NoEndpoint) => Err(()),
-        Ok(served) => Ok((served, Some(permit))),
     };
-    let Ok(((server, chosen), _permit)) = found else {
-        return reset(&client);
-    };
+
     for stream in [&client, &server] {
         // These options are only optimisations, so ignore failures.
         let keepalive = TcpKeepalive::new()
@@ -119,6 +117,7 @@ async fn relay(
         _ = SockRef::from(stream).set_tcp_keepalive(&keepalive);
         _ = stream.set_nodelay(true);
     }
+
     if exchange(&client, &server, &chosen, changes).await.is_err() {
         reset(&client);
         reset(&server);
@@ -139,6 +138,7 @@ async fn exchange(
         if let Some(changes) = &mut changes {
             changes.borrow_and_update();
         }
+
         let allowed = chosen.is_allowed();
         tokio::select! {
             ended = &mut both, if allowed => return ended.map(drop),
@@ -160,6 +160,7 @@ async fn pump(from: &TcpStream, to: &TcpStream) -> io::Result<()> {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
             Err(error) => return Err(error),
         };
+
         let mut rest = &buffer[..length];
         while !rest.is_empty() {
             to.writable().await?;
@@ -170,6 +171,7 @@ async fn pump(from: &TcpStream, to: &TcpStream) -> io::Result<()> {
             }
         }
     }
+
     match SockRef::from(to).shutdown(Shutdown::Write) {
         // The peer has closed the connection in the meantime.
         Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(()),
@@ -209,7 +211,7 @@ async fn wait(
 ) -> Option<(TcpStream, SelectedEndpoint)> {
     let _permit = choice.shared.waiting.clone().try_acquire_owned().ok()?;
     let deadline = Instant::now() + DENIED_MAX;
-    let asked = async {
+    let retry = async {
         loop {
             _ = timeout(WAIT_RETRY_INTERVAL, next(changes)).await;
             match connect(peer, local, choice).await {
@@ -219,8 +221,9 @@ async fn wait(
             }
         }
     };
+
     tokio::select! {
-        served = timeout_at(deadline, asked) => served.ok().flatten(),
+        served = timeout_at(deadline, retry) => served.ok().flatten(),
         () = peer_closed(client) => None,
     }
 }
@@ -231,7 +234,9 @@ async fn connect(
     local: SocketAddr,
     choice: &Arc<EndpointChoice>,
 ) -> Result<(TcpStream, SelectedEndpoint), NoEndpointReason> {
-    let (mut refused, mut silent) = (Vec::new(), Vec::new());
+    let mut refused = Vec::new();
+    let mut silent = Vec::new();
+
     for limit in CONNECT_TIMEOUTS {
         let untried = choice.choose(peer.ip(), local, &[&refused[..], &silent[..]].concat());
         // An endpoint that timed out may still respond; one that refused will not.
@@ -246,6 +251,7 @@ async fn connect(
                 Err(unserved) => return Err(unserved),
             },
         };
+
         let failed: io::Error = match timeout(limit, connect_endpoint(&chosen)).await {
             Ok(Ok(server)) => return Ok((server, chosen)),
             Ok(Err(error)) => {
@@ -260,6 +266,7 @@ async fn connect(
         tracing::debug!(src.addr = %peer, dst.addr = %chosen.at, reason = %failed, "an endpoint does not \
             respond");
     }
+
     Err(NoEndpointReason::NoEndpoint)
 }
 
@@ -268,11 +275,13 @@ async fn connect_endpoint(chosen: &SelectedEndpoint) -> io::Result<TcpStream> {
     let Some(source) = &chosen.from else {
         return TcpStream::connect(chosen.at).await;
     };
+
     let socket = if chosen.at.is_ipv4() {
         TcpSocket::new_v4()?
     } else {
         TcpSocket::new_v6()?
     };
+
     bind_source(&socket, source.ip)?;
     // Delays the choice of the port until the endpoint is known, which gives more ports for each endpoint.
     setsockopt(&socket, sockopt::IpBindAddressNoPort, &true)?;

@@ -20,9 +20,11 @@ pub(crate) struct Threads {
 impl Threads {
     /// Starts the threads in the network namespace of the calling thread. They run until `stop`.
     pub(crate) fn start(handover: &Handover, stop: &CancellationToken) -> io::Result<Self> {
-        let start = |_| handover.spawn("proxy-relay", stop.clone().cancelled_owned());
+        let runtimes = (0..COUNT)
+            .map(|_| handover.spawn("proxy-relay", stop.clone().cancelled_owned()))
+            .collect::<io::Result<_>>()?;
         Ok(Self {
-            runtimes: (0..COUNT).map(start).collect::<io::Result<_>>()?,
+            runtimes,
             turn: Arc::default(),
         })
     }

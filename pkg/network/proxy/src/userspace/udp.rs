@@ -103,13 +103,13 @@ impl UdpRelay {
     /// Acquires a permit for a new client, if necessary by evicting one that has received its response.
     fn permit(&self) -> Option<OwnedSemaphorePermit> {
         let sessions = &self.choice.shared.sessions;
-        let acquire = || sessions.clone().try_acquire_owned().ok();
-        let permit = acquire();
+        let permit = sessions.clone().try_acquire_owned().ok();
         let mut shortage = self.shortage.lock().unwrap_or_else(PoisonError::into_inner);
         if permit.is_some() {
             shortage.reported &= sessions.available_permits() == 0;
             return permit;
         }
+
         let now = Instant::now();
         if shortage
             .evicted
@@ -118,7 +118,8 @@ impl UdpRelay {
             shortage.evicted = Some(now);
             self.keep(|session| !session.is_done(now));
         }
-        let permit = acquire();
+
+        let permit = sessions.clone().try_acquire_owned().ok();
         if permit.is_none() {
             metrics::counter!("svcnet_proxy_udp_clients_refused_total").increment(1);
             if !std::mem::replace(&mut shortage.reported, true) {
@@ -167,6 +168,7 @@ impl UdpRelay {
             () = self.follow_policies() => {}
             () = self.receive() => {}
         }
+
         if self.drains_on_close.load(Ordering::Relaxed) {
             tokio::time::sleep(UDP_DRAIN).await;
         }
@@ -180,8 +182,10 @@ impl UdpRelay {
             // Allocated only while datagrams arrive: most sockets are idle.
             let mut buffer = vec![0; DATAGRAM_MAX];
             loop {
-                let receive = || receive(&self.socket, &mut buffer);
-                match self.socket.try_io(Interest::READABLE, receive) {
+                match self
+                    .socket
+                    .try_io(Interest::READABLE, || receive(&self.socket, &mut buffer))
+                {
                     Ok((length, peer)) => self.forward(peer, &buffer[..length]),
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                     // An ICMP error for an earlier reply.
@@ -197,6 +201,7 @@ impl UdpRelay {
         let Some(session) = known.or_else(|| self.admit(peer)) else {
             return;
         };
+
         session.touch();
         // Bypasses the runtime, which does not know yet that a new socket is writable.
         if let Err(error) = SockRef::from(&session.socket).send(datagram) {
@@ -213,6 +218,7 @@ impl UdpRelay {
             .choice
             .choose(client.ip(), SocketAddr::new(local, self.port), &[])
             .ok()?;
+
         let session = match socket_to(&chosen) {
             Ok(socket) => Arc::new(Session {
                 chosen,
@@ -226,6 +232,7 @@ impl UdpRelay {
                 return None;
             }
         };
+
         // Hold the lock while spawning the task, so that it finds its entry when it exits.
         let mut clients = self.clients();
         let task = svcnet_runtime::task::spawn(self.clone().answer(peer, session.clone())).abort_handle();
@@ -238,6 +245,7 @@ impl UdpRelay {
             },
         );
         drop(clients);
+
         // A concurrent change of policies did not see this client.
         if session.chosen.is_allowed() {
             return Some(session);
@@ -262,6 +270,7 @@ impl UdpRelay {
                 }
             }
         }
+
         let mut clients = self.clients();
         clients.remove(&peer);
         clients.shrink_if_sparse();
@@ -327,6 +336,7 @@ fn socket_to(chosen: &SelectedEndpoint) -> io::Result<UdpSocket> {
         bind_source(&socket, source.ip)?;
         socket.bind(&SocketAddr::new(source.ip, 0).into())?;
     }
+
     socket.connect(&at.into())?;
     UdpSocket::from_std(socket.into())
 }
@@ -341,12 +351,14 @@ fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Peer)> {
         Some(&mut space),
         MsgFlags::MSG_DONTWAIT,
     )?;
+
     let client = message.address.as_ref().and_then(address_of);
     let local = message.cmsgs()?.find_map(|control| match control {
         ControlMessageOwned::Ipv4PacketInfo(info) => Some(IpAddr::from(info.ipi_addr.s_addr.to_ne_bytes())),
         ControlMessageOwned::Ipv6PacketInfo(info) => Some(IpAddr::from(info.ipi6_addr.s6_addr)),
         _ => None,
     });
+
     match (client, local) {
         (Some(client), Some(local)) => Ok((message.bytes, (client, local))),
         _ => Err(io::Error::other("a datagram without addresses")),
@@ -354,15 +366,19 @@ fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Peer)> {
 }
 
 fn address_of(storage: &SockaddrStorage) -> Option<SocketAddr> {
-    let v4 = storage.as_sockaddr_in().map(|at| SocketAddrV4::from(*at).into());
-    v4.or_else(|| storage.as_sockaddr_in6().map(|at| SocketAddrV6::from(*at).into()))
+    if let Some(at) = storage.as_sockaddr_in() {
+        return Some(SocketAddrV4::from(*at).into());
+    }
+    storage.as_sockaddr_in6().map(|at| SocketAddrV6::from(*at).into())
 }
 
 /// Sends to a client, from the address that the client used.
 fn send(socket: &UdpSocket, (client, local): Peer, datagram: &[u8]) -> io::Result<()> {
     let to = SockaddrStorage::from(client);
     let vectors = [IoSlice::new(datagram)];
-    let (v4, v6);
+
+    let v4;
+    let v6;
     let control = match local {
         IpAddr::V4(ip) => {
             v4 = libc::in_pktinfo {
@@ -382,6 +398,7 @@ fn send(socket: &UdpSocket, (client, local): Peer, datagram: &[u8]) -> io::Resul
             ControlMessage::Ipv6PacketInfo(&v6)
         }
     };
+
     sendmsg(
         socket.as_raw_fd(),
         &vectors,

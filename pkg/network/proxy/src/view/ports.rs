@@ -29,12 +29,13 @@ impl View {
                 dirty.extend(self.node.forwarded.iter().map(|(name, ..)| name.clone()));
             }
         }
+
         if !closed.is_empty() {
-            let concerned = self
-                .services
-                .iter()
-                .filter(|(_, service)| has_node_port(service, &closed));
-            dirty.extend(concerned.map(|(name, _)| name.clone()));
+            for (name, service) in &self.services {
+                if has_node_port(service, &closed) {
+                    dirty.insert(name.clone());
+                }
+            }
         }
 
         self.mark_holders(dirty);
@@ -84,11 +85,11 @@ impl View {
                 .forwarded
                 .get(service)
                 .is_some_and(|ports| ports.contains(&port)),
-            None => {
-                let mut forwarded = self.node.forwarded.iter();
-                forwarded
-                    .any(|(name, protocol, number)| **name == *service && Port(*number, *protocol) == port)
-            }
+            None => self
+                .node
+                .forwarded
+                .iter()
+                .any(|(name, protocol, number)| **name == *service && Port(*number, *protocol) == port),
         }
     }
 
@@ -101,9 +102,13 @@ impl View {
 
     /// Whether one of the Service's LoadBalancer addresses is on a link of the host.
     pub(super) fn has_host_address(&self, service: &str) -> bool {
-        let (Some(decided), Some(service)) = (&self.decided, self.service(service)) else {
+        let Some(decided) = &self.decided else {
             return false;
         };
+        let Some(service) = self.service(service) else {
+            return false;
+        };
+
         service
             .load_balancer_ips
             .iter()
@@ -115,11 +120,13 @@ impl View {
         if let Some(Decided { ports, of_services }) = &mut self.decided
             && !ports.addresses.is_empty()
         {
-            let all = self
+            *of_services = self
                 .services
                 .values()
-                .flat_map(|service| &service.load_balancer_ips);
-            *of_services = all.filter(|ip| ports.addresses.contains(ip)).copied().collect();
+                .flat_map(|service| &service.load_balancer_ips)
+                .filter(|ip| ports.addresses.contains(ip))
+                .copied()
+                .collect();
         }
     }
 
@@ -132,11 +139,11 @@ impl View {
 }
 
 fn has_node_port(service: &Service, ports: &BTreeSet<Port>) -> bool {
-    let mut node_ports = service
+    service
         .ports
         .iter()
-        .filter_map(|port| Some(Port(port.node_port?, port.protocol)));
-    node_ports.any(|port| ports.contains(&port))
+        .filter_map(|port| Some(Port(port.node_port?, port.protocol)))
+        .any(|port| ports.contains(&port))
 }
 
 #[cfg(test)]

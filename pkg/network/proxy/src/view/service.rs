@@ -88,10 +88,12 @@ impl Service {
         if service::is_headless(service) {
             return Err(Skipped::Headless);
         }
+
         let cluster_ips: Box<[IpAddr]> = service::cluster_ips(service).collect();
         if cluster_ips.is_empty() {
             return Err(Skipped::NoClusterIp);
         }
+
         let mut warnings = Vec::new();
         Ok(Self {
             cluster_ips,
@@ -140,24 +142,20 @@ fn weights(service: &core::Service, warnings: &mut Vec<Box<str>>) -> Option<Weig
             weights.get_or_insert_default().set_port(port, of_port);
         }
     }
+
     weights
 }
 
 /// Parses the source ranges. An invalid range allows no client.
 fn source_ranges(service: &core::Service, warnings: &mut Vec<Box<str>>) -> Option<Box<[IpNet]>> {
-    let network = |text: &str| {
-        let network = legacy::network(text.trim());
-        if network.is_none() {
-            warnings.push(format!("source range {text:?} is not a CIDR such as 192.0.2.0/24").into());
+    let mut networks = Vec::new();
+    for text in service::source_ranges(service)? {
+        match legacy::network(text.trim()) {
+            Some(network) => networks.push(network),
+            None => warnings.push(format!("source range {text:?} is not a CIDR such as 192.0.2.0/24").into()),
         }
-        network
-    };
-    Some(
-        service::source_ranges(service)?
-            .into_iter()
-            .filter_map(network)
-            .collect(),
-    )
+    }
+    Some(networks.into())
 }
 
 impl From<service::ServicePort<'_>> for ServicePort {

@@ -79,15 +79,18 @@ impl Slice {
     /// Returns `None` for slices without a Service, of a headless Service, or with FQDNs instead of
     /// addresses.
     pub fn new(slice: &discovery::EndpointSlice, node_name: &str, names: &mut Names) -> Option<Self> {
-        let is_headless = slice.metadata.labels.as_ref()?.contains_key(LABEL_HEADLESS);
-        let service = endpoint_slice::service(slice).filter(|_| !is_headless)?;
+        if slice.metadata.labels.as_ref()?.contains_key(LABEL_HEADLESS) {
+            return None;
+        }
+        let service = endpoint_slice::service(slice)?;
         endpoint_slice::family(slice)?;
+
         let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
-        let ports = endpoint_slice::ports(slice);
-        let ports = ports.map(|(name, protocol, number)| (names.shared(name), protocol, number));
         Some(Self {
             service: format!("{namespace}/{service}").into(),
-            ports: ports.collect(),
+            ports: endpoint_slice::ports(slice)
+                .map(|(name, protocol, number)| (names.shared(name), protocol, number))
+                .collect(),
             endpoints: endpoint_slice::endpoints(slice)
                 .filter_map(|endpoint| slice_endpoint(&endpoint, node_name, names))
                 .collect(),
@@ -100,9 +103,12 @@ fn slice_endpoint(
     node_name: &str,
     names: &mut Names,
 ) -> Option<SliceEndpoint> {
-    let ip = endpoint.address().filter(|_| endpoint.is_usable())?;
+    if !endpoint.is_usable() {
+        return None;
+    }
+
     Some(SliceEndpoint {
-        ip,
+        ip: endpoint.address()?,
         local: endpoint.node == Some(node_name),
         ready: endpoint.ready,
         serving_terminating: endpoint.is_serving_terminating(),
