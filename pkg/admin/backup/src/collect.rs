@@ -29,8 +29,10 @@ const FILE_SETTINGS: [&str; 9] = [
 ];
 const REGISTRIES_SETTING: &str = "private-registry";
 const REGISTRIES_FILE: &str = "registries.yaml";
+/// The keys of a registry's `tls` section whose value is a file.
+const TLS_FILE_KEYS: [&str; 3] = ["ca_file", "cert_file", "key_file"];
 
-/// The places of a host's svcnet.
+/// The paths of svcnet on a host.
 #[derive(Debug, Clone)]
 pub struct Host {
     pub(crate) data_dir: PathBuf,
@@ -94,6 +96,7 @@ impl Host {
             };
             items.push(&self.data_dir.join(name), class)?;
         }
+
         Ok(Contents {
             created: Timestamp::now(),
             role,
@@ -115,12 +118,14 @@ impl Host {
             opened => _ = opened.with_context(|| format!("read {}", kubeconfig.display()))?,
         }
 
-        let node = node_of(&kubeconfig);
-        let node = node.with_context(|| format!("{} has no certificate of a node", kubeconfig.display()))?;
-        if self.data_dir.join(PKI).exists() {
-            return Ok((Role::Server, node));
-        }
-        Ok((Role::Agent, node))
+        let node = node_of(&kubeconfig)
+            .with_context(|| format!("{} has no certificate of a node", kubeconfig.display()))?;
+        let role = if self.data_dir.join(PKI).exists() {
+            Role::Server
+        } else {
+            Role::Agent
+        };
+        Ok((role, node))
     }
 
     fn settings_files(&self) -> anyhow::Result<BTreeSet<PathBuf>> {
@@ -147,14 +152,12 @@ impl Host {
 
         let default = Path::new(SETTINGS_DIR).join(REGISTRIES_FILE);
         let registries = read_yaml(&path_in(&settings[REGISTRIES_SETTING]).unwrap_or(default))?;
-        for registry in registries["configs"]
-            .as_object()
-            .into_iter()
-            .flat_map(|all| all.values())
-        {
-            let keys = ["ca_file", "cert_file", "key_file"].iter();
-            paths.extend(keys.filter_map(|key| path_in(&registry["tls"][key])));
+        if let Some(configs) = registries.get("configs").and_then(Value::as_object) {
+            for tls in configs.values().filter_map(|registry| registry.get("tls")) {
+                paths.extend(TLS_FILE_KEYS.iter().filter_map(|key| path_in(&tls[key])));
+            }
         }
+
         Ok(paths)
     }
 
@@ -175,12 +178,11 @@ impl Host {
 
     /// Describes the volumes that the node has used, but that are not among `found`.
     fn missing_volumes(&self, record: &volumes::Record, found: &[PathBuf]) -> Vec<String> {
-        let recorded = record
+        record
             .volumes
             .iter()
-            .map(|path| volumes::location(&self.data_dir, path));
-        let missing = recorded.filter(|path| !found.contains(path));
-        missing
+            .map(|path| volumes::location(&self.data_dir, path))
+            .filter(|path| !found.contains(path))
             .map(|path| {
                 format!(
                     "the volume {} is missing or unreadable; is its disk mounted?",
@@ -205,6 +207,7 @@ impl Items {
         if !is_content || self.0.iter().any(|item| path.starts_with(&item.path)) {
             return Ok(());
         }
+
         self.push(path, class)
     }
 
@@ -213,6 +216,7 @@ impl Items {
         let metadata = parent
             .metadata()
             .with_context(|| format!("inspect {}", parent.display()))?;
+
         self.0.push(Item {
             path: path.to_path_buf(),
             class,

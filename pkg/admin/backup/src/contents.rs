@@ -90,6 +90,7 @@ impl Contents {
                 is_normal(&item.path) && self.is_in_place(item) && paths.insert(item.path.as_path());
             ensure!(is_safe, "it contains the unsafe path {:?}", item.path);
         }
+
         // An item could otherwise be written through a symbolic link in another one.
         for path in &paths {
             let is_nested = path.ancestors().skip(1).any(|parent| paths.contains(parent));
@@ -98,21 +99,23 @@ impl Contents {
                 "it contains the unsafe path {path:?}"
             );
         }
+
         Ok(())
     }
 
     fn is_in_place(&self, item: &Item) -> bool {
         let path = &item.path;
-        let is_data = |name: &str| *path == self.data_dir.join(name);
         match item.class {
-            Class::Identity => IDENTITY.into_iter().any(is_data),
+            Class::Identity => IDENTITY.iter().any(|name| *path == self.data_dir.join(name)),
             Class::Settings => {
-                *path == self.config_file || item.parent() == Path::new(SETTINGS_DIR) || is_data(MANIFESTS)
+                *path == self.config_file
+                    || item.parent() == Path::new(SETTINGS_DIR)
+                    || *path == self.data_dir.join(MANIFESTS)
             }
             Class::Named => true,
             Class::Volume => is_volume(path),
-            Class::Store => is_data(STORE),
-            Class::SnapshotForEtcd => is_data(SNAPSHOT_FOR_ETCD),
+            Class::Store => *path == self.data_dir.join(STORE),
+            Class::SnapshotForEtcd => *path == self.data_dir.join(SNAPSHOT_FOR_ETCD),
         }
     }
 }

@@ -35,8 +35,8 @@ pub async fn create(file: &Path, host: &Host, with_volumes: bool) -> anyhow::Res
         Role::Server => snapshot::take(host).await?,
         Role::Agent => Vec::new(),
     };
-    let (bytes, of_files) = write(file, &contents, &snapshot)?;
-    warnings.extend(of_files);
+    let (bytes, file_warnings) = write(file, &contents, &snapshot)?;
+    warnings.extend(file_warnings);
 
     Ok(Created {
         file: file.to_path_buf(),
@@ -60,6 +60,7 @@ pub(crate) fn write(file: &Path, contents: &Contents, snapshot: &[u8]) -> anyhow
     if written.is_err() {
         _ = fs::remove_file(&draft);
     }
+
     written.with_context(|| {
         format!(
             "{} was not written; correct the cause, or choose another disk",
@@ -77,14 +78,14 @@ fn create_draft(draft: &Path) -> anyhow::Result<File> {
     }
     svcnet_files::remove(draft)?;
 
-    let mut options = OpenOptions::new();
-    let file = options
+    let file = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(svcnet_files::PRIVATE)
         .open(draft)?;
     // Not all file systems have locks.
     _ = file.try_lock();
+
     Ok(file)
 }
 
@@ -105,6 +106,7 @@ fn pack(
             Class::Store | Class::SnapshotForEtcd => packer.bytes("snapshot", snapshot)?,
         }
     }
+
     packer.finish()
 }
 
@@ -140,6 +142,7 @@ impl fmt::Display for Created {
             }
             omitted => writeln!(f, "volumes NOT included: {omitted}; --volumes adds them")?,
         }
+
         writeln!(
             f,
             "the file is not encrypted: keep it private, and on another machine"

@@ -73,6 +73,7 @@ impl FromStr for Schedule {
         if schedule.next(Timestamp::UNIX_EPOCH, &TimeZone::UTC).is_none() {
             return Err(format!("{text:?} matches no date; {hint}"));
         }
+
         Ok(Self(Some(schedule)))
     }
 }
@@ -127,6 +128,7 @@ impl ScheduledSnapshots {
                 }
                 self.job.time_to_next(last, Timestamp::now())
             };
+
             self.report(last, failure);
             tokio::time::sleep(delay.min(SLEEP_MAX)).await;
         }
@@ -141,12 +143,14 @@ impl ScheduledSnapshots {
             let state = format!("Snapshots on {node}: the latest in {directory} is from {time}");
             feature.states.push(state);
         }
+
         if let Some(why) = failure {
             let cause = format!("{node}: the scheduled snapshot failed: {why}");
             let remedy = "free space or repair the directory, or set --snapshot-dir; svcnet keeps retrying";
             let problem = Problem::new(ProblemId::SnapshotFailed, ("Node", node), cause, remedy);
             feature.problems.push(problem);
         }
+
         feature.report(&self.context.health, "snapshots");
     }
 }
@@ -173,6 +177,7 @@ impl Job {
         let Some(last) = last else {
             return Duration::ZERO;
         };
+
         match self.schedule.next(last, &self.zone) {
             Some(next) => now.duration_until(next).try_into().unwrap_or_default(),
             None => Duration::MAX,
@@ -180,11 +185,12 @@ impl Job {
     }
 
     fn write(&self, now: Timestamp) -> anyhow::Result<Timestamp> {
-        let created = DirBuilder::new()
+        DirBuilder::new()
             .recursive(true)
             .mode(0o700)
-            .create(&self.directory);
-        created.with_context(|| format!("create {}", self.directory.display()))?;
+            .create(&self.directory)
+            .with_context(|| format!("create {}", self.directory.display()))?;
+
         // One name for all drafts, so that crashes leave at most one.
         let draft = self.directory.join(format!(".{}draft", self.prefix));
         svcnet_files::remove(&draft).with_context(|| format!("remove {}", draft.display()))?;
@@ -197,17 +203,20 @@ impl Job {
         let written = write_file(&draft, &pieces).and_then(|()| svcnet_files::rename(&draft, &path));
         _ = fs::remove_file(&draft);
         written.with_context(|| format!("write {}", path.display()))?;
+
         tracing::info!(file = %path.display(), bytes, "saved a snapshot");
         Ok(Timestamp::from_second(now.as_second())?)
     }
 
     fn delete_old(&self, now: Timestamp) -> anyhow::Result<()> {
-        let times = self.existing(now);
-        let times = times.with_context(|| format!("list {}", self.directory.display()))?;
+        let times = self
+            .existing(now)
+            .with_context(|| format!("list {}", self.directory.display()))?;
         for time in times.into_iter().rev().skip(self.retention.get()) {
             let path = self.path(time);
             svcnet_files::remove(&path).with_context(|| format!("delete the old {}", path.display()))?;
         }
+
         Ok(())
     }
 
@@ -219,6 +228,7 @@ impl Job {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(times),
             entries => entries?,
         };
+
         for entry in entries {
             let path = entry?.path();
             if let Some(time) = self.time_of(&path)
@@ -228,6 +238,7 @@ impl Job {
                 times.insert(time);
             }
         }
+
         Ok(times)
     }
 
@@ -239,19 +250,18 @@ impl Job {
     fn time_of(&self, path: &Path) -> Option<Timestamp> {
         let name = path.file_name()?.to_str()?;
         let text = name.strip_prefix(&self.prefix)?.strip_suffix(SUFFIX)?;
-        TimeZone::UTC
-            .to_timestamp(DateTime::strptime(TIME_FORMAT, text).ok()?)
-            .ok()
+        let time = DateTime::strptime(TIME_FORMAT, text).ok()?;
+        TimeZone::UTC.to_timestamp(time).ok()
     }
 }
 
 fn write_file(path: &Path, pieces: &[Bytes]) -> io::Result<()> {
-    let mut options = OpenOptions::new();
-    let file = options
+    let file = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(svcnet_files::PRIVATE)
         .open(path)?;
+
     let mut writer = BufWriter::new(&file);
     pieces.iter().try_for_each(|piece| writer.write_all(piece))?;
     writer.flush()?;

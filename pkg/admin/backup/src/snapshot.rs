@@ -17,9 +17,11 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn take(host: &Host) -> anyhow::Result<Vec<u8>> {
     if host.uses_etcd {
-        let queried = query(host).await;
-        return queried.context("get the objects from the server, which must be running if it uses etcd");
+        return query(host)
+            .await
+            .context("get the objects from the server, which must be running if it uses etcd");
     }
+
     match snapshot_store(&host.data_dir) {
         Err(OpenError::Locked { .. }) => query(host)
             .await
@@ -36,8 +38,9 @@ async fn query(host: &Host) -> anyhow::Result<Vec<u8>> {
         let (head, body) = client.send(request).await?.into_parts();
         anyhow::Ok((head.status, body.collect_bytes().await?))
     };
-    let exchanged = tokio::time::timeout(TIMEOUT, exchange).await;
-    let (status, bytes) = exchanged.with_context(|| format!("no response within {TIMEOUT:?}"))??;
+    let (status, bytes) = tokio::time::timeout(TIMEOUT, exchange)
+        .await
+        .with_context(|| format!("no response within {TIMEOUT:?}"))??;
 
     ensure!(
         status.is_success(),
@@ -53,15 +56,18 @@ fn require_same_cluster(host: &Host) -> anyhow::Result<()> {
     let path = host.data_dir.join("pki/ca.crt");
     let authority = fs::read(&path).with_context(|| format!("read {}", path.display()))?;
     let clusters = kubeconfig::read(&host.kubeconfig)?.clusters;
-    let mut trusted = clusters.into_iter().filter_map(|named| {
-        let data = named.cluster?.certificate_authority_data?;
-        STANDARD.decode(data).ok()
-    });
+
+    let is_trusted = clusters
+        .into_iter()
+        .filter_map(|named| named.cluster?.certificate_authority_data)
+        .filter_map(|data| STANDARD.decode(data).ok())
+        .any(|pem| pem.trim_ascii() == authority.trim_ascii());
     ensure!(
-        trusted.any(|pem| pem.trim_ascii() == authority.trim_ascii()),
+        is_trusted,
         "{} is not the kubeconfig of the server in {}: pass that with --kubeconfig-out",
         host.kubeconfig.display(),
         host.data_dir.display()
     );
+
     Ok(())
 }

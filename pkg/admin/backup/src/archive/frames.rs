@@ -76,6 +76,7 @@ impl Writer {
             length <= PAYLOAD_BYTES_MAX,
             "a record of {length} bytes is too large"
         );
+
         self.write(&[tag as u8])?;
         self.write(&u32::try_from(length)?.to_be_bytes())?;
         parts.iter().try_for_each(|part| self.write(part))
@@ -95,6 +96,7 @@ impl Writer {
             space::require(&self.directory, 0)?;
             self.next_check = self.written + CHECK_INTERVAL_BYTES;
         }
+
         self.digest.update(bytes);
         self.written += bytes.len() as u64;
         self.file.write_all(bytes).context("write to the backup")
@@ -146,6 +148,7 @@ impl Reader {
                 "it is corrupt (data after its end)"
             );
         }
+
         self.digest.update(&head);
         self.digest.update(&self.payload);
         Ok(tag)

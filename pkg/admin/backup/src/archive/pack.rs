@@ -68,11 +68,8 @@ impl Examples {
         }
     }
 
-    fn describe(&self, what: &str) -> Option<String> {
-        if self.count == 0 {
-            return None;
-        }
-        Some(format!("{what} ({}): {}", self.count, self.first.join(", ")))
+    fn describe(&self, what: &str) -> String {
+        format!("{what} ({}): {}", self.count, self.first.join(", "))
     }
 }
 
@@ -94,9 +91,11 @@ impl Packer {
     pub(crate) fn tree(&mut self, path: &Path, links: Links) -> anyhow::Result<()> {
         self.links = links;
         self.linked.clear();
-        let opened = at::openat(CWD, path, self.flags(), Mode::empty());
-        let handle = File::from(opened.with_context(|| format!("open {path:?}"))?);
+        let handle = at::openat(CWD, path, self.flags(), Mode::empty())
+            .map(File::from)
+            .with_context(|| format!("open {path:?}"))?;
         let metadata = handle.metadata()?;
+
         if metadata.is_dir() {
             self.directory(&handle, &metadata, path)
         } else {
@@ -118,22 +117,30 @@ impl Packer {
             gid: 0,
             modified: (jiff::Timestamp::now().as_second(), 0),
         };
+
         self.writer.frame(Tag::Open, &[&serde_json::to_vec(&entry)?])?;
         for (index, chunk) in content.chunks(CHUNK_BYTES).enumerate() {
             let offset = (index * CHUNK_BYTES) as u64;
             self.writer.frame(Tag::Data, &[&offset.to_be_bytes(), chunk])?;
         }
+
         self.writer.frame(Tag::Close, &[])
     }
 
     /// Completes the file. Returns its size, and warnings.
     pub(crate) fn finish(self) -> anyhow::Result<(u64, Vec<String>)> {
-        let warnings = [
-            self.omitted.describe("files that are not in the backup"),
-            self.changed
-                .describe("files that changed while they were read, and may be inconsistent"),
-        ];
-        Ok((self.writer.finish()?, warnings.into_iter().flatten().collect()))
+        let mut warnings = Vec::new();
+        if self.omitted.count > 0 {
+            warnings.push(self.omitted.describe("files that are not in the backup"));
+        }
+        if self.changed.count > 0 {
+            warnings.push(
+                self.changed
+                    .describe("files that changed while they were read, and may be inconsistent"),
+            );
+        }
+
+        Ok((self.writer.finish()?, warnings))
     }
 
     /// `O_PATH` has no effect on devices and FIFOs, and does not block.
@@ -154,6 +161,7 @@ impl Packer {
             }
             opened => File::from(opened.with_context(|| format!("open {path:?}"))?),
         };
+
         let metadata = handle.metadata()?;
         let file_type = metadata.file_type();
 
@@ -209,6 +217,7 @@ impl Packer {
         let file = reopen(handle).with_context(|| format!("open {path:?}"))?;
         let size = metadata.len();
         self.open(Kind::File { size, is_linked }, metadata, path)?;
+
         let mut offset = 0;
         while let Some((start, end)) = next_data(&file, offset, size) {
             offset = self.range(&file, start, end, path)?;
@@ -222,6 +231,7 @@ impl Packer {
         if after.len() != size || after.modified()? != metadata.modified()? {
             self.changed.add(path, "");
         }
+
         self.attributes(&file, path)?;
         self.writer.frame(Tag::Close, &[])
     }
@@ -231,8 +241,9 @@ impl Packer {
         let mut offset = start;
         while offset < end {
             let wanted = usize::try_from((end - offset).min(CHUNK_BYTES as u64))?;
-            let length = file.read_at(&mut self.buffer[..wanted], offset);
-            let length = length.with_context(|| format!("read {path:?}"))?;
+            let length = file
+                .read_at(&mut self.buffer[..wanted], offset)
+                .with_context(|| format!("read {path:?}"))?;
             if length == 0 {
                 break;
             }
@@ -240,6 +251,7 @@ impl Packer {
                 .frame(Tag::Data, &[&offset.to_be_bytes(), &self.buffer[..length]])?;
             offset += length as u64;
         }
+
         Ok(offset)
     }
 
@@ -266,6 +278,7 @@ impl Packer {
             self.writer
                 .frame(Tag::Attribute, &[name, &[0], &value[..length]])?;
         }
+
         Ok(())
     }
 
@@ -303,12 +316,14 @@ fn names(directory: &File) -> Result<BTreeSet<Vec<u8>>, Errno> {
         Err(Errno::NOENT) => return Ok(names),
         entries => entries?,
     };
+
     for entry in entries {
         let name = entry?.file_name().to_bytes().to_vec();
         if name != b"." && name != b".." {
             names.insert(name);
         }
     }
+
     Ok(names)
 }
 
@@ -319,9 +334,11 @@ fn next_data(file: &File, offset: u64, size: u64) -> Option<(u64, u64)> {
         // Not all file systems report holes.
         found => found.unwrap_or(offset),
     };
+
     if start >= size {
         return None;
     }
+
     let end = at::seek(file, SeekFrom::Hole(start)).unwrap_or(size);
     Some((start, end.clamp(start + 1, size)))
 }

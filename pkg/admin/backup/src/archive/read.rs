@@ -63,8 +63,9 @@ impl Archive {
 
         let tag = self.reader.next()?;
         if tag == Tag::Open {
-            let entry = serde_json::from_slice(self.reader.payload());
-            self.enter(entry.context("it is corrupt (invalid entry)")?)?;
+            let entry =
+                serde_json::from_slice(self.reader.payload()).context("it is corrupt (invalid entry)")?;
+            self.enter(entry)?;
             return Ok(self.open.last().map(|level| Event::Open(&level.entry)));
         }
 
@@ -95,8 +96,8 @@ impl Archive {
     /// Verifies the checksum, and returns it in hexadecimal. All trees must have been read.
     pub(crate) fn finish(mut self) -> anyhow::Result<String> {
         ensure!(self.reader.next()? == Tag::End, MALFORMED);
-        let bytes = self.reader.payload().iter();
-        Ok(bytes.map(|byte| format!("{byte:02x}")).collect())
+        let checksum = self.reader.payload();
+        Ok(checksum.iter().map(|byte| format!("{byte:02x}")).collect())
     }
 
     fn enter(&mut self, entry: Entry) -> anyhow::Result<()> {
@@ -120,6 +121,7 @@ impl Archive {
                 MALFORMED
             );
         }
+
         match entry.kind {
             Kind::File { is_linked: true, .. } => self.linked += 1,
             Kind::HardLink(number) => ensure!(number < self.linked, MALFORMED),

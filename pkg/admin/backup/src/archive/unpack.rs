@@ -62,8 +62,10 @@ impl Unpacker {
     }
 
     fn innermost(&self) -> &File {
-        let open = self.open.last().and_then(|level| level.file.as_ref());
-        open.unwrap_or(&self.directory)
+        self.open
+            .last()
+            .and_then(|level| level.file.as_ref())
+            .unwrap_or(&self.directory)
     }
 
     fn create(&mut self, entry: &Entry) -> io::Result<()> {
@@ -85,8 +87,11 @@ impl Unpacker {
         if matches!(entry.kind, Kind::File { is_linked: true, .. }) {
             self.linked.push(self.path.clone());
         }
-        let entry = entry.clone();
-        self.open.push(Level { entry, file });
+
+        self.open.push(Level {
+            entry: entry.clone(),
+            file,
+        });
         Ok(())
     }
 
@@ -142,6 +147,7 @@ impl Unpacker {
                 at::futimens(&file, &times)?;
             }
         }
+
         self.path.pop();
         Ok(())
     }

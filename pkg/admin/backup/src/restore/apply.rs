@@ -70,6 +70,7 @@ impl Restore<'_> {
         }
         self.create_volume_parents()?;
         self.unpack()?;
+
         for step in &written {
             if step.item.class == Class::Store {
                 create_store(step)?;
@@ -78,22 +79,23 @@ impl Restore<'_> {
                 self.notes.extend(changes);
             }
         }
+
         for staging in stagings.iter().filter(|staging| staging.exists()) {
-            let synced = File::open(staging).and_then(|directory| Ok(rustix::fs::syncfs(directory)?));
-            synced.with_context(|| format!("sync {}", staging.display()))?;
+            sync_file_system(staging).with_context(|| format!("sync {}", staging.display()))?;
         }
 
         self.write_marker()?;
         for step in &written {
             self.put_in_place(step)?;
         }
-        if !written
+
+        let has_config_file = written
             .iter()
-            .any(|step| step.item.path == plan.contents.config_file)
-        {
-            self.notes
-                .extend(settings::without_file(&plan.contents, host_name));
+            .any(|step| step.item.path == plan.contents.config_file);
+        if !has_config_file && let Some(note) = settings::without_file(&plan.contents, host_name) {
+            self.notes.push(note);
         }
+
         stagings.iter().try_for_each(|staging| remove_tree(staging))
     }
 
@@ -107,8 +109,11 @@ impl Restore<'_> {
 
         // Another user may have created it, if the parent is shared.
         let staging = step.staging();
-        let is_own = |change: &Change| matches!(change, Change::Staging(path) if *path == staging);
-        if !self.changes.iter().any(is_own) {
+        let is_own = self
+            .changes
+            .iter()
+            .any(|change| matches!(change, Change::Staging(path) if *path == staging));
+        if !is_own {
             create_directory(&staging, PRIVATE_DIRECTORY)?;
             self.changes.push(Change::Staging(staging));
         }
@@ -129,9 +134,11 @@ impl Restore<'_> {
         if path.exists() {
             return Ok(());
         }
+
         if let Some(parent) = path.parent() {
             self.create_directories(parent, PUBLIC_DIRECTORY)?;
         }
+
         create_directory(path, mode)?;
         self.changes.push(Change::Directory(path.to_path_buf()));
         Ok(())
@@ -153,12 +160,15 @@ impl Restore<'_> {
                     .handle(&event)
                     .with_context(|| format!("unpack {target}"))?;
             }
-            if let lost @ 1.. = unpacker.lost_attributes {
+
+            let lost = unpacker.lost_attributes;
+            if lost > 0 {
                 let note =
                     format!("the file system of {target} refused extended attributes or ACLs ({lost})");
                 self.notes.push(note);
             }
         }
+
         ensure!(
             archive.finish()? == plan.checksum,
             "{} has changed since it was verified",
@@ -171,10 +181,11 @@ impl Restore<'_> {
         if self.plan.has_marker() {
             return Ok(());
         }
+
         let marker = self.plan.data_dir().join(MARKER);
         self.changes.push(Change::Marker(marker.clone()));
-        let written = svcnet_files::replace(&marker, self.plan.checksum.as_bytes(), PRIVATE);
-        written.with_context(|| format!("write {}", marker.display()))
+        svcnet_files::replace(&marker, self.plan.checksum.as_bytes(), PRIVATE)
+            .with_context(|| format!("write {}", marker.display()))
     }
 
     fn put_in_place(&mut self, step: &Step) -> anyhow::Result<()> {
@@ -195,18 +206,22 @@ impl Restore<'_> {
             let change = Change::RemovedEmptyDirectory(target.clone(), metadata.permissions());
             self.changes.push(change);
         }
+
         self.rename(&step.staged(), target)
     }
 
     fn rename(&mut self, from: &Path, to: &Path) -> anyhow::Result<()> {
-        let what = || format!("rename {} to {}", from.display(), to.display());
-        fs::rename(from, to).with_context(what)?;
+        self.rename_and_sync(from, to)
+            .with_context(|| format!("rename {} to {}", from.display(), to.display()))
+    }
+
+    fn rename_and_sync(&mut self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::rename(from, to)?;
         self.changes.push(Change::Renamed {
             from: from.to_path_buf(),
             to: to.to_path_buf(),
         });
-        let synced = File::open(to.parent().unwrap_or(to)).and_then(|directory| directory.sync_all());
-        synced.with_context(what)
+        File::open(to.parent().unwrap_or(to))?.sync_all()
     }
 
     /// Stops at the first error, so that the marker outlasts the items that are in place.
@@ -220,11 +235,9 @@ impl Restore<'_> {
                     (path, svcnet_files::remove(path))
                 }
                 Change::RemovedEmptyDirectory(path, permissions) => {
-                    let created = fs::create_dir(path);
-                    (
-                        path,
-                        created.and_then(|()| fs::set_permissions(path, permissions.clone())),
-                    )
+                    let result =
+                        fs::create_dir(path).and_then(|()| fs::set_permissions(path, permissions.clone()));
+                    (path, result)
                 }
                 Change::Renamed { from, to } => (to, fs::rename(to, from)),
             };
@@ -247,14 +260,21 @@ fn create_store(step: &Step) -> anyhow::Result<()> {
             std::os::unix::fs::symlink(placed, staging.join(name))?;
         }
     }
+
     svcnet_apiserver::restore_store(&snapshot, &staging, false)?;
     svcnet_apiserver::check_store(&staging).context("check the objects of the backup")?;
     Ok(())
 }
 
 fn create_directory(path: &Path, mode: u32) -> anyhow::Result<()> {
-    let created = DirBuilder::new().mode(mode).create(path);
-    created.with_context(|| format!("create {}", path.display()))
+    DirBuilder::new()
+        .mode(mode)
+        .create(path)
+        .with_context(|| format!("create {}", path.display()))
+}
+
+fn sync_file_system(directory: &Path) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(File::open(directory)?)?)
 }
 
 fn remove_tree(path: &Path) -> anyhow::Result<()> {
@@ -272,9 +292,14 @@ fn has_same_content(a: &Path, b: &Path) -> bool {
     if a.is_symlink() {
         return false;
     }
-    let (Ok(ours), Ok(theirs)) = (fs::read_dir(a), fs::read_dir(b)) else {
+
+    let Ok(ours) = fs::read_dir(a) else {
         return false;
     };
+    let Ok(theirs) = fs::read_dir(b) else {
+        return false;
+    };
+
     let ours: Vec<_> = ours.flatten().collect();
     ours.len() == theirs.count()
         && ours

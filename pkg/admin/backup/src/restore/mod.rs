@@ -84,13 +84,13 @@ impl Default for RestoreOptions {
 
 impl Plan {
     pub fn new(file: &Path, options: &RestoreOptions) -> anyhow::Result<Self> {
-        let verified = verify(file);
-        let (contents, sizes, checksum) = verified.with_context(|| {
+        let (contents, sizes, checksum) = verify(file).with_context(|| {
             format!(
                 "nothing was restored; use an intact copy of a backup instead of {}",
                 file.display()
             )
         })?;
+
         if let Some(role) = options.role {
             ensure!(
                 role == contents.role,
@@ -111,6 +111,7 @@ impl Plan {
         if !is_repeated {
             plan.require_no_cluster()?;
         }
+
         for (item, bytes) in plan.contents.items.iter().zip(sizes) {
             let target = plan.below_root(&item.path);
             let action = if item.class == Class::Volume && options.skips_volumes {
@@ -118,9 +119,8 @@ impl Plan {
             } else {
                 action(item.class, &target, is_repeated)?
             };
-            let item = item.clone();
             plan.steps.push(Step {
-                item,
+                item: item.clone(),
                 target,
                 action,
                 bytes,
@@ -131,6 +131,7 @@ impl Plan {
         if !plan.steps.iter().any(|step| step.staging().exists()) {
             plan.require_space()?;
         }
+
         Ok(plan)
     }
 
@@ -157,13 +158,17 @@ impl Plan {
                 step.target.display()
             ));
         }
+
         notes
     }
 
     fn unrestored_volumes(&self) -> impl Iterator<Item = &PathBuf> {
-        let skipped = self.steps.iter().filter(|step| step.action == Action::Skip);
-        let omitted = self.contents.omitted_volumes.iter();
-        omitted.chain(skipped.map(|step| &step.item.path))
+        let skipped = self
+            .steps
+            .iter()
+            .filter(|step| step.action == Action::Skip)
+            .map(|step| &step.item.path);
+        self.contents.omitted_volumes.iter().chain(skipped)
     }
 
     fn below_root(&self, path: &Path) -> PathBuf {
@@ -199,14 +204,19 @@ impl Plan {
                 data_dir.display()
             );
         }
+
         Ok(())
     }
 
     fn require_space(&self) -> anyhow::Result<()> {
         let mut by_device: BTreeMap<u64, (&Path, u64)> = BTreeMap::new();
         for step in self.steps.iter().filter(|step| step.is_written()) {
-            let mut ancestors = step.target.ancestors().skip(1);
-            let directory = ancestors.find(|path| path.exists()).unwrap_or(&self.root);
+            let directory = step
+                .target
+                .ancestors()
+                .skip(1)
+                .find(|path| path.exists())
+                .unwrap_or(&self.root);
             let factor = if step.item.class == Class::Store {
                 STORE_FACTOR
             } else {
@@ -260,6 +270,7 @@ fn verify(file: &Path) -> anyhow::Result<(Contents, Vec<u64>, String)> {
         );
         *size += entries * ENTRY_BYTES;
     }
+
     Ok((contents, sizes, archive.finish()?))
 }
 
@@ -267,6 +278,7 @@ fn action(class: Class, target: &Path, is_repeated: bool) -> anyhow::Result<Acti
     if is_vacant(target)? {
         return Ok(Action::Create);
     }
+
     match class {
         Class::Settings | Class::SnapshotForEtcd => Ok(Action::Replace),
         Class::Named => Ok(Action::Keep),
@@ -299,6 +311,7 @@ impl fmt::Display for Plan {
             "the backup of the {role} {} from {created:.0} is intact",
             node.escape_debug()
         )?;
+
         for step in &self.steps {
             let verb = match step.action {
                 Action::Create => "create",

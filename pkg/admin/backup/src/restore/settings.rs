@@ -17,7 +17,7 @@ pub(super) fn adapt(file: &Path, contents: &Contents, host_name: &str) -> anyhow
 
     // The node's certificate, pods and volumes refer to its name.
     let node = &contents.node;
-    if settings["node-name"].is_null() && node != host_name {
+    if settings.get("node-name").is_none_or(Value::is_null) && node != host_name {
         config_file::set(file, &[("node-name".to_string(), node.clone())])?;
         notes.push(format!(
             "set node-name to {node:?}, so that this host remains the same node"
@@ -25,14 +25,15 @@ pub(super) fn adapt(file: &Path, contents: &Contents, host_name: &str) -> anyhow
     }
 
     // svcnet would wait for these addresses forever.
-    if let Some(address) = foreign_address(&settings["node-ip"]) {
+    if let Some(address) = foreign_address(&settings, "node-ip") {
         config_file::remove(file, "node-ip")?;
         notes.push(format!(
             "removed node-ip, because this host does not have the address {address}; svcnet will detect one"
         ));
     }
+
     // Removing it would open the API on all addresses.
-    if let Some(address) = foreign_address(&settings["bind-address"]) {
+    if let Some(address) = foreign_address(&settings, "bind-address") {
         notes.push(format!(
             "this host does not have the address {address}: change bind-address in {}",
             contents.config_file.display()
@@ -50,16 +51,18 @@ pub(super) fn without_file(contents: &Contents, host_name: &str) -> Option<Strin
 }
 
 /// The first address of a setting that this host does not have.
-fn foreign_address(setting: &Value) -> Option<IpAddr> {
+fn foreign_address(settings: &Value, key: &str) -> Option<IpAddr> {
+    let setting = settings.get(key)?;
     let values = setting
         .as_array()
         .map_or(std::slice::from_ref(setting), Vec::as_slice);
-    let words = values
+
+    values
         .iter()
         .filter_map(Value::as_str)
-        .flat_map(|text| text.split(','));
-    let mut addresses = words.filter_map(|word| word.trim().parse::<IpAddr>().ok());
-    addresses.find(|address| {
-        UdpSocket::bind((*address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
-    })
+        .flat_map(|text| text.split(','))
+        .filter_map(|word| word.trim().parse::<IpAddr>().ok())
+        .find(|address| {
+            UdpSocket::bind((*address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
+        })
 }
