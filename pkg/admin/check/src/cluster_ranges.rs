@@ -32,23 +32,23 @@ async fn gateway_in(ranges: &Ranges, of: RangesOf) -> String {
             return std::future::pending().await;
         }
     };
-    let is_new_gateway = |event: &Event| match event {
-        Event::Route(ChangeKind::Set, route) => route.gateway.is_some() && route.protocol != PROTOCOL_SVCNET,
-        Event::Lost => true,
-        _ => false,
-    };
+
     // A gateway may have appeared since the ranges were checked.
     let mut is_new = true;
     loop {
         if is_new && let Ok(host) = Host::read(&[]) {
             let found = overlaps(ranges, &host);
-            let mut conflicts = found.conflicts.iter();
-            if let Some(conflict) = conflicts.find(|conflict| conflict.breaks_a_running_node()) {
+            if let Some(conflict) = found
+                .conflicts
+                .iter()
+                .find(|conflict| conflict.breaks_a_running_node())
+            {
                 let flag = conflict.kind.flag();
                 let remedy = of.remedy(found.suggestion.as_deref());
                 return format!("--{flag}: {conflict}, which is now unreachable{remedy}");
             }
         }
+
         match monitor.next().await {
             Ok(events) => is_new = events.iter().any(is_new_gateway),
             Err(error) => {
@@ -56,6 +56,14 @@ async fn gateway_in(ranges: &Ranges, of: RangesOf) -> String {
                 return std::future::pending().await;
             }
         }
+    }
+}
+
+fn is_new_gateway(event: &Event) -> bool {
+    match event {
+        Event::Route(ChangeKind::Set, route) => route.gateway.is_some() && route.protocol != PROTOCOL_SVCNET,
+        Event::Lost => true,
+        _ => false,
     }
 }
 
@@ -101,15 +109,19 @@ pub fn refused_ranges(ranges: &Ranges, start: NodeStart<'_>) -> Vec<(&'static st
             return Vec::new();
         }
     };
+
     let found = overlaps(ranges, &host);
     for route in &found.routes {
         tracing::warn!("{route}");
     }
-    let of = start
-        .server
-        .map_or(RangesOf::ThisServer, |_| RangesOf::OtherServer);
+
+    let of = match start.server {
+        Some(_) => RangesOf::OtherServer,
+        None => RangesOf::ThisServer,
+    };
     let remedy = of.remedy(found.suggestion.as_deref());
     let tolerated = start.has_run || start.server.is_some() && !start.has_overlay;
+
     let mut refused = Vec::new();
     let last = found.conflicts.len().saturating_sub(1);
     for (index, conflict) in found.conflicts.iter().enumerate() {
@@ -123,6 +135,7 @@ pub fn refused_ranges(ranges: &Ranges, start: NodeStart<'_>) -> Vec<(&'static st
             refused.push((flag, text));
         }
     }
+
     refused
 }
 
@@ -130,7 +143,8 @@ pub fn refused_ranges(ranges: &Ranges, start: NodeStart<'_>) -> Vec<(&'static st
 /// of the first Service range. The error explains why pods could not reach the API; a server that has run
 /// before only gets a warning.
 pub fn api_address(ranges: &Ranges, ips: NodeIps, has_run: bool) -> Result<IpAddr, String> {
-    let (services, first) = (ranges.services.primary(), ips.primary());
+    let services = ranges.services.primary();
+    let first = ips.primary();
     let is_v6 = services.addr().is_ipv6();
     if first.is_loopback() || ranges.pods.of_family(is_v6).is_none() {
         return Ok(first);
@@ -138,29 +152,37 @@ pub fn api_address(ranges: &Ranges, ips: NodeIps, has_run: bool) -> Result<IpAdd
     if let Some(address) = ips.iter().find(|address| address.is_ipv6() == is_v6) {
         return Ok(address);
     }
-    let (needed, own) = if is_v6 { ("IPv6", "IPv4") } else { ("IPv4", "IPv6") };
+
+    let needed = if is_v6 { "IPv6" } else { "IPv4" };
+    let own = if is_v6 { "IPv4" } else { "IPv6" };
     let why = format!(
         "pods reach the API at an {needed} address of {services}, but this server has only {first}. Add an {needed} address to \
          --node-ip, or put an {own} range first here"
     );
+
     if !has_run {
         return Err(why);
     }
+
     tracing::warn!("--service-cluster-ip-range: {why}");
     Ok(first)
 }
 
 /// The IP addresses in comma-separated URLs. Host names are skipped: overlaps are checked by address.
 fn addresses_in(urls: &str) -> Vec<IpAddr> {
-    let hosts = urls.split(',').filter_map(|url| {
-        let (_, rest) = url.trim().split_once("://")?;
-        let host = rest.split('/').next()?;
-        let bare = host.trim_start_matches('[').split(']').next()?;
-        bare.parse()
-            .or_else(|_| host.rsplit_once(':').map_or(host, |(host, _)| host).parse())
-            .ok()
-    });
-    hosts.collect()
+    urls.split(',').filter_map(address_in).collect()
+}
+
+fn address_in(url: &str) -> Option<IpAddr> {
+    let (_, rest) = url.trim().split_once("://")?;
+    let authority = rest.split('/').next()?;
+    let unbracketed = authority.trim_start_matches('[').split(']').next()?;
+    if let Ok(address) = unbracketed.parse() {
+        return Some(address);
+    }
+
+    let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
+    host.parse().ok()
 }
 
 #[cfg(test)]

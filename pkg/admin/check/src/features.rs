@@ -10,14 +10,11 @@ pub fn features(status: &Status) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (name, feature) in Feature::all(status) {
         findings.extend(feature.states.iter().map(|state| Finding::fine(name, state)));
-        let problems = feature
-            .problems
-            .iter()
-            .map(|problem| format!("{}; {}", problem.cause, problem.remedy));
-        findings.extend(
-            problems
-                .map(|detail| Finding::new(name, Verdict::Optional, detail.replace(char::is_control, " "))),
-        );
+        for problem in &feature.problems {
+            let detail = format!("{}; {}", problem.cause, problem.remedy).replace(char::is_control, " ");
+            findings.push(Finding::new(name, Verdict::Optional, detail));
+        }
     }
+
     findings
 }

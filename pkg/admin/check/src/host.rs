@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use anyhow::anyhow;
 use svcnet_api::wellknown::{
     API_PORT, DEFAULT_DATA_DIR, DEFAULT_RUN_DIR, RELAYED_NAME, VPN_NAME, VXLAN_NAME, WIREGUARD_LINKS,
     WIREGUARD_NAME,
@@ -18,13 +19,16 @@ use crate::finding::{Finding, Verdict};
 use crate::range_overlaps::{Host, Ranges, overlaps};
 
 pub(crate) fn directories() -> [Finding; 2] {
-    let remedy = "make it writable, or choose another directory (--data-dir, --run-dir)";
-    let tried = |what, dir| Finding::tried(what, writable(Path::new(dir)), dir, remedy);
     let state = match full_disk(Path::new(DEFAULT_DATA_DIR)) {
         Some(why) => Finding::new("state", Verdict::Missing, why),
-        None => tried("state", DEFAULT_DATA_DIR),
+        None => directory("state", DEFAULT_DATA_DIR),
     };
-    [state, tried("sockets", DEFAULT_RUN_DIR)]
+    [state, directory("sockets", DEFAULT_RUN_DIR)]
+}
+
+fn directory(what: &str, dir: &str) -> Finding {
+    let remedy = "make it writable, or choose another directory (--data-dir, --run-dir)";
+    Finding::tried(what, writable(Path::new(dir)), dir, remedy)
 }
 
 /// Describes the problem if the disk with this directory has no space left for the store and for new pod
@@ -32,15 +36,17 @@ pub(crate) fn directories() -> [Finding; 2] {
 pub fn full_disk(dir: &Path) -> Option<String> {
     let stat = nix::sys::statvfs::statvfs(existing(dir)).ok()?;
     let free = stat.blocks_available() * stat.fragment_size();
-    let shown = dir.display();
-    (free < FREE_MIN).then(|| {
-        format!(
-            "the disk with {shown} is full ({} MB free, {} MB required): a server cannot store changes, and \
-                new pods will fail to start",
-            free >> 20,
-            FREE_MIN >> 20
-        )
-    })
+    if free >= FREE_MIN {
+        return None;
+    }
+
+    Some(format!(
+        "the disk with {} is full ({} MB free, {} MB required): a server cannot store changes, and new pods \
+         will fail to start",
+        dir.display(),
+        free >> 20,
+        FREE_MIN >> 20
+    ))
 }
 
 /// Checks ports and conflicting software. If svcnet is running and its probes pass, none of these findings is
@@ -48,6 +54,7 @@ pub fn full_disk(dir: &Path) -> Option<String> {
 pub(crate) fn network(settings: &Settings, overlay_ports: Vec<Finding>, passes: bool) -> Vec<Finding> {
     let mut findings = vec![api_port()];
     findings.extend(overlay_ports);
+
     let what = "other software";
     match leftovers(settings) {
         Ok(found) if found.is_empty() => {
@@ -64,6 +71,7 @@ pub(crate) fn network(settings: &Settings, overlay_ports: Vec<Finding>, passes: 
         })),
         Err(error) => findings.push(Finding::missing(what, error, "svcnet needs CAP_NET_ADMIN")),
     }
+
     findings
 }
 
@@ -78,28 +86,30 @@ pub fn ranges(ranges: &Ranges) -> Vec<Finding> {
             return vec![Finding::new(WHAT, Verdict::Optional, detail)];
         }
     };
+
     let found = overlaps(ranges, &host);
     if found.conflicts.is_empty() && found.routes.is_empty() {
         return vec![Finding::fine(WHAT, "free on this host")];
     }
+
     let remedy = found.suggestion.unwrap_or_else(|| "other ranges".to_string());
     let has_run = Path::new(DEFAULT_DATA_DIR).join("cache").exists();
-    let conflicts = found.conflicts.iter().map(|conflict| {
+    let mut findings = Vec::new();
+    for conflict in &found.conflicts {
         let verdict = if has_run && !conflict.breaks_a_running_node() {
             Verdict::Optional
         } else {
             Verdict::Missing
         };
         let flag = conflict.kind.flag();
-        Finding::new(
-            WHAT,
-            verdict,
-            format!("--{flag}: {conflict}; start the cluster with {remedy}"),
-        )
-    });
-    let shared = found.routes.iter();
-    let shared = shared.map(|route| Finding::new(WHAT, Verdict::Optional, route.to_string()));
-    conflicts.chain(shared).collect()
+        let detail = format!("--{flag}: {conflict}; start the cluster with {remedy}");
+        findings.push(Finding::new(WHAT, verdict, detail));
+    }
+
+    for route in &found.routes {
+        findings.push(Finding::new(WHAT, Verdict::Optional, route.to_string()));
+    }
+    findings
 }
 
 /// Checks the API port, which only servers need.
@@ -110,7 +120,7 @@ fn api_port() -> Finding {
         (Ok(_), _) => Finding::fine(what, "for a server"),
         (Err(_), Some(others)) if others.is_empty() => Finding::fine(what, "used by a svcnet server"),
         (Err(error), others) => {
-            let by = by(&others.unwrap_or_default());
+            let by = held_by(&others.unwrap_or_default());
             let detail = format!("{error}{by}; a server can use another port (--secure-port)");
             Finding::new(what, Verdict::Optional, detail)
         }
@@ -123,6 +133,7 @@ pub(crate) fn vxlan_port(port: u16) -> Finding {
     let Err(error) = UdpSocket::bind(address) else {
         return Finding::fine(what, "for the overlay");
     };
+
     // VXLAN sockets belong to the kernel, not to a process.
     let links = Rtnl::open().and_then(|mut rtnl| rtnl.links()).unwrap_or_default();
     let mut tunnels = links
@@ -131,11 +142,13 @@ pub(crate) fn vxlan_port(port: u16) -> Finding {
     if tunnels.clone().any(|link| link.name == VXLAN_NAME) {
         return Finding::fine(what, format!("used by the overlay's interface {VXLAN_NAME}"));
     }
+
     // Interfaces with different VNIs share a port. One with the same VNI is reported among the leftovers.
     if let Some(other) = tunnels.next() {
         return Finding::fine(what, format!("shared with the interface {}", other.name));
     }
-    let by = by(&others(address, "udp").unwrap_or_default());
+
+    let by = held_by(&others(address, "udp").unwrap_or_default());
     let detail = format!("{error}{by}; stop that program, or choose another --vxlan-port on all nodes");
     Finding::new(what, Verdict::Missing, detail)
 }
@@ -143,11 +156,12 @@ pub(crate) fn vxlan_port(port: u16) -> Finding {
 /// Checks `--wireguard-port` and the next two ports.
 pub(crate) fn wireguard_ports(first: u16) -> Vec<Finding> {
     let links = Rtnl::open().and_then(|mut rtnl| rtnl.links()).unwrap_or_default();
-    let foreign = links.iter().filter(|link| {
-        matches!(&link.kind, Kind::Other(kind) if kind == "wireguard")
-            && !WIREGUARD_LINKS.contains(&link.name.as_str())
-    });
-    let foreign: Vec<&str> = foreign.map(|link| link.name.as_str()).collect();
+    let foreign: Vec<&str> = links
+        .iter()
+        .filter(|link| matches!(&link.kind, Kind::Other(kind) if kind == "wireguard"))
+        .map(|link| link.name.as_str())
+        .filter(|name| !WIREGUARD_LINKS.contains(name))
+        .collect();
     let channels = [
         (WIREGUARD_NAME, "for WireGuard", Verdict::Missing),
         (
@@ -158,27 +172,35 @@ pub(crate) fn wireguard_ports(first: u16) -> Vec<Finding> {
         (VPN_NAME, "for svcnet vpn", Verdict::Optional),
     ];
 
-    let check = |(port, (own, purpose, verdict)): (u16, (&str, &str, Verdict))| {
+    let mut findings = Vec::new();
+    for (port, (own, purpose, verdict)) in (first..=u16::MAX).zip(channels) {
         let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
         let what = format!("UDP port {port}");
         let Err(error) = UdpSocket::bind(address) else {
-            return Finding::fine(what, purpose);
+            findings.push(Finding::fine(what, purpose));
+            continue;
         };
+
         // The sockets of the kernel's WireGuard belong to no process.
         let processes = others(address, "udp").unwrap_or_default();
         if processes.is_empty() && links.iter().any(|link| link.name == own) {
-            return Finding::fine(what, format!("used by the overlay's interface {own}"));
+            findings.push(Finding::fine(
+                what,
+                format!("used by the overlay's interface {own}"),
+            ));
+            continue;
         }
+
         let by = if processes.is_empty() && !foreign.is_empty() {
             format!(", probably by the interface {}", foreign.join(" or "))
         } else {
-            by(&processes)
+            held_by(&processes)
         };
         let detail =
             format!("{error}{by}; needed {purpose}: free the port, or choose another --wireguard-port");
-        Finding::new(what, verdict, detail)
-    };
-    (first..=u16::MAX).zip(channels).map(check).collect()
+        findings.push(Finding::new(what, verdict, detail));
+    }
+    findings
 }
 
 /// Lists the processes on a port, excluding svcnet's own. Returns `None` if no process is known to hold it.
@@ -188,11 +210,12 @@ fn others(address: SocketAddr, protocol: &str) -> Option<Vec<ListeningProcess>> 
     if found.is_empty() {
         return None;
     }
+
     found.retain(|holder| !holder.name.starts_with("svcnet"));
     Some(found)
 }
 
-fn by(processes: &[ListeningProcess]) -> String {
+fn held_by(processes: &[ListeningProcess]) -> String {
     let names: Vec<String> = processes.iter().map(ToString::to_string).collect();
     if names.is_empty() {
         String::new()
@@ -218,15 +241,16 @@ pub(crate) fn programs() -> [Finding; 3] {
 
 /// Returns the directory or its nearest existing ancestor.
 fn existing(dir: &Path) -> &Path {
-    let mut above = dir.ancestors();
-    above.find(|path| path.exists()).unwrap_or(Path::new("/"))
+    dir.ancestors()
+        .find(|path| path.exists())
+        .unwrap_or(Path::new("/"))
 }
 
 /// Whether the directory, or its nearest existing parent, is writable.
-fn writable(dir: &Path) -> Result<(), String> {
+fn writable(dir: &Path) -> anyhow::Result<()> {
     let existing = existing(dir);
     nix::unistd::access(existing, nix::unistd::AccessFlags::W_OK)
-        .map_err(|error| format!("{} is not writable: {error}", existing.display()))
+        .map_err(|error| anyhow!("{} is not writable: {error}", existing.display()))
 }
 
 fn on_path(program: &str) -> Option<PathBuf> {

@@ -2,11 +2,12 @@
 
 use std::net::Ipv4Addr;
 
+use anyhow::Context as _;
 use svcnet_api::wellknown::{VXLAN_PORT, VXLAN_VNI};
 use svcnet_netlink::link::{Port, VethEnd, Vxlan};
 use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::nft::{Batch, Chain, ChainKind, Family, Hook, PRIORITY_DSTNAT, Socket, Table};
-use svcnet_netlink::{Rtnl, conntrack, sysctl, tun};
+use svcnet_netlink::{Rtnl, conntrack, nft, sysctl, tun};
 use svcnet_overlay::Mode;
 
 use crate::finding::{Finding, Verdict};
@@ -41,6 +42,7 @@ pub(crate) fn kernel_features() -> Vec<Finding> {
         Ok(netns) => netns,
         Err(error) => return vec![Finding::missing(what, error, remedy)],
     };
+
     match netns.run(in_namespace) {
         Ok(more) => {
             let mut findings = vec![Finding::fine(what, "for pods and labs")];
@@ -59,12 +61,7 @@ fn in_namespace() -> Vec<Finding> {
             return vec![Finding::missing("rtnetlink", error, remedy)];
         }
     };
-    let end = |name| VethEnd {
-        name,
-        mac: None,
-        master: None,
-        netns: None,
-    };
+
     let vxlan = Vxlan {
         vni: VXLAN_VNI,
         port: VXLAN_PORT,
@@ -81,7 +78,7 @@ fn in_namespace() -> Vec<Finding> {
         ),
         Finding::tried(
             "veth",
-            rtnl.add_veth(end("probe1"), end("probe2"), None),
+            rtnl.add_veth(veth_end("probe1"), veth_end("probe2"), None),
             "connects a pod to the bridge",
             "load the module veth",
         ),
@@ -104,9 +101,19 @@ fn in_namespace() -> Vec<Finding> {
             "/proc/sys/net must be writable",
         ),
     ];
+
     findings.push(wireguard(&mut rtnl));
     findings.extend(nftables());
     findings
+}
+
+fn veth_end(name: &str) -> VethEnd<'_> {
+    VethEnd {
+        name,
+        mac: None,
+        master: None,
+        netns: None,
+    }
 }
 
 fn wireguard(rtnl: &mut Rtnl) -> Finding {
@@ -129,13 +136,10 @@ fn wireguard(rtnl: &mut Rtnl) -> Finding {
     }
 }
 
-fn isolate(rtnl: &mut Rtnl) -> Result<(), String> {
-    let index = |rtnl: &mut Rtnl, name: &str| {
-        let link = rtnl.link(name).map_err(|error| error.to_string())?;
-        link.map(|link| link.index)
-            .ok_or_else(|| format!("{name} does not exist"))
-    };
-    let (bridge, port) = (index(rtnl, "probe0")?, index(rtnl, "probe1")?);
+fn isolate(rtnl: &mut Rtnl) -> anyhow::Result<()> {
+    let bridge = link_index(rtnl, "probe0")?;
+    let port = link_index(rtnl, "probe1")?;
+
     let change = svcnet_netlink::link::Change {
         master: Some(bridge),
         ..Default::default()
@@ -144,9 +148,16 @@ fn isolate(rtnl: &mut Rtnl) -> Result<(), String> {
         isolated: true,
         hairpin: false,
     };
-    rtnl.change_link(port, &change)
-        .and_then(|()| rtnl.set_port(port, isolated))
-        .map_err(|error| error.to_string())
+    rtnl.change_link(port, &change)?;
+    rtnl.set_port(port, isolated)?;
+    Ok(())
+}
+
+fn link_index(rtnl: &mut Rtnl, name: &str) -> anyhow::Result<u32> {
+    let link = rtnl
+        .link(name)?
+        .with_context(|| format!("{name} does not exist"))?;
+    Ok(link.index)
 }
 
 fn nftables() -> Vec<Finding> {
@@ -156,23 +167,16 @@ fn nftables() -> Vec<Finding> {
         Ok(socket) => socket,
         Err(error) => return vec![Finding::missing("nf_tables", error, remedy)],
     };
-    let nat = |socket: &mut Socket, family| {
-        let table = Table::new(family, "probe");
-        let chain = Chain::base("probe", ChainKind::Nat, Hook::Prerouting, PRIORITY_DSTNAT);
-        let mut batch = Batch::new();
-        batch.add_table(&table, None);
-        batch.add_chain(&table, &chain);
-        socket.commit(batch)
-    };
+
     let ipv6 = "nf_tables, IPv6 nat";
     vec![
         Finding::tried(
             "nf_tables, IPv4 nat",
-            nat(&mut socket, Family::Ip),
+            add_nat_chain(&mut socket, Family::Ip),
             "Services",
             remedy,
         ),
-        match nat(&mut socket, Family::Ip6) {
+        match add_nat_chain(&mut socket, Family::Ip6) {
             Ok(()) => Finding::fine(ipv6, "Services of dual-stack clusters"),
             Err(error) => Finding::new(ipv6, Verdict::Optional, format!("{error}; needed for IPv6 only")),
         },
@@ -183,4 +187,14 @@ fn nftables() -> Vec<Finding> {
             "load the module nf_conntrack_netlink",
         ),
     ]
+}
+
+fn add_nat_chain(socket: &mut Socket, family: Family) -> Result<(), nft::Error> {
+    let table = Table::new(family, "probe");
+    let chain = Chain::base("probe", ChainKind::Nat, Hook::Prerouting, PRIORITY_DSTNAT);
+
+    let mut batch = Batch::new();
+    batch.add_table(&table, None);
+    batch.add_chain(&table, &chain);
+    socket.commit(batch)
 }

@@ -62,6 +62,7 @@ fn all(network: impl FnOnce() -> Vec<Finding>) -> Vec<Finding> {
         let detail = "svcnet creates interfaces and nftables rules: run it (and this check) as root";
         return vec![Finding::new("root", Verdict::Missing, detail)];
     }
+
     let mut findings = vec![Finding::fine("root", "to create interfaces and nftables rules")];
     findings.extend(kernel_features::kernel_features());
     findings.extend(host::directories());

@@ -15,31 +15,34 @@ pub(crate) fn passes(status: &Status) -> bool {
 
 /// Faults that the agent found.
 pub fn pod_network(status: &Status) -> Vec<Finding> {
-    let finding = |verdict, detail: String| Finding::new("pod network", verdict, detail);
-    let facts = reported::<Facts>(status, "probe");
-    let faults = facts.into_iter().flat_map(|facts| facts.faults);
-    let faults = faults.map(|fault| {
-        let verdict = match &fault.cause {
-            Some(cause) if cause.is_here() => Verdict::Missing,
-            _ => Verdict::Optional,
-        };
-        finding(verdict, fault.to_string())
-    });
-    let overlay = reported::<OverlayStatus>(status, "overlay");
-    let wireguard = overlay.as_ref().and_then(|overlay| overlay.wireguard.as_ref());
-    let paths: Vec<Finding> = wireguard.into_iter().flat_map(paths).collect();
-    let unencrypted = overlay
-        .as_ref()
-        .and_then(|overlay| overlay.lacks_wireguard.clone());
-    let unencrypted = unencrypted.map(|why| finding(Verdict::Optional, why));
-    let unreachable = overlay.into_iter().flat_map(|overlay| overlay.unreachable);
-    let unreachable = unreachable
-        .map(|(node, why)| finding(Verdict::Optional, format!("no route to pods of {node}: {why}")));
-    faults
-        .chain(unreachable)
-        .chain(unencrypted)
-        .chain(paths)
-        .collect()
+    const WHAT: &str = "pod network";
+    let mut findings = Vec::new();
+
+    if let Some(facts) = reported::<Facts>(status, "probe") {
+        for fault in facts.faults {
+            let verdict = match &fault.cause {
+                Some(cause) if cause.is_here() => Verdict::Missing,
+                _ => Verdict::Optional,
+            };
+            findings.push(Finding::new(WHAT, verdict, fault.to_string()));
+        }
+    }
+
+    let Some(overlay) = reported::<OverlayStatus>(status, "overlay") else {
+        return findings;
+    };
+    for (node, why) in overlay.unreachable {
+        let detail = format!("no route to pods of {node}: {why}");
+        findings.push(Finding::new(WHAT, Verdict::Optional, detail));
+    }
+    if let Some(why) = overlay.lacks_wireguard {
+        findings.push(Finding::new(WHAT, Verdict::Optional, why));
+    }
+    if let Some(wireguard) = &overlay.wireguard {
+        findings.extend(paths(wireguard));
+    }
+
+    findings
 }
 
 fn paths(wireguard: &WireguardStatus) -> impl Iterator<Item = Finding> {
@@ -48,11 +51,10 @@ fn paths(wireguard: &WireguardStatus) -> impl Iterator<Item = Finding> {
             Path::None | Path::Unencrypted => Verdict::Optional,
             Path::Direct { .. } | Path::Relayed { .. } | Path::Connecting => Verdict::Fine,
         };
-        let cause = peer.cause.as_ref().map(|cause| format!("; {cause}"));
-        Finding::new(
-            format!("path to {node}"),
-            verdict,
-            format!("{peer}{}", cause.unwrap_or_default()),
-        )
+        let detail = match &peer.cause {
+            Some(cause) => format!("{peer}; {cause}"),
+            None => peer.to_string(),
+        };
+        Finding::new(format!("path to {node}"), verdict, detail)
     })
 }

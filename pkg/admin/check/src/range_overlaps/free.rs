@@ -3,7 +3,7 @@
 use ipnet::IpNet;
 use svcnet_api::types::CidrList;
 
-use super::{Conflict, Host, RangeKind, Ranges};
+use super::{Conflict, Host, RangeKind, Ranges, intersect};
 
 /// Private networks (RFC 1918, 6598 and 4193) in the order of preference: those of Kubernetes and k3s first.
 const PODS: [&str; 9] = [
@@ -36,35 +36,44 @@ pub(super) fn suggest(ranges: &Ranges, conflicts: &[Conflict], host: &Host) -> O
         (RangeKind::Pods, &ranges.pods, PODS, &ranges.services),
         (RangeKind::Services, &ranges.services, SERVICES, &ranges.pods),
     ] {
-        let in_conflict = |net: &IpNet| conflicts.iter().any(|c| c.kind == kind && c.range == *net);
-        if !range.iter().any(|net| in_conflict(&net)) {
+        if !range.iter().any(|net| is_in_conflict(conflicts, kind, net)) {
             continue;
         }
-        let replaced: Option<Vec<String>> = range
-            .iter()
-            .map(|net| {
-                if in_conflict(&net) {
-                    free(&net, &candidates, other, host).map(|net| net.to_string())
-                } else {
-                    Some(net.to_string())
-                }
-            })
-            .collect();
-        flags.push(format!("--{} {}", kind.flag(), replaced?.join(",")));
+
+        let mut replaced = Vec::new();
+        for net in range.iter() {
+            let replacement = if is_in_conflict(conflicts, kind, net) {
+                free(&net, &candidates, other, host)?
+            } else {
+                net
+            };
+            replaced.push(replacement.to_string());
+        }
+        flags.push(format!("--{} {}", kind.flag(), replaced.join(",")));
     }
+
     Some(flags.join(" "))
 }
 
+fn is_in_conflict(conflicts: &[Conflict], kind: RangeKind, net: IpNet) -> bool {
+    conflicts
+        .iter()
+        .any(|conflict| conflict.kind == kind && conflict.range == net)
+}
+
 fn free(instead_of: &IpNet, candidates: &[&str], other: &CidrList, host: &Host) -> Option<IpNet> {
-    let candidates = candidates.iter().filter_map(|text| text.parse::<IpNet>().ok());
-    let mut same_family = candidates.filter(|net| net.addr().is_ipv4() == instead_of.addr().is_ipv4());
-    let meet = |a: &IpNet, b: &IpNet| a.contains(b) || b.contains(a);
-    same_family.find(|net| {
-        let routed = host
-            .routes
-            .iter()
-            .any(|(to, _)| to.prefix_len() > 0 && meet(to, net));
-        let needed = host.needed.iter().any(|(address, _)| net.contains(address));
-        !routed && !needed && !other.iter().any(|range| meet(&range, net))
-    })
+    candidates
+        .iter()
+        .filter_map(|text| text.parse::<IpNet>().ok())
+        .filter(|net| net.addr().is_ipv4() == instead_of.addr().is_ipv4())
+        .find(|net| is_free(net, other, host))
+}
+
+fn is_free(net: &IpNet, other: &CidrList, host: &Host) -> bool {
+    let is_routed = host
+        .routes
+        .iter()
+        .any(|(to, _)| to.prefix_len() > 0 && intersect(to, net));
+    let is_needed = host.needed.iter().any(|(address, _)| net.contains(address));
+    !is_routed && !is_needed && !other.iter().any(|range| intersect(&range, net))
 }

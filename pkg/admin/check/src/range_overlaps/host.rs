@@ -5,6 +5,7 @@ use std::path::Path;
 
 use ipnet::IpNet;
 use svcnet_netlink::Rtnl;
+use svcnet_netlink::link::Link;
 use svcnet_netlink::route::{PROTOCOL_SVCNET, RouteFilter};
 use svcnet_netlink::rt;
 use svcnet_runtime::resolv_conf::ResolvConf;
@@ -43,31 +44,33 @@ impl Host {
     pub fn read(servers: &[IpAddr]) -> Result<Self, rt::Error> {
         let mut rtnl = Rtnl::open()?;
         // lo may have the cluster's DNS address.
-        let links = rtnl.links()?;
-        let links: Vec<_> = links
-            .iter()
-            .filter(|link| !link.loopback && !is_of_a_cluster(&link.name))
-            .collect();
-        let name = |index: u32| links.iter().find(|l| l.index == index).map(|l| l.name.clone());
-        let addresses = rtnl.addresses(None)?;
-        let own = addresses
-            .iter()
-            .filter_map(|address| Some((address.net.addr(), AddressRole::Own(name(address.link)?))));
-        let mut host = Self {
-            needed: own.collect(),
-            routes: Vec::new(),
-        };
+        let mut links = rtnl.links()?;
+        links.retain(|link| !link.loopback && !is_cluster_link(&link.name));
+
+        let mut host = Self::default();
+        for address in rtnl.addresses(None)? {
+            if let Some(link) = link_name(&links, address.link) {
+                host.needed.push((address.net.addr(), AddressRole::Own(link)));
+            }
+        }
+
         for route in rtnl.routes(RouteFilter::default())? {
-            let (Some(link), true) = (name(route.link), route.protocol != PROTOCOL_SVCNET) else {
+            if route.protocol == PROTOCOL_SVCNET {
+                continue;
+            }
+            let Some(link) = link_name(&links, route.link) else {
                 continue;
             };
-            let gateway = route
-                .gateway
-                .map(|gateway| (gateway, AddressRole::Gateway(link.clone())));
-            host.needed
-                .extend(gateway.filter(|gateway| !host.needed.contains(gateway)));
+
+            if let Some(address) = route.gateway {
+                let gateway = (address, AddressRole::Gateway(link.clone()));
+                if !host.needed.contains(&gateway) {
+                    host.needed.push(gateway);
+                }
+            }
             host.routes.push((route.destination, link));
         }
+
         let conf = ResolvConf::read(Path::new(RESOLV_CONF)).unwrap_or_default();
         let resolvers = conf
             .servers
@@ -79,6 +82,7 @@ impl Host {
             .filter(|(address, _)| host.reaches(*address))
             .collect();
         host.needed.extend(elsewhere);
+
         Ok(host)
     }
 
@@ -90,12 +94,20 @@ impl Host {
 
     /// The prefix length of the host's own route to an address.
     pub(super) fn prefix_towards(&self, address: IpAddr) -> Option<u8> {
-        let towards = self.routes.iter().filter(|(net, _)| net.contains(&address));
-        towards.map(|(net, _)| net.prefix_len()).max()
+        self.routes
+            .iter()
+            .filter(|(net, _)| net.contains(&address))
+            .map(|(net, _)| net.prefix_len())
+            .max()
     }
 }
 
-fn is_of_a_cluster(link: &str) -> bool {
+fn link_name(links: &[Link], index: u32) -> Option<String> {
+    let link = links.iter().find(|link| link.index == index)?;
+    Some(link.name.clone())
+}
+
+fn is_cluster_link(link: &str) -> bool {
     CLUSTER_LINKS.iter().any(|name| match name.strip_suffix('*') {
         Some(start) => link.starts_with(start),
         None => link == *name,
@@ -114,9 +126,9 @@ mod tests {
     #[test]
     fn links_of_clusters_are_ignored() {
         for link in ["svcnet0", "kube-ipvs0", "cni0", "flannel.1", "cali1234"] {
-            assert!(is_of_a_cluster(link), "{link}");
+            assert!(is_cluster_link(link), "{link}");
         }
-        assert!(!is_of_a_cluster("eth0") && !is_of_a_cluster("docker0"));
+        assert!(!is_cluster_link("eth0") && !is_cluster_link("docker0"));
     }
 
     #[test]

@@ -137,13 +137,12 @@ pub struct Overlaps {
 }
 
 pub fn overlaps(ranges: &Ranges, host: &Host) -> Overlaps {
-    let all = || {
-        let pods = ranges.pods.iter().map(|net| (RangeKind::Pods, net));
-        pods.chain(ranges.services.iter().map(|net| (RangeKind::Services, net)))
-    };
+    let pods = ranges.pods.iter().map(|net| (RangeKind::Pods, net));
+    let services = ranges.services.iter().map(|net| (RangeKind::Services, net));
+
     let mut conflicts = Vec::new();
     let mut routes = Vec::new();
-    for (kind, range) in all() {
+    for (kind, range) in pods.chain(services) {
         for (address, role) in &host.needed {
             let own_dns = *role == AddressRole::Resolver && ranges.dns.contains(address);
             if range.contains(address) && !own_dns {
@@ -157,9 +156,9 @@ pub fn overlaps(ranges: &Ranges, host: &Host) -> Overlaps {
                 });
             }
         }
+
         for (destination, link) in &host.routes {
-            let shares = destination.contains(&range) || range.contains(destination);
-            if destination.prefix_len() > 0 && shares {
+            if destination.prefix_len() > 0 && intersect(destination, &range) {
                 routes.push(SharedRoute {
                     kind,
                     range,
@@ -169,14 +168,21 @@ pub fn overlaps(ranges: &Ranges, host: &Host) -> Overlaps {
             }
         }
     }
-    let suggestion = (!conflicts.is_empty())
-        .then(|| free::suggest(ranges, &conflicts, host))
-        .flatten();
+
+    let suggestion = if conflicts.is_empty() {
+        None
+    } else {
+        free::suggest(ranges, &conflicts, host)
+    };
     Overlaps {
         conflicts,
         routes,
         suggestion,
     }
+}
+
+fn intersect(a: &IpNet, b: &IpNet) -> bool {
+    a.contains(b) || b.contains(a)
 }
 
 #[cfg(test)]
