@@ -37,6 +37,7 @@ pub fn remove_damaged(dir: &Path) -> io::Result<()> {
             fs::remove_file(entry.path())?;
         }
     }
+
     Ok(())
 }
 

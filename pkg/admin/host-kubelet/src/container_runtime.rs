@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use prost::Message;
 use serde_json::Value;
+use svcnet_api::Fields as _;
 use svcnet_cni::cri::{Error, Runtime};
 use svcnet_sort::CompactSort as _;
 use tokio::task::JoinSet;
@@ -43,6 +44,16 @@ struct StatusRequest {
 struct StatusResponse {
     #[prost(btree_map = "string, string", tag = "2")]
     info: BTreeMap<String, String>,
+}
+
+impl StatusResponse {
+    /// Parses an entry of `info`. Returns `null` if it is missing or invalid.
+    fn json(&self, key: &str) -> Value {
+        self.info
+            .get(key)
+            .and_then(|text| serde_json::from_str(text).ok())
+            .unwrap_or_default()
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -169,52 +180,58 @@ pub fn lacks_cri(error: &Error) -> bool {
 
 pub async fn about(runtime: &Runtime) -> Result<RuntimeInfo, Error> {
     let version: VersionResponse = runtime.call("RuntimeService/Version", &Empty {}).await?;
-    let status: StatusResponse = runtime
-        .call("RuntimeService/Status", &StatusRequest { verbose: true })
-        .await?;
-    let info = |key: &str| -> Value {
-        let text = status.info.get(key).map(String::as_str);
-        serde_json::from_str(text.unwrap_or_default()).unwrap_or_default()
-    };
+    let status = status(runtime).await?;
+
     // containerd supports this call since 2.0. For older versions, read the configuration.
     let known: Result<RuntimeConfigResponse, Error> =
         runtime.call("RuntimeService/RuntimeConfig", &Empty {}).await;
     let cgroup_driver = match known {
         Ok(RuntimeConfigResponse { linux: Some(linux) }) if linux.cgroup_driver == 0 => CgroupDriver::Systemd,
         Ok(_) => CgroupDriver::Cgroupfs,
-        Err(error) if lacks_cri(&error) => cgroup_driver_of(&info("config")),
+        Err(error) if lacks_cri(&error) => cgroup_driver_of(&status.json("config")),
         Err(error) => return Err(error),
     };
-    let plugins = info("cniconfig")["PluginDirs"]
-        .as_array()
-        .cloned()
-        .unwrap_or_default();
+
+    let cni_bin_dirs = status
+        .json("cniconfig")
+        .list("PluginDirs")
+        .iter()
+        .filter_map(Value::as_str)
+        .map(PathBuf::from)
+        .collect();
     Ok(RuntimeInfo {
         name: version.runtime_name,
         version: version.runtime_version,
         cgroup_driver,
-        cni_bin_dirs: plugins
-            .iter()
-            .filter_map(|dir| Some(dir.as_str()?.into()))
-            .collect(),
+        cni_bin_dirs,
     })
 }
 
 /// The configuration of containerd's CRI plugin; `null` for other runtimes.
 pub(crate) async fn configuration(runtime: &Runtime) -> Result<Value, Error> {
-    let request = StatusRequest { verbose: true };
-    let status: StatusResponse = runtime.call("RuntimeService/Status", &request).await?;
-    let text = status.info.get("config").map(String::as_str);
-    Ok(serde_json::from_str(text.unwrap_or_default()).unwrap_or_default())
+    Ok(status(runtime).await?.json("config"))
+}
+
+async fn status(runtime: &Runtime) -> Result<StatusResponse, Error> {
+    runtime
+        .call("RuntimeService/Status", &StatusRequest { verbose: true })
+        .await
 }
 
 /// Reads the cgroup driver from the configuration of containerd's CRI plugin.
 fn cgroup_driver_of(config: &Value) -> CgroupDriver {
-    let containerd = &config["containerd"];
-    let runtime = containerd["defaultRuntimeName"].as_str().unwrap_or("runc");
-    match containerd["runtimes"][runtime]["options"]["SystemdCgroup"].as_bool() {
-        Some(true) => CgroupDriver::Systemd,
-        _ => CgroupDriver::Cgroupfs,
+    let runtime = config
+        .pointer("/containerd/defaultRuntimeName")
+        .and_then(Value::as_str)
+        .unwrap_or("runc");
+    let options = config
+        .pointer("/containerd/runtimes")
+        .and_then(|runtimes| runtimes.get(runtime)?.get("options"));
+
+    if options.is_some_and(|options| options.flag("SystemdCgroup")) {
+        CgroupDriver::Systemd
+    } else {
+        CgroupDriver::Cgroupfs
     }
 }
 
@@ -236,11 +253,10 @@ impl fmt::Display for Pod {
 /// Lists the pods that a kubelet created, running or terminated.
 pub async fn pods(runtime: &Runtime) -> Result<Vec<Pod>, Error> {
     let listed: ListPodSandboxResponse = runtime.call("RuntimeService/ListPodSandbox", &Empty {}).await?;
-    let of_kubelets = listed
+    let mut pods: Vec<Pod> = listed
         .items
         .into_iter()
-        .filter(|pod| pod.labels.contains_key(POD_UID));
-    let mut pods: Vec<Pod> = of_kubelets
+        .filter(|pod| pod.labels.contains_key(POD_UID))
         .map(|pod| {
             let metadata = pod.metadata.unwrap_or_default();
             Pod {
@@ -259,24 +275,26 @@ pub async fn pods(runtime: &Runtime) -> Result<Vec<Pod>, Error> {
 pub async fn end(runtime: &Runtime, pods: &[Pod]) -> anyhow::Result<()> {
     let mut all = JoinSet::new();
     for pod in pods {
-        let (runtime, pod) = (runtime.clone(), pod.clone());
+        let runtime = runtime.clone();
+        let pod = pod.clone();
         all.spawn(async move {
-            end_pod(&runtime, &pod)
+            terminate_pod(&runtime, &pod)
                 .await
                 .with_context(|| format!("stop pod {pod}"))
         });
     }
+
     // Wait for all of them, even after a failure.
-    let ended = all.join_all().await;
-    ended.into_iter().collect()
+    all.join_all().await.into_iter().collect()
 }
 
-async fn end_pod(runtime: &Runtime, pod: &Pod) -> Result<(), Error> {
+async fn terminate_pod(runtime: &Runtime, pod: &Pod) -> Result<(), Error> {
     let filter = ContainerFilter {
         pod_sandbox_id: pod.id.clone(),
     };
     let request = ListContainersRequest { filter: Some(filter) };
     let listed: ListContainersResponse = runtime.call("RuntimeService/ListContainers", &request).await?;
+
     let mut stopping = JoinSet::new();
     for container in listed.containers {
         let runtime = runtime.clone();
@@ -290,8 +308,10 @@ async fn end_pod(runtime: &Runtime, pod: &Pod) -> Result<(), Error> {
                 .await
         });
     }
-    let stopped: Result<Vec<Empty>, Error> = stopping.join_all().await.into_iter().collect();
-    stopped?;
+    for result in stopping.join_all().await {
+        result?;
+    }
+
     let request = PodSandboxRequest {
         pod_sandbox_id: pod.id.clone(),
     };
@@ -302,12 +322,13 @@ async fn end_pod(runtime: &Runtime, pod: &Pod) -> Result<(), Error> {
 }
 
 fn grace_period(container: &Container) -> i64 {
-    let most = GRACE_PERIOD_MAX.as_secs().cast_signed();
-    let asked = container
+    let max = GRACE_PERIOD_MAX.as_secs().cast_signed();
+    container
         .annotations
         .get(GRACE_PERIOD)
-        .and_then(|text| text.parse().ok());
-    asked.unwrap_or(most).clamp(0, most)
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(max)
+        .clamp(0, max)
 }
 
 #[cfg(test)]

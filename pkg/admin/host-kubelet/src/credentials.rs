@@ -7,6 +7,7 @@ use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
+use kube::config::Kubeconfig;
 use secrecy::ExposeSecret as _;
 use serde_json::{Value, json};
 use svcnet_runtime::kubeconfig;
@@ -17,26 +18,27 @@ const CACHE_TTL: SignedDuration = SignedDuration::from_hours(1);
 /// Returns the ExecCredential for the kubelet.
 pub fn of_agent(path: &Path) -> anyhow::Result<Value> {
     let config = kubeconfig::read(path).with_context(|| path.display().to_string())?;
-    let user = config
-        .auth_infos
-        .first()
-        .and_then(|named| named.auth_info.as_ref());
-    let fields = user.and_then(|user| {
-        let key = user.client_key_data.as_ref()?.expose_secret();
-        Some((pem(user.client_certificate_data.as_ref()?)?, pem(key)?))
-    });
-    let (certificate, key) =
-        fields.with_context(|| format!("{} contains no client certificate", path.display()))?;
-    let end = Timestamp::now().checked_add(CACHE_TTL)?;
+    let (certificate, key) = client_certificate(&config)
+        .with_context(|| format!("{} contains no client certificate", path.display()))?;
+
+    let expiry = Timestamp::now().checked_add(CACHE_TTL)?;
     Ok(json!({
         "apiVersion": "client.authentication.k8s.io/v1",
         "kind": "ExecCredential",
         "status": {
             "clientCertificateData": certificate,
             "clientKeyData": key,
-            "expirationTimestamp": end.to_string(),
+            "expirationTimestamp": expiry.to_string(),
         },
     }))
+}
+
+/// The certificate and the key of the first user, in PEM.
+fn client_certificate(config: &Kubeconfig) -> Option<(String, String)> {
+    let user = config.auth_infos.first()?.auth_info.as_ref()?;
+    let certificate = pem(user.client_certificate_data.as_ref()?)?;
+    let key = pem(user.client_key_data.as_ref()?.expose_secret())?;
+    Some((certificate, key))
 }
 
 fn pem(base64: &str) -> Option<String> {

@@ -39,10 +39,9 @@ impl Files {
 
     /// Writes the kubelet's files. `authority` is the cluster's CA certificate in PEM.
     pub fn write(&self, configuration: &Value, kubeconfig: &Value, authority: &[u8]) -> io::Result<()> {
-        let json = |value: &Value| format!("{value:#}\n").into_bytes();
         svcnet_files::replace(&self.authority(), authority, READABLE)?;
-        svcnet_files::replace(&self.kubeconfig(), &json(kubeconfig), PRIVATE)?;
-        svcnet_files::replace(&self.configuration_path(), &json(configuration), READABLE)
+        svcnet_files::replace(&self.kubeconfig(), &pretty_json(kubeconfig), PRIVATE)?;
+        svcnet_files::replace(&self.configuration_path(), &pretty_json(configuration), READABLE)
     }
 
     /// The configuration that the kubelet was last started with; `None` if svcnet has never configured one
@@ -54,7 +53,7 @@ impl Files {
     /// The socket of the runtime that the kubelet was last started with.
     pub(crate) fn runtime_socket(&self) -> Option<PathBuf> {
         let configuration = self.configuration()?;
-        let endpoint = configuration["containerRuntimeEndpoint"].as_str()?;
+        let endpoint = configuration.get("containerRuntimeEndpoint")?.as_str()?;
         Some(endpoint.trim_start_matches("unix://").into())
     }
 
@@ -70,10 +69,16 @@ impl Files {
     /// The id of the process that uses these files.
     pub fn running_kubelet(&self) -> Option<u32> {
         let flag = self.configuration_flag();
-        let processes = fs::read_dir("/proc").ok()?.flatten();
-        let mut pids = processes.filter_map(|process| process.file_name().to_str()?.parse().ok());
-        pids.find(|pid| has_argument(*pid, |word| word == flag))
+        fs::read_dir("/proc")
+            .ok()?
+            .flatten()
+            .filter_map(|process| process.file_name().to_str()?.parse().ok())
+            .find(|pid| has_argument(*pid, |word| word == flag))
     }
+}
+
+fn pretty_json(value: &Value) -> Vec<u8> {
+    format!("{value:#}\n").into_bytes()
 }
 
 /// Whether svcnet has configured the kubelet with this process id, in any directory.
@@ -98,6 +103,7 @@ pub fn own_settings(path: &Path) -> anyhow::Result<Value> {
     let read: Option<Value> = serde_saphyr::from_str(&text)
         .map_err(|error| anyhow::Error::msg(error.render_with_formatter(&serde_saphyr::UserMessageFormatter)))
         .with_context(|| path.display().to_string())?;
+
     match read {
         None | Some(Value::Null) => Ok(json!({})),
         Some(Value::Object(fields)) => Ok(Value::Object(fields)),

@@ -6,7 +6,7 @@ pub(crate) fn fine(what: &str, detail: impl ToString) -> Finding {
     finding(what, Verdict::Fine, detail.to_string())
 }
 
-pub(crate) fn lacks(what: &str, detail: String) -> Finding {
+pub(crate) fn missing(what: &str, detail: String) -> Finding {
     finding(what, Verdict::Missing, detail)
 }
 

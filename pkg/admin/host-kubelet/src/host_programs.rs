@@ -88,8 +88,9 @@ pub async fn uses_other_runtime(explicit_socket: Option<&Path>) -> bool {
     let Some(socket) = cri_socket(explicit_socket) else {
         return false;
     };
-    let about = container_runtime::about(&Runtime::new(&socket)).await;
-    about.is_ok_and(|about| !about.is_containerd())
+    container_runtime::about(&Runtime::new(&socket))
+        .await
+        .is_ok_and(|about| !about.is_containerd())
 }
 
 async fn host_runtime() -> anyhow::Result<HostRuntime> {
@@ -120,6 +121,8 @@ async fn host_runtime() -> anyhow::Result<HostRuntime> {
 }
 
 fn standard_socket() -> Option<PathBuf> {
-    let mut sockets = SOCKETS.into_iter().map(PathBuf::from);
-    sockets.find(|socket| socket.exists())
+    SOCKETS
+        .into_iter()
+        .map(PathBuf::from)
+        .find(|socket| socket.exists())
 }

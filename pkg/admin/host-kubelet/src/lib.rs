@@ -3,7 +3,7 @@
 //!
 //! | module | what |
 //! |---|---|
-//! | [`container_runtime`] | what containerd or CRI-O reports about itself; ends the kubelet's pods |
+//! | [`container_runtime`] | what containerd or CRI-O reports about itself; terminates the kubelet's pods |
 //! | [`settings`] | the kubelet's configuration, kubeconfig and flags: pure |
 //! | [`credentials`] | gives the kubelet the agent's certificate |
 //! | [`files`] | the directory with these files, and the user's own settings |

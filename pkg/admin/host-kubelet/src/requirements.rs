@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
+use svcnet_api::Fields as _;
 use svcnet_check::{Finding, Verdict};
 use svcnet_cni::cri::{Error, Runtime};
 use svcnet_netlink::listening_process::{ListeningProcess, listening_processes};
@@ -12,9 +13,9 @@ use svcnet_programs::Component;
 
 use crate::container_runtime::{self, RuntimeInfo, lacks_cri};
 use crate::containerd::{SOCKET, foreign};
-use crate::findings::{finding, fine, lacks};
+use crate::findings::{finding, fine, missing};
 use crate::kubelet_fields::KUBELET_CONFIGURATION;
-use crate::schema::{Kind, Violation};
+use crate::schema::Kind;
 use crate::search::{find, is_program, of_host};
 use crate::{PORT, files, host_programs};
 
@@ -56,13 +57,19 @@ impl Requirements<'_> {
     /// requirement is missing.
     pub async fn check(&self) -> (Option<KubeletInstallation>, Vec<Finding>) {
         let mut findings = Vec::new();
-        let program = self.kubelet().map_err(|finding| findings.push(finding));
+        let program = match self.kubelet() {
+            Ok(program) => Some(program),
+            Err(finding) => {
+                findings.push(finding);
+                None
+            }
+        };
         let runtime = self.container_runtime(&mut findings).await;
         findings.extend(self.host());
 
         let is_complete = findings.iter().all(|finding| finding.verdict != Verdict::Missing);
         let found = match (program, runtime) {
-            (Ok(program), Some((runtime, about))) if is_complete => Some(KubeletInstallation {
+            (Some(program), Some((runtime, about))) if is_complete => Some(KubeletInstallation {
                 program,
                 runtime,
                 about,
@@ -80,7 +87,7 @@ impl Requirements<'_> {
             Ok(lacking) if lacking.contains(&Component::Containerd) => socket = Some(SOCKET.into()),
             Ok(_) if socket.as_deref() == Some(Path::new(SOCKET)) => {}
             Ok(_) => _ = self.container_runtime(&mut findings).await,
-            Err(error) => findings.push(lacks("programs", format!("{error:#}"))),
+            Err(error) => findings.push(missing("programs", format!("{error:#}"))),
         }
 
         findings.extend(self.host());
@@ -95,18 +102,18 @@ impl Requirements<'_> {
 
     fn violations(&self, is_wanted: fn(&Kind) -> bool) -> Vec<Finding> {
         let (path, own) = self.own;
-        let mut violations: Vec<Violation> = KUBELET_CONFIGURATION.check(own);
-        violations.retain(|violation| is_wanted(&violation.kind));
-        let details = violations
+        KUBELET_CONFIGURATION
+            .check(own)
             .iter()
-            .map(|violation| format!("{}: {violation}", path.display()));
-        details.map(|detail| lacks(SETTINGS, detail)).collect()
+            .filter(|violation| is_wanted(&violation.kind))
+            .map(|violation| missing(SETTINGS, format!("{}: {violation}", path.display())))
+            .collect()
     }
 
     fn kubelet(&self) -> Result<PathBuf, Finding> {
         match self.program {
             Some(path) if is_program(path) => Ok(path.to_path_buf()),
-            Some(path) => Err(lacks(
+            Some(path) => Err(missing(
                 "kubelet",
                 format!("{} (--kubelet-path) is not a program", path.display()),
             )),
@@ -123,7 +130,7 @@ impl Requirements<'_> {
         let about = match container_runtime::about(&Runtime::new(&socket)).await {
             Ok(about) => about,
             Err(error) => {
-                findings.push(lacks(RUNTIME, runtime_fault(&socket, &error)));
+                findings.push(missing(RUNTIME, runtime_fault(&socket, &error)));
                 return None;
             }
         };
@@ -138,6 +145,7 @@ impl Requirements<'_> {
         } else if self.runtime.is_none() && find("runc").or_else(|| of_host("crun")).is_none() {
             findings.push(not_installed("runc"));
         }
+
         Some((socket, about))
     }
 
@@ -150,7 +158,7 @@ impl Requirements<'_> {
         // These are the only programs that the kubelet cannot do without. systemd depends on them too.
         if of_host("mount").is_none() || of_host("umount").is_none() {
             let detail = "the kubelet needs mount and umount for volumes; remedy: install the package mount, or util-linux";
-            findings.push(lacks("mount", detail.to_string()));
+            findings.push(missing("mount", detail.to_string()));
         }
         if !Path::new("/dev/kmsg").exists() {
             let detail = "it is missing, as in LXC containers, and the kubelet needs it by default; \
@@ -161,6 +169,7 @@ impl Requirements<'_> {
             let detail = "there are none, so public registries cannot be verified; remedy: install the package ca-certificates";
             findings.push(finding("CA certificates", Verdict::Optional, detail.to_string()));
         }
+
         findings
     }
 
@@ -170,14 +179,15 @@ impl Requirements<'_> {
         if !has_swap(swaps) {
             return fine(WHAT, "off");
         }
-        if own["failSwapOn"] != Value::Bool(true) {
+        if !own.flag("failSwapOn") {
             return fine(WHAT, "on");
         }
+
         let detail = format!(
             "it is on, which failSwapOn in {} forbids; remedy: remove that line, or swapoff -a",
             path.display()
         );
-        lacks(WHAT, detail)
+        missing(WHAT, detail)
     }
 
     /// Only one kubelet can run on a host.
@@ -186,14 +196,15 @@ impl Requirements<'_> {
         let mut others = listening_processes(SocketAddr::from((Ipv4Addr::UNSPECIFIED, PORT)));
         others.retain(|process| process.protocol == "tcp" && !process.pid.is_some_and(files::is_own_kubelet));
         if let Some(other) = others.first() {
-            return lacks(WHAT, conflict(other));
+            return missing(WHAT, conflict(other));
         }
+
         if Path::new(KUBEADM_KUBECONFIG).exists() {
             let detail = format!(
                 "this host belongs to a kubeadm cluster ({KUBEADM_KUBECONFIG}); remedy: kubeadm reset, \
                  which removes it from that cluster"
             );
-            return lacks(WHAT, detail);
+            return missing(WHAT, detail);
         }
         fine(WHAT, "none")
     }
@@ -227,9 +238,10 @@ fn memory_groups() -> Finding {
     {
         return fine(WHAT, "on");
     }
+
     let detail = "they are off; remedy: append cgroup_enable=memory to the kernel's command line (on a Raspberry Pi in \
                   /boot/firmware/cmdline.txt), and reboot";
-    lacks(WHAT, detail.to_string())
+    missing(WHAT, detail.to_string())
 }
 
 fn runtime_fault(socket: &Path, error: &Error) -> String {
@@ -261,14 +273,15 @@ fn no_runtime() -> Finding {
     } else {
         return not_installed("containerd");
     };
-    lacks(
+
+    missing(
         RUNTIME,
         format!("{service} is not running; remedy: systemctl enable --now {service}"),
     )
 }
 
 fn not_installed(program: &str) -> Finding {
-    lacks(program, format!("not installed; remedy: {INSTALL}"))
+    missing(program, format!("not installed; remedy: {INSTALL}"))
 }
 
 #[cfg(test)]
@@ -302,12 +315,12 @@ mod tests {
         let mut blocking = requirements(&own).host();
         blocking.retain(|finding| finding.what == SETTINGS);
         let wrong_type = "kubelet.yaml: maxPods must be a whole number up to 2147483647, without quotes";
-        assert_eq!(blocking, [lacks(SETTINGS, wrong_type.to_string())]);
+        assert_eq!(blocking, [missing(SETTINGS, wrong_type.to_string())]);
 
         let unknown = "kubelet.yaml: unknown field maxpods: did you mean maxPods?";
         assert_eq!(
             requirements(&own).unknown_fields(),
-            [lacks(SETTINGS, unknown.to_string())]
+            [missing(SETTINGS, unknown.to_string())]
         );
     }
 

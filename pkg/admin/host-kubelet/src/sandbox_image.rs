@@ -24,7 +24,7 @@ pub(crate) fn archive(name: &str) -> io::Result<Vec<u8>> {
         "architecture": architecture(),
         "os": "linux",
         "config": {"Entrypoint": ["/pause"], "User": USER},
-        "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{}", sha256(&layer))]},
+        "rootfs": {"type": "layers", "diff_ids": [digest(&layer)]},
     });
     let config = config.to_string().into_bytes();
 
@@ -37,8 +37,12 @@ pub(crate) fn archive(name: &str) -> io::Result<Vec<u8>> {
     });
     let manifest = manifest.to_string().into_bytes();
 
-    let mut image = descriptor(manifest_type, &manifest);
-    image["annotations"] = json!({"io.containerd.image.name": name});
+    let image = json!({
+        "mediaType": manifest_type,
+        "digest": digest(&manifest),
+        "size": manifest.len(),
+        "annotations": {"io.containerd.image.name": name},
+    });
     let index = json!({"schemaVersion": 2, "manifests": [image]}).to_string();
 
     let mut files: Vec<(String, &[u8])> = vec![
@@ -48,6 +52,7 @@ pub(crate) fn archive(name: &str) -> io::Result<Vec<u8>> {
     for blob in [&manifest, &config, &layer] {
         files.push((format!("blobs/sha256/{}", sha256(blob)), blob));
     }
+
     pack(&files, 0o644)
 }
 
@@ -64,7 +69,11 @@ fn architecture() -> &'static str {
 }
 
 fn descriptor(media_type: &str, blob: &[u8]) -> Value {
-    json!({"mediaType": media_type, "digest": format!("sha256:{}", sha256(blob)), "size": blob.len()})
+    json!({"mediaType": media_type, "digest": digest(blob), "size": blob.len()})
+}
+
+fn digest(blob: &[u8]) -> String {
+    format!("sha256:{}", sha256(blob))
 }
 
 fn sha256(bytes: &[u8]) -> String {

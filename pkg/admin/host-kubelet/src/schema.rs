@@ -131,13 +131,15 @@ fn hint(key: &str, fields: &[(&str, Type)]) -> String {
     const COMPARED_CHARS_MAX: usize = 64;
 
     let key: String = key.to_lowercase().chars().take(COMPARED_CHARS_MAX).collect();
-    let names = fields.iter().map(|(name, _)| *name);
-    let distances = names
-        .clone()
-        .map(|name| (strsim::levenshtein(&key, &name.to_lowercase()), name));
-    match distances.min() {
+    let names: Vec<&str> = fields.iter().map(|(name, _)| *name).collect();
+    let closest = names
+        .iter()
+        .map(|name| (strsim::levenshtein(&key, &name.to_lowercase()), name))
+        .min();
+
+    match closest {
         Some((distance, name)) if distance <= 1 + key.len() / 4 => format!("did you mean {name}?"),
-        _ if fields.len() <= LISTED_MAX => format!("use one of {}", Vec::from_iter(names).join(", ")),
+        _ if names.len() <= LISTED_MAX => format!("use one of {}", names.join(", ")),
         _ => "remove it, or check its indentation".to_string(),
     }
 }
@@ -149,6 +151,7 @@ fn is_duration(text: &str) -> bool {
     if rest == "0" {
         return true;
     }
+
     loop {
         let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c)).unwrap_or(rest.len()));
         let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));

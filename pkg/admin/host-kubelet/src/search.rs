@@ -68,14 +68,16 @@ fn with_more_directories(path: &OsStr) -> Vec<PathBuf> {
             directories.push(dir);
         }
     }
+
     directories
 }
 
 /// Searches the directories, and skips links into `ignored`.
 fn find_in(directories: &[PathBuf], program: &str, ignored: &Path) -> Option<PathBuf> {
     let ignored = fs::canonicalize(ignored).unwrap_or_else(|_| ignored.to_path_buf());
-    let mut files = directories.iter().map(|dir| dir.join(program));
-    files
+    directories
+        .iter()
+        .map(|dir| dir.join(program))
         .find(|file| is_program(file) && fs::canonicalize(file).is_ok_and(|real| !real.starts_with(&ignored)))
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kube::config::Kubeconfig;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::container_runtime::CgroupDriver;
 use crate::files::Files;
@@ -74,12 +74,11 @@ impl Settings {
 /// The resolver configuration for pods, if the host's name servers are these.
 pub fn resolv_conf(servers: &[IpAddr]) -> &'static Path {
     let is_local = !servers.is_empty() && servers.iter().all(IpAddr::is_loopback);
-    let has_upstream = is_local && Path::new(UPSTREAM_RESOLV_CONF).exists();
-    Path::new(if has_upstream {
-        UPSTREAM_RESOLV_CONF
+    if is_local && Path::new(UPSTREAM_RESOLV_CONF).exists() {
+        Path::new(UPSTREAM_RESOLV_CONF)
     } else {
-        RESOLV_CONF
-    })
+        Path::new(RESOLV_CONF)
+    }
 }
 
 /// Builds a kubeconfig with the credentials of the local agent. Because the agent renews them, the kubelet
@@ -91,16 +90,23 @@ pub fn kubeconfig(agent: &Kubeconfig, api_service: Option<IpAddr>, command: &[Pa
         .extensions
         .as_ref()
         .is_some_and(|extensions| !extensions.is_empty());
-    let server = match api_service.filter(|_| has_several) {
-        Some(IpAddr::V4(ip)) => format!("https://{ip}"),
-        Some(IpAddr::V6(ip)) => format!("https://[{ip}]"),
-        None => of_agent.server.clone()?,
+
+    let server = match api_service {
+        Some(IpAddr::V4(ip)) if has_several => format!("https://{ip}"),
+        Some(IpAddr::V6(ip)) if has_several => format!("https://[{ip}]"),
+        _ => of_agent.server.clone()?,
     };
-    let mut cluster =
-        json!({"server": server, "certificate-authority-data": of_agent.certificate_authority_data});
+
+    let mut cluster = Map::new();
+    cluster.insert("server".into(), json!(server));
+    cluster.insert(
+        "certificate-authority-data".into(),
+        json!(of_agent.certificate_authority_data),
+    );
     if let Some(name) = &of_agent.tls_server_name {
-        cluster["tls-server-name"] = json!(name);
+        cluster.insert("tls-server-name".into(), json!(name));
     }
+
     let (program, arguments) = command.split_first()?;
     let exec = json!({
         "apiVersion": "client.authentication.k8s.io/v1",

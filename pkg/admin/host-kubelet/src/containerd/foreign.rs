@@ -40,8 +40,10 @@ pub(crate) fn line_that_disables_cri() -> Option<usize> {
 }
 
 fn disabled_cri(config: &str) -> Option<usize> {
-    let mut lines = config.lines().map(str::trim_start);
-    let index = lines.position(|line| line.starts_with("disabled_plugins") && line.contains("cri"))?;
+    let index = config
+        .lines()
+        .map(str::trim_start)
+        .position(|line| line.starts_with("disabled_plugins") && line.contains("cri"))?;
     Some(index + 1)
 }
 
@@ -67,18 +69,18 @@ pub(crate) async fn settings(socket: Option<&Path>) -> Settings {
 }
 
 fn from_status(config: &Value) -> Settings {
-    let cni = &config["cni"];
     Settings {
-        sandbox_image: text(&config["sandboxImage"]).map(str::to_string),
-        cni_conf_dir: text(&cni["confDir"]).map(PathBuf::from),
-        cni_bin_dir: text(&cni["binDir"])
-            .or(text(&cni["binDirs"][0]))
+        sandbox_image: text(config, "/sandboxImage").map(str::to_string),
+        cni_conf_dir: text(config, "/cni/confDir").map(PathBuf::from),
+        cni_bin_dir: text(config, "/cni/binDir")
+            .or(text(config, "/cni/binDirs/0"))
             .map(PathBuf::from),
     }
 }
 
-fn text(value: &Value) -> Option<&str> {
-    value.as_str().filter(|text| !text.is_empty())
+/// The string at a JSON pointer, unless it is empty.
+fn text<'a>(config: &'a Value, pointer: &str) -> Option<&'a str> {
+    config.pointer(pointer)?.as_str().filter(|text| !text.is_empty())
 }
 
 /// The effective configuration, with defaults and imports.
@@ -98,6 +100,7 @@ async fn dump(socket: Option<&Path>) -> Option<String> {
 async fn config_of_listener(socket: &Path) -> Option<String> {
     let pid = UnixStream::connect(socket).await.ok()?.peer_cred().ok()?.pid()?;
     let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+
     let mut words = line.split('\0');
     while let Some(word) = words.next() {
         if word == "--config" || word == "-c" {
@@ -130,7 +133,10 @@ fn dumped(dump: &str, keys: &[&str]) -> Option<String> {
     dump.lines().find_map(|line| {
         let (key, value) = line.split_once(" = ")?;
         let value = value.split(['"', '\'']).nth(1)?;
-        (keys.contains(&key.trim()) && !value.is_empty()).then(|| value.to_string())
+        if !keys.contains(&key.trim()) || value.is_empty() {
+            return None;
+        }
+        Some(value.to_string())
     })
 }
 

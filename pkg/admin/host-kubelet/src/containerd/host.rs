@@ -47,15 +47,17 @@ pub(super) fn can_load_apparmor_profiles() -> bool {
 }
 
 fn has_capability(status: &str, capability: u64) -> bool {
-    let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
-    let bits = effective.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok());
-    bits.is_some_and(|bits| bits & capability != 0)
+    status
+        .lines()
+        .find_map(|line| line.strip_prefix("CapEff:"))
+        .and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok())
+        .is_some_and(|bits| bits & capability != 0)
 }
 
 /// The initial namespace maps all IDs to themselves (user_namespaces(7)).
 fn is_in_user_namespace() -> bool {
-    let map = fs::read_to_string("/proc/self/uid_map");
-    map.is_ok_and(|map| !map.split_whitespace().eq(["0", "0", "4294967295"]))
+    fs::read_to_string("/proc/self/uid_map")
+        .is_ok_and(|map| !map.split_whitespace().eq(["0", "0", "4294967295"]))
 }
 
 /// Selects overlayfs, unless the file system of `root` cannot be its upper layer, as with NFS, another
@@ -81,6 +83,7 @@ fn supports_overlay(probe: &Path) -> anyhow::Result<bool> {
     let merged = probe.join("merged");
     // An interrupted test leaves its mount behind.
     _ = umount2(&merged, MntFlags::MNT_DETACH);
+
     for name in ["lower", "upper", "work", "merged"] {
         fs::create_dir_all(probe.join(name))?;
     }
@@ -90,17 +93,17 @@ fn supports_overlay(probe: &Path) -> anyhow::Result<bool> {
         "lowerdir={0}/lower,upperdir={0}/upper,workdir={0}/work",
         probe.display()
     );
-    if mount(
+    let mounted = mount(
         Some("overlay"),
         &merged,
         Some("overlay"),
         MsFlags::empty(),
         Some(options.as_str()),
-    )
-    .is_err()
-    {
+    );
+    if mounted.is_err() {
         return Ok(false);
     }
+
     umount2(&merged, MntFlags::MNT_DETACH)?;
     Ok(true)
 }

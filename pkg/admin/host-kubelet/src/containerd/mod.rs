@@ -25,7 +25,7 @@ use svcnet_files::PRIVATE;
 
 use self::config::{Config, Snapshotter};
 use self::version::Version;
-use crate::findings::{finding, fine, lacks};
+use crate::findings::{finding, fine, missing};
 use crate::image_name::ImageName;
 use crate::registries::{self, Registries};
 use crate::{sandbox_image, search, subprocess};
@@ -109,8 +109,12 @@ impl Containerd {
 
         // containerd finds its shim on the PATH, and the shim finds runc. Both outlive an upgrade, so the PATH
         // has the link to the current set of programs instead of its target.
-        let own = program.parent().map(Path::to_path_buf);
-        let path = std::env::join_paths(own.into_iter().chain(search::search_path()))?;
+        let mut directories = search::search_path();
+        if let Some(own) = program.parent() {
+            directories.insert(0, own.to_path_buf());
+        }
+        let path = std::env::join_paths(directories)?;
+
         let mut command = Command::new(program);
         command.arg("--config").arg(file).env("PATH", path);
         Ok(Prepared { command, warnings })
@@ -180,21 +184,20 @@ impl Containerd {
         let file = match registries::read(&self.registries_file) {
             Ok(file) => file,
             Err(problems) => {
-                findings.extend(
-                    problems
-                        .iter()
-                        .map(|problem| lacks(WHAT, format!("{shown}: {problem}"))),
-                );
+                for problem in &problems {
+                    findings.push(missing(WHAT, format!("{shown}: {problem}")));
+                }
                 return findings;
             }
         };
         for warning in &file.warnings {
             findings.push(finding(WHAT, Verdict::Optional, format!("{shown}: {warning}")));
         }
-        if self
+
+        let has_changed = self
             .last_valid()
-            .is_some_and(|in_effect| in_effect != file.registries)
-        {
+            .is_some_and(|in_effect| in_effect != file.registries);
+        if has_changed {
             let detail = format!(
                 "{shown} has changed since containerd started; remedy: {RESTART} (pods keep running)"
             );
@@ -202,6 +205,7 @@ impl Containerd {
         } else if !file.text.is_empty() {
             findings.push(fine(WHAT, shown));
         }
+
         findings
     }
 }
@@ -217,8 +221,10 @@ pub async fn cadvisor_flag(kubelet: &Path, socket: &Path) -> Option<String> {
     let help = subprocess::output(command.arg("--help"), HELP_TIMEOUT)
         .await
         .ok()?;
-    help.contains("--containerd ")
-        .then(|| format!("--containerd={SOCKET}"))
+    if !help.contains("--containerd ") {
+        return None;
+    }
+    Some(format!("--containerd={SOCKET}"))
 }
 
 /// The absolute path as text: TOML is always UTF-8.

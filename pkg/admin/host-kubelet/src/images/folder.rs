@@ -32,20 +32,19 @@ pub(super) fn scan(dir: &Path) -> io::Result<Folder> {
             continue;
         };
         if file.is_file() || file.is_symlink() {
-            let changed = (file.ctime(), file.ctime_nsec());
-            folder.insert(
-                name,
-                Stamp {
-                    size: file.len(),
-                    changed,
-                },
-            );
+            let stamp = Stamp {
+                size: file.len(),
+                changed: (file.ctime(), file.ctime_nsec()),
+            };
+            folder.insert(name, stamp);
         }
     }
+
     Ok(folder)
 }
 
 pub(super) fn is_being_written(path: &Path) -> bool {
-    let modified = fs::metadata(path).and_then(|file| file.modified());
-    modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age < SETTLE_TIME))
+    fs::metadata(path)
+        .and_then(|file| file.modified())
+        .is_ok_and(|time| time.elapsed().is_ok_and(|age| age < SETTLE_TIME))
 }

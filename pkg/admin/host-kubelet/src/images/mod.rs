@@ -108,6 +108,7 @@ impl Importer {
                 .problems
                 .push(self.problem(cause, "run `svcnet check --with-kubelet` on the node"));
         }
+
         feature
     }
 
@@ -125,12 +126,8 @@ impl Importer {
         if self.sandbox_names.is_none() {
             self.sandbox_names = Some(sandbox::names(socket).await?);
         }
-        sandbox::restore(
-            socket,
-            self.sandbox_names.as_deref().unwrap_or_default(),
-            &listing,
-        )
-        .await
+        let names = self.sandbox_names.as_deref().unwrap_or_default();
+        sandbox::restore(socket, names, &listing).await
     }
 
     async fn keep_archives(&mut self, socket: Option<PathBuf>, feature: &mut Feature) -> anyhow::Result<()> {
@@ -141,8 +138,10 @@ impl Importer {
             return Ok(());
         }
 
-        let socket = socket.or_else(|| host_programs::cri_socket(self.cri_socket.as_deref()));
-        let socket = socket.context("this host has no container runtime")?;
+        let socket = socket
+            .or_else(|| host_programs::cri_socket(self.cri_socket.as_deref()))
+            .context("this host has no container runtime")?;
+
         let mut listing = store::list(&socket).await?;
         let mut operations = plan::plan(&folder, &self.record, &listing);
         operations.retain(|operation| self.is_due(operation));
@@ -175,8 +174,10 @@ impl Importer {
             Operation::Unpin(image) => {
                 let is_sandbox = self.sandbox_names.iter().flatten().any(|name| *name == image);
                 if listing.contains_key(&image) && !is_sandbox {
-                    let unpinned = store.protect(&image, Protection::Collectable).await;
-                    unpinned.with_context(|| format!("unpin {image}"))?;
+                    store
+                        .protect(&image, Protection::Collectable)
+                        .await
+                        .with_context(|| format!("unpin {image}"))?;
                     tracing::info!(%image, "unpinned an image whose archive is gone");
                 }
                 self.record.pinned.remove(&image);
@@ -198,8 +199,8 @@ impl Importer {
         }
 
         let path = self.files.image_record();
-        let written = svcnet_files::replace(&path, &serde_json::to_vec(&self.record)?, svcnet_files::PRIVATE);
-        written.with_context(|| format!("write {}", path.display()))
+        svcnet_files::replace(&path, &serde_json::to_vec(&self.record)?, svcnet_files::PRIVATE)
+            .with_context(|| format!("write {}", path.display()))
     }
 
     async fn import(&mut self, file: &str, stamp: Stamp, store: &Store) -> anyhow::Result<()> {
@@ -237,6 +238,7 @@ impl Importer {
         if present.is_empty() {
             return;
         }
+
         let protection = if present.contains(&Protection::Collectable) {
             "not pinned, which needs containerd 1.6.22 or 1.7.3, but imported again if they are removed"
         } else {
@@ -267,6 +269,7 @@ impl Importer {
         if feature.problems.is_empty() && !self.reported.problems.is_empty() {
             tracing::info!("no image import fails any more");
         }
+
         feature.report(health, "images");
         self.reported = feature;
     }

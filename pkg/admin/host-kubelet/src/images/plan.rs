@@ -65,8 +65,10 @@ pub(super) fn plan(folder: &Folder, record: &Record, listing: &Listing) -> Vec<O
     }
 
     // Unpinning comes first, because a renamed archive pins the same images again.
-    let unwanted = record.pinned.iter().filter(|image| !wanted.contains(image));
-    unwanted
+    record
+        .pinned
+        .iter()
+        .filter(|image| !wanted.contains(image))
         .cloned()
         .map(Operation::Unpin)
         .chain(operations)

@@ -20,10 +20,8 @@ pub async fn provide_sandbox_image(socket: &Path) -> anyhow::Result<()> {
 /// The names that the image must have. A containerd that svcnet did not install also gets it under the name
 /// in its own configuration, which it would otherwise download.
 pub(super) async fn names(socket: &Path) -> anyhow::Result<Vec<ImageName>> {
-    if !container_runtime::about(&Runtime::new(socket))
-        .await?
-        .is_containerd()
-    {
+    let about = container_runtime::about(&Runtime::new(socket)).await?;
+    if !about.is_containerd() {
         return Ok(Vec::new());
     }
 
@@ -35,6 +33,7 @@ pub(super) async fn names(socket: &Path) -> anyhow::Result<Vec<ImageName>> {
     {
         names.push(configured);
     }
+
     Ok(names)
 }
 

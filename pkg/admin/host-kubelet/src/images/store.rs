@@ -89,9 +89,13 @@ pub(super) async fn list(socket: &Path) -> Result<Listing, Error> {
         } else {
             Protection::Collectable
         };
-        let names = image.repo_tags.iter().chain(&image.repo_digests);
-        listing.extend(names.filter_map(|name| Some((name.parse().ok()?, protection))));
+        for name in image.repo_tags.iter().chain(&image.repo_digests) {
+            if let Ok(name) = name.parse() {
+                listing.insert(name, protection);
+            }
+        }
     }
+
     Ok(listing)
 }
 
@@ -178,16 +182,17 @@ impl Store {
             }
             names.insert(name);
         }
+
         Ok(names)
     }
 
     pub(super) async fn protect(&self, name: &ImageName, protection: Protection) -> anyhow::Result<()> {
         // An empty value removes the label.
-        let value = if protection == Protection::Pinned {
-            "pinned"
-        } else {
-            ""
+        let value = match protection {
+            Protection::Pinned => "pinned",
+            Protection::Collectable => "",
         };
+
         let mut label = self.command("label");
         label.arg(name.as_str()).arg(format!("{PINNED_LABEL}={value}"));
         subprocess::output(&mut label, COMMAND_TIMEOUT).await?;
@@ -223,8 +228,10 @@ impl Store {
         // ctr 1.6 cannot label what it imports. Its only report is `unpacking NAME (DIGEST)...done`.
         let names = output
             .lines()
-            .filter_map(|line| line.strip_prefix("unpacking ")?.split(' ').next());
-        Ok(names.map(str::to_string).collect())
+            .filter_map(|line| line.strip_prefix("unpacking ")?.split(' ').next())
+            .map(str::to_string)
+            .collect();
+        Ok(names)
     }
 
     /// containerd does not sync what it unpacks by default. After a power failure, the files would stay empty.
@@ -242,8 +249,9 @@ impl Store {
             Err(error) => tracing::debug!(%error, "cannot run sync, syncing in this process"),
         }
 
-        let synced = tokio::task::spawn_blocking(move || nix::unistd::syncfs(directory)).await?;
-        synced.with_context(|| format!("sync {}", self.directory.display()))
+        tokio::task::spawn_blocking(move || nix::unistd::syncfs(directory))
+            .await?
+            .with_context(|| format!("sync {}", self.directory.display()))
     }
 
     /// Has containerd's transfer service decompress the file. Layers are unpacked for the first container.

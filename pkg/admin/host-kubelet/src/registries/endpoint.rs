@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
+use std::num::NonZeroU16;
 
 /// The name of Docker Hub in image names, and the host that serves it.
 pub(super) const DOCKER_HUB: &str = "docker.io";
@@ -79,11 +80,11 @@ impl Endpoint {
 fn split_host(text: &str) -> Option<(&str, Option<u16>)> {
     let (name, port) = match text.rsplit_once(':') {
         Some((name, port)) if !text.ends_with(']') => {
-            let is_number = port.bytes().all(|byte| byte.is_ascii_digit());
-            (
-                name,
-                Some(port.parse().ok().filter(|port| is_number && *port != 0)?),
-            )
+            if !port.bytes().all(|byte| byte.is_ascii_digit()) {
+                return None;
+            }
+            let port: NonZeroU16 = port.parse().ok()?;
+            (name, Some(port.get()))
         }
         _ => (text, None),
     };
@@ -91,10 +92,14 @@ fn split_host(text: &str) -> Option<(&str, Option<u16>)> {
     if let Some(address) = name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         return address.parse::<Ipv6Addr>().ok().map(|_| (address, port));
     }
+
     let is_valid = text.len() <= HOST_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
-    is_valid.then_some((name, port))
+    if !is_valid {
+        return None;
+    }
+    Some((name, port))
 }

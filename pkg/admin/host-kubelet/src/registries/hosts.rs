@@ -14,9 +14,11 @@ const DEFAULT_DIRECTORY: &str = "_default";
 impl Registries {
     /// The credentials, by the host that containerd connects to.
     pub(crate) fn credentials(&self) -> BTreeMap<&str, &Auth> {
-        let hosts = self.configs.keys().map(String::as_str).chain(DOCKER_HUB_NAMES);
-        let hosts = hosts.filter(|host| ![WILDCARD, DOCKER_HUB].contains(host));
-        hosts
+        self.configs
+            .keys()
+            .map(String::as_str)
+            .chain(DOCKER_HUB_NAMES)
+            .filter(|host| ![WILDCARD, DOCKER_HUB].contains(host))
             .filter_map(|host| Some((host, self.own_config(host)?.auth.as_ref()?)))
             .collect()
     }
@@ -39,8 +41,9 @@ impl Registries {
         // The top level describes the registry itself, which containerd tries last.
         let mut file = Document::default();
         let tls = self.tls(registry);
-        let server = Endpoint::parse(registry).ok();
-        let server = server.map(|server| server.url(tls.is_some()).to_string());
+        let server = Endpoint::parse(registry)
+            .ok()
+            .map(|server| server.url(tls.is_some()).to_string());
         if let Some(server) = &server {
             file.text("server", server);
         }
@@ -66,6 +69,7 @@ impl Registries {
             write_tls(&mut file, tls);
             written.push(url);
         }
+
         file.finish()
     }
 
@@ -103,7 +107,9 @@ fn write_tls(file: &mut Document, tls: Option<&Tls>) {
     if let Some(path) = &tls.ca_file {
         file.text("ca", path);
     }
-    if let (Some(certificate), Some(key)) = (&tls.cert_file, &tls.key_file) {
+    if let Some(certificate) = &tls.cert_file
+        && let Some(key) = &tls.key_file
+    {
         file.literal(
             "client",
             format_args!("[[{}, {}]]", Quoted(certificate), Quoted(key)),

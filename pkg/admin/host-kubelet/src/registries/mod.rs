@@ -8,6 +8,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::{fmt, fs, io};
 
+use anyhow::{anyhow, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
@@ -126,6 +127,7 @@ pub(crate) fn read(path: &Path) -> Result<File, Vec<String>> {
             path.display()
         ));
     }
+
     Ok(File {
         text,
         registries,
@@ -182,6 +184,7 @@ impl Registries {
                 }
             }
         }
+
         problems
     }
 }
@@ -245,10 +248,14 @@ impl Config {
             ));
         }
 
-        Self {
-            auth: Some(auth).filter(|auth| *auth != Auth::default()),
-            tls: Some(tls).filter(|tls| *tls != Tls::default()),
+        let mut config = Self::default();
+        if auth != Auth::default() {
+            config.auth = Some(auth);
         }
+        if tls != Tls::default() {
+            config.tls = Some(tls);
+        }
+        config
     }
 }
 
@@ -277,18 +284,19 @@ fn host_of<T>(
     None
 }
 
-fn check_pem(path: &Path, label: &str) -> Result<(), String> {
+fn check_pem(path: &Path, label: &str) -> anyhow::Result<()> {
     if !path.is_absolute() {
-        return Err("must be an absolute path".to_string());
+        bail!("must be an absolute path");
     }
     if fs::metadata(path).is_ok_and(|file| !file.is_file()) {
-        return Err("must be a regular file".to_string());
+        bail!("must be a regular file");
     }
 
-    let content = fs::read(path).map_err(|error| format!("cannot be read: {error}"))?;
+    let content = fs::read(path).map_err(|error| anyhow!("cannot be read: {error}"))?;
     if !String::from_utf8_lossy(&content).contains(&format!("{label}-----")) {
-        return Err(format!("must contain a {} in PEM format", label.to_lowercase()));
+        bail!("must contain a {} in PEM format", label.to_lowercase());
     }
+
     Ok(())
 }
 
@@ -300,8 +308,8 @@ fn from_yaml<T: DeserializeOwned + Default>(text: &str) -> Result<T, Vec<String>
             let message = error
                 .without_snippet()
                 .render_with_formatter(&serde_saphyr::UserMessageFormatter);
-            let remedy = svcnet_text::odd_blank(text);
-            let remedy = remedy
+            let odd_blank = svcnet_text::odd_blank(text);
+            let remedy = odd_blank
                 .as_deref()
                 .unwrap_or("check the indentation, and put \"*\" and passwords in quotes");
             Err(vec![format!("{message}; {remedy}")])
