@@ -79,8 +79,9 @@ struct Waiting {
 
 /// Runs the test with a node's credentials, and deletes the pod and the Service afterwards.
 pub async fn run(kubeconfig: &Path, route: Route, limit: Duration) -> Result<(), TestError> {
-    let client = connect::client(kubeconfig).await;
-    let client = client.map_err(|error| TestError::Failed(reason(&error)))?;
+    let client = connect::client(kubeconfig)
+        .await
+        .map_err(|error| TestError::Failed(reason(&error)))?;
     let started = Instant::now();
 
     // The pod of an interrupted test would prove nothing about the runtime of today.

@@ -104,11 +104,7 @@ fn install(
     }
 
     // A service that the user has stopped or disabled stays so.
-    let was_interrupted = host
-        .record
-        .as_ref()
-        .is_some_and(|record| record.checkpoint.is_some());
-    if host.init != Init::None && !host.init.is_running(role.unit()) && !was_interrupted {
+    if host.init != Init::None && !host.init.is_running(role.unit()) && !host.has_checkpoint() {
         command.arg("--no-start");
     }
     command.arg("--no-enable");

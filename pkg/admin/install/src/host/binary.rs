@@ -49,6 +49,7 @@ impl Binary {
         } else {
             command.env_remove(CONFIG_VARIABLE);
         }
+
         command
     }
 
@@ -72,12 +73,12 @@ impl Binary {
             }
             bail!("{}", text.strip_prefix("svcnet: ").unwrap_or(text));
         }
+
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
     pub(crate) fn version(&self) -> anyhow::Result<Version> {
-        let text = self.output(&mut self.command(&["version"]));
-        let text = text.with_context(|| {
+        let text = self.output(&mut self.command(&["version"])).with_context(|| {
             format!(
                 "{} does not run on this machine ({})",
                 self.path.display(),
@@ -89,6 +90,7 @@ impl Binary {
         if !name.starts_with("svcnet ") {
             bail!("{} is not a svcnet binary", self.path.display());
         }
+
         // Releases that do not report their build are full builds.
         let is_core = text.lines().any(|line| line == "build: core");
         Ok(Version {

@@ -1,7 +1,6 @@
 //! File operations that can be interrupted and repeated.
 
-use std::fmt::Write as _;
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, DirEntry, File, OpenOptions, Permissions};
 use std::io::{self, Read as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -66,29 +65,30 @@ pub(crate) fn exists(path: &Path) -> bool {
 
 /// The SHA-256 of a file, in hexadecimal.
 pub(crate) fn sha256(path: &Path) -> anyhow::Result<String> {
-    let context = || format!("read {}", path.display());
-    let mut file = File::open(path).with_context(context)?;
+    hash_file(path).with_context(|| format!("read {}", path.display()))
+}
+
+fn hash_file(path: &Path) -> io::Result<String> {
+    let mut file = File::open(path)?;
     let mut hasher = Sha256::new();
     let mut chunk = vec![0; CHUNK_BYTES];
+
     loop {
-        let length = file.read(&mut chunk).with_context(context)?;
+        let length = file.read(&mut chunk)?;
         if length == 0 {
-            break;
+            return Ok(format!("{:x}", hasher.finalize()));
         }
         hasher.update(&chunk[..length]);
     }
-
-    let mut text = String::new();
-    for byte in hasher.finalize() {
-        _ = write!(text, "{byte:02x}");
-    }
-    Ok(text)
 }
 
 pub(crate) fn have_same_content(first: &Path, second: &Path) -> anyhow::Result<bool> {
-    let context = || format!("compare {} with {}", first.display(), second.display());
-    let mut first_file = File::open(first).with_context(context)?;
-    let mut second_file = File::open(second).with_context(context)?;
+    compare(first, second).with_context(|| format!("compare {} with {}", first.display(), second.display()))
+}
+
+fn compare(first: &Path, second: &Path) -> io::Result<bool> {
+    let mut first_file = File::open(first)?;
+    let mut second_file = File::open(second)?;
     if first_file.metadata()?.len() != second_file.metadata()?.len() {
         return Ok(false);
     }
@@ -96,13 +96,12 @@ pub(crate) fn have_same_content(first: &Path, second: &Path) -> anyhow::Result<b
     let mut first_chunk = vec![0; CHUNK_BYTES];
     let mut second_chunk = vec![0; CHUNK_BYTES];
     loop {
-        let length = first_file.read(&mut first_chunk).with_context(context)?;
+        let length = first_file.read(&mut first_chunk)?;
         if length == 0 {
             return Ok(true);
         }
-        second_file
-            .read_exact(&mut second_chunk[..length])
-            .with_context(context)?;
+
+        second_file.read_exact(&mut second_chunk[..length])?;
         if first_chunk[..length] != second_chunk[..length] {
             return Ok(false);
         }
@@ -172,6 +171,11 @@ pub(crate) fn remove_all(path: &Path) -> anyhow::Result<()> {
     }
 }
 
+/// Lists a directory, ignoring errors: a missing directory is empty.
+pub(crate) fn readable_entries(dir: &Path) -> impl Iterator<Item = DirEntry> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten()
+}
+
 pub(crate) fn is_empty_directory(path: &Path) -> bool {
     fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
 }
@@ -181,7 +185,8 @@ pub(crate) fn remove_empty_directories(root: &Path) {
     if !fs::symlink_metadata(root).is_ok_and(|metadata| metadata.is_dir()) {
         return;
     }
-    for entry in fs::read_dir(root).into_iter().flatten().flatten() {
+
+    for entry in readable_entries(root) {
         remove_empty_directories(&entry.path());
     }
     _ = fs::remove_dir(root);

@@ -197,6 +197,13 @@ impl Host {
         }
     }
 
+    /// Whether an upgrade has begun, and has neither succeeded nor been rolled back.
+    pub(crate) fn has_checkpoint(&self) -> bool {
+        self.record
+            .as_ref()
+            .is_some_and(|record| record.checkpoint.is_some())
+    }
+
     pub(crate) fn installed_role(&self) -> Option<Role> {
         for role in [Role::Server, Role::Agent] {
             if self.init.is_installed(role.unit()) {
@@ -211,6 +218,7 @@ pub(crate) fn require_root() -> anyhow::Result<()> {
     if !geteuid().is_root() {
         bail!("this command changes services and files of the host: run it as root");
     }
+
     Ok(())
 }
 
@@ -238,6 +246,7 @@ fn unit_safe_path(path: &Path) -> anyhow::Result<PathBuf> {
             "{path:?} cannot be used in a service: choose a path without spaces, quotes or other special characters"
         );
     }
+
     Ok(path)
 }
 

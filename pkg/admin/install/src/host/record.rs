@@ -81,8 +81,8 @@ impl Record {
         let Some(content) = disk::read(Path::new(FILE))? else {
             return Ok(None);
         };
-        let record = serde_json::from_slice(&content);
-        let record = record.with_context(|| format!("{FILE} is damaged; remove it, and run this again"))?;
+        let record = serde_json::from_slice(&content)
+            .with_context(|| format!("{FILE} is damaged; remove it, and run this again"))?;
         Ok(Some(record))
     }
 
@@ -105,9 +105,12 @@ pub(crate) struct Lock {
 impl Lock {
     pub(crate) fn acquire() -> anyhow::Result<Self> {
         loop {
-            let mut options = OpenOptions::new();
-            let file = options.create(true).append(true).mode(PRIVATE).open(LOCK);
-            let file = file.map_err(|error| disk::write_error(error, Path::new(LOCK)))?;
+            let file = OpenOptions::new()
+                .create(true)
+                .append(true)
+                .mode(PRIVATE)
+                .open(LOCK)
+                .map_err(|error| disk::write_error(error, Path::new(LOCK)))?;
             match file.try_lock() {
                 Ok(()) => {}
                 Err(TryLockError::WouldBlock) => {

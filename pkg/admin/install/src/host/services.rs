@@ -1,6 +1,7 @@
 //! Controls svcnet's services through systemd or OpenRC.
 
 use std::fmt::{self, Display};
+use std::io::{Read as _, Seek as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -107,12 +108,10 @@ impl Init {
     pub(crate) fn is_running(self, unit: Unit) -> bool {
         let name = unit.to_string();
         match self {
-            Self::Systemd => {
-                let output = Command::new("systemctl").args(["is-active", &name]).output();
-                output.is_ok_and(|output| {
-                    output.status.success() || output.stdout.trim_ascii() == b"activating"
-                })
-            }
+            Self::Systemd => Command::new("systemctl")
+                .args(["is-active", &name])
+                .output()
+                .is_ok_and(|output| output.status.success() || output.stdout.trim_ascii() == b"activating"),
             Self::OpenRc => run("rc-service", &["--quiet", &name, "status"]).is_ok(),
             Self::None => false,
         }
@@ -124,6 +123,7 @@ impl Init {
             Verb::Restart => "restart",
             Verb::Stop => "stop",
         };
+
         let name = unit.to_string();
         match self {
             Self::Systemd => run("systemctl", &[verb, &name]),
@@ -175,6 +175,7 @@ impl Init {
                 .output(),
             Self::None => return,
         };
+
         if let Ok(output) = output {
             say(format_args!(
                 "\nThe log of {unit}:\n{}",
@@ -201,8 +202,9 @@ fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
 
     let mut text = String::new();
     if let Some(file) = &mut errors {
-        _ = std::io::Seek::rewind(file);
-        _ = std::io::Read::read_to_string(file, &mut text);
+        _ = file.rewind();
+        _ = file.read_to_string(&mut text);
     }
+
     bail!("`{program} {}` failed: {}", arguments.join(" "), text.trim())
 }

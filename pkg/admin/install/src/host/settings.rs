@@ -58,8 +58,10 @@ impl Settings {
     }
 
     pub(crate) fn is_disabled(&self, role: &str) -> bool {
-        let disabled = self.get("disable").unwrap_or_default();
-        disabled.split(',').any(|name| name.trim() == role)
+        self.get("disable")
+            .unwrap_or_default()
+            .split(',')
+            .any(|name| name.trim() == role)
     }
 
     /// The keys whose values differ. Values are not returned, because they may be secret.

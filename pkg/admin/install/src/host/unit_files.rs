@@ -112,6 +112,7 @@ depend() {{
             "stop_post() {{\n  if yesno \"$RC_GOINGDOWN\"; then {binary} stop-keeper{config} || :; fi\n}}\n"
         );
     }
+
     text
 }
 

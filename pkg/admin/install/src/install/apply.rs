@@ -73,14 +73,21 @@ pub(super) async fn apply(host: &Host, request: &InstallRequest, prepared: &Prep
         // /usr may be read-only.
         _ = file.write();
     }
+
     record.checkpoint = None;
     if outcome.is_ok() {
         record.restored = None;
     }
     record.save()?;
+
     if desired.runtime != observed.runtime || observed.was_interrupted {
         // The shims of running pods come from the previous set.
-        let keep = Vec::from_iter(desired.runtime.iter().chain(&checkpoint.runtime).cloned());
+        let keep: Vec<SetId> = desired
+            .runtime
+            .iter()
+            .chain(&checkpoint.runtime)
+            .cloned()
+            .collect();
         prune(&keep);
     }
 
@@ -126,6 +133,7 @@ fn preexisting(host: &Host, desired: &Desired) -> BTreeSet<PathBuf> {
             directories.retain(|dir| !is_runtime_tree(dir));
         }
     }
+
     directories.into_iter().collect()
 }
 
@@ -159,6 +167,7 @@ fn begin(host: &Host, prepared: &Prepared, record: &mut Record) -> anyhow::Resul
     if !checkpoint.running.is_empty() && !prepared.plan.files.is_empty() {
         record.checkpoint = Some(checkpoint.clone());
     }
+
     record.save()?;
     Ok(checkpoint)
 }
@@ -176,8 +185,9 @@ fn snapshot(host: &Host) -> anyhow::Result<()> {
     disk::remove_all(&draft)?;
     let mut command = installed.command(&["store", "snapshot", "--kubeconfig"]);
     command.arg(settings.admin_kubeconfig()).arg(&draft);
-    let saved = installed.output(&mut command);
-    saved.context("cannot write a snapshot of the server's data before the upgrade")?;
+    installed
+        .output(&mut command)
+        .context("cannot write a snapshot of the server's data before the upgrade")?;
     svcnet_files::rename(&draft, &file).map_err(|error| disk::write_error(error, &file))?;
 
     say(format_args!(
@@ -193,8 +203,9 @@ fn apply_to_files(host: &Host, request: &InstallRequest, operation: &FileOperati
         FileOperation::WriteSettings { file, .. } | FileOperation::WriteUnit(file) => file.write(),
         FileOperation::ActivateRuntime(set) => Directory::standard().activate(Some(set)),
         FileOperation::LinkKubectl(link) => {
-            let program = Directory::standard().program("kubectl");
-            let program = program.context("the runtime has no kubectl")?;
+            let program = Directory::standard()
+                .program("kubectl")
+                .context("the runtime has no kubectl")?;
             symlink(program, link).map_err(|error| disk::write_error(error, link))
         }
         FileOperation::ReloadUnits => host.init.reload(),
@@ -214,16 +225,15 @@ async fn run_services(host: &Host, request: &InstallRequest, prepared: &Prepared
                 say(format_args!("restarting {unit}"));
                 host.init.control(Verb::Restart, unit)
             }
-            ServiceOperation::AwaitReady(_) => {
-                let outcome = host
-                    .own_binary()
-                    .wait(request.ready_timeout, unit == Unit::Kubelet);
-                outcome.inspect(|()| say(format_args!("{unit} is ready")))
-            }
+            ServiceOperation::AwaitReady(_) => host
+                .own_binary()
+                .wait(request.ready_timeout, unit == Unit::Kubelet)
+                .inspect(|()| say(format_args!("{unit} is ready"))),
             ServiceOperation::RunTestPod => return run_test_pod(request, &prepared.desired).await,
         };
         outcome.map_err(|error| Failure::Service { unit, error })?;
     }
+
     Ok(())
 }
 
@@ -252,6 +262,7 @@ async fn run_test_pod(request: &InstallRequest, desired: &Desired) -> Result<(),
             });
         }
     }
+
     Ok(())
 }
 
@@ -280,6 +291,7 @@ fn undo_files(
     {
         return anyhow!("{error:#}\nThe changes could not be undone: {undo_error:#}");
     }
+
     discard_download(host, prepared);
     error.context("nothing was changed")
 }
@@ -314,6 +326,7 @@ fn forget(host: &Host, checkpoint: &Checkpoint) -> anyhow::Result<()> {
         Some(record) => record.save()?,
         None => disk::remove_all(Path::new(record::DIRECTORY))?,
     }
+
     if checkpoint.binary == SavedBinary::Linked {
         disk::remove_all(&host.paths.old_binary())?;
     }
@@ -323,7 +336,7 @@ fn forget(host: &Host, checkpoint: &Checkpoint) -> anyhow::Result<()> {
 /// Removes a set that was downloaded and is not in use.
 fn discard_download(host: &Host, prepared: &Prepared) {
     if prepared.offer.is_some() && !prepared.observed.was_interrupted {
-        prune(&Vec::from_iter(prepared.observed.runtime.clone()));
+        prune(prepared.observed.runtime.as_slice());
     }
     remove_own_directories(host);
 }

@@ -52,6 +52,7 @@ pub(super) fn take(host: &Host, observed: &Observed, plan: &Plan) -> anyhow::Res
             _ => {}
         }
     }
+
     Ok(checkpoint)
 }
 
@@ -64,6 +65,7 @@ fn save_file(checkpoint: &mut Checkpoint, file: &DesiredFile, observed: &Observe
     if checkpoint.files.iter().any(|saved| saved.path == file.path) {
         return;
     }
+
     let metadata = fs::metadata(&file.path);
     checkpoint.files.push(SavedFile {
         path: file.path.clone(),
@@ -105,6 +107,7 @@ pub(super) fn restore_files(host: &Host, checkpoint: &Checkpoint) -> anyhow::Res
             Some(content) => DesiredFile::new(&saved.path, content.clone(), saved.mode).write()?,
         }
     }
+
     host.init.reload()
 }
 
@@ -128,6 +131,7 @@ fn restore_runtime(host: &Host, checkpoint: &Checkpoint) -> anyhow::Result<()> {
     if is_own && !link.exists() {
         disk::remove_all(&link)?;
     }
+
     Ok(())
 }
 
@@ -145,5 +149,6 @@ pub(super) fn restart_services(host: &Host, checkpoint: &Checkpoint) -> anyhow::
         }
         host.init.control(Verb::Restart, unit)?;
     }
+
     own.wait(DEFAULT_READY_TIMEOUT, checkpoint.was_kubelet_ready)
 }

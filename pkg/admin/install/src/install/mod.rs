@@ -23,7 +23,7 @@ use self::plan::Plan;
 use self::preflight::Ranges;
 use self::settings_draft::Draft;
 use crate::host::binary::Binary;
-use crate::host::record::{Lock, Record};
+use crate::host::record::Lock;
 use crate::host::services::{Init, Unit};
 use crate::host::{Build, Environment, Host, Role, disk, require_root, say, user_files};
 
@@ -88,6 +88,7 @@ pub async fn install(environment: &Environment, request: &InstallRequest) -> any
     let old_binary = host.paths.old_binary();
     let is_downgrade =
         fs::canonicalize(&request.binary).ok() == Some(fs::canonicalize(&old_binary).unwrap_or_default());
+
     if !is_downgrade || environment.dry_run {
         return run(&mut host, environment, request).await;
     }
@@ -112,6 +113,7 @@ async fn run(host: &mut Host, environment: &Environment, request: &InstallReques
             say(contents.trim_end());
         }
     }
+
     if environment.dry_run {
         say(prepared.plan.to_string().trim_end());
         return Ok(());
@@ -150,6 +152,7 @@ async fn prepare(
     if request.role == Role::Server && request.backup.is_none() {
         preflight::check_existing_cluster(&draft)?;
     }
+
     let ranges = if request.backup.is_some() {
         preflight::check_restored(host, request, &draft)?
     } else if request.role == Role::Agent {
@@ -173,6 +176,7 @@ async fn prepare(
     let desired = desired::desired(host, request, draft, with_kubelet, &selection);
     let observed = Observed::read(host, request, &desired)?;
     let plan = plan::plan(&desired, &observed);
+
     Ok(Prepared {
         observed,
         desired,
@@ -219,6 +223,7 @@ fn report(host: &Host, request: &InstallRequest, prepared: &Prepared) {
             request.role.unit()
         ));
     }
+
     if request.role != Role::Server {
         return;
     }
@@ -231,6 +236,7 @@ fn report(host: &Host, request: &InstallRequest, prepared: &Prepared) {
             desired.settings.admin_kubeconfig().display()
         ));
     }
+
     if user_files::has_program("kubectl") {
         say("  kubectl get nodes,svc -o wide");
     } else if host.paths.kubectl().exists() {
@@ -243,6 +249,7 @@ fn report(host: &Host, request: &InstallRequest, prepared: &Prepared) {
             "  svcnet status                                   # kubectl is not installed; --with-kubelet provides it",
         );
     }
+
     if desired.units.contains(&Unit::Kubelet) {
         say("  kubectl run web --image=nginx                   # runs a container here");
     }
@@ -265,14 +272,7 @@ pub fn install_binary(environment: &Environment, source: &Path) -> anyhow::Resul
             return Ok(());
         }
         // During an interrupted upgrade, svcnet.old is the version to return to.
-        let is_upgrading = matches!(
-            host.record,
-            Some(Record {
-                checkpoint: Some(_),
-                ..
-            })
-        );
-        if target.exists() && !is_upgrading {
+        if target.exists() && !host.has_checkpoint() {
             disk::replace_with_link(&target, &host.paths.old_binary())?;
         }
         disk::replace_program(source, &target)?;
@@ -283,5 +283,6 @@ pub fn install_binary(environment: &Environment, source: &Path) -> anyhow::Resul
             _ = file.write();
         }
     }
+
     Ok(())
 }

@@ -43,10 +43,7 @@ impl Observed {
         let mut observed = Self {
             runtime: Directory::standard().current()?.map(|set| set.id().clone()),
             has_kubectl: disk::exists(&host.paths.kubectl()),
-            was_interrupted: host
-                .record
-                .as_ref()
-                .is_some_and(|record| record.checkpoint.is_some()),
+            was_interrupted: host.has_checkpoint(),
             has_new_registries: has_new_registries(&desired.settings),
             ..Self::default()
         };
@@ -63,7 +60,9 @@ impl Observed {
         let mut files = vec![&desired.settings_file];
         files.extend(&desired.unit_files);
         files.extend(&desired.optional_files);
-        files.extend(desired.kubeconfig.iter().map(|kubeconfig| &kubeconfig.file));
+        if let Some(kubeconfig) = &desired.kubeconfig {
+            files.push(&kubeconfig.file);
+        }
         for file in files {
             if let Some(content) = disk::read(&file.path)? {
                 observed.files.insert(file.path.clone(), content);
@@ -86,6 +85,7 @@ impl Observed {
         if observed.running.contains(&Unit::Kubelet) {
             observed.is_kubelet_ready = binary.wait(Duration::ZERO, true).is_ok();
         }
+
         Ok(observed)
     }
 }

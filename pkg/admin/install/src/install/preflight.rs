@@ -95,6 +95,7 @@ pub(super) fn check_installation(
             binary.path().display()
         );
     }
+
     Ok(())
 }
 
@@ -125,6 +126,7 @@ pub(super) fn check_host(
             "this host is not ready for svcnet, and nothing was changed: do what is marked MISSING, then run this again"
         );
     }
+
     Ok(())
 }
 
@@ -169,14 +171,19 @@ pub(super) fn check_existing_cluster(draft: &Draft) -> anyhow::Result<()> {
             ));
         }
     }
+
     Ok(())
 }
 
 /// Whether each network of one comma-separated list is within a network of the other.
 fn covers(outer: &str, inner: &str) -> bool {
-    let (Ok(outer), Ok(inner)) = (outer.parse::<CidrList>(), inner.parse::<CidrList>()) else {
+    let Ok(outer) = outer.parse::<CidrList>() else {
         return false;
     };
+    let Ok(inner) = inner.parse::<CidrList>() else {
+        return false;
+    };
+
     inner
         .iter()
         .all(|network| outer.iter().any(|range| range.contains(&network)))
@@ -184,11 +191,11 @@ fn covers(outer: &str, inner: &str) -> bool {
 
 /// Once a backup is restored, checks that the services will find it. They would create a new cluster otherwise.
 pub(super) fn check_restored(host: &Host, request: &InstallRequest, draft: &Draft) -> anyhow::Result<Ranges> {
-    if host
+    let is_restored = host
         .record
         .as_ref()
-        .is_none_or(|record| record.restored != request.backup)
-    {
+        .is_some_and(|record| record.restored == request.backup);
+    if !is_restored {
         return Ok(Ranges::Unknown);
     }
 
@@ -203,6 +210,7 @@ pub(super) fn check_restored(host: &Host, request: &InstallRequest, draft: &Draf
             draft.settings.data_dir().display()
         );
     }
+
     Ok(Ranges::Configured)
 }
 
@@ -224,7 +232,8 @@ pub(super) async fn check_membership(
     }
 
     let node = node_name(settings);
-    let (Some(server), Some(token)) = (settings.get("server"), token(settings)?) else {
+    let token = token(settings)?;
+    let Some((server, token)) = settings.get("server").zip(token) else {
         bail!(
             "no cluster to join: on the server, `svcnet token create --role join --node {node}` prints a line to run \
              here. Or set SVCNET_SERVER=https://SERVER:6443 and SVCNET_TOKEN"

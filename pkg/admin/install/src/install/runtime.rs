@@ -34,15 +34,15 @@ pub(super) async fn select(
     let managed: BTreeSet<Component> = current.iter().flat_map(Set::components).collect();
     let mut wanted = managed.clone();
     if request.with_kubelet {
-        wanted.extend(
-            host_programs::lacking(settings.path("kubelet-path"), settings.path("cri-socket")).await?,
-        );
+        let lacking =
+            host_programs::lacking(settings.path("kubelet-path"), settings.path("cri-socket")).await?;
+        wanted.extend(lacking);
     }
     if wanted.is_empty() {
         return Ok(Selection::default());
     }
 
-    let components = Vec::from_iter(wanted.iter().copied());
+    let components: Vec<Component> = wanted.into_iter().collect();
     let sources = sources(host, request, settings).await?;
     match sources.choose(&components, current.as_ref()).await {
         Ok(Choice::Fetch(offer)) => Ok(Selection {
@@ -96,13 +96,16 @@ async fn sources(host: &Host, request: &InstallRequest, settings: &Settings) -> 
     {
         sources = sources.with_server(server);
     }
+
     Ok(sources)
 }
 
 /// The server that an agent has joined, or is about to join.
 async fn server(settings: &Settings) -> anyhow::Result<Option<Server>> {
     // A token is only present for a first join, or for a new one.
-    if let (Some(url), Some(token)) = (settings.get("server"), settings.get("token")) {
+    if let Some(url) = settings.get("server")
+        && let Some(token) = settings.get("token")
+    {
         return Server::with_token(url, token).await.map(Some);
     }
 

@@ -79,9 +79,8 @@ fn config(
 
     // An agent that has joined removes the token from its settings, and cannot remove a file.
     if let Some(path) = env::var_os(TOKEN_FILE_VARIABLE).filter(|path| !path.is_empty()) {
-        let token = svcnet_text::read(Path::new(&path));
-        let token =
-            token.with_context(|| format!("cannot read {TOKEN_FILE_VARIABLE} ({})", path.display()))?;
+        let token = svcnet_text::read(Path::new(&path))
+            .with_context(|| format!("cannot read {TOKEN_FILE_VARIABLE} ({})", path.display()))?;
         command.env("SVCNET_TOKEN", token.trim());
     }
     command.env_remove(TOKEN_FILE_VARIABLE);
@@ -89,6 +88,7 @@ fn config(
     if !binary.status(&mut command)?.success() {
         bail!("the settings were not accepted, and nothing was changed");
     }
+
     Ok(())
 }
 
@@ -115,6 +115,7 @@ async fn cni_defaults(given: &Settings, with_kubelet: bool) -> Vec<OsString> {
             flags.push(format!("--{key}={}", dir.display()).into());
         }
     }
+
     flags
 }
 

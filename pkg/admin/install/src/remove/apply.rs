@@ -58,6 +58,7 @@ pub(super) fn apply(host: &Host, plan: &[Operation], force: bool) -> anyhow::Res
             Operation::RemoveIfEmpty(dir) => _ = std::fs::remove_dir(dir),
         }
     }
+
     Ok(())
 }
 

@@ -13,11 +13,13 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use svcnet_programs::Directory;
 
+use crate::host::disk;
+
 /// Kills containerd, its shims and their containers, and unmounts everything below `directories`, so that
 /// a recursive removal cannot cross a mount point.
 pub(super) fn release(directories: &[PathBuf]) -> anyhow::Result<()> {
     for pid in runtime_processes() {
-        // A container ends with its first process, which is a child of its shim.
+        // A container exits with its first process, which is a child of its shim.
         for child in children(pid) {
             _ = kill(child, Signal::SIGKILL);
         }
@@ -35,6 +37,7 @@ pub(super) fn release(directories: &[PathBuf]) -> anyhow::Result<()> {
             }
         }
     }
+
     Ok(())
 }
 
@@ -45,7 +48,7 @@ fn runtime_processes() -> Vec<Pid> {
     };
 
     let mut pids = Vec::new();
-    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
+    for entry in disk::readable_entries(Path::new("/proc")) {
         let Ok(pid) = entry.file_name().to_string_lossy().parse() else {
             continue;
         };
@@ -69,11 +72,7 @@ fn shares_pid_namespace(process: &Path) -> bool {
 
 fn children(pid: Pid) -> Vec<Pid> {
     let mut children = Vec::new();
-    for task in fs::read_dir(format!("/proc/{pid}/task"))
-        .into_iter()
-        .flatten()
-        .flatten()
-    {
+    for task in disk::readable_entries(Path::new(&format!("/proc/{pid}/task"))) {
         let list = fs::read_to_string(task.path().join("children")).unwrap_or_default();
         children.extend(
             list.split_whitespace()
@@ -81,6 +80,7 @@ fn children(pid: Pid) -> Vec<Pid> {
                 .map(Pid::from_raw),
         );
     }
+
     children
 }
 

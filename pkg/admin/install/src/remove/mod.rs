@@ -59,6 +59,7 @@ pub fn uninstall(environment: &Environment, request: RemoveRequest) -> anyhow::R
     if !run(environment, request, scope)? {
         return Ok(());
     }
+
     if request.keep_data {
         say("svcnet is removed; its data, volumes and settings stay");
     } else {
@@ -89,6 +90,7 @@ fn run(environment: &Environment, request: RemoveRequest, scope: Scope) -> anyho
         ));
         return Ok(false);
     }
+
     Ok(true)
 }
 
@@ -98,20 +100,20 @@ pub(crate) fn shared_directories(paths: &Paths, settings: &Settings) -> Vec<Path
     let mut directories = Vec::new();
     for dir in [settings.cni_conf_dir(), settings.cni_bin_dir()] {
         directories.push(dir.to_path_buf());
-        directories.extend(
-            dir.parent()
-                .filter(|parent| parent.ends_with("cni"))
-                .map(Path::to_path_buf),
-        );
+        if let Some(parent) = dir.parent()
+            && parent.ends_with("cni")
+        {
+            directories.push(parent.to_path_buf());
+        }
     }
     for completion in &user_files::COMPLETIONS {
-        let parents = Path::new(completion.path).ancestors().skip(1);
-        directories.extend(
-            parents
-                .take_while(|dir| *dir != Path::new(SHARE_DIR))
-                .map(Path::to_path_buf),
-        );
+        let parents = Path::new(completion.path)
+            .ancestors()
+            .skip(1)
+            .take_while(|dir| *dir != Path::new(SHARE_DIR));
+        directories.extend(parents.map(Path::to_path_buf));
     }
+
     directories.extend(RUNTIME_DIRECTORIES.map(PathBuf::from));
     directories.push(user_files::KUBE_DIR.into());
     directories.push(paths.bin_dir.clone());
@@ -137,6 +139,7 @@ fn observe(host: &Host, settings: &Settings, scope: Scope) -> anyhow::Result<Obs
     let containerd_root = settings.data_dir().join("containerd");
     let runtime = Directory::standard();
     observed.has_containerd = runtime.program("containerd").is_some();
+
     if Path::new(CONTAINERD_STATE).exists() {
         observed.runtime_directories.push(CONTAINERD_STATE.into());
     }
@@ -179,17 +182,18 @@ fn program_files(host: &Host, settings: &Settings) -> anyhow::Result<Vec<PathBuf
     let mut files = Vec::new();
     for unit in Unit::ALL {
         files.push(unit.logrotate_file());
-        files.extend(host.init.unit_file(unit).map(|file| svcnet_files::draft(&file)));
+        if let Some(file) = host.init.unit_file(unit) {
+            files.push(svcnet_files::draft(&file));
+        }
     }
-    files.extend(
-        user_files::COMPLETIONS
-            .iter()
-            .map(|completion| PathBuf::from(completion.path)),
-    );
+    for completion in &user_files::COMPLETIONS {
+        files.push(completion.path.into());
+    }
 
     if fs::read_link(paths.kubectl()).is_ok_and(|target| target.starts_with(RUNTIME_ROOT)) {
         files.push(paths.kubectl());
     }
+
     let kubeconfig = user_files::kubeconfig(settings);
     if disk::read(&kubeconfig.path)? == Some(kubeconfig.content) {
         if !preexisting(host).contains(Path::new(user_files::KUBE_DIR)) {
@@ -203,10 +207,10 @@ fn program_files(host: &Host, settings: &Settings) -> anyhow::Result<Vec<PathBuf
     files.push(Path::new(CONFIG_DIR).join("config.yaml.before"));
     files.push(paths.old_binary());
     files.push(paths.downloaded_binary());
-    files.extend(
-        [paths.binary(), paths.old_binary(), paths.downloaded_binary()]
-            .map(|path| svcnet_files::draft(&path)),
-    );
+    for path in [paths.binary(), paths.old_binary(), paths.downloaded_binary()] {
+        files.push(svcnet_files::draft(&path));
+    }
+
     Ok(files)
 }
 
@@ -232,6 +236,7 @@ fn removable_directories(host: &Host, settings: &Settings) -> Vec<PathBuf> {
     if Path::new("/run/containerd/containerd.sock").exists() {
         directories.retain(|dir| dir != Path::new("/run/containerd") && dir != settings.cni_conf_dir());
     }
+
     directories.push(RUNTIME_ROOT.into());
     directories
 }

@@ -66,6 +66,7 @@ pub(super) fn plan(scope: Scope, observed: &Observed) -> Vec<Operation> {
     if must_start {
         operations.push(Operation::Start(Unit::Containerd));
     }
+
     operations.push(Operation::CleanUp {
         data: scope == Scope::Everything,
     });
@@ -82,13 +83,10 @@ pub(super) fn plan(scope: Scope, observed: &Observed) -> Vec<Operation> {
         }
     }
     operations.extend(observed.files.iter().cloned().map(Operation::Remove));
-    operations.extend(
-        observed
-            .empty_directories
-            .iter()
-            .cloned()
-            .map(Operation::RemoveIfEmpty),
-    );
+    for dir in &observed.empty_directories {
+        operations.push(Operation::RemoveIfEmpty(dir.clone()));
+    }
+
     operations
 }
 

@@ -63,16 +63,17 @@ pub(super) fn plan(desired: &Desired, observed: &Observed) -> Plan {
     {
         files.push(FileOperation::LinkKubectl(link.clone()));
     }
+
     let has_stopped_unit = desired.units.iter().any(|unit| !observed.running.contains(unit));
     if !desired.unit_files.is_empty() && (is_changed || has_stopped_unit) {
         files.push(FileOperation::ReloadUnits);
     }
     if desired.enable {
-        let disabled = desired
-            .units
-            .iter()
-            .filter(|unit| !observed.enabled.contains(unit));
-        files.extend(disabled.copied().map(FileOperation::Enable));
+        for &unit in &desired.units {
+            if !observed.enabled.contains(&unit) {
+                files.push(FileOperation::Enable(unit));
+            }
+        }
     }
 
     let is_upgrade = observed.binary == InstalledBinary::Other;
@@ -97,6 +98,7 @@ fn changes(desired: &Desired, observed: &Observed) -> Vec<FileOperation> {
             keys: desired.changed_keys.clone(),
         });
     }
+
     if let Some(set) = &desired.runtime
         && observed.runtime.as_ref() != Some(set)
     {
@@ -107,6 +109,7 @@ fn changes(desired: &Desired, observed: &Observed) -> Vec<FileOperation> {
             operations.push(FileOperation::WriteUnit(file.clone()));
         }
     }
+
     operations
 }
 
@@ -148,6 +151,7 @@ fn services(desired: &Desired, observed: &Observed, is_changed: bool) -> Vec<Ser
             operations.push(ServiceOperation::RunTestPod);
         }
     }
+
     operations
 }
 
