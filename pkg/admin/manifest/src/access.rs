@@ -13,6 +13,7 @@ use crate::role::Role::{self, Announcer, Cni, Dns, Ingress, Overlay, Policy, Pro
 use crate::role::Roles;
 
 const RBAC: &str = "rbac.authorization.k8s.io";
+const COORDINATION: &str = "coordination.k8s.io";
 
 /// A permission for objects of a kind.
 struct Permission {
@@ -23,7 +24,7 @@ struct Permission {
     verbs: &'static [&'static str],
 }
 
-const fn right(
+const fn allow(
     group: &'static str,
     resources: &'static [&'static str],
     names: &'static [&'static str],
@@ -44,71 +45,71 @@ const ALL: &[Role] = &[Overlay, Policy, Cni, Proxy, Dns, Announcer, Ingress];
 /// The permissions of the agent, with the roles that need them.
 #[rustfmt::skip]
 const AGENT: [(&[Role], Permission); 35] = [
-    (ALL, right("", &["nodes"], &[], WATCH)),
+    (ALL, allow("", &["nodes"], &[], WATCH)),
     // The conditions PodNetworkReady and ProxyMode.
-    (ALL, right("", &["nodes/status"], &[], &["patch"])),
-    (&[Overlay, Proxy, Dns, Announcer, Ingress], right("", &["services"], &[], WATCH)),
+    (ALL, allow("", &["nodes/status"], &[], &["patch"])),
+    (&[Overlay, Proxy, Dns, Announcer, Ingress], allow("", &["services"], &[], WATCH)),
     // The proxy is ready when this address routes to the API server.
-    (&[Proxy], right("", &["services"], &["kubernetes"], &["get"])),
-    (&[Proxy, Dns, Announcer, Ingress], right("discovery.k8s.io", &["endpointslices"], &[], WATCH)),
-    (&[Policy, Dns, Announcer, Ingress], right("", &["namespaces"], &[], WATCH)),
-    (&[Policy, Dns], right("", &["pods"], &[], WATCH)),
+    (&[Proxy], allow("", &["services"], &["kubernetes"], &["get"])),
+    (&[Proxy, Dns, Announcer, Ingress], allow("discovery.k8s.io", &["endpointslices"], &[], WATCH)),
+    (&[Policy, Dns, Announcer, Ingress], allow("", &["namespaces"], &[], WATCH)),
+    (&[Policy, Dns], allow("", &["pods"], &[], WATCH)),
     // With the pods, `svcnet status` and `svcnet why` explain why a Service has no endpoints.
-    (&[Policy, Dns], right("", &["events", "persistentvolumeclaims", "replicationcontrollers"], &[], LIST)),
-    (&[Policy, Dns], right("apps", &["daemonsets", "deployments", "replicasets", "statefulsets"], &[], LIST)),
-    (&[Policy, Dns], right("batch", &["jobs"], &[], LIST)),
-    (&[Policy], right("networking.k8s.io", &["networkpolicies"], &[], WATCH)),
-    (&[Cni], right("", &["pods"], &[], &["get", "list"])),
-    (&[Cni], right("", &["pods/status"], &[], &["patch"])),
-    (&[Overlay], right("networking.k8s.io", &["servicecidrs"], &[], WATCH)),
-    (&[Proxy], right("", &["configmaps"], &["kube-proxy"], WATCH)),
-    (&[Dns], right("", &["configmaps"], &["coredns-custom"], WATCH)),
-    (&[Announcer], right("", &["configmaps"], &["config"], WATCH)),
+    (&[Policy, Dns], allow("", &["events", "persistentvolumeclaims", "replicationcontrollers"], &[], LIST)),
+    (&[Policy, Dns], allow("apps", &["daemonsets", "deployments", "replicasets", "statefulsets"], &[], LIST)),
+    (&[Policy, Dns], allow("batch", &["jobs"], &[], LIST)),
+    (&[Policy], allow("networking.k8s.io", &["networkpolicies"], &[], WATCH)),
+    (&[Cni], allow("", &["pods"], &[], &["get", "list"])),
+    (&[Cni], allow("", &["pods/status"], &[], &["patch"])),
+    (&[Overlay], allow("networking.k8s.io", &["servicecidrs"], &[], WATCH)),
+    (&[Proxy], allow("", &["configmaps"], &["kube-proxy"], WATCH)),
+    (&[Dns], allow("", &["configmaps"], &["coredns-custom"], WATCH)),
+    (&[Announcer], allow("", &["configmaps"], &["config"], WATCH)),
     // A repeated Event increments the count of the first one.
-    (&[Proxy, Dns, Announcer, Ingress], right("", &["events"], &[], &["create", "patch"])),
-    (&[Announcer], right("metallb.io", &["ipaddresspools", "l2advertisements"], &[], WATCH)),
-    (&[Announcer], right("metallb.io", &["bgpadvertisements", "bgppeers", "communities"], &[], WATCH)),
-    (&[Announcer], right("metallb.io", &["servicel2statuses"], &[], &["list", "create", "delete"])),
-    (&[Announcer], right("metallb.io", &["servicel2statuses/status"], &[], &["patch"])),
+    (&[Proxy, Dns, Announcer, Ingress], allow("", &["events"], &[], &["create", "patch"])),
+    (&[Announcer], allow("metallb.io", &["ipaddresspools", "l2advertisements"], &[], WATCH)),
+    (&[Announcer], allow("metallb.io", &["bgpadvertisements", "bgppeers", "communities"], &[], WATCH)),
+    (&[Announcer], allow("metallb.io", &["servicel2statuses"], &[], &["list", "create", "delete"])),
+    (&[Announcer], allow("metallb.io", &["servicel2statuses/status"], &[], &["patch"])),
     // The hosts that `--mdns` and `--lan-zone` publish, and who holds them.
-    (&[Announcer], right("", &["configmaps"], &[CONFIG_MAP_NAMES], WATCH)),
-    (&[Announcer], right("networking.k8s.io", &["ingresses"], &[], WATCH)),
-    (&[Announcer], right(GATEWAY, &["gateways", "grpcroutes", "httproutes", "listenersets", "tlsroutes"], &[], WATCH)),
-    (&[Ingress], right("networking.k8s.io", &["ingresses", "ingressclasses"], &[], WATCH)),
-    (&[Ingress], right("networking.k8s.io", &["ingresses/status"], &[], &["patch"])),
+    (&[Announcer], allow("", &["configmaps"], &[CONFIG_MAP_NAMES], WATCH)),
+    (&[Announcer], allow("networking.k8s.io", &["ingresses"], &[], WATCH)),
+    (&[Announcer], allow(GATEWAY, &["gateways", "grpcroutes", "httproutes", "listenersets", "tlsroutes"], &[], WATCH)),
+    (&[Ingress], allow("networking.k8s.io", &["ingresses", "ingressclasses"], &[], WATCH)),
+    (&[Ingress], allow("networking.k8s.io", &["ingresses/status"], &[], &["patch"])),
     // The ConfigMaps and Secrets that Ingresses and Gateways refer to may be in any namespace.
-    (&[Ingress], right("", &["configmaps", "secrets"], &[], WATCH)),
-    (&[Ingress], right(GATEWAY, &["gatewayclasses"], &[], &["create"])),
-    (&[Ingress], right(GATEWAY, &["backendtlspolicies", "gatewayclasses", "gateways", "listenersets", "referencegrants"], &[], WATCH)),
-    (&[Ingress], right(GATEWAY, &["grpcroutes", "httproutes", "tcproutes", "tlsroutes", "udproutes"], &[], WATCH)),
-    (&[Ingress], right(GATEWAY, &["backendtlspolicies/status", "gatewayclasses/status", "gateways/status", "listenersets/status"], &[], &["patch"])),
-    (&[Ingress], right(GATEWAY, &["grpcroutes/status", "httproutes/status", "tcproutes/status", "tlsroutes/status", "udproutes/status"], &[], &["patch"])),
+    (&[Ingress], allow("", &["configmaps", "secrets"], &[], WATCH)),
+    (&[Ingress], allow(GATEWAY, &["gatewayclasses"], &[], &["create"])),
+    (&[Ingress], allow(GATEWAY, &["backendtlspolicies", "gatewayclasses", "gateways", "listenersets", "referencegrants"], &[], WATCH)),
+    (&[Ingress], allow(GATEWAY, &["grpcroutes", "httproutes", "tcproutes", "tlsroutes", "udproutes"], &[], WATCH)),
+    (&[Ingress], allow(GATEWAY, &["backendtlspolicies/status", "gatewayclasses/status", "gateways/status", "listenersets/status"], &[], &["patch"])),
+    (&[Ingress], allow(GATEWAY, &["grpcroutes/status", "httproutes/status", "tcproutes/status", "tlsroutes/status", "udproutes/status"], &[], &["patch"])),
     // The Service behind each Gateway, in its namespace.
-    (&[Ingress], right("", &["services"], &[], &["get", "create", "patch", "delete"])),
-    (&[Ingress], right("discovery.k8s.io", &["endpointslices"], &[], &["create", "patch", "delete"])),
+    (&[Ingress], allow("", &["services"], &[], &["get", "create", "patch", "delete"])),
+    (&[Ingress], allow("discovery.k8s.io", &["endpointslices"], &[], &["create", "patch", "delete"])),
 ];
 
 const CONTROLLER: [Permission; 9] = [
-    right("", &["namespaces", "nodes", "services"], &[], WATCH),
-    right("", &["services/status"], &[], &["patch"]),
-    right(
+    allow("", &["namespaces", "nodes", "services"], &[], WATCH),
+    allow("", &["services/status"], &[], &["patch"]),
+    allow(
         "",
         &["configmaps"],
         &["config", reserved_addresses::CONFIG_MAP],
         WATCH,
     ),
-    right("", &["events"], &[], &["create", "patch"]),
-    right("metallb.io", &["ipaddresspools"], &[], WATCH),
-    right("metallb.io", &["ipaddresspools/status"], &[], &["patch"]),
+    allow("", &["events"], &[], &["create", "patch"]),
+    allow("metallb.io", &["ipaddresspools"], &[], WATCH),
+    allow("metallb.io", &["ipaddresspools/status"], &[], &["patch"]),
     // The claims to host names.
-    right(
+    allow(
         "",
         &["configmaps"],
         &[CONFIG_MAP_NAMES],
         &["list", "watch", "create", "patch"],
     ),
-    right("networking.k8s.io", &["ingresses"], &[], WATCH),
-    right(
+    allow("networking.k8s.io", &["ingresses"], &[], WATCH),
+    allow(
         GATEWAY,
         &[
             "gateways",
@@ -128,19 +129,31 @@ fn strings(all: &[&str]) -> Vec<String> {
 
 impl Permission {
     fn rule(&self) -> PolicyRule {
-        PolicyRule {
-            api_groups: Some(strings(&[self.group])),
-            resources: Some(strings(self.resources)),
-            resource_names: Some(strings(self.names)).filter(|names| !names.is_empty()),
-            verbs: strings(self.verbs),
-            ..PolicyRule::default()
-        }
+        policy_rule(self.group, self.resources, self.names, self.verbs)
+    }
+}
+
+fn policy_rule(group: &str, resources: &[&str], names: &[&str], verbs: &[&str]) -> PolicyRule {
+    PolicyRule {
+        api_groups: Some(strings(&[group])),
+        resources: Some(strings(resources)),
+        resource_names: if names.is_empty() {
+            None
+        } else {
+            Some(strings(names))
+        },
+        verbs: strings(verbs),
+        ..PolicyRule::default()
     }
 }
 
 pub(crate) fn of_agent(account: &str, roles: &Roles) -> (ClusterRole, ClusterRoleBinding) {
-    let wanted = AGENT.iter().filter(|(needed_by, _)| roles.has_any(needed_by));
-    cluster_wide(account, wanted.map(|(_, right)| right.rule()).collect())
+    let rules = AGENT
+        .iter()
+        .filter(|(needed_by, _)| roles.has_any(needed_by))
+        .map(|(_, permission)| permission.rule())
+        .collect();
+    cluster_wide(account, rules)
 }
 
 pub(crate) fn of_controller(account: &str) -> (ClusterRole, ClusterRoleBinding) {
@@ -163,15 +176,11 @@ fn cluster_wide(account: &str, rules: Vec<PolicyRule>) -> (ClusterRole, ClusterR
 
 /// Grants access to the Lease with which replicas elect a leader.
 pub(crate) fn lease_role(account: &str, namespace: &str, lease: &str) -> (NamespacedRole, RoleBinding) {
-    let rule = |names: Option<&str>, verbs: &[&str]| PolicyRule {
-        api_groups: Some(strings(&["coordination.k8s.io"])),
-        resources: Some(strings(&["leases"])),
-        resource_names: names.map(|name| strings(&[name])),
-        verbs: strings(verbs),
-        ..PolicyRule::default()
-    };
-    // A create request has no object name in its URL.
-    let rules = vec![rule(None, &["create"]), rule(Some(lease), &["get", "update"])];
+    let rules = vec![
+        // A create request has no object name in its URL.
+        policy_rule(COORDINATION, &["leases"], &[], &["create"]),
+        policy_rule(COORDINATION, &["leases"], &[lease], &["get", "update"]),
+    ];
     in_namespace(account, namespace, rules)
 }
 
@@ -181,7 +190,7 @@ pub(crate) fn legacy_pod_role(account: &str, namespace: &str) -> (NamespacedRole
     in_namespace(
         account,
         namespace,
-        vec![right("", &["pods"], &[], &["get", "delete"]).rule()],
+        vec![allow("", &["pods"], &[], &["get", "delete"]).rule()],
     )
 }
 

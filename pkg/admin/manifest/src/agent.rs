@@ -52,11 +52,13 @@ pub(crate) fn daemon_set(settings: &Settings) -> DaemonSet {
 
 fn pod(settings: &Settings) -> PodSpec {
     let (volume, mount) = config();
-    let (mut volumes, mut mounts) = (vec![volume], vec![mount]);
+    let mut volumes = vec![volume];
+    let mut mounts = vec![mount];
     for (name, path) in [("data", DEFAULT_DATA_DIR), ("run", DEFAULT_RUN_DIR)] {
         volumes.push(directory(name, path));
         mounts.push(mounted(name, path));
     }
+
     let mut init = Vec::new();
     if settings.roles.has(Role::Cni) {
         let [netns, _] = NETNS_DIRS;
@@ -73,6 +75,7 @@ fn pod(settings: &Settings) -> PodSpec {
         mounts.push(mounted("cni-conf", settings.cni.conf));
         init.push(plugin(settings));
     }
+
     let agent = Container {
         // The agent also writes kernel parameters.
         security_context: Some(SecurityContext {
@@ -82,6 +85,7 @@ fn pod(settings: &Settings) -> PodSpec {
         volume_mounts: Some(mounts),
         ..container(settings, "agent", POD_PORT, environment(settings))
     };
+
     PodSpec {
         containers: vec![agent],
         // The host's resolver, not the cluster's.
@@ -91,7 +95,7 @@ fn pod(settings: &Settings) -> PodSpec {
         host_network: Some(true),
         // Some runtimes name a network namespace by a process, as in /proc/PID/ns/net.
         host_pid: Some(true),
-        init_containers: Some(init).filter(|init| !init.is_empty()),
+        init_containers: if init.is_empty() { None } else { Some(init) },
         node_selector: Some(on_linux()),
         priority_class_name: Some("system-node-critical".to_string()),
         service_account_name: Some(NAME.to_string()),
@@ -104,22 +108,21 @@ fn pod(settings: &Settings) -> PodSpec {
 
 fn environment(settings: &Settings) -> Vec<EnvVar> {
     let is_dual = settings.services.iter().count() > 1;
+    let node_ip = if is_dual {
+        "status.hostIPs"
+    } else {
+        "status.hostIP"
+    };
     let mut env = vec![
         // The addresses that the Node object lists, which other nodes use.
-        field(
-            "SVCNET_NODE_IP",
-            if is_dual {
-                "status.hostIPs"
-            } else {
-                "status.hostIP"
-            },
-        ),
+        field("SVCNET_NODE_IP", node_ip),
         variable("SVCNET_CLUSTER_CIDR", &settings.pods),
         variable("SVCNET_SERVICE_CLUSTER_IP_RANGE", &settings.services),
         variable("SVCNET_CLUSTER_DNS", join(&settings.dns)),
         variable("SVCNET_CLUSTER_DOMAIN", &settings.domain),
         variable("SVCNET_TAKE_OVER", true),
     ];
+
     let disabled = settings.roles.disabled();
     if !disabled.is_empty() {
         env.push(variable("SVCNET_DISABLE", disabled.join(",")));
@@ -134,6 +137,7 @@ fn environment(settings: &Settings) -> Vec<EnvVar> {
             format!("{NAMESPACE}/{}", INGRESS_SERVICE),
         ));
     }
+
     env
 }
 

@@ -65,18 +65,22 @@ impl Cluster {
         let all = ListParams::default();
         let version = client.apiserver_version().await?.git_version;
         let nodes = Api::<Node>::all(client.clone()).list_leniently(&all).await?.items;
+
         let cidr = Api::<ServiceCIDR>::all(client.clone());
         let services = unless_missing(cidr.get(DEFAULT_SERVICE_CIDR_NAME).await)?;
         let system: Api<ConfigMap> = Api::namespaced(client.clone(), NAMESPACE_SYSTEM);
         let kubeadm = unless_missing(system.get("kubeadm-config").await)?;
+
         let system: Api<Service> = Api::namespaced(client.clone(), NAMESPACE_SYSTEM);
         let dns = system
             .list_leniently(&all.clone().labels("k8s-app=kube-dns"))
             .await?
             .items;
+
         let default: Api<EndpointSlice> = Api::namespaced(client.clone(), "default");
         let of_servers = all.clone().labels(&format!("{LABEL_SERVICE_NAME}=kubernetes"));
         let servers = default.list_leniently(&of_servers).await?.items;
+
         let mut crds = Vec::new();
         for name in crds::names().chain(gateway_api::names()) {
             let path = format!("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/{name}");
@@ -84,13 +88,18 @@ impl Cluster {
                 crds.push(name);
             }
         }
+
         let namespaces: Api<Namespace> = Api::all(client.clone());
         let classes: Api<IngressClass> = Api::all(client.clone());
+
         let mut workloads = Vec::new();
-        for plural in ["daemonsets", "deployments"] {
-            let list = unless_missing(get::<Value>(client, &format!("/apis/apps/v1/{plural}")).await)?;
-            workloads.extend(list.iter().flat_map(|list| Workload::of_list(plural, list)));
+        for (kind, plural) in [("DaemonSet", "daemonsets"), ("Deployment", "deployments")] {
+            let path = format!("/apis/apps/v1/{plural}");
+            if let Some(list) = unless_missing(get::<Value>(client, &path).await)? {
+                workloads.extend(Workload::of_list(kind, &list));
+            }
         }
+
         Ok(Self {
             distribution: distribution(&version, &nodes),
             nodes: nodes.iter().map(pod_networks).collect(),
@@ -122,23 +131,28 @@ fn unless_missing<T>(answer: Result<T, kube::Error>) -> Result<Option<T>, kube::
 }
 
 fn distribution(version: &str, nodes: &[Node]) -> Option<Distribution> {
-    let of_node = |node: &Node| {
-        let info = node::system_info(node);
-        let labels = node.metadata.labels.as_ref();
-        if info.is_some_and(|info| info.os_image.starts_with("Talos")) {
-            Some(Distribution::Talos)
-        } else if labels.is_some_and(|labels| labels.contains_key("microk8s.io/cluster")) {
-            Some(Distribution::Microk8s)
-        } else {
-            None
-        }
-    };
-    Distribution::of_version(version).or_else(|| nodes.iter().find_map(of_node))
+    Distribution::of_version(version).or_else(|| nodes.iter().find_map(distribution_of_node))
+}
+
+fn distribution_of_node(node: &Node) -> Option<Distribution> {
+    let info = node::system_info(node);
+    let labels = node.metadata.labels.as_ref();
+    if info.is_some_and(|info| info.os_image.starts_with("Talos")) {
+        Some(Distribution::Talos)
+    } else if labels.is_some_and(|labels| labels.contains_key("microk8s.io/cluster")) {
+        Some(Distribution::Microk8s)
+    } else {
+        None
+    }
 }
 
 fn pod_networks(node: &Node) -> (String, Vec<String>) {
-    let networks = node::pod_cidrs(node).into_iter().map(|cidr| cidr.to_string());
-    (node.metadata.name.clone().unwrap_or_default(), networks.collect())
+    let name = node.metadata.name.clone().unwrap_or_default();
+    let networks = node::pod_cidrs(node)
+        .into_iter()
+        .map(|cidr| cidr.to_string())
+        .collect();
+    (name, networks)
 }
 
 fn service_networks(cidr: &ServiceCIDR) -> Option<CidrList> {
@@ -154,8 +168,11 @@ fn endpoints(slice: &EndpointSlice) -> Vec<SocketAddr> {
     let Some((_, _, port)) = endpoint_slice::ports(slice).next() else {
         return Vec::new();
     };
-    let addresses = endpoint_slice::endpoints(slice).flat_map(|endpoint| endpoint.addresses());
-    addresses.map(|address| SocketAddr::new(address, port)).collect()
+
+    endpoint_slice::endpoints(slice)
+        .flat_map(|endpoint| endpoint.addresses())
+        .map(|address| SocketAddr::new(address, port))
+        .collect()
 }
 
 #[cfg(test)]

@@ -54,6 +54,7 @@ fn pod(settings: &Settings) -> PodSpec {
         mount_path: DEFAULT_DATA_DIR.to_string(),
         ..VolumeMount::default()
     };
+
     let port = ContainerPort {
         name: Some("health".to_string()),
         container_port: PORT.into(),
@@ -61,6 +62,7 @@ fn pod(settings: &Settings) -> PodSpec {
         host_port: Some(PORT.into()),
         ..ContainerPort::default()
     };
+
     let controller = Container {
         ports: Some(vec![port]),
         security_context: Some(SecurityContext {
@@ -82,6 +84,7 @@ fn pod(settings: &Settings) -> PodSpec {
             vec![variable("SVCNET_ONLY", "loadbalancer")],
         )
     };
+
     let taints = [
         "node-role.kubernetes.io/control-plane",
         "node.kubernetes.io/not-ready",

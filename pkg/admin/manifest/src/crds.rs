@@ -27,8 +27,7 @@ pub(crate) fn names() -> impl Iterator<Item = String> {
 
 /// The definitions with these names, with MetalLB's own schemas.
 pub(crate) fn definitions(names: &[String]) -> impl Iterator<Item = CustomResourceDefinition> {
-    let wanted = all().filter(|kind| names.contains(&name(kind)));
-    wanted.map(definition)
+    all().filter(|kind| names.contains(&name(kind))).map(definition)
 }
 
 /// What `kubectl get` shows, as with MetalLB's own definitions: name, type and path.
@@ -65,13 +64,16 @@ fn columns(kind: &Kind) -> &'static [(&'static str, &'static str, &'static str)]
     }
 }
 
-fn definition(kind: &Kind) -> CustomResourceDefinition {
-    let column = |(name, type_, path): &(&str, &str, &str)| CustomResourceColumnDefinition {
+fn column((name, type_, path): &(&str, &str, &str)) -> CustomResourceColumnDefinition {
+    CustomResourceColumnDefinition {
         name: name.to_string(),
         type_: type_.to_string(),
         json_path: path.to_string(),
         ..CustomResourceColumnDefinition::default()
-    };
+    }
+}
+
+fn definition(kind: &Kind) -> CustomResourceDefinition {
     let schema = custom_schema(kind).and_then(|schema| serde_json::from_value(schema).ok());
     let version = CustomResourceDefinitionVersion {
         additional_printer_columns: Some(columns(kind).iter().map(column).collect()),
@@ -87,6 +89,7 @@ fn definition(kind: &Kind) -> CustomResourceDefinition {
         }),
         ..CustomResourceDefinitionVersion::default()
     };
+
     CustomResourceDefinition {
         metadata: named(&name(kind), None),
         spec: CustomResourceDefinitionSpec {

@@ -97,8 +97,7 @@ impl FromStr for Distribution {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let found = ALL.into_iter().find(|known| known.name() == text);
-        found.ok_or_else(|| {
+        ALL.into_iter().find(|known| known.name() == text).ok_or_else(|| {
             let names = ALL.map(Self::name).join(", ");
             format!("{text:?} is not a known distribution ({names}); most others use the paths of kubeadm")
         })

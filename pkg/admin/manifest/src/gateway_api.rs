@@ -12,22 +12,27 @@ static DEFINITIONS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/gateway-ap
 /// The names of the definitions that svcnet serves, as in `gateways.gateway.networking.k8s.io`.
 pub(crate) fn names() -> impl Iterator<Item = String> {
     // Older versions of a kind are in the same definition.
-    let current = kinds()
+    kinds()
         .iter()
-        .filter(|kind| kind.group == GROUP && kind.stored_version.is_none());
-    current.map(|kind| format!("{}.{GROUP}", kind.plural))
+        .filter(|kind| kind.group == GROUP && kind.stored_version.is_none())
+        .map(|kind| format!("{}.{GROUP}", kind.plural))
 }
 
 /// The YAML documents with these names.
 pub(crate) fn definitions(names: &[String]) -> io::Result<Vec<String>> {
     let mut text = String::new();
     GzDecoder::new(DEFINITIONS).read_to_string(&mut text)?;
-    let is_wanted = |document: &&str| {
-        let mut names = names.iter();
-        names.any(|name| document.contains(&format!("\n  name: {name}\n")))
-    };
-    let documents = text.split("---\n").filter(is_wanted);
-    Ok(documents.map(str::to_string).collect())
+
+    let mut documents = Vec::new();
+    for document in text.split("---\n") {
+        if names
+            .iter()
+            .any(|name| document.contains(&format!("\n  name: {name}\n")))
+        {
+            documents.push(document.to_string());
+        }
+    }
+    Ok(documents)
 }
 
 #[cfg(test)]

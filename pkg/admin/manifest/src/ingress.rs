@@ -27,14 +27,17 @@ pub(crate) fn class() -> IngressClass {
     }
 }
 
-pub(crate) fn service() -> Service {
-    let port = |(name, port, target): (&str, i32, i32)| ServicePort {
+fn service_port((name, port, target): (&str, i32, i32)) -> ServicePort {
+    ServicePort {
         name: Some(name.to_string()),
         app_protocol: Some(name.to_string()),
         port,
         target_port: Some(IntOrString::Int(target)),
         ..ServicePort::default()
-    };
+    }
+}
+
+pub(crate) fn service() -> Service {
     Service {
         metadata: named(INGRESS_SERVICE, Some(NAMESPACE)),
         spec: Some(ServiceSpec {
@@ -43,7 +46,7 @@ pub(crate) fn service() -> Service {
             external_traffic_policy: Some("Local".to_string()),
             ip_family_policy: Some("PreferDualStack".to_string()),
             selector: Some(labels(agent::NAME)),
-            ports: Some(PORTS.map(port).to_vec()),
+            ports: Some(PORTS.map(service_port).to_vec()),
             ..ServiceSpec::default()
         }),
         status: None,

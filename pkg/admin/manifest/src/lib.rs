@@ -71,12 +71,14 @@ impl Documents {
 pub fn render(settings: &Settings) -> anyhow::Result<String> {
     let mut documents = Documents::default();
     documents.add(&namespace())?;
+
     if settings.creates_metallb_namespace {
         documents.add(&Namespace {
             metadata: named(NAMESPACE_METALLB, None),
             ..Namespace::default()
         })?;
     }
+
     for definition in crds::definitions(&settings.crds) {
         documents.add(&definition)?;
     }
@@ -84,15 +86,18 @@ pub fn render(settings: &Settings) -> anyhow::Result<String> {
         documents.0 += "---\n";
         documents.0 += &definition;
     }
+
     if settings.roles.has(Role::Ingress) {
         documents.add_ingress(settings)?;
     }
     documents.add(&pods::config_map(settings)?)?;
+
     if settings.roles.has_agent() {
         let (role, binding) = access::of_agent(agent::NAME, &settings.roles);
         documents.add_account(agent::NAME)?;
         documents.add(&role)?;
         documents.add(&binding)?;
+
         if settings.roles.has(Role::Ingress) {
             let of_pods = access::legacy_pod_role(agent::NAME, meta::NAMESPACE_NGINX);
             let of_lease = access::lease_role(agent::NAME, NAMESPACE_SYSTEM, LEASE_INGRESS);
@@ -103,16 +108,19 @@ pub fn render(settings: &Settings) -> anyhow::Result<String> {
         }
         documents.add(&agent::daemon_set(settings))?;
     }
+
     if settings.roles.has(Role::Controller) {
         let (role, binding) = access::of_controller(controller::NAME);
         documents.add_account(controller::NAME)?;
         documents.add(&role)?;
         documents.add(&binding)?;
+
         let (role, binding) = access::lease_role(controller::NAME, NAMESPACE_SYSTEM, LEASE_LOADBALANCER);
         documents.add(&role)?;
         documents.add(&binding)?;
         documents.add(&controller::deployment(settings))?;
     }
+
     Ok(documents.0)
 }
 

@@ -27,7 +27,13 @@ const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 pub(crate) fn config_map(settings: &Settings) -> Result<ConfigMap, serde_saphyr::ser::Error> {
     let urls: Vec<String> = settings.servers.iter().map(ToString::to_string).collect();
     let mut cluster = servers::fields(&urls);
-    cluster["certificate-authority"] = json!(format!("{ACCOUNT_DIR}/ca.crt"));
+    if let Some(fields) = cluster.as_object_mut() {
+        fields.insert(
+            "certificate-authority".into(),
+            json!(format!("{ACCOUNT_DIR}/ca.crt")),
+        );
+    }
+
     let kubeconfig = json!({
         "apiVersion": "v1",
         "kind": "Config",
@@ -36,6 +42,7 @@ pub(crate) fn config_map(settings: &Settings) -> Result<ConfigMap, serde_saphyr:
         "contexts": [{"name": "cluster", "context": {"cluster": "cluster", "user": "account"}}],
         "users": [{"name": "account", "user": {"tokenFile": format!("{ACCOUNT_DIR}/token")}}],
     });
+
     Ok(ConfigMap {
         metadata: named(CONFIG, Some(NAMESPACE)),
         data: Some([(KUBECONFIG.to_string(), serde_saphyr::to_string(&kubeconfig)?)].into()),
@@ -71,8 +78,11 @@ pub(crate) fn container(settings: &Settings, role: &str, port: u16, more: Vec<En
         variable("SVCNET_METRICS_BIND_ADDRESS", format!("127.0.0.1:{port}")),
     ];
     env.extend(more);
-    let requests = [("cpu", "20m"), ("memory", "32Mi")];
-    let requests = requests.map(|(name, amount)| (name.to_string(), Quantity(amount.to_string())));
+
+    let requests = BTreeMap::from([
+        ("cpu".to_string(), Quantity("20m".to_string())),
+        ("memory".to_string(), Quantity("32Mi".to_string())),
+    ]);
     Container {
         name: role.to_string(),
         image: Some(settings.image.to_string()),
@@ -83,7 +93,7 @@ pub(crate) fn container(settings: &Settings, role: &str, port: u16, more: Vec<En
         liveness_probe: Some(probe("/livez", port)),
         readiness_probe: Some(probe("/readyz", port)),
         resources: Some(ResourceRequirements {
-            requests: Some(requests.into()),
+            requests: Some(requests),
             ..ResourceRequirements::default()
         }),
         ..Container::default()

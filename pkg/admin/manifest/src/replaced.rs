@@ -3,6 +3,7 @@
 use std::fmt;
 
 use serde_json::Value;
+use svcnet_api::Fields as _;
 
 use crate::role::{Role, Roles};
 
@@ -31,21 +32,17 @@ const KNOWN: [(&str, &[Role]); 9] = [
 ];
 
 impl Workload {
-    pub(crate) fn of_list(plural: &str, list: &Value) -> Vec<Self> {
-        let kind = if plural == "daemonsets" {
-            "DaemonSet"
-        } else {
-            "Deployment"
-        };
-        let items = list["items"].as_array().into_iter().flatten();
-        let text =
-            |item: &Value, field: &str| item["metadata"][field].as_str().unwrap_or_default().to_string();
-        let workloads = items.map(|item| Self {
-            kind,
-            namespace: text(item, "namespace"),
-            name: text(item, "name"),
-        });
-        workloads.collect()
+    pub(crate) fn of_list(kind: &'static str, list: &Value) -> Vec<Self> {
+        let mut workloads = Vec::new();
+        for item in list.list("items") {
+            let metadata = item.get("metadata").unwrap_or(&Value::Null);
+            workloads.push(Self {
+                kind,
+                namespace: metadata.text("namespace").to_string(),
+                name: metadata.text("name").to_string(),
+            });
+        }
+        workloads
     }
 
     /// The roles that provide the same function.
@@ -55,9 +52,12 @@ impl Workload {
             ("metallb-system", "controller") => "metallb-controller",
             (_, name) => name,
         };
-        let known = KNOWN.iter().find(|(part, _)| name.contains(part));
-        let roles = known.into_iter().flat_map(|(_, roles)| *roles);
+        let Some((_, roles)) = KNOWN.iter().find(|(part, _)| name.contains(part)) else {
+            return Vec::new();
+        };
+
         roles
+            .iter()
             .filter(|role| wanted.has(**role))
             .map(|role| role.name())
             .collect()

@@ -38,13 +38,7 @@ impl FromStr for ImageRef {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let is_part = |part: &str| {
-            part.starts_with(|c: char| c.is_ascii_alphanumeric())
-                && part
-                    .chars()
-                    .all(|c| c.is_ascii_alphanumeric() || "._-:@".contains(c))
-        };
-        if text.split('/').all(is_part) {
+        if text.split('/').all(is_image_part) {
             Ok(Self(text.to_string()))
         } else {
             Err(format!(
@@ -53,6 +47,13 @@ impl FromStr for ImageRef {
             ))
         }
     }
+}
+
+fn is_image_part(part: &str) -> bool {
+    part.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && part
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "._-:@".contains(c))
 }
 
 impl fmt::Display for ImageRef {
@@ -69,8 +70,7 @@ impl FromStr for ServerUrl {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let uri = text.parse::<http::Uri>().ok();
-        let is_server = uri.is_some_and(|uri| {
+        let is_server = text.parse::<http::Uri>().is_ok_and(|uri| {
             let has_host = uri.host().is_some_and(|host| !host.is_empty());
             uri.scheme_str() == Some("https") && has_host && uri.path() == "/" && uri.query().is_none()
         });

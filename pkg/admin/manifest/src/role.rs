@@ -64,10 +64,10 @@ impl Roles {
 
     /// The agent's roles to disable.
     pub(crate) fn disabled(&self) -> Vec<&'static str> {
-        let others = ALL
-            .into_iter()
-            .filter(|role| !matches!(role, Role::Controller | Role::Ingress) && !self.has(*role));
-        others.map(Role::name).collect()
+        ALL.into_iter()
+            .filter(|role| !matches!(role, Role::Controller | Role::Ingress) && !self.has(*role))
+            .map(Role::name)
+            .collect()
     }
 }
 
@@ -94,6 +94,7 @@ impl FromStr for Roles {
                 }
             }
         }
+
         if roles.0.is_empty() {
             return Err(format!("{text:?} contains no role ({names})"));
         }
@@ -104,6 +105,7 @@ impl FromStr for Roles {
                     .to_string(),
             );
         }
+
         Ok(roles)
     }
 }

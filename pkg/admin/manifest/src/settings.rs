@@ -62,6 +62,7 @@ impl Settings {
             .distribution
             .or(observed.distribution)
             .unwrap_or(Distribution::Kubeadm);
+
         let servers = servers(&request, distribution, observed, &kubeadm);
         if servers.is_empty() {
             problems.add(
@@ -70,6 +71,7 @@ impl Settings {
                     https://10.0.0.1:6443, or read it from the cluster with --kubeconfig",
             );
         }
+
         let (default_pods, default_services) = distribution.networks();
         let Networking {
             pod_subnet,
@@ -77,27 +79,39 @@ impl Settings {
             dns_domain,
         } = &kubeadm.networking;
         let pods = request.pods.or_else(|| first([pod_subnet, default_pods]));
-        let services = services(request.services, observed, &mut problems);
-        let services = services.or_else(|| first([service_subnet, default_services]));
-        let (Some(pods), Some(services)) = (pods, services) else {
+        let services = services(request.services, observed, &mut problems)
+            .or_else(|| first([service_subnet, default_services]));
+        let Some((pods, services)) = pods.zip(services) else {
             problems.add("cluster-cidr", "the cluster's own ranges are invalid");
             return Err(problems.0);
         };
+
         check_pods(&pods, &services, observed, &mut problems);
         let dns = dns(request.dns, observed, &services, &mut problems);
         if !problems.0.is_empty() {
             return Err(problems.0);
         }
+
         let assigns = request.roles.has_any(&[Role::Announcer, Role::Controller]);
         let routes = request.roles.has(Role::Ingress);
-        let missing = crds::names().filter(|name| assigns && !observed.crds.contains(name));
+        let mut definitions = Vec::new();
+        if assigns {
+            definitions.extend(crds::names().filter(|name| !observed.crds.contains(name)));
+        }
         // Releases of the Gateway API define these kinds together; do not mix them.
         let has_gateways = gateway_api::names().any(|name| observed.crds.contains(&name));
-        let gateways = gateway_api::names().filter(|_| routes && !has_gateways);
-        let reported = Some(dns_domain.clone()).filter(|domain| !domain.is_empty());
-        let domain = request.domain.or(reported);
+        if routes && !has_gateways {
+            definitions.extend(gateway_api::names());
+        }
+
+        let domain = match request.domain {
+            Some(domain) => domain,
+            None if dns_domain.is_empty() => DEFAULT_CLUSTER_DOMAIN.to_string(),
+            None => dns_domain.clone(),
+        };
+
         Ok(Self {
-            crds: missing.chain(gateways).collect(),
+            crds: definitions,
             creates_metallb_namespace: assigns && !observed.has_metallb_namespace,
             creates_ingress_namespace: routes && !observed.has_ingress_namespace,
             creates_ingress_class: routes && !observed.has_ingress_class,
@@ -108,15 +122,19 @@ impl Settings {
             pods,
             services,
             dns,
-            domain: domain.unwrap_or_else(|| DEFAULT_CLUSTER_DOMAIN.to_string()),
+            domain,
         })
     }
 
     /// What the user should do in the cluster before or after installing svcnet.
     pub fn advice(&self, cluster: &Cluster) -> Vec<String> {
         let mut advice = Vec::new();
-        let without = cluster.nodes.iter().filter(|(_, networks)| networks.is_empty());
-        let without: Vec<&str> = without.map(|(name, _)| name.as_str()).collect();
+        let without: Vec<&str> = cluster
+            .nodes
+            .iter()
+            .filter(|(_, networks)| networks.is_empty())
+            .map(|(name, _)| name.as_str())
+            .collect();
         if !without.is_empty() && self.roles.has_any(&[Role::Cni, Role::Overlay]) {
             advice.push(format!(
                 "nodes without a pod network (spec.podCIDR): {}. Start kube-controller-manager with --allocate-node-cidrs \
@@ -125,6 +143,7 @@ impl Settings {
                 self.pods
             ));
         }
+
         for workload in &cluster.workloads {
             let roles = workload.roles(&self.roles);
             if !roles.is_empty() {
@@ -135,6 +154,7 @@ impl Settings {
                 ));
             }
         }
+
         advice
     }
 }
@@ -148,23 +168,28 @@ fn servers(
     if !request.servers.is_empty() {
         return request.servers.clone();
     }
-    let url = |text: String| text.parse().ok();
     if let Some(local) = distribution.local_server() {
-        return url(local.to_string()).into_iter().collect();
+        return local.parse().into_iter().collect();
     }
-    let shared = match kubeadm.control_plane_endpoint.as_str() {
-        "" => None,
-        // kubeadm's default port.
-        host if !host.contains(':') => url(format!("https://{host}:6443")),
-        endpoint => url(format!("https://{endpoint}")),
-    };
-    let each = || {
-        cluster
-            .servers
-            .iter()
-            .filter_map(|server| url(format!("https://{server}")))
-    };
-    shared.map_or_else(|| each().collect(), |shared| vec![shared])
+    if let Some(shared) = control_plane_url(&kubeadm.control_plane_endpoint) {
+        return vec![shared];
+    }
+
+    cluster
+        .servers
+        .iter()
+        .filter_map(|server| format!("https://{server}").parse().ok())
+        .collect()
+}
+
+fn control_plane_url(endpoint: &str) -> Option<ServerUrl> {
+    if endpoint.is_empty() {
+        return None;
+    }
+
+    // kubeadm's default port.
+    let port = if endpoint.contains(':') { "" } else { ":6443" };
+    format!("https://{endpoint}{port}").parse().ok()
 }
 
 /// The first valid list of networks.
@@ -174,7 +199,8 @@ fn first(texts: [&str; 2]) -> Option<CidrList> {
 
 /// The range of Services, from the user or the cluster.
 fn services(given: Option<CidrList>, cluster: &Cluster, problems: &mut Problems) -> Option<CidrList> {
-    if let (Some(given), Some(range)) = (&given, &cluster.services)
+    if let Some(given) = &given
+        && let Some(range) = &cluster.services
         && given != range
     {
         problems.add(
@@ -186,16 +212,17 @@ fn services(given: Option<CidrList>, cluster: &Cluster, problems: &mut Problems)
 }
 
 fn dns(given: Vec<IpAddr>, cluster: &Cluster, services: &CidrList, problems: &mut Problems) -> Vec<IpAddr> {
-    let known = [given, cluster.dns.clone()]
-        .into_iter()
-        .find(|dns| !dns.is_empty());
-    let default = || {
+    let dns = if !given.is_empty() {
+        given
+    } else if !cluster.dns.is_empty() {
+        cluster.dns.clone()
+    } else {
         services
             .iter()
             .filter_map(|net| nth_host(net, DNS_HOST))
             .collect()
     };
-    let dns = known.unwrap_or_else(default);
+
     for address in dns.iter().filter(|address| !services.contains(**address)) {
         problems.add(
             "cluster-dns",
@@ -212,15 +239,15 @@ fn check_pods(pods: &CidrList, services: &CidrList, cluster: &Cluster, problems:
             format_args!("{a} overlaps with {b}, the address range of Services"),
         );
     }
-    let outside = |network: &String| {
-        network
-            .parse::<PodCidr>()
-            .is_ok_and(|network| !pods.covers(network))
-    };
-    let found = cluster
-        .nodes
-        .iter()
-        .find_map(|(node, networks)| Some((node, networks.iter().find(|network| outside(network))?)));
+
+    let found = cluster.nodes.iter().find_map(|(node, networks)| {
+        let outside = networks.iter().find(|network| {
+            network
+                .parse::<PodCidr>()
+                .is_ok_and(|network| !pods.covers(network))
+        })?;
+        Some((node, outside))
+    });
     if let Some((node, network)) = found {
         problems.add(
             "cluster-cidr",

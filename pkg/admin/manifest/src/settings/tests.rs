@@ -92,7 +92,7 @@ fn advice_names_what_is_missing_and_what_does_the_same() {
     ]});
     let cluster = Cluster {
         nodes: vec![("n1".to_string(), Vec::new())],
-        workloads: crate::replaced::Workload::of_list("daemonsets", &list),
+        workloads: crate::replaced::Workload::of_list("DaemonSet", &list),
         ..kubeadm()
     };
     let advice = Settings::new(request(None), Some(&cluster))
