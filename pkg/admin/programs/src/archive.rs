@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::{self, Read, Take};
 use std::path::Path;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use flate2::read::MultiGzDecoder;
 use tar::{Archive, Entry};
 
@@ -34,6 +34,7 @@ pub(crate) fn read(path: &Path, name: &str) -> anyhow::Result<Option<Vec<u8>>> {
             return Ok(Some(content));
         }
     }
+
     Ok(None)
 }
 
@@ -76,6 +77,7 @@ pub(crate) fn extract(
     if let Some(name) = names.iter().find(|name| !extracted.contains_key(**name)) {
         bail!("the archive lacks {prefix}{name}; use the original archive");
     }
+
     Ok(extracted)
 }
 
@@ -95,9 +97,7 @@ fn name_of(entry: &Entry<'_, Stream>) -> anyhow::Result<String> {
     // GNU tar gives its global extension headers absolute names.
     let is_absolute = name.starts_with('/') && !entry.header().entry_type().is_pax_global_extensions();
     if is_absolute || name.split('/').any(|part| part == "..") {
-        return Err(anyhow!(
-            "the archive contains the unsafe path {name:?}; use the original archive"
-        ));
+        bail!("the archive contains the unsafe path {name:?}; use the original archive");
     }
     Ok(name.trim_start_matches("./").to_string())
 }

@@ -21,11 +21,11 @@ pub(crate) fn file_name(architecture: Architecture) -> String {
 }
 
 pub(crate) fn read_manifest(path: &Path, architecture: Architecture) -> anyhow::Result<Manifest> {
-    let content = archive::read(path, manifest::FILE_NAME)?;
-    let content =
-        content.context("it has no manifest.json, so it is not a bundle; `svcnet bundle` creates one")?;
+    let content = archive::read(path, manifest::FILE_NAME)?
+        .context("it has no manifest.json, so it is not a bundle; `svcnet bundle` creates one")?;
     let manifest: Manifest = serde_json::from_slice(&content)
         .context("its manifest.json is invalid (`svcnet bundle` creates a new bundle)")?;
+
     ensure!(
         manifest.architecture == architecture,
         "it is for {}, not {architecture}; use {}",
@@ -67,6 +67,7 @@ pub(crate) fn write(path: &Path, manifest: &Manifest, notice: &str, directory: &
             &mut text.as_bytes(),
         )?;
     }
+
     for release in Component::ALL
         .iter()
         .filter_map(|component| manifest.get(*component))
@@ -76,6 +77,7 @@ pub(crate) fn write(path: &Path, manifest: &Manifest, notice: &str, directory: &
             append(&mut archive, name, EXECUTABLE, program.size, &mut file)?;
         }
     }
+
     archive.into_inner()?.finish()?.sync_all()
 }
 

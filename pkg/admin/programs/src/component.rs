@@ -40,8 +40,9 @@ impl Component {
     }
 
     pub(crate) fn of_program(name: &str) -> Option<Self> {
-        let mut all = Self::ALL.into_iter();
-        all.find(|component| component.programs().contains(&name))
+        Self::ALL
+            .into_iter()
+            .find(|component| component.programs().contains(&name))
     }
 
     pub(crate) fn pinned_version(self) -> &'static str {

@@ -89,7 +89,8 @@ impl Directory {
     /// The path of a program through the link `current`, if the current set has it.
     pub fn program(&self, name: &str) -> Option<PathBuf> {
         Component::of_program(name)?;
-        Some(self.0.join(CURRENT).join(name)).filter(|path| path.is_file())
+        let path = self.0.join(CURRENT).join(name);
+        if path.is_file() { Some(path) } else { None }
     }
 
     /// Makes a set the current one, atomically and durably. With `None`, no set is current.
@@ -205,11 +206,14 @@ impl Set {
 
     /// Whether all files match their checksums.
     pub(crate) fn is_intact(&self) -> bool {
-        let mut programs = self.releases.values().flat_map(|(release, _)| &release.programs);
-        programs.all(|(name, expected)| {
-            let found = File::open(self.path.join(name)).and_then(Fingerprint::read);
-            found.is_ok_and(|found| found == *expected)
-        })
+        self.releases
+            .values()
+            .flat_map(|(release, _)| &release.programs)
+            .all(|(name, expected)| {
+                File::open(self.path.join(name))
+                    .and_then(Fingerprint::read)
+                    .is_ok_and(|found| found == *expected)
+            })
     }
 }
 

@@ -70,6 +70,7 @@ impl Offer {
         if directory.set(&self.id).is_ok_and(|set| set.is_intact()) {
             return Ok(self.id.clone());
         }
+
         let target = directory.set_path(&self.id);
         let scratch = Scratch::beside(&target)?;
         let staged = scratch.path();
@@ -88,6 +89,7 @@ impl Offer {
             .map_err(|error| write_failed(&path, &error))?;
         set_mode(&path, svcnet_files::READABLE)?;
         set_mode(staged, EXECUTABLE)?;
+
         directory.remove_set(&self.id)?;
         svcnet_files::rename(staged, &target).map_err(|error| write_failed(&target, &error))?;
         Ok(self.id.clone())
@@ -123,6 +125,7 @@ impl Offer {
         if let Some(bundle) = bundle {
             bundle.copy(self.architecture, &bundled, directory).await?;
         }
+
         Ok(releases)
     }
 }
@@ -143,9 +146,11 @@ impl fmt::Display for Offer {
             by_origin.entry(part.origin()).or_default().push(name);
         }
 
-        let groups = by_origin.iter();
-        let groups = groups.map(|(origin, names)| format!("{} from {origin}", names.join(", ")));
-        f.write_str(&groups.collect::<Vec<_>>().join("; "))
+        let groups: Vec<String> = by_origin
+            .iter()
+            .map(|(origin, names)| format!("{} from {origin}", names.join(", ")))
+            .collect();
+        f.write_str(&groups.join("; "))
     }
 }
 
@@ -229,6 +234,7 @@ impl Origin {
                 sink::remove(&file)?;
             }
         }
+
         Ok(())
     }
 }

@@ -24,8 +24,8 @@ pub(crate) async fn version(directory: &Path, name: &str) -> anyhow::Result<Opti
         .stdin(Stdio::null())
         .kill_on_drop(true);
 
-    let output = tokio::time::timeout(TIMEOUT, command.output()).await;
-    let output = output
+    let output = tokio::time::timeout(TIMEOUT, command.output())
+        .await
         .context("it does not exit")?
         .map_err(|error| match error.kind() {
             ErrorKind::NotFound => anyhow!("it needs a dynamic loader that this host lacks"),
@@ -33,9 +33,9 @@ pub(crate) async fn version(directory: &Path, name: &str) -> anyhow::Result<Opti
             _ => error.into(),
         })?;
 
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    let complaint = complaint.lines().next().unwrap_or_default();
-    ensure!(output.status.success(), "{complaint} ({})", output.status);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let message = stderr.lines().next().unwrap_or_default();
+    ensure!(output.status.success(), "{message} ({})", output.status);
     Ok(find_version(&String::from_utf8_lossy(&output.stdout)))
 }
 

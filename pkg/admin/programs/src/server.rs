@@ -77,8 +77,9 @@ impl Server {
     /// The binary of the server's version, for this host's architecture.
     pub async fn binary(&self, is_core: bool) -> anyhow::Result<BinaryOffer> {
         let name = binary_name(Architecture::host()?, is_core);
-        let offer = self.get_json(&format!("binaries/{name}")).await;
-        offer.with_context(|| format!("cannot get {name} from the server"))
+        self.get_json(&format!("binaries/{name}"))
+            .await
+            .with_context(|| format!("cannot get {name} from the server"))
     }
 
     /// Downloads and verifies a binary, and then puts it at `to` with mode 0755.
@@ -102,8 +103,8 @@ impl Server {
 
     /// `None` if the server is too old to offer programs.
     pub(crate) async fn runtime(&self, architecture: Architecture) -> anyhow::Result<Option<RuntimeOffer>> {
-        let offer = unless_missing(self.get_json(&format!("runtime/{architecture}")).await);
-        offer.context("cannot get the list of programs from the server")
+        unless_missing(self.get_json(&format!("runtime/{architecture}")).await)
+            .context("cannot get the list of programs from the server")
     }
 
     /// Downloads a file, and verifies it if its fingerprint is known.
@@ -150,6 +151,7 @@ impl Server {
         if code.is_success() {
             return Ok(response);
         }
+
         let status: Status =
             serde_json::from_slice(&transfer::read_small(response).await?).unwrap_or_default();
         match code {
@@ -165,8 +167,9 @@ impl Server {
 
     async fn send(&self, path: &str) -> anyhow::Result<Response> {
         let request = Request::get(format!("{PATH}{path}")).body(kube::client::Body::empty())?;
-        let response = unless_stalled(self.client.send(request)).await?;
-        let response = response.map_err(|error| anyhow!(svcnet_runtime::reason(&error)))?;
+        let response = unless_stalled(self.client.send(request))
+            .await?
+            .map_err(|error| anyhow!(svcnet_runtime::reason(&error)))?;
         Ok(response.map(|body| body.map_err(Into::into).boxed_unsync()))
     }
 }
@@ -186,7 +189,8 @@ fn unless_missing<T>(result: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
 
 fn server_url(text: &str) -> anyhow::Result<Uri> {
     if let Ok(url) = text.parse::<Uri>()
-        && let (Some("https"), Some(host)) = (url.scheme_str(), url.host())
+        && url.scheme_str() == Some("https")
+        && let Some(host) = url.host()
     {
         return Ok(format!("https://{host}:{}", url.port_u16().unwrap_or(API_PORT)).parse()?);
     }

@@ -23,9 +23,11 @@ pub(crate) fn command(offer: &JoinOffer, token: &str, node: Option<&str>) -> Str
         quote(ON_FAILURE),
     );
 
-    let name = node.into_iter().flat_map(|node| ["--node-name", node]);
-    for word in offer.flags.iter().map(String::as_str).chain(name) {
-        line += &format!(" {}", quote(word));
+    for flag in &offer.flags {
+        line += &format!(" {}", quote(flag));
+    }
+    if let Some(node) = node {
+        line += &format!(" --node-name {}", quote(node));
     }
     line
 }

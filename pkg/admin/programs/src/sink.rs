@@ -33,9 +33,12 @@ pub(crate) struct Scratch {
 
 impl Sink {
     pub(crate) fn create(path: &Path, size_max: u64) -> anyhow::Result<Self> {
-        let mut options = OpenOptions::new();
-        options.write(true).create_new(true).mode(svcnet_files::PRIVATE);
-        let file = options.open(path).map_err(|error| write_failed(path, &error))?;
+        let file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(svcnet_files::PRIVATE)
+            .open(path)
+            .map_err(|error| write_failed(path, &error))?;
         Ok(Self::new(file, path, size_max))
     }
 
@@ -64,8 +67,9 @@ impl Sink {
         self.admit(self.size)?;
 
         self.hasher.update(bytes);
-        let written = self.file.write_all(bytes);
-        written.map_err(|error| write_failed(&self.path, &error))
+        self.file
+            .write_all(bytes)
+            .map_err(|error| write_failed(&self.path, &error))
     }
 
     /// Writes all of `content`. `read_failure` is the context of an error in reading it.
@@ -80,8 +84,9 @@ impl Sink {
     }
 
     pub(crate) fn finish(self) -> anyhow::Result<Fingerprint> {
-        let synced = self.file.sync_all();
-        synced.map_err(|error| write_failed(&self.path, &error))?;
+        self.file
+            .sync_all()
+            .map_err(|error| write_failed(&self.path, &error))?;
         Ok(Fingerprint {
             sha256: Checksum::finish(self.hasher),
             size: self.size,
@@ -94,19 +99,27 @@ impl Scratch {
     /// process has left.
     pub(crate) fn beside(target: &Path) -> anyhow::Result<Self> {
         let path = svcnet_files::draft(&std::path::absolute(target)?);
-        let missing = path.ancestors().skip(1).take_while(|parent| !parent.exists());
+        let created_parents = path
+            .ancestors()
+            .skip(1)
+            .take_while(|parent| !parent.exists())
+            .map(Path::to_path_buf)
+            .collect();
         let scratch = Self {
-            created_parents: missing.map(Path::to_path_buf).collect(),
             path,
+            created_parents,
         };
 
         for parent in scratch.created_parents.iter().rev() {
             fs::create_dir(parent).map_err(|error| write_failed(parent, &error))?;
             set_mode(parent, EXECUTABLE)?;
         }
+
         remove(&scratch.path)?;
-        let created = DirBuilder::new().mode(0o700).create(&scratch.path);
-        created.map_err(|error| write_failed(&scratch.path, &error))?;
+        DirBuilder::new()
+            .mode(0o700)
+            .create(&scratch.path)
+            .map_err(|error| write_failed(&scratch.path, &error))?;
         Ok(scratch)
     }
 
@@ -127,9 +140,9 @@ impl Drop for Scratch {
 
 /// Sets a mode durably, whatever the umask.
 pub(crate) fn set_mode(path: &Path, mode: u32) -> anyhow::Result<()> {
-    let changed = fs::set_permissions(path, Permissions::from_mode(mode));
-    let synced = changed.and_then(|()| File::open(path)?.sync_all());
-    synced.map_err(|error| write_failed(path, &error))
+    fs::set_permissions(path, Permissions::from_mode(mode))
+        .and_then(|()| File::open(path)?.sync_all())
+        .map_err(|error| write_failed(path, &error))
 }
 
 /// Removes a file, a symbolic link or a directory, if it exists.

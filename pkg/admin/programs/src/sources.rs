@@ -52,7 +52,7 @@ impl Sources {
     /// Replaces upstream's servers. An empty URL means no mirror.
     #[must_use]
     pub fn with_mirror(mut self, url: String) -> Self {
-        self.mirror = Some(url).filter(|url| !url.trim().is_empty());
+        self.mirror = if url.trim().is_empty() { None } else { Some(url) };
         self
     }
 
@@ -65,6 +65,7 @@ impl Sources {
         if wanted.is_empty() {
             return Ok(Choice::Keep { warning: None });
         }
+
         let architecture = Architecture::host()?;
         let layout = Layout::new(architecture, self.mirror.as_deref())?;
 
@@ -113,11 +114,14 @@ impl Sources {
 /// The URLs of upstream's release files or of their copies on a mirror, each followed by its checksum file.
 pub fn release_urls(architecture: Architecture, mirror: Option<&str>) -> anyhow::Result<Vec<String>> {
     let layout = Layout::new(architecture, mirror)?;
-    let locations = Component::ALL.map(|component| layout.locate(component));
-    Ok(locations
-        .into_iter()
-        .flat_map(|file| [file.url, file.checksum_url])
-        .collect())
+
+    let mut urls = Vec::new();
+    for component in Component::ALL {
+        let location = layout.locate(component);
+        urls.push(location.url);
+        urls.push(location.checksum_url);
+    }
+    Ok(urls)
 }
 
 /// Downloads and verifies all components, and writes them to a bundle. It runs none of them, so it works for
@@ -136,10 +140,11 @@ pub async fn write_bundle(
         "{} is not a regular file; give the name of one",
         path.display()
     );
+
     let scratch = Scratch::beside(path)?;
-    let parts = published(layout, &Component::ALL).await;
-    let parts =
-        parts.map_err(|error| anyhow!("{error:#}; check the network, HTTPS_PROXY and --runtime-mirror"))?;
+    let parts = published(layout, &Component::ALL)
+        .await
+        .map_err(|error| anyhow!("{error:#}; check the network, HTTPS_PROXY and --runtime-mirror"))?;
 
     let mut manifest = Manifest::new(architecture);
     for (component, release) in Offer::new(architecture, parts).obtain(scratch.path()).await? {
@@ -152,6 +157,7 @@ pub async fn write_bundle(
          (LGPL-2.1) in runc. The projects publish the sources and licences with these releases:\n\n{}\n",
         release_urls(architecture, None)?.join("\n")
     );
+
     let draft = scratch.path().join(bundle::file_name(architecture));
     bundle::write(&draft, &manifest, &notice, scratch.path())
         .and_then(|()| svcnet_files::rename(&draft, path))
@@ -171,8 +177,8 @@ fn offered_by_bundle(
     let manifest = bundle::read_manifest(path, architecture)?;
     let mut offered = Offered::new();
     for &component in wanted {
-        let release = manifest.get(component);
-        let release = release
+        let release = manifest
+            .get(component)
             .with_context(|| format!("it lacks {component}; `svcnet bundle` creates a complete one"))?;
         offered.insert(component, (Origin::Bundle(path.to_path_buf()), release));
     }

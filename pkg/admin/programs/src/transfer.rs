@@ -33,20 +33,26 @@ struct Progress {
 /// Awaits one step of an exchange with a peer that may hang.
 pub(crate) async fn unless_stalled<T>(step: impl Future<Output = T>) -> anyhow::Result<T> {
     let seconds = STALL_TIMEOUT.as_secs();
-    let result = timeout(STALL_TIMEOUT, step).await;
-    result.map_err(|_| anyhow!("the peer has stalled for {seconds} s; check the network and try again"))
+    timeout(STALL_TIMEOUT, step)
+        .await
+        .map_err(|_| anyhow!("the peer has stalled for {seconds} s; check the network and try again"))
 }
 
 pub(crate) async fn read_small(response: Response) -> anyhow::Result<Bytes> {
-    let body = unless_stalled(Limited::new(response.into_body(), SMALL_BYTES_MAX).collect()).await?;
-    let body = body.map_err(|error| anyhow!(error));
-    Ok(body.context("cannot read the response")?.to_bytes())
+    let limited = Limited::new(response.into_body(), SMALL_BYTES_MAX);
+    let body = unless_stalled(limited.collect())
+        .await?
+        .map_err(|error| anyhow!(error))
+        .context("cannot read the response")?;
+    Ok(body.to_bytes())
 }
 
 /// Streams a body to a file. `name` describes it to the user.
 pub(crate) async fn save(response: Response, mut sink: Sink, name: &str) -> anyhow::Result<Fingerprint> {
-    let length = response.headers().get(CONTENT_LENGTH);
-    let size: Option<u64> = length.and_then(|length| length.to_str().ok()?.parse().ok());
+    let size: Option<u64> = response
+        .headers()
+        .get(CONTENT_LENGTH)
+        .and_then(|length| length.to_str().ok()?.parse().ok());
     sink.admit(size.unwrap_or(0))?;
 
     let mut progress = Progress::start(name, size);

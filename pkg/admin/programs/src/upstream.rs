@@ -134,6 +134,7 @@ impl Upstream {
         } else {
             [(component.to_string(), file)].into()
         };
+
         Ok(Release {
             version: Some(component.pinned_version().to_string()),
             pinned: None,

@@ -115,8 +115,9 @@ impl Downloader {
 /// Parses an `http` or `https` URL without credentials.
 pub(crate) fn parse_url(text: &str) -> anyhow::Result<Uri> {
     let url: Uri = text.parse().context("the URL is invalid")?;
-    let (Some("http" | "https"), Some(authority)) = (url.scheme_str(), url.authority()) else {
-        bail!("the URL must start with https:// or http://");
+    let authority = match url.authority() {
+        Some(authority) if matches!(url.scheme_str(), Some("http" | "https")) => authority,
+        _ => bail!("the URL must start with https:// or http://"),
     };
     ensure!(
         !authority.as_str().contains('@'),
@@ -154,10 +155,10 @@ async fn connect(url: &Uri) -> anyhow::Result<TcpStream> {
     let host = host(url);
     let addresses: Vec<SocketAddr> = match host.parse() {
         Ok(address) => vec![SocketAddr::new(address, 0)],
-        Err(_) => {
-            let found = svcnet_runtime::resolve::lookup(host).await;
-            found.with_context(|| format!("cannot resolve {host}"))?.collect()
-        }
+        Err(_) => svcnet_runtime::resolve::lookup(host)
+            .await
+            .with_context(|| format!("cannot resolve {host}"))?
+            .collect(),
     };
 
     let mut failure = anyhow!("it has no address");

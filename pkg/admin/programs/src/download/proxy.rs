@@ -47,14 +47,16 @@ impl Proxies {
 
         // Loopback addresses would refer to the proxy's own host.
         let list = self.exceptions.as_deref().unwrap_or_default();
-        let mut exceptions = list.split([',', ' ']).chain(["localhost", "127.0.0.0/8", "::1"]);
-        if exceptions.any(|exception| is_exempt(url, exception)) {
+        let is_direct = list
+            .split([',', ' '])
+            .chain(["localhost", "127.0.0.0/8", "::1"])
+            .any(|exception| is_exempt(url, exception));
+        if is_direct {
             return Ok(None);
         }
 
-        let proxy = Proxy::parse(value);
-        let proxy =
-            proxy.with_context(|| format!("{name} must have the form http://[USER:PASSWORD@]HOST:PORT"))?;
+        let proxy = Proxy::parse(value)
+            .with_context(|| format!("{name} must have the form http://[USER:PASSWORD@]HOST:PORT"))?;
         Ok(Some(proxy))
     }
 }
@@ -86,12 +88,14 @@ impl Proxy {
 
 /// Returns a variable that is not empty, by its name in upper or lower case.
 fn variable(environment: &impl Fn(&str) -> Option<String>, name: &str) -> Option<String> {
-    let values = [environment(name), environment(&name.to_lowercase())];
-    let value = values
-        .into_iter()
-        .flatten()
-        .find(|value| !value.trim().is_empty())?;
-    Some(value.trim().to_string())
+    for name in [name, &name.to_lowercase()] {
+        if let Some(value) = environment(name)
+            && !value.trim().is_empty()
+        {
+            return Some(value.trim().to_string());
+        }
+    }
+    None
 }
 
 /// Whether an entry of `NO_PROXY` matches: `*`, a network, or an address or domain with an optional port. A

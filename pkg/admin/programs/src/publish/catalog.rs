@@ -53,13 +53,17 @@ pub(crate) struct Catalog {
 impl Catalog {
     pub(crate) fn of_host(releases: PathBuf, is_core: bool) -> Self {
         let path = std::env::var_os("PATH").unwrap_or_default();
-        let directories = std::env::split_paths(&path).chain(USUAL_DIRECTORIES.map(PathBuf::from));
+        let search_path = std::env::split_paths(&path)
+            .chain(USUAL_DIRECTORIES.map(PathBuf::from))
+            .filter(|directory| directory.is_absolute())
+            .collect();
+
         Self {
             is_core,
             running_binary: RUNNING_BINARY.into(),
             installed: Directory::standard(),
             releases,
-            search_path: directories.filter(|directory| directory.is_absolute()).collect(),
+            search_path,
             fingerprints: Mutex::default(),
         }
     }
@@ -83,6 +87,7 @@ impl Catalog {
             );
             return Err(ApiError::new(Reason::Conflict, why));
         }
+
         Ok(BinaryOffer {
             name: name.to_string(),
             version: VERSION.to_string(),
@@ -123,6 +128,7 @@ impl Catalog {
                 offer.programs.insert(component, release);
             }
         }
+
         Ok(offer)
     }
 
@@ -173,8 +179,9 @@ impl Catalog {
         if !is_own(architecture) {
             return Ok(None);
         }
-        let set = self.installed.current();
-        set.map_err(|error| ApiError::new(Reason::Conflict, format!("on the server, {error:#}")))
+        self.installed
+            .current()
+            .map_err(|error| ApiError::new(Reason::Conflict, format!("on the server, {error:#}")))
     }
 
     fn host_release(&self, component: Component) -> Result<Option<Release>, ApiError> {
@@ -193,8 +200,12 @@ impl Catalog {
     /// Finds a program that can work on another host. A wrapper script cannot, nor can a link to another
     /// program, as snap and k3s install them.
     fn host_program(&self, name: &str) -> Option<PathBuf> {
-        let mut candidates = self.search_path.iter().map(|directory| directory.join(name));
-        let path = fs::canonicalize(candidates.find(|path| path.is_file())?).ok()?;
+        let found = self
+            .search_path
+            .iter()
+            .map(|directory| directory.join(name))
+            .find(|path| path.is_file())?;
+        let path = fs::canonicalize(found).ok()?;
 
         let mut magic = [0; 4];
         File::open(&path).ok()?.read_exact(&mut magic).ok()?;
@@ -224,6 +235,7 @@ impl Catalog {
         {
             return Ok(fingerprint.clone());
         }
+
         let fingerprint = Fingerprint::read(file).map_err(|error| unreadable(path, &error))?;
         known.insert(path.to_path_buf(), (stamp, fingerprint.clone()));
         Ok(fingerprint)
