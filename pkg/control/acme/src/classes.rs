@@ -3,6 +3,7 @@
 
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::api::DynamicObject;
+use serde_json::Value;
 use svcnet_api::ingress_class::{self, Owner};
 use svcnet_api::types::ObjectKey;
 use svcnet_api::{Fields as _, gateway};
@@ -40,6 +41,7 @@ impl Class {
             .annotations
             .as_ref()
             .and_then(|all| all.get(ANNOTATION_CLASS));
+
         match (named, annotated) {
             (Some(name), _) => Self::Ingress(name),
             (None, Some(name)) => Self::Annotated(name.clone()),
@@ -48,7 +50,7 @@ impl Class {
     }
 
     pub(crate) fn of_gateway(gateway: &DynamicObject) -> Self {
-        Self::Gateway(gateway.data["spec"].text("gatewayClassName").to_string())
+        Self::Gateway(spec(gateway).text("gatewayClassName").to_string())
     }
 }
 
@@ -60,13 +62,17 @@ impl Classes {
     /// Returns the number of changes.
     pub(crate) fn observe_ingress_classes(&mut self, change: Change<IngressClass>) -> usize {
         let updates = self.of_ingresses.take(change, |class| {
-            let default = class
+            if ingress_class::owner(class) != Owner::BuiltIn {
+                return None;
+            }
+
+            let is_default = class
                 .metadata
                 .annotations
                 .as_ref()
-                .and_then(|all| all.get(ANNOTATION_DEFAULT));
-            (ingress_class::owner(class) == Owner::BuiltIn)
-                .then_some(default.is_some_and(|value| value == "true"))
+                .and_then(|all| all.get(ANNOTATION_DEFAULT))
+                .is_some_and(|value| value == "true");
+            Some(is_default)
         });
         updates.len()
     }
@@ -74,7 +80,10 @@ impl Classes {
     /// Returns the number of changes.
     pub(crate) fn observe_gateway_classes(&mut self, change: Change<DynamicObject>) -> usize {
         let updates = self.of_gateways.take(change, |class| {
-            (class.data["spec"].text("controllerName") == gateway::CONTROLLER).then_some(())
+            if spec(class).text("controllerName") != gateway::CONTROLLER {
+                return None;
+            }
+            Some(())
         });
         updates.len()
     }
@@ -87,4 +96,9 @@ impl Classes {
             Class::Gateway(name) => self.of_gateways.get(&ObjectKey::new("", name)).is_some(),
         }
     }
+}
+
+/// The `spec` of a Gateway API object; `null` if it has none.
+pub(crate) fn spec(object: &DynamicObject) -> &Value {
+    object.data.get("spec").unwrap_or(&Value::Null)
 }

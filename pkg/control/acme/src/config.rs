@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use anyhow::{anyhow, ensure};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
@@ -17,21 +18,27 @@ pub struct Config {
 impl Config {
     /// Fails if the file has no certificate.
     pub fn new(email: &str, server: &str, ca_file: Option<&Path>) -> Result<Self, String> {
-        let read = |path: &Path| {
-            let all = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-            match all {
-                Ok(roots) if !roots.is_empty() => Ok(roots),
-                Ok(_) => Err(format!(
-                    "{} contains no certificate in PEM format",
-                    path.display()
-                )),
-                Err(error) => Err(format!("{}: {error}", path.display())),
-            }
+        let roots = match ca_file {
+            Some(path) => read_roots(path).map_err(|error| error.to_string())?,
+            None => Vec::new(),
         };
+
         Ok(Self {
             email: email.to_string(),
             server: server.to_string(),
-            roots: ca_file.map(read).transpose()?.unwrap_or_default(),
+            roots,
         })
     }
+}
+
+fn read_roots(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
+    let roots = CertificateDer::pem_file_iter(path)
+        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+        .map_err(|error| anyhow!("{}: {error}", path.display()))?;
+    ensure!(
+        !roots.is_empty(),
+        "{} contains no certificate in PEM format",
+        path.display()
+    );
+    Ok(roots)
 }

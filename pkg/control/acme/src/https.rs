@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
 use http::header::{HOST, RETRY_AFTER};
 use http::{Request, Response, StatusCode};
@@ -13,6 +13,7 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::rt::TokioIo;
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
 use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimeParser;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName};
 use tokio::net::TcpStream;
@@ -44,9 +45,12 @@ impl Https {
         );
 
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+        let config = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
         Ok(Self {
-            tls: Arc::new(builder.with_root_certificates(roots).with_no_client_auth()).into(),
+            tls: Arc::new(config).into(),
             last: Arc::default(),
         })
     }
@@ -59,10 +63,11 @@ impl Https {
 
     async fn send(&self, mut request: Request<BodyWrapper<Bytes>>) -> anyhow::Result<Response<Full<Bytes>>> {
         let uri = request.uri().clone();
-        let authority = uri
-            .authority()
-            .filter(|_| uri.scheme_str() == Some("https"))
-            .context("not an https URL")?;
+        let authority = match uri.authority() {
+            Some(authority) if uri.scheme_str() == Some("https") => authority,
+            _ => bail!("not an https URL"),
+        };
+
         let host = authority.host().trim_matches(['[', ']']);
         let stream = connect(host, authority.port_u16().unwrap_or(443)).await?;
         let stream = self
@@ -94,13 +99,16 @@ impl HttpClient for Https {
         let this = self.clone();
         Box::pin(async move {
             let uri = request.uri().clone();
-            let sent = timeout(REQUEST_TIMEOUT, this.send(request)).await;
-            let response = sent.unwrap_or_else(|_| Err(anyhow!("no response within {REQUEST_TIMEOUT:?}")));
+            let response = timeout(REQUEST_TIMEOUT, this.send(request))
+                .await
+                .unwrap_or_else(|_| Err(anyhow!("no response within {REQUEST_TIMEOUT:?}")));
+
             let last = response
                 .as_ref()
                 .ok()
                 .map(|response| (response.status(), retry_at(response)));
             *this.last.lock().unwrap_or_else(PoisonError::into_inner) = last;
+
             response
                 .map(Into::into)
                 .map_err(|error| instant_acme::Error::Other(format!("{uri}: {error:#}").into()))
@@ -113,6 +121,7 @@ async fn connect(host: &str, port: u16) -> anyhow::Result<TcpStream> {
         Ok(address) => vec![SocketAddr::new(address, port)],
         Err(_) => svcnet_runtime::resolve::lookup(host).await?.collect(),
     };
+
     let mut last = anyhow!("{host} has no address");
     for mut address in addresses {
         address.set_port(port);
@@ -122,19 +131,17 @@ async fn connect(host: &str, port: u16) -> anyhow::Result<TcpStream> {
             Err(_) => anyhow!("the connection timed out"),
         };
     }
+
     Err(last)
 }
 
 /// The header has seconds or a date (RFC 9110, section 10.2.3).
 fn retry_at<B>(response: &Response<B>) -> Option<i64> {
     let text = response.headers().get(RETRY_AFTER)?.to_str().ok()?.trim();
-    match text.parse::<i64>() {
-        Ok(seconds) => Some(Timestamp::now().as_second().saturating_add(seconds)),
-        Err(_) => Some(
-            jiff::fmt::rfc2822::DateTimeParser::new()
-                .parse_timestamp(text)
-                .ok()?
-                .as_second(),
-        ),
+    if let Ok(seconds) = text.parse::<i64>() {
+        return Some(Timestamp::now().as_second().saturating_add(seconds));
     }
+
+    let time = DateTimeParser::new().parse_timestamp(text).ok()?;
+    Some(time.as_second())
 }

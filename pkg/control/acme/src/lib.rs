@@ -11,6 +11,7 @@ mod https;
 mod objects;
 mod order;
 mod plan;
+mod secret;
 mod view;
 
 use std::collections::BTreeMap;
@@ -83,23 +84,22 @@ fn time(seconds: i64) -> Timestamp {
     Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX)
 }
 
+async fn load_failures(objects: Objects) -> Failures {
+    let mut backoff = Backoff::default();
+    loop {
+        match objects.failures().await {
+            Ok(failures) => return failures,
+            Err(error) => {
+                let delay = backoff.failed_quietly("cannot start ACME, retrying", &error.reason);
+                tokio::time::sleep(delay).await;
+            }
+        }
+    }
+}
+
 impl Controller {
     async fn run(mut self, mut events: Events<Event>) {
-        let objects = self.objects.clone();
-        let loading = async move {
-            let mut backoff = Backoff::default();
-            loop {
-                match objects.failures().await {
-                    Ok(failures) => return failures,
-                    Err(error) => {
-                        tokio::time::sleep(
-                            backoff.failed_quietly("cannot start ACME, retrying", &error.reason),
-                        )
-                        .await
-                    }
-                }
-            }
-        };
+        let loading = load_failures(self.objects.clone());
         self.failures = self.observing(&mut events, loading).await;
 
         loop {
@@ -115,12 +115,16 @@ impl Controller {
                     .min_by_key(|(at, ..)| *at);
             }
 
-            if let Some((_, secret, request)) = next.filter(|(at, ..)| *at <= now()) {
+            if let Some((at, secret, request)) = next
+                && at <= now()
+            {
                 self.order(secret, request, &mut events).await;
                 continue;
             }
+
             let delay = next
                 .map(|(at, ..)| Duration::from_secs((at - now()).clamp(0, SLEEP_SECONDS_MAX).unsigned_abs()));
+
             let changed = async {
                 while let Some(event) = events.next().await {
                     if self.view.observe(event) {
@@ -133,6 +137,7 @@ impl Controller {
                 () = changed => {}
                 () = if_any(delay.map(tokio::time::sleep)) => {}
             }
+
             while let Some(Some(event)) = events.next().now_or_never() {
                 self.view.observe(event);
             }
@@ -152,14 +157,12 @@ impl Controller {
 
     fn forget_outdated_failures(&mut self, requests: &BTreeMap<ObjectKey, Request>) {
         let server = &self.config.server;
-        let is_needed = |(key, request): &(&ObjectKey, &Request)| {
-            renew_at(self.view.issued.get(key), &request.hosts, server) <= now()
-        };
         let needed: BTreeMap<String, &Request> = requests
             .iter()
-            .filter(is_needed)
+            .filter(|(key, request)| renew_at(self.view.issued.get(key), &request.hosts, server) <= now())
             .map(|(key, request)| (key.to_string(), request))
             .collect();
+
         self.failures.retain(|key, failure| {
             needed
                 .get(key)
@@ -176,26 +179,26 @@ impl Controller {
     }
 
     async fn order(&mut self, secret: &ObjectKey, request: &Request, events: &mut Events<Event>) {
-        let (name, config) = (secret.to_string(), self.config.clone());
+        let name = secret.to_string();
         let before = self.failures.get(&name).cloned();
-        let failure =
-            |error: &Error| Failure::new(error, (&request.hosts, &config.server), before.as_ref(), now());
-        let mut order = Order {
-            config: config.clone(),
+
+        let mut failures = self.failures.clone();
+        let interrupted = Error::new(Cause::Refused, "the server stopped during the order");
+        failures.insert(name.clone(), self.failure(&interrupted, request, before.as_ref()));
+        let order = Order {
+            config: self.config.clone(),
             objects: self.objects.clone(),
             secret: secret.clone(),
             hosts: request.hosts.clone(),
-            failures: self.failures.clone(),
+            failures,
         };
-        order.failures.insert(
-            name.clone(),
-            failure(&Error::new(Cause::Refused, "the server stopped during the order")),
-        );
 
         let result = self.observing(events, order.run(now()).boxed()).await;
-        let is_foreign = result.as_ref().is_err_and(|error| error.cause == Cause::Foreign);
         match result {
-            Ok(Outcome::Current(issued)) => return drop(self.view.issued.set(secret.clone(), Some(issued))),
+            Ok(Outcome::Current(issued)) => {
+                self.view.issued.set(secret.clone(), Some(issued));
+                return;
+            }
             Ok(Outcome::Issued(issued)) => {
                 let message = format!(
                     "Stored a certificate in the Secret {}, valid until {}",
@@ -209,42 +212,46 @@ impl Controller {
                     "issued a certificate"
                 );
                 metrics::counter!("svcnet_acme_orders_total", "result" => "issued").increment(1);
+
                 self.recorder
                     .normal(request.about.clone(), "CertificateIssued", message);
                 self.failures.remove(&name);
                 self.view.issued.set(secret.clone(), Some(issued));
             }
-            Err(error) => _ = self.failures.insert(name, failure(&error)),
-        }
-        if is_foreign {
-            return;
+            Err(error) => {
+                let failure = self.failure(&error, request, before.as_ref());
+                self.failures.insert(name, failure);
+                if error.cause == Cause::Foreign {
+                    return;
+                }
+            }
         }
 
         // Also removes the challenges. If it fails, they are harmless, and the next order replaces them.
-        let (objects, failures) = (self.objects.clone(), self.failures.clone());
+        let objects = self.objects.clone();
+        let failures = self.failures.clone();
         _ = self
             .observing(events, objects.publish(&failures, &[]).boxed())
             .await;
+
         if self.failures.contains_key(&secret.to_string()) {
             metrics::counter!("svcnet_acme_orders_total", "result" => "failed").increment(1);
         }
+    }
+
+    fn failure(&self, error: &Error, request: &Request, before: Option<&Failure>) -> Failure {
+        Failure::new(error, (&request.hosts, &self.config.server), before, now())
     }
 
     /// Each problem with its object, and the times to append to its cause.
     fn problems<'a>(&'a self, requests: &'a Requests) -> Vec<(&'a ObjectReference, Problem, String)> {
         let mut found = Vec::new();
         for (about, why) in &requests.skipped {
-            found.push((
-                about,
-                problem(
-                    ProblemId::AcmeSkipped,
-                    about,
-                    why,
-                    "correct it, or remove the annotation kubernetes.io/tls-acme",
-                ),
-                String::new(),
-            ));
+            let remedy = "correct it, or remove the annotation kubernetes.io/tls-acme";
+            let problem = problem(ProblemId::AcmeSkipped, about, why, remedy);
+            found.push((about, problem, String::new()));
         }
+
         for (secret, request) in &requests.by_secret {
             let Some(failure) = self.failures.get(&secret.to_string()) else {
                 continue;
@@ -254,70 +261,59 @@ impl Controller {
                 "no new certificate for the Secret {}: {}",
                 secret.name, failure.reason
             );
-            let expiry = self
-                .view
-                .issued
-                .get(secret)
-                .map(|issued| format!("; the current one expires at {}", time(issued.not_after)));
-            let times = format!(
-                "{}; next attempt at {}",
-                expiry.unwrap_or_default(),
-                time(failure.retry_at)
-            );
-            found.push((
-                &request.about,
-                problem(id, &request.about, &cause, remedy),
-                if id == ProblemId::AcmeSkipped {
-                    String::new()
-                } else {
-                    times
-                },
-            ));
+
+            let mut times = String::new();
+            if id != ProblemId::AcmeSkipped {
+                if let Some(issued) = self.view.issued.get(secret) {
+                    times += &format!("; the current one expires at {}", time(issued.not_after));
+                }
+                times += &format!("; next attempt at {}", time(failure.retry_at));
+            }
+            found.push((&request.about, problem(id, &request.about, &cause, remedy), times));
         }
+
         found.truncate(PROBLEMS_MAX);
         found
     }
 
     fn report(&mut self, requests: &Requests) {
-        let found = self.problems(requests);
-        // Logs and Events omit the times, so that a repeated failure appears once.
-        for (about, problem, _) in found
-            .iter()
-            .filter(|(_, problem, _)| !self.reported.contains(problem))
-        {
-            tracing::warn!(reason = problem.cause, "cannot get a certificate");
-            self.recorder.warning(
-                (*about).clone(),
-                "CertificateNotIssued",
-                format!("{}; {}", problem.cause, problem.remedy),
-            );
-        }
-        let reported = found.iter().map(|(_, problem, _)| problem.clone()).collect();
+        let mut reported = Vec::new();
+        let mut problems = Vec::new();
+        for (about, mut problem, times) in self.problems(requests) {
+            // Logs and Events omit the times, so that a repeated failure appears once.
+            if !self.reported.contains(&problem) {
+                tracing::warn!(reason = problem.cause, "cannot get a certificate");
+                let message = format!("{}; {}", problem.cause, problem.remedy);
+                self.recorder
+                    .warning(about.clone(), "CertificateNotIssued", message);
+            }
+            reported.push(problem.clone());
 
-        let problems = found.into_iter().map(|(_, mut problem, times)| {
             problem.cause += &times;
-            problem
-        });
-        let is_valid = |key: &&ObjectKey| {
-            self.view
-                .issued
-                .get(key)
-                .is_some_and(|issued| issued.not_after > now())
-        };
+            problems.push(problem);
+        }
+
+        let valid = requests
+            .by_secret
+            .keys()
+            .filter_map(|key| self.view.issued.get(key))
+            .filter(|issued| issued.not_after > now())
+            .count();
         let state = format!(
-            "certificates from {}: {} of {} valid",
+            "certificates from {}: {valid} of {} valid",
             self.config.server,
-            requests.by_secret.keys().filter(is_valid).count(),
             requests.by_secret.len()
         );
-        Feature::new(vec![state], problems.collect()).report(&self.context.health, COMPONENT);
+        Feature::new(vec![state], problems).report(&self.context.health, COMPONENT);
         self.reported = reported;
     }
 }
 
 fn problem(id: ProblemId, about: &ObjectReference, cause: &str, remedy: &str) -> Problem {
-    let [kind, namespace, name] =
-        [&about.kind, &about.namespace, &about.name].map(|field| field.as_deref().unwrap_or_default());
+    let kind = about.kind.as_deref().unwrap_or_default();
+    let namespace = about.namespace.as_deref().unwrap_or_default();
+    let name = about.name.as_deref().unwrap_or_default();
+
     let key = format!("{namespace}/{name}");
     Problem::new(id, (kind, &key), format!("{kind} {key}: {cause}"), remedy)
 }

@@ -74,17 +74,19 @@ impl Failure {
         now: i64,
     ) -> Self {
         let before = before.filter(|before| before.applies(hosts, server));
-        let (attempts, refusals) = before.map_or((0, 0), |before| (before.attempts, before.refusals));
-        let nth = |delays: [i64; 7], index: usize| delays[index.min(delays.len() - 1)];
+        let attempts = before.map_or(0, |before| before.attempts);
+        let refusals = before.map_or(0, |before| before.refusals);
+
         let delay = match (error.cause, error.retry_at) {
             (Cause::Foreign, _) => MINUTE,
-            (Cause::Refused, _) => nth(REFUSED_DELAYS, refusals),
+            (Cause::Refused, _) => nth_or_last(&REFUSED_DELAYS, refusals),
             (Cause::RateLimited, None) => HOUR,
             (Cause::RateLimited | Cause::Unavailable, retry_at) => {
                 let requested = retry_at.map_or(0, |at| at.saturating_sub(now).min(RETRY_AFTER_MAX));
-                requested.max(nth(UNAVAILABLE_DELAYS, attempts))
+                requested.max(nth_or_last(&UNAVAILABLE_DELAYS, attempts))
             }
         };
+
         Self {
             hosts: hosts.clone(),
             server: server.to_string(),
@@ -105,6 +107,10 @@ impl Failure {
     pub(crate) fn delays_until(&self, now: i64) -> i64 {
         if self.at > now { now } else { self.retry_at }
     }
+}
+
+fn nth_or_last(delays: &[i64], index: usize) -> i64 {
+    delays[index.min(delays.len() - 1)]
 }
 
 /// When a Secret needs a new certificate: when a third of the lifetime remains, as Let's Encrypt recommends.

@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
@@ -20,19 +18,10 @@ use svcnet_runtime::controller::{Events, changes};
 use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope, WholeObject};
 use x509_parser::extensions::GeneralName;
 
-use crate::classes::{Class, Classes};
+use crate::classes::{Class, Classes, spec};
+use crate::secret::{CERT_MANAGER, LABEL_MANAGED, Secret};
 
 const ANNOTATION_REQUEST: &str = "kubernetes.io/tls-acme";
-/// Marks the Secrets that svcnet may overwrite.
-pub(crate) const LABEL_MANAGED: &str = "svcnet.io/acme";
-/// The directory URL of the CA that issued a Secret's certificate.
-pub(crate) const ANNOTATION_SERVER: &str = "svcnet.io/acme-server";
-/// With these, cert-manager handles an Ingress, a Gateway or a Secret.
-const CERT_MANAGER: [&str; 3] = [
-    "cert-manager.io/issuer",
-    "cert-manager.io/cluster-issuer",
-    "cert-manager.io/certificate-name",
-];
 /// Let's Encrypt's limit for one certificate.
 const HOSTS_MAX: usize = 100;
 
@@ -99,8 +88,8 @@ pub(crate) struct Issued {
     pub(crate) not_after: i64,
 }
 
-pub(crate) fn subscribe(informers: &Informers) -> Events<Event> {
-    let scope = |group, kind, plural| Scope {
+fn scope(group: &'static str, kind: &'static str, plural: &'static str) -> Scope {
+    Scope {
         resource: Some(ResourceName {
             group,
             version: "v1",
@@ -108,28 +97,26 @@ pub(crate) fn subscribe(informers: &Informers) -> Events<Event> {
             plural,
         }),
         ..Scope::default()
-    };
+    }
+}
+
+pub(crate) fn subscribe(informers: &Informers) -> Events<Event> {
     let secrets = Scope {
         labels: Some(format!("{LABEL_MANAGED}=true")),
         ..scope("", "Secret", "secrets")
     };
-    let all = [
+
+    let gateways = scope(GROUP_GATEWAY, "Gateway", "gateways");
+    let gateway_classes = scope(GROUP_GATEWAY, "GatewayClass", "gatewayclasses");
+
+    Events::from_iter([
         changes(informers, Scope::default(), Event::Ingress),
-        changes(
-            informers,
-            scope(GROUP_GATEWAY, "Gateway", "gateways"),
-            Event::Gateway,
-        ),
+        changes(informers, gateways, Event::Gateway),
         changes(informers, secrets, Event::Secret),
         changes(informers, Scope::default(), Event::IngressClass),
-        changes(
-            informers,
-            scope(GROUP_GATEWAY, "GatewayClass", "gatewayclasses"),
-            Event::GatewayClass,
-        ),
+        changes(informers, gateway_classes, Event::GatewayClass),
         Tracker::subscribe(informers).map(Event::Names).boxed(),
-    ];
-    all.into_iter().collect()
+    ])
 }
 
 impl View {
@@ -149,7 +136,9 @@ impl View {
             Event::Gateway(change) => self.gateways.take(change, Requester::of_gateway).len(),
             Event::Secret(change) => self
                 .issued
-                .take(change, |secret| Issued::of(&serde_json::to_value(secret).ok()?))
+                .take(change, |secret| {
+                    Issued::of(&Secret(serde_json::to_value(secret).ok()?))
+                })
                 .len(),
             Event::IngressClass(change) => self.classes.observe_ingress_classes(change),
             Event::GatewayClass(change) => self.classes.observe_gateway_classes(change),
@@ -163,6 +152,7 @@ impl View {
         if !self.is_synced() {
             return None;
         }
+
         let holders = self.names.update();
         if !holders.is_recorded() {
             return None;
@@ -173,19 +163,19 @@ impl View {
     fn entitled(&self, check: impl Fn(&str, &Claimant) -> Result<(), Obstacle>) -> Requests {
         let ingresses = self.ingresses.iter().map(|entry| (Kind::Ingress, entry));
         let gateways = self.gateways.iter().map(|entry| (Kind::Gateway, entry));
+
         let mut requests = Requests::default();
         let mut pending = BTreeSet::new();
+
         for (kind, (key, requester)) in ingresses.chain(gateways) {
             let about = &requester.about;
             if !self.classes.is_served(&requester.class) {
-                requests
-                    .skipped
-                    .push((about.clone(), "svcnet does not serve its class".to_string()));
+                requests.skip(about, "svcnet does not serve its class".to_string());
                 continue;
             }
-            requests
-                .skipped
-                .extend(requester.skipped.iter().map(|why| (about.clone(), why.clone())));
+            for why in &requester.skipped {
+                requests.skip(about, why.clone());
+            }
 
             let claimant = Claimant::new(kind, key.clone());
             for (name, hosts) in &requester.secrets {
@@ -193,10 +183,9 @@ impl View {
                 match hosts.iter().try_for_each(|host| check(host, &claimant)) {
                     Ok(()) => requests.add(secret, hosts, about),
                     Err(Obstacle::Pending) => _ = pending.insert(secret),
-                    Err(Obstacle::Refused(why)) => requests.skipped.push((
-                        about.clone(),
-                        format!("no certificate for the Secret {name}: {why}"),
-                    )),
+                    Err(Obstacle::Refused(why)) => {
+                        requests.skip(about, format!("no certificate for the Secret {name}: {why}"));
+                    }
                 }
             }
         }
@@ -227,6 +216,10 @@ impl Requests {
         });
         request.hosts.extend(hosts.iter().cloned());
     }
+
+    fn skip(&mut self, about: &ObjectReference, why: String) {
+        self.skipped.push((about.clone(), why));
+    }
 }
 
 impl Requester {
@@ -234,7 +227,11 @@ impl Requester {
         let annotations = meta.annotations.as_ref()?;
         let is_requested = annotations.get(ANNOTATION_REQUEST)?.eq_ignore_ascii_case("true");
         let is_delegated = CERT_MANAGER.iter().any(|name| annotations.contains_key(*name));
-        (is_requested && !is_delegated && meta.deletion_timestamp.is_none()).then(|| Self {
+        if !is_requested || is_delegated || meta.deletion_timestamp.is_some() {
+            return None;
+        }
+
+        Some(Self {
             about: ObjectReference {
                 api_version: Some(api_version),
                 kind: Some(kind.to_string()),
@@ -256,6 +253,7 @@ impl Requester {
             "Ingress",
             Class::of_ingress(ingress),
         )?;
+
         for (index, tls) in ingress.spec.as_ref()?.tls.iter().flatten().enumerate() {
             let hosts = tls.hosts.iter().flatten().map(String::as_str);
             requester.add(
@@ -264,6 +262,7 @@ impl Requester {
                 hosts,
             );
         }
+
         Some(requester.or_skipped("spec.tls is empty: list the hosts and a secretName there"))
     }
 
@@ -274,36 +273,45 @@ impl Requester {
             "Gateway",
             Class::of_gateway(gateway),
         )?;
-        for (index, listener) in gateway.data["spec"].list("listeners").iter().enumerate() {
-            let (path, tls) = (format!("spec.listeners[{index}]"), &listener["tls"]);
-            let Some(secret) = tls
-                .list("certificateRefs")
-                .first()
-                .filter(|_| tls.text("mode") != "Passthrough")
-            else {
-                continue;
-            };
-            // A ReferenceGrant allows reading a Secret, not writing it.
-            let is_foreign = secret["namespace"]
-                .as_str()
-                .is_some_and(|other| Some(other) != gateway.metadata.namespace.as_deref());
-            if is_foreign || !["", "Secret"].contains(&secret.text("kind")) {
-                requester.skipped.push(format!(
-                    "{path}: the certificate must be a Secret in the Gateway's namespace"
-                ));
-            } else {
-                requester.add(
-                    &path,
-                    secret.text("name"),
-                    listener["hostname"].as_str().into_iter(),
-                );
-            }
+
+        for (index, listener) in spec(gateway).list("listeners").iter().enumerate() {
+            let path = format!("spec.listeners[{index}]");
+            requester.add_listener(&path, listener, gateway.metadata.namespace.as_deref());
         }
+
         Some(requester.or_skipped("no listener has tls.certificateRefs: add one, with a hostname"))
+    }
+
+    fn add_listener(&mut self, path: &str, listener: &Value, namespace: Option<&str>) {
+        let Some(tls) = listener.get("tls") else {
+            return;
+        };
+        if tls.text("mode") == "Passthrough" {
+            return;
+        }
+        let Some(secret) = tls.list("certificateRefs").first() else {
+            return;
+        };
+
+        // A ReferenceGrant allows reading a Secret, not writing it.
+        let is_foreign = secret
+            .get("namespace")
+            .and_then(Value::as_str)
+            .is_some_and(|other| Some(other) != namespace);
+        if is_foreign || !matches!(secret.text("kind"), "" | "Secret") {
+            self.skipped.push(format!(
+                "{path}: the certificate must be a Secret in the Gateway's namespace"
+            ));
+            return;
+        }
+
+        let hostname = listener.get("hostname").and_then(Value::as_str);
+        self.add(path, secret.text("name"), hostname.into_iter());
     }
 
     fn add<'a>(&mut self, path: &str, secret: &str, hosts: impl Iterator<Item = &'a str>) {
         let hosts: Hosts = hosts.map(str::to_ascii_lowercase).collect();
+
         // A certificate for only some of the hosts would be served for all of them.
         let obstacle = match hosts.iter().find(|host| host.contains('*')) {
             Some(wildcard) => format!("HTTP-01 cannot validate the wildcard {wildcard}: list each host"),
@@ -316,8 +324,12 @@ impl Requester {
             None if hosts.len() > HOSTS_MAX => {
                 format!("it has more than {HOSTS_MAX} hosts: use several Secrets")
             }
-            None => return self.secrets.entry(secret.to_string()).or_default().extend(hosts),
+            None => {
+                self.secrets.entry(secret.to_string()).or_default().extend(hosts);
+                return;
+            }
         };
+
         self.skipped.push(format!("{path}: {obstacle}"));
     }
 
@@ -329,36 +341,27 @@ impl Requester {
     }
 }
 
-pub(crate) fn is_managed(secret: &Value) -> bool {
-    let meta = &secret["metadata"];
-    meta["labels"].text(LABEL_MANAGED) == "true"
-        && !CERT_MANAGER.iter().any(|name| meta["annotations"].has(name))
-}
-
 impl Issued {
     /// `None` for a Secret that svcnet does not manage, or whose content is damaged.
-    pub(crate) fn of(secret: &Value) -> Option<Self> {
-        if !is_managed(secret) || secret["data"].text("tls.key").is_empty() {
+    pub(crate) fn of(secret: &Secret) -> Option<Self> {
+        if !secret.is_managed() || !secret.has_private_key() {
             return None;
         }
-        let der =
-            CertificateDer::from_pem_slice(&STANDARD.decode(secret["data"].text("tls.crt")).ok()?).ok()?;
+
+        let der = CertificateDer::from_pem_slice(&secret.chain()).ok()?;
         let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
-        let names = certificate
-            .subject_alternative_name()
-            .ok()??
-            .value
-            .general_names
-            .iter();
-        let hosts = names.filter_map(|name| match name {
-            GeneralName::DNSName(host) => Some(host.to_ascii_lowercase()),
-            _ => None,
-        });
+        let extension = certificate.subject_alternative_name().ok()??;
+
+        let mut hosts = Hosts::new();
+        for name in &extension.value.general_names {
+            if let GeneralName::DNSName(host) = name {
+                hosts.insert(host.to_ascii_lowercase());
+            }
+        }
+
         Some(Self {
-            hosts: hosts.collect(),
-            server: secret["metadata"]["annotations"]
-                .text(ANNOTATION_SERVER)
-                .to_string(),
+            hosts,
+            server: secret.server().to_string(),
             not_before: certificate.validity().not_before.timestamp(),
             not_after: certificate.validity().not_after.timestamp(),
         })
