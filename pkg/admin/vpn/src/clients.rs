@@ -34,10 +34,13 @@ pub(crate) struct Edit<'a> {
 
 /// Checks the name of a client.
 pub fn client_name(text: &str) -> Result<String, String> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
-    if (1..=NAME_MAX).contains(&text.len()) && text.chars().all(is_plain) {
+    let is_plain = text
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "-_.@".contains(c));
+    if is_plain && (1..=NAME_MAX).contains(&text.len()) {
         return Ok(text.to_string());
     }
+
     Err(format!(
         "a name consists of 1 to {NAME_MAX} letters, digits and the characters -_.@, such as anna-laptop"
     ))
@@ -62,12 +65,14 @@ pub(crate) fn list(nodes: &[Node]) -> anyhow::Result<Vec<Listed>> {
             node: name_of(node).to_string(),
         }));
     }
+
     all.compact_sort_by(|a, b| a.client.name.cmp(&b.client.name));
     Ok(all)
 }
 
 pub(crate) fn add<'a>(nodes: &'a [Node], new: &NewClient, key: PublicKey) -> anyhow::Result<Edit<'a>> {
-    let (name, all) = (&new.name, list(nodes)?);
+    let name = &new.name;
+    let all = list(nodes)?;
     for Listed { client, .. } in &all {
         ensure!(
             client.name != *name,
@@ -79,13 +84,19 @@ pub(crate) fn add<'a>(nodes: &'a [Node], new: &NewClient, key: PublicKey) -> any
             client.name
         );
     }
+
     let (node, network) = relay(nodes, new.node.as_deref())?;
-    let addresses = network.pods.iter().map(|pods| free_address(*pods, nodes, &all));
+    let addresses = network
+        .pods
+        .iter()
+        .map(|pods| free_address(*pods, nodes, &all))
+        .collect::<anyhow::Result<_>>()?;
     let subject = VpnClient {
         name: name.clone(),
         key,
-        addresses: addresses.collect::<anyhow::Result<_>>()?,
+        addresses,
     };
+
     let mut clients = clients_of(node)?;
     clients.push(subject.clone());
     Ok(Edit {
@@ -107,18 +118,21 @@ pub(crate) fn remove<'a>(nodes: &'a [Node], name: &str) -> anyhow::Result<Edit<'
             });
         }
     }
+
     bail!("the VPN has no client {name}: `svcnet vpn list` shows them")
 }
 
 fn relay<'a>(nodes: &'a [Node], name: Option<&str>) -> anyhow::Result<(&'a Node, ClusterNetwork)> {
-    let relays = nodes
+    let best = nodes
         .iter()
-        .filter(|node| name.is_none_or(|name| name_of(node) == name));
-    let relays = relays.filter_map(|node| {
-        let announced = Announcement::of(node).filter(|announced| !announced.leaving)?;
-        Some((node, announced.relay?.network))
-    });
-    match (relays.min_by_key(|(node, _)| !node::is_ready(node)), name) {
+        .filter(|node| name.is_none_or(|name| name_of(node) == name))
+        .filter_map(|node| {
+            let announced = Announcement::of(node).filter(|announced| !announced.leaving)?;
+            Some((node, announced.relay?.network))
+        })
+        .min_by_key(|(node, _)| !node::is_ready(node));
+
+    match (best, name) {
         (Some(relay), _) => Ok(relay),
         (None, Some(name)) if nodes.iter().all(|node| name_of(node) != name) => {
             bail!("--node: there is no node {name}")
@@ -133,19 +147,26 @@ fn relay<'a>(nodes: &'a [Node], name: Option<&str>) -> anyhow::Result<(&'a Node,
 /// The highest address of the cluster CIDR that no client and no node has.
 fn free_address(pods: IpNet, nodes: &[Node], clients: &[Listed]) -> anyhow::Result<IpAddr> {
     let taken: Vec<_> = nodes.iter().flat_map(node::pod_cidrs).collect();
-    let hosts = pods.hosts().rev().filter(|address| *address != pods.broadcast());
-    let mut free = hosts.take(CLIENTS_MAX).filter(|address| {
-        !taken.iter().any(|cidr| cidr.contains(*address))
-            && !clients
-                .iter()
-                .any(|listed| listed.client.addresses.contains(address))
-    });
-    free.next().with_context(|| {
-        format!(
-            "the last {CLIENTS_MAX} addresses of the cluster CIDR {pods} are in use by clients or nodes: \
-             remove a client"
-        )
-    })
+    let candidates = pods
+        .hosts()
+        .rev()
+        .filter(|address| *address != pods.broadcast())
+        .take(CLIENTS_MAX);
+
+    for address in candidates {
+        let is_of_node = taken.iter().any(|cidr| cidr.contains(address));
+        let is_of_client = clients
+            .iter()
+            .any(|listed| listed.client.addresses.contains(&address));
+        if !is_of_node && !is_of_client {
+            return Ok(address);
+        }
+    }
+
+    bail!(
+        "the last {CLIENTS_MAX} addresses of the cluster CIDR {pods} are in use by clients or nodes: \
+         remove a client"
+    )
 }
 
 #[cfg(test)]

@@ -25,12 +25,35 @@ pub struct Endpoint {
 impl Endpoint {
     /// Guesses the public endpoint of a relay.
     pub(crate) fn of(node: &Node, announced: &Announcement) -> Self {
-        let mut external = node::addresses(node).skip(node::internal_ips(node).count());
-        let given = announced.endpoint.map(|endpoint| endpoint.ip());
-        Self::address(
-            given.or_else(|| external.next()).unwrap_or(announced.address),
-            None,
-        )
+        let address = match announced.endpoint {
+            Some(endpoint) => endpoint.ip(),
+            // External addresses follow the internal ones.
+            None => node::addresses(node)
+                .nth(node::internal_ips(node).count())
+                .unwrap_or(announced.address),
+        };
+        Self::address(address, None)
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        if let Ok(socket) = text.parse::<SocketAddr>() {
+            return Some(Self::address(socket.ip(), Some(socket.port())));
+        }
+        if let Ok(address) = text.parse() {
+            return Some(Self::address(address, None));
+        }
+
+        let (host, port) = match text.split_once(':') {
+            Some((host, port)) => (host, Some(port.parse().ok()?)),
+            None => (text, None),
+        };
+        if !is_domain(host) {
+            return None;
+        }
+        Some(Self {
+            host: host.to_string(),
+            port,
+        })
     }
 
     fn address(address: IpAddr, port: Option<u16>) -> Self {
@@ -50,23 +73,10 @@ impl FromStr for Endpoint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let by_name = || {
-            let (host, port) = match text.split_once(':') {
-                Some((host, port)) => (host, Some(port.parse().ok()?)),
-                None => (text, None),
-            };
-            is_domain(host).then(|| Self {
-                host: host.to_string(),
-                port,
-            })
-        };
-        let endpoint = match (text.parse::<SocketAddr>(), text.parse()) {
-            (Ok(socket), _) => Some(Self::address(socket.ip(), Some(socket.port()))),
-            (_, Ok(address)) => Some(Self::address(address, None)),
-            _ => by_name(),
-        };
-        let endpoint = endpoint.filter(|endpoint| endpoint.port != Some(0));
-        endpoint.ok_or_else(|| "expected HOST or HOST:PORT, as in vpn.example.com:51822".to_string())
+        match Self::parse(text) {
+            Some(endpoint) if endpoint.port != Some(0) => Ok(endpoint),
+            _ => Err("expected HOST or HOST:PORT, as in vpn.example.com:51822".to_string()),
+        }
     }
 }
 
@@ -102,6 +112,7 @@ impl fmt::Display for ClientConfig {
             dns,
             domain,
         } = &self.network;
+
         writeln!(f, "[Interface]")?;
         match &self.private_key {
             Some(key) => writeln!(f, "PrivateKey = {}", key.reveal())?,
@@ -113,19 +124,20 @@ impl fmt::Display for ClientConfig {
             list(self.addresses.iter().copied().map(IpNet::from))
         )?;
         if !dns.is_empty() {
+            let mut entries: Vec<String> = dns.iter().map(ToString::to_string).collect();
             // Validate the domain: a node wrote it, and wg-quick would run commands from an injected line.
-            let search = is_domain(domain).then(|| format!("svc.{domain}"));
-            writeln!(
-                f,
-                "DNS = {}",
-                list(dns.iter().map(ToString::to_string).chain(search))
-            )?;
+            if is_domain(domain) {
+                entries.push(format!("svc.{domain}"));
+            }
+            writeln!(f, "DNS = {}", entries.join(", "))?;
         }
+
         writeln!(
             f,
             "\n[Peer]\nPublicKey = {}\nEndpoint = {}",
             self.relay_key, self.endpoint
         )?;
+
         let outside = dns
             .iter()
             .filter(|dns| !services.iter().any(|net| net.contains(*dns)));
@@ -142,18 +154,21 @@ impl fmt::Display for ClientConfig {
 pub fn qr_code(text: &str) -> anyhow::Result<String> {
     let code = QrCode::encode_text(text, QrCodeEcc::Low)?;
     let range = -QUIET_ZONE..code.size() + QUIET_ZONE;
-    let line = |y: i32| {
-        let cells = range
-            .clone()
-            .map(|x| match (code.get_module(x, y), code.get_module(x, y + 1)) {
+
+    let mut output = String::new();
+    for y in range.clone().step_by(2) {
+        output += "\x1b[30;107m";
+        for x in range.clone() {
+            output.push(match (code.get_module(x, y), code.get_module(x, y + 1)) {
                 (true, true) => '█',
                 (true, false) => '▀',
                 (false, true) => '▄',
                 (false, false) => ' ',
             });
-        format!("\x1b[30;107m{}\x1b[0m\n", cells.collect::<String>())
-    };
-    Ok(range.clone().step_by(2).map(line).collect())
+        }
+        output += "\x1b[0m\n";
+    }
+    Ok(output)
 }
 
 #[cfg(test)]

@@ -52,17 +52,19 @@ impl Vpn {
         let generated = PrivateKey::generate();
         let key = new.key.unwrap_or(generated.public());
         let (relay, client) = self.update(|nodes| clients::add(nodes, new, key)).await?;
+
         let Some((node, announced, relay_key)) = self.wait_for_key(&relay).await else {
             // Roll back, because the client's private key is about to be lost.
             self.remove(&new.name).await?;
             bail!("node {relay} has not started its VPN: see `svcnet status` and the log there");
         };
+
         let endpoint = new
             .endpoint
             .clone()
             .unwrap_or_else(|| Endpoint::of(&node, &announced));
         Ok(ClientConfig {
-            private_key: new.key.is_none().then_some(generated),
+            private_key: if new.key.is_some() { None } else { Some(generated) },
             addresses: client.addresses,
             endpoint: endpoint.or_port(announced.vpn_port()),
             network: announced.relay.map(|relay| relay.network).unwrap_or_default(),
@@ -80,8 +82,12 @@ impl Vpn {
     }
 
     async fn all_nodes(&self) -> anyhow::Result<Vec<Node>> {
-        let nodes = self.nodes.list(&ListParams::default()).await;
-        Ok(nodes.context("list the nodes")?.items)
+        let nodes = self
+            .nodes
+            .list(&ListParams::default())
+            .await
+            .context("list the nodes")?;
+        Ok(nodes.items)
     }
 
     /// Writes an edit of one node's clients, and returns the node and the client that it concerns.
@@ -93,11 +99,17 @@ impl Vpn {
             let nodes = self.all_nodes().await?;
             let edit = edit(&nodes)?;
             let name = clients::name_of(edit.node);
-            let text = (!edit.clients.is_empty()).then(|| json!(edit.clients).to_string());
+            // `null` removes the annotation.
+            let text = if edit.clients.is_empty() {
+                None
+            } else {
+                Some(json!(edit.clients).to_string())
+            };
             let patch = Patch::Merge(json!({ "metadata": {
                 "resourceVersion": edit.node.metadata.resource_version,
                 "annotations": { ANNOTATION_VPN_CLIENTS: text },
             } }));
+
             match self.nodes.patch(name, &PatchParams::default(), &patch).await {
                 Ok(_) => return Ok((name.to_string(), edit.subject)),
                 Err(kube::Error::Api(status)) if status.is_conflict() => {}
@@ -106,6 +118,7 @@ impl Vpn {
                 }
             }
         }
+
         bail!("the Node kept changing during {ATTEMPTS} attempts to write its VPN clients: try again")
     }
 
