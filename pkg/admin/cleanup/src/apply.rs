@@ -16,18 +16,20 @@ use crate::{data_directory, kubelet};
 /// before it touches their network, and after any other failure it keeps the persistent state.
 pub fn apply(plan: &Plan, report: &mut dyn FnMut(&Operation, anyhow::Result<()>)) -> anyhow::Result<()> {
     let mut rtnl = Rtnl::open()?;
-    if !plan.1.is_empty() {
+    if !plan.filtered_links.is_empty() {
         svcnet_fast_path::remove_filters(&mut rtnl)?;
     }
 
     let mut has_failed = false;
-    for operation in &plan.0 {
+    for operation in &plan.operations {
         if has_failed && removes_state(operation) {
             continue;
         }
+
         let result = execute(operation, &mut rtnl);
         let is_ok = result.is_ok();
         report(operation, result);
+
         ensure!(
             is_ok || !operation.stops_pods(),
             "some pods could not be stopped, so their network and all data are kept. Restart the container \
@@ -36,6 +38,7 @@ pub fn apply(plan: &Plan, report: &mut dyn FnMut(&Operation, anyhow::Result<()>)
         // A failure in one data directory is no reason to keep the next one.
         has_failed |= !is_ok && !matches!(operation, Operation::Directory(_));
     }
+
     Ok(())
 }
 

@@ -33,6 +33,7 @@ pub(crate) fn plan_gateway_repair() -> anyhow::Result<Plan> {
         ..RouteFilter::default()
     };
     let mut routes = rtnl.routes(filter)?;
+
     // The host's own route to a gateway may be more specific than svcnet's.
     let mut taken: Vec<(IpAddr, u32)> = Vec::new();
     for (address, role) in &host.needed {
@@ -42,20 +43,21 @@ pub(crate) fn plan_gateway_repair() -> anyhow::Result<Plan> {
             taken.push((*address, route.link));
         }
     }
+
     routes.retain(|route| {
-        let is_taken =
-            |(gateway, link): &(IpAddr, u32)| route.link == *link && route.destination.contains(gateway);
-        taken.iter().any(is_taken)
+        taken
+            .iter()
+            .any(|(gateway, link)| route.link == *link && route.destination.contains(gateway))
     });
     if routes.is_empty() {
         return Ok(Plan::default());
     }
-    let rules = existing_tables()?
-        .into_iter()
-        .filter(|table| table.name == TABLES[0]);
-    let routes = routes.into_iter().map(Operation::Route);
-    Ok(Plan(
-        routes.chain(rules.map(Operation::Table)).collect(),
-        Vec::new(),
-    ))
+
+    let mut operations: Vec<Operation> = routes.into_iter().map(Operation::Route).collect();
+    for table in existing_tables()? {
+        if table.name == TABLES[0] {
+            operations.push(Operation::Table(table));
+        }
+    }
+    Ok(Plan::of(operations))
 }

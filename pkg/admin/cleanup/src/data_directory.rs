@@ -69,6 +69,7 @@ pub(crate) fn remove(dir: &Path) -> anyhow::Result<()> {
             remove_entry(&path)?;
         }
     }
+
     Ok(())
 }
 
@@ -90,7 +91,7 @@ pub(crate) fn describe_kept(dir: &Path) -> Option<String> {
 pub(crate) fn was_unshared(dir: &Path) -> bool {
     let text = fs::read(dir.join(RECORD_FILE)).unwrap_or_default();
     let stored: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
-    stored[UNSHARED_KEY] == true
+    stored.get(UNSHARED_KEY).is_some_and(|value| value == true)
 }
 
 /// Whether a directory that svcnet starts to use has nothing that could be a user's.
@@ -136,6 +137,7 @@ fn removals_around(dir: &Path, mount_points: &[PathBuf]) -> anyhow::Result<Vec<P
     if entries.len() == names.len() && is_directory(dir) && !mount_points.contains(&resolved) {
         entries.push(dir.to_path_buf());
     }
+
     Ok([snapshots, entries].concat())
 }
 
@@ -153,6 +155,7 @@ fn ownership(dir: &Path, names: &[String]) -> Ownership {
     if has_only_known_names && was_unshared(dir) {
         return Ownership::Dedicated;
     }
+
     Ownership::Shared
 }
 
@@ -178,12 +181,12 @@ fn is_removable(dir: &Path, name: &str, ownership: Ownership) -> bool {
 
 fn is_ours(name: &str) -> bool {
     // A process that is killed while it replaces a file leaves a draft.
-    let files = NAMES.into_iter().chain([RECORD_FILE]);
-    let mut drafts = files.map(|file| svcnet_files::draft(Path::new(file)));
+    let is_draft = NAMES
+        .into_iter()
+        .chain([RECORD_FILE])
+        .any(|file| svcnet_files::draft(Path::new(file)).ends_with(name));
 
-    NAMES.contains(&name)
-        || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-        || drafts.any(|draft| draft.ends_with(name))
+    is_draft || NAMES.contains(&name) || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
 fn is_common(name: &str) -> bool {
@@ -212,6 +215,7 @@ fn snapshots_of(node: Option<&str>, folder: &Path) -> std::io::Result<Vec<PathBu
             paths.push(path);
         }
     }
+
     Ok(paths)
 }
 
@@ -221,8 +225,7 @@ fn is_directory(path: &Path) -> bool {
 }
 
 fn names_in(dir: &Path) -> std::io::Result<Vec<String>> {
-    let entries = fs::read_dir(dir)?;
-    entries
+    fs::read_dir(dir)?
         .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
         .collect()
 }

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::net::IpAddr;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -16,6 +15,7 @@ use svcnet_api::wellknown::DEFAULT_DATA_DIR;
 use svcnet_files::READABLE;
 
 use crate::data_directory::{self, RECORD_FILE as FILE, UNSHARED_KEY, was_unshared};
+use crate::running_processes::file_id;
 
 /// Directories, files and addresses used since the last `svcnet cleanup --data`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +50,7 @@ impl HostRecord {
             all.merge(Self::read(&dir));
             all.data_dirs.insert(dir);
         }
+
         all
     }
 
@@ -73,6 +74,7 @@ impl HostRecord {
         // Roles in separate processes may start at the same time.
         let lock = File::open(dir)?;
         lock.lock()?;
+
         let before = Self::read(dir);
         let mut all = before.clone();
         all.merge(more);
@@ -85,6 +87,7 @@ impl HostRecord {
         } else {
             data_directory::is_unshared(dir)
         };
+
         let mut stored = serde_json::to_value(&all)?;
         stored[UNSHARED_KEY] = is_unshared.into();
         svcnet_files::replace(&dir.join(FILE), &serde_json::to_vec(&stored)?, READABLE)
@@ -92,17 +95,24 @@ impl HostRecord {
 }
 
 fn record_dirs(data_dir: &Path) -> BTreeSet<PathBuf> {
-    let usual = is_host_process().then(|| PathBuf::from(DEFAULT_DATA_DIR));
-    usual.into_iter().chain([data_dir.to_path_buf()]).collect()
+    let mut dirs = BTreeSet::new();
+    if is_host_process() {
+        dirs.insert(PathBuf::from(DEFAULT_DATA_DIR));
+    }
+    dirs.insert(data_dir.to_path_buf());
+    dirs
 }
 
 /// Whether this process runs in the host's own network namespace. Lab nodes and tests share the host's files
 /// but have their own network. Returns false if /proc/1 is not readable.
 fn is_host_process() -> bool {
-    let id = |path: &str| fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
-    let same = |own: &str, first: &str| Some(id(own)? == id(first)?);
-    same("/proc/self/ns/net", "/proc/1/ns/net") == Some(true)
-        || same("/var/lib", "/proc/1/root/var/lib") == Some(false)
+    is_same_file("/proc/self/ns/net", "/proc/1/ns/net") == Some(true)
+        || is_same_file("/var/lib", "/proc/1/root/var/lib") == Some(false)
+}
+
+/// Returns `None` if either file is inaccessible.
+fn is_same_file(a: &str, b: &str) -> Option<bool> {
+    Some(file_id(Path::new(a))? == file_id(Path::new(b))?)
 }
 
 #[cfg(test)]

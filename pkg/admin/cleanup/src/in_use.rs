@@ -1,10 +1,11 @@
 //! Finds the pods that a cleanup would disconnect, and the processes that would undo it.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::kubelet::Kubelet;
 use crate::plan::CleanupScope;
+use crate::readable_entries;
 use crate::running_processes::{file_id, running_processes};
 
 /// Explains why a cleanup would be harmful now, with a remedy.
@@ -16,6 +17,7 @@ pub fn in_use(scope: &CleanupScope) -> Option<String> {
             process.remedy()
         ));
     }
+
     let kubelets = Kubelet::all(&scope.record.data_dirs);
     if let Some(pid) = kubelets
         .iter()
@@ -26,6 +28,7 @@ pub fn in_use(scope: &CleanupScope) -> Option<String> {
              svcnet-kubelet, or kill {pid})"
         ));
     }
+
     match running_pods(scope, &kubelets) {
         0 => None,
         pods => Some(format!(
@@ -38,15 +41,23 @@ pub fn in_use(scope: &CleanupScope) -> Option<String> {
 /// kubelet's containers do not count: they are stopped gracefully, and the kubelet restarts them when it
 /// returns.
 fn running_pods(scope: &CleanupScope, kubelets: &[Kubelet]) -> usize {
-    let of_kubelets = kubelets.iter().filter_map(|kubelet| kubelet.pods().ok()?);
-    let sandboxes: BTreeSet<String> = of_kubelets.flat_map(|(_, pods)| pods).map(|pod| pod.id).collect();
-    let data_dirs = scope.record.data_dirs.iter();
-    let leases = data_dirs.flat_map(|dir| svcnet_cni::ipam::leases_of(dir));
-    let leases = leases.filter(|lease| !sandboxes.iter().any(|id| lease.belongs_to(id)));
-    let namespaces: BTreeSet<_> = leases.filter_map(|lease| file_id(&lease.netns)).collect();
-    let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let inhabited: BTreeSet<_> = processes
+    let sandboxes: BTreeSet<String> = kubelets
+        .iter()
+        .filter_map(|kubelet| kubelet.pods().ok()?)
+        .flat_map(|(_, pods)| pods)
+        .map(|pod| pod.id)
+        .collect();
+    let namespaces: BTreeSet<_> = scope
+        .record
+        .data_dirs
+        .iter()
+        .flat_map(|dir| svcnet_cni::ipam::leases_of(dir))
+        .filter(|lease| !sandboxes.iter().any(|id| lease.belongs_to(id)))
+        .filter_map(|lease| file_id(&lease.netns))
+        .collect();
+
+    let in_use: BTreeSet<_> = readable_entries(Path::new("/proc"))
         .filter_map(|process| file_id(&process.path().join("ns/net")))
         .collect();
-    namespaces.intersection(&inhabited).count()
+    namespaces.intersection(&in_use).count()
 }

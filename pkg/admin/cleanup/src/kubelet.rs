@@ -6,10 +6,11 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
-use std::{fmt, fs, io, thread};
+use std::{fmt, fs, io, iter, thread};
 
 use anyhow::{Context as _, bail};
 use serde_json::Value;
+use svcnet_api::Fields as _;
 use svcnet_api::wellknown::CLAIMS_DIR;
 use svcnet_cni::cri::{Error, Runtime};
 use svcnet_host_kubelet::container_runtime::{self, Pod};
@@ -18,10 +19,10 @@ use svcnet_netlink::nft::{Batch, Socket, Table};
 
 use crate::host_record::HostRecord;
 use crate::kubelet_record::KubeletRecord;
-use crate::mounts;
 use crate::pods::{self, Plugin};
 use crate::replaced_programs::{self, Program};
 use crate::volumes::{self, Parent};
+use crate::{mounts, readable_entries};
 
 const GROUPS: &str = "/sys/fs/cgroup";
 /// The parent cgroup of all pods, with and without systemd.
@@ -111,6 +112,7 @@ impl Kubelet {
                 (None, Some(record)) if !is_replaced(&files) => Some(record.configuration.clone()),
                 (configuration, _) => configuration,
             };
+
             if let Some(configuration) = configuration {
                 found.push(Self {
                     files,
@@ -120,15 +122,18 @@ impl Kubelet {
                 });
             }
         }
+
         found
     }
 
     /// Returns the kubelet's pods and their runtime, or `None` if the runtime is not running.
     pub(crate) fn pods(&self) -> anyhow::Result<Option<(Runtime, Vec<Pod>)>> {
-        let endpoint = self.configuration["containerRuntimeEndpoint"].as_str();
-        let runtime = Runtime::new(endpoint.unwrap_or_default().trim_start_matches("unix://"));
+        let endpoint = self.configuration.text("containerRuntimeEndpoint");
+        let runtime = Runtime::new(endpoint.trim_start_matches("unix://"));
+
         match block_on(container_runtime::pods(&runtime))? {
-            Ok(pods) => Ok(Some((runtime, pods)).filter(|(_, pods)| !pods.is_empty())),
+            Ok(pods) if pods.is_empty() => Ok(None),
+            Ok(pods) => Ok(Some((runtime, pods))),
             Err(Error::Connect { .. }) => Ok(None),
             Err(error) => {
                 Err(error).context("list the pods of this host; restart or stop the container runtime")
@@ -138,20 +143,18 @@ impl Kubelet {
 
     /// The control groups of pods, in each hierarchy.
     fn groups(&self) -> Vec<PathBuf> {
-        let root = self.configuration["cgroupRoot"]
-            .as_str()
-            .unwrap_or_default()
-            .trim_matches('/');
-        let below = |hierarchy: PathBuf| PODS_GROUPS.map(|name| hierarchy.join(root).join(name));
-        let hierarchies = fs::read_dir(GROUPS)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path());
+        let root = self.configuration.text("cgroupRoot").trim_matches('/');
+
         // Some cgroup v1 hierarchies have two names.
-        let hierarchies = hierarchies.filter(|path| path.is_dir() && !path.is_symlink());
-        let all = [PathBuf::from(GROUPS)].into_iter().chain(hierarchies);
-        all.flat_map(below).filter(|group| group.exists()).collect()
+        let hierarchies = readable_entries(Path::new(GROUPS))
+            .map(|entry| entry.path())
+            .filter(|path| path.is_dir() && !path.is_symlink());
+
+        iter::once(PathBuf::from(GROUPS))
+            .chain(hierarchies)
+            .flat_map(|hierarchy| PODS_GROUPS.map(|name| hierarchy.join(root).join(name)))
+            .filter(|group| group.exists())
+            .collect()
     }
 }
 
@@ -176,6 +179,7 @@ pub(crate) fn plan(record: &HostRecord) -> anyhow::Result<Vec<Operation>> {
         let mounts = mounts::of_kubelet(Path::new(ROOT_DIR))?;
         operations.extend(mounts.into_iter().map(Operation::Mount));
     }
+
     let groups: BTreeSet<PathBuf> = kubelets.iter().flat_map(Kubelet::groups).collect();
     operations.extend(groups.into_iter().map(Operation::ControlGroup));
     Ok(operations)
@@ -192,24 +196,24 @@ pub(crate) fn rules(data_dirs: &BTreeSet<PathBuf>) -> anyhow::Result<Vec<Operati
     let records = kubelets.iter().filter_map(|kubelet| kubelet.record.as_ref());
     let mut unused = Vec::new();
     for (table, chain) in records.clone().flat_map(KubeletRecord::new_chains) {
-        let has_chains = chains.contains(&replaced_programs::Operation::Chains(
-            Program::Kubelet,
-            table.clone(),
-        ));
-        if has_chains || is_chain_unused(&table, chain)? {
+        if has_kubelet_chains(&chains, &table) || is_chain_unused(&table, chain)? {
             unused.push(Operation::UnusedChain(table, chain));
         }
     }
     for table in records.flat_map(KubeletRecord::new_tables) {
-        let has_chains = chains.contains(&replaced_programs::Operation::Chains(
-            Program::Kubelet,
-            table.clone(),
-        ));
-        if has_chains || is_unused(&table)? {
+        if has_kubelet_chains(&chains, &table) || is_unused(&table)? {
             unused.push(Operation::UnusedTable(table));
         }
     }
+
     Ok(chains.into_iter().map(Operation::Chains).chain(unused).collect())
+}
+
+fn has_kubelet_chains(operations: &[replaced_programs::Operation], table: &Table) -> bool {
+    operations.contains(&replaced_programs::Operation::Chains(
+        Program::Kubelet,
+        table.clone(),
+    ))
 }
 
 /// The files that `svcnet cleanup --data` removes too: volumes of pods and of claims, and logs. The kubelet's
@@ -227,9 +231,10 @@ pub(crate) fn data(data_dirs: &BTreeSet<PathBuf>) -> Vec<Operation> {
     if kubelets.is_empty() {
         return operations;
     }
+
     let delays_shutdown = kubelets.iter().any(|kubelet| {
-        let fields = ["shutdownGracePeriod", "shutdownGracePeriodByPodPriority"];
-        fields.iter().any(|field| !kubelet.configuration[field].is_null())
+        kubelet.configuration.has("shutdownGracePeriod")
+            || kubelet.configuration.has("shutdownGracePeriodByPodPriority")
     });
     if delays_shutdown && Path::new(LOGIND_SETTINGS).exists() {
         operations.push(Operation::File(LOGIND_SETTINGS.into()));
@@ -240,22 +245,23 @@ pub(crate) fn data(data_dirs: &BTreeSet<PathBuf>) -> Vec<Operation> {
         operations.push(Operation::EmptyDirectory(NAMESPACES.into()));
     }
 
-    let directories = LOGS.into_iter().chain([CLAIMS_DIR, ROOT_DIR]).map(PathBuf::from);
-    operations.extend(
-        directories
-            .filter(|path| mounts::is_removable(path))
-            .map(Operation::Directory),
-    );
-    let mounted = data_dirs
+    for path in LOGS.into_iter().chain([CLAIMS_DIR, ROOT_DIR]).map(PathBuf::from) {
+        if mounts::is_removable(&path) {
+            operations.push(Operation::Directory(path));
+        }
+    }
+
+    let kept: Vec<Files> = data_dirs
         .iter()
-        .filter(|dir| mounts::has_mounts(&dir.join("kubelet")));
-    let kept: Vec<Files> = mounted.map(|dir| Files::below(dir)).collect();
-    let files = kubelets.into_iter().map(|kubelet| kubelet.files);
-    operations.extend(
-        files
-            .filter(|files| files.configuration().is_some() && !kept.contains(files))
-            .map(Operation::Files),
-    );
+        .filter(|dir| mounts::has_mounts(&dir.join("kubelet")))
+        .map(|dir| Files::below(dir))
+        .collect();
+    for kubelet in kubelets {
+        if kubelet.files.configuration().is_some() && !kept.contains(&kubelet.files) {
+            operations.push(Operation::Files(kubelet.files));
+        }
+    }
+
     operations
 }
 
@@ -276,8 +282,11 @@ pub(crate) fn execute(operation: &Operation) -> anyhow::Result<()> {
 }
 
 fn block_on<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    Ok(runtime.context("start the runtime")?.block_on(work))
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .context("start the runtime")?;
+    Ok(runtime.block_on(work))
 }
 
 /// Whether a table exists and has no effect: it has only iptables' built-in chains, which accept everything.
@@ -286,6 +295,7 @@ fn is_unused(table: &Table) -> anyhow::Result<bool> {
     if socket.table(table)?.is_none() {
         return Ok(false);
     }
+
     let chains = socket.chains(table)?;
     let accepts_all = chains.iter().all(|chain| chain.hook.is_some() && !chain.drops);
     Ok(accepts_all && socket.rules(table)?.is_empty() && socket.sets(table)?.is_empty())
@@ -306,6 +316,7 @@ fn is_chain_unused(table: &Table, name: &str) -> anyhow::Result<bool> {
     if socket.table(table)?.is_none() {
         return Ok(false);
     }
+
     let chains = socket.chains(table)?;
     let accepts = chains.iter().any(|chain| chain.name == name && !chain.drops);
     Ok(accepts && socket.rules_in(table, Some(name))?.is_empty())
@@ -324,8 +335,10 @@ fn remove_group(group: &Path) -> anyhow::Result<()> {
     if group.ends_with(PODS_GROUPS[0]) && Path::new("/run/systemd/system").exists() {
         // systemd would keep its unit for a group that disappears, and create no new group for the next
         // kubelet.
-        let stopped = Command::new("systemctl").args(["stop", PODS_GROUPS[0]]).output();
-        let stopped = stopped.context("run systemctl")?;
+        let stopped = Command::new("systemctl")
+            .args(["stop", PODS_GROUPS[0]])
+            .output()
+            .context("run systemctl")?;
 
         // With cgroup v1, the unit is gone after the first of the hierarchies.
         if !stopped.status.success() && stopped.status.code() != Some(UNIT_NOT_LOADED) {

@@ -12,9 +12,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use svcnet_files::PRIVATE;
 use svcnet_host_kubelet::{Files, ROOT_DIR};
-use svcnet_netlink::nft::{Family, Socket, Table};
+use svcnet_netlink::nft::{Socket, Table};
 use svcnet_netlink::sysctl;
 use svcnet_netlink::sysctls::Sysctls;
+
+use crate::FAMILIES;
 
 const FILE: &str = "svcnet.json";
 /// The kernel parameters that a kubelet sets (`setupKernelTunables` in pkg/kubelet/cm), with their values.
@@ -45,7 +47,8 @@ pub(crate) struct KubeletRecord {
 
 impl KubeletRecord {
     pub(crate) fn read() -> Option<Self> {
-        serde_json::from_slice(&fs::read(Path::new(ROOT_DIR).join(FILE)).ok()?).ok()
+        let content = fs::read(Path::new(ROOT_DIR).join(FILE)).ok()?;
+        serde_json::from_slice(&content).ok()
     }
 
     /// The tables that iptables may have created for the kubelet.
@@ -78,6 +81,7 @@ fn record_parameters(run_dir: &Path) -> anyhow::Result<()> {
             record.note(name, &current)?;
         }
     }
+
     Ok(())
 }
 
@@ -95,13 +99,13 @@ fn write_record(data_dir: &Path) -> anyhow::Result<()> {
 }
 
 fn absent_tables() -> BTreeSet<String> {
-    let absent = tables().filter(|table| {
-        matches!(
-            Socket::open().and_then(|mut socket| socket.table(table)),
-            Ok(None)
-        )
-    });
-    absent.map(|table| table.to_string()).collect()
+    let mut absent = BTreeSet::new();
+    for table in tables() {
+        if let Ok(None) = Socket::open().and_then(|mut socket| socket.table(&table)) {
+            absent.insert(table.to_string());
+        }
+    }
+    absent
 }
 
 fn absent_chains() -> BTreeSet<String> {
@@ -113,15 +117,18 @@ fn absent_chains() -> BTreeSet<String> {
             absent.insert(format!("{table} {name}"));
         }
     }
+
     absent
 }
 
 fn chains() -> impl Iterator<Item = (Table, &'static str)> {
-    let families = [Family::Ip, Family::Ip6].into_iter();
-    families.flat_map(|family| FILTER_CHAINS.map(|chain| (Table::new(family, "filter"), chain)))
+    FAMILIES
+        .into_iter()
+        .flat_map(|family| FILTER_CHAINS.map(|chain| (Table::new(family, "filter"), chain)))
 }
 
 fn tables() -> impl Iterator<Item = Table> {
-    let families = [Family::Ip, Family::Ip6].into_iter();
-    families.flat_map(|family| TABLES.map(|name| Table::new(family, name)))
+    FAMILIES
+        .into_iter()
+        .flat_map(|family| TABLES.map(|name| Table::new(family, name)))
 }

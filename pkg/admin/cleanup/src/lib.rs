@@ -21,6 +21,11 @@ pub mod running_processes;
 mod tests;
 mod volumes;
 
+use std::fs::{self, DirEntry};
+use std::path::Path;
+
+use svcnet_netlink::nft::Family;
+
 pub use apply::apply;
 pub use blocked_gateways::free_gateways;
 pub use host_record::HostRecord;
@@ -30,3 +35,10 @@ pub use plan::{CleanupScope, Operation, Plan, kept_data, plan};
 
 /// The exit status of `svcnet cleanup` if it has refused to start, and so has changed nothing.
 pub const STATUS_REFUSED: u8 = 3;
+
+const FAMILIES: [Family; 2] = [Family::Ip, Family::Ip6];
+
+/// Lists a directory, ignoring errors: a missing directory is empty.
+fn readable_entries(dir: &Path) -> impl Iterator<Item = DirEntry> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten()
+}

@@ -53,13 +53,17 @@ fn of_kubelet_in(mountinfo: &str, dir: &Path) -> Vec<PathBuf> {
             found.push(mount.point.clone());
         }
     }
+
     found
 }
 
 pub(crate) fn points() -> io::Result<Vec<PathBuf>> {
     let text = mountinfo()?;
-    let mounts = text.lines().filter_map(Mount::parse);
-    Ok(mounts.map(|mount| mount.point).collect())
+    Ok(text
+        .lines()
+        .filter_map(Mount::parse)
+        .map(|mount| mount.point)
+        .collect())
 }
 
 /// Whether a directory is or contains a mount point. Unknown counts as yes.
@@ -68,6 +72,7 @@ pub(crate) fn has_mounts(path: &Path) -> bool {
     let Ok(points) = points() else {
         return true;
     };
+
     points.iter().any(|point| point.starts_with(&resolved))
 }
 
@@ -103,6 +108,7 @@ pub(crate) fn is_removable(path: &Path) -> bool {
         .lines()
         .filter_map(Mount::parse)
         .any(|mount| mount.point == path);
+
     entries.next().is_some() || !is_mount_point
 }
 
@@ -110,8 +116,11 @@ pub(crate) fn is_removable(path: &Path) -> bool {
 pub(crate) fn remove_directory(path: &Path) -> anyhow::Result<()> {
     let resolved = path.canonicalize().unwrap_or_else(|_| path.into());
     let text = mountinfo()?;
-    let mut mounts = text.lines().filter_map(Mount::parse);
-    if let Some(mount) = mounts.find(|mount| mount.point.starts_with(&resolved) && mount.point != resolved) {
+    let inner = text
+        .lines()
+        .filter_map(Mount::parse)
+        .find(|mount| mount.point.starts_with(&resolved) && mount.point != resolved);
+    if let Some(mount) = inner {
         bail!("{} is mounted inside it", mount.point.display());
     }
 

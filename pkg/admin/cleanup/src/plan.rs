@@ -9,10 +9,9 @@ use anyhow::Context as _;
 use svcnet_api::ingress_names::FILE_PREFIX;
 use svcnet_api::wellknown::{BRIDGE_NAME, DEFAULT_DATA_DIR, VXLAN_NAME, WIREGUARD_LINKS};
 use svcnet_netlink::addr::Address;
-use svcnet_netlink::link::Link;
 use svcnet_netlink::local::LocalFor;
 use svcnet_netlink::network_rule::NetworkRule;
-use svcnet_netlink::nft::{Family, Socket, Table};
+use svcnet_netlink::nft::{Socket, Table};
 use svcnet_netlink::route::{PROTOCOL_SVCNET, Route, RouteFilter};
 use svcnet_netlink::sysctls::Sysctls;
 use svcnet_netlink::{Rtnl, bridge_filter};
@@ -22,7 +21,7 @@ use svcnet_runtime::cache::{self, SecretKind};
 use svcnet_sort::CompactSort as _;
 
 use crate::host_record::HostRecord;
-use crate::{data_directory, kubelet};
+use crate::{FAMILIES, data_directory, kubelet, readable_entries};
 
 /// The nftables tables of the roles, in both address families.
 pub(crate) const TABLES: [&str; 7] = [
@@ -123,37 +122,58 @@ impl fmt::Display for Operation {
 
 /// The operations of a cleanup, ordered so that none depends on something already removed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Plan(
-    pub(crate) Vec<Operation>,
+pub struct Plan {
+    pub(crate) operations: Vec<Operation>,
     /// The links with filters of the fast path. `Operation` is exhaustive, so it cannot gain a variant.
-    pub(crate) Vec<String>,
-);
+    pub(crate) filtered_links: Vec<String>,
+}
 
 impl Plan {
+    pub(crate) fn of(operations: Vec<Operation>) -> Self {
+        Self {
+            operations,
+            filtered_links: Vec::new(),
+        }
+    }
+
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty() && self.1.is_empty()
+        self.operations.is_empty() && self.filtered_links.is_empty()
     }
 
     /// The part that stops the kubelet's pods. That changes what is left to do, so plan again afterwards.
     #[must_use]
     pub fn pods(&self) -> Self {
-        let pods = self.0.iter().filter(|operation| operation.stops_pods());
-        Self(pods.cloned().collect(), Vec::new())
+        let pods = self
+            .operations
+            .iter()
+            .filter(|operation| operation.stops_pods())
+            .cloned()
+            .collect();
+        Self::of(pods)
     }
 
     /// Describes the removal of the fast path's filters, if there are any. [`apply`](crate::apply()) does that
     /// first, and does not report it.
     pub fn filter_removal(&self) -> Option<String> {
-        (!self.1.is_empty()).then(|| format!("delete the eBPF filters of {}", self.1.join(", ")))
+        if self.filtered_links.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "delete the eBPF filters of {}",
+            self.filtered_links.join(", ")
+        ))
     }
 }
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.filter_removal()
-            .iter()
-            .try_for_each(|line| writeln!(f, "{line}"))?;
-        self.0.iter().try_for_each(|operation| writeln!(f, "{operation}"))
+        if let Some(line) = self.filter_removal() {
+            writeln!(f, "{line}")?;
+        }
+        for operation in &self.operations {
+            writeln!(f, "{operation}")?;
+        }
+        Ok(())
     }
 }
 
@@ -172,48 +192,62 @@ pub fn kept_data(scope: &CleanupScope) -> Vec<String> {
     if !scope.data {
         return Vec::new();
     }
-    let dirs = scope.record.data_dirs.iter();
-    dirs.filter_map(|dir| data_directory::describe_kept(dir))
+
+    scope
+        .record
+        .data_dirs
+        .iter()
+        .filter_map(|dir| data_directory::describe_kept(dir))
         .collect()
 }
 
 /// Finds everything that svcnet set up and that still exists.
 pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
-    let mut plan = Plan::default();
+    let mut operations = Vec::new();
     let record = &scope.record;
+
     // Pods first: the plugin that frees their addresses is among the files.
     let pods = kubelet::plan(record)?;
-    plan.0.extend(pods.into_iter().map(Operation::Kubelet));
+    operations.extend(pods.into_iter().map(Operation::Kubelet));
+
     // Restore parameters before deleting tables: one parameter exposes what a rule protects.
     let records: Vec<Sysctls> = record.run_dirs.iter().flat_map(|dir| Sysctls::all(dir)).collect();
     let bridges = other_bridges(&mut Rtnl::open()?)?;
-    plan.0
-        .extend(records.iter().flat_map(|record| restore(record, &bridges)));
+    operations.extend(records.iter().flat_map(|record| restore(record, &bridges)));
+
     if ipvs::is_there().context("look for the ipvs mode's objects")? {
-        plan.0.push(Operation::Ipvs);
+        operations.push(Operation::Ipvs);
     }
     if uplinks::is_there().context("look for routing rules")? {
-        plan.0.push(Operation::Uplinks);
+        operations.push(Operation::Uplinks);
     }
+
     // Shared chains before tables: they accept packets that one of the tables filters.
-    plan.0.extend(shared_chains()?);
+    operations.extend(shared_chains()?);
     let rules = kubelet::rules(&record.data_dirs)?;
-    plan.0.extend(rules.into_iter().map(Operation::Kubelet));
-    plan.0
-        .extend(existing_tables()?.into_iter().map(Operation::Table));
-    plan_links(record, &mut plan)?;
-    plan.0.extend(file_removals(scope, &records));
+    operations.extend(rules.into_iter().map(Operation::Kubelet));
+    operations.extend(existing_tables()?.into_iter().map(Operation::Table));
+
+    let mut rtnl = Rtnl::open()?;
+    let filtered_links = svcnet_fast_path::links_with_filters(&mut rtnl)?
+        .into_iter()
+        .map(|link| link.name)
+        .collect();
+    operations.extend(link_removals(record, &mut rtnl)?);
+
+    operations.extend(file_removals(scope, &records));
     if scope.data {
-        plan.0.extend(data_removals(record));
+        operations.extend(data_removals(record));
     }
-    Ok(plan)
+
+    Ok(Plan {
+        operations,
+        filtered_links,
+    })
 }
 
-/// Adds interfaces with their filters, routes, routing rules and addresses.
-fn plan_links(record: &HostRecord, plan: &mut Plan) -> anyhow::Result<()> {
-    let mut rtnl = Rtnl::open()?;
-    let filtered = svcnet_fast_path::links_with_filters(&mut rtnl)?;
-    plan.1 = filtered.into_iter().map(|link| link.name).collect();
+/// Plans the removal of interfaces, routes, routing rules and addresses.
+fn link_removals(record: &HostRecord, rtnl: &mut Rtnl) -> anyhow::Result<Vec<Operation>> {
     let links = rtnl.links()?;
     let bridge = links
         .iter()
@@ -229,51 +263,56 @@ fn plan_links(record: &HostRecord, plan: &mut Plan) -> anyhow::Result<()> {
         })
         .chain(links.iter().filter(|link| Some(link.index) == bridge))
         .collect();
+
     let filter = RouteFilter {
         protocol: Some(PROTOCOL_SVCNET),
         ..RouteFilter::default()
     };
-    let routes = rtnl.routes(filter)?;
-    // The kernel removes the routes of an interface with it.
-    let stray = routes
-        .into_iter()
-        .filter(|route| ours.iter().all(|link| link.index != route.link));
-    plan.0.extend(stray.map(Operation::Route));
+    let mut operations = Vec::new();
+    for route in rtnl.routes(filter)? {
+        // The kernel removes the routes of an interface with it.
+        if ours.iter().all(|link| link.index != route.link) {
+            operations.push(Operation::Route(route));
+        }
+    }
+
     let rules = rtnl.network_rules(wireguard::ROUTING_TABLE)?;
-    plan.0.extend(rules.into_iter().map(Operation::RoutingRule));
-    plan.0.extend(ours.iter().map(|link| Operation::Link {
+    operations.extend(rules.into_iter().map(Operation::RoutingRule));
+    operations.extend(ours.iter().map(|link| Operation::Link {
         index: link.index,
         name: link.name.clone(),
     }));
+
     let loopback = links.iter().find(|link| link.loopback).map(|link| link.index);
-    let addresses = rtnl.addresses(loopback)?;
-    let dns = addresses
-        .into_iter()
-        .filter(|address| record.cluster_dns.contains(&address.net.addr()));
-    plan.0.extend(dns.map(Operation::Address));
-    for purpose in LOCAL {
-        let addresses = rtnl.local_addresses(purpose)?;
-        plan.0.extend(
-            addresses
-                .into_iter()
-                .map(|ip| Operation::LocalAddress(purpose, ip)),
-        );
+    for address in rtnl.addresses(loopback)? {
+        if record.cluster_dns.contains(&address.net.addr()) {
+            operations.push(Operation::Address(address));
+        }
     }
-    Ok(())
+    for purpose in LOCAL {
+        for ip in rtnl.local_addresses(purpose)? {
+            operations.push(Operation::LocalAddress(purpose, ip));
+        }
+    }
+
+    Ok(operations)
 }
 
 /// Lists other programs' bridges for containers and virtual machines that have an IPv4 address.
 fn other_bridges(rtnl: &mut Rtnl) -> anyhow::Result<Vec<String>> {
     let links = rtnl.links()?;
     let addresses = rtnl.addresses(None)?;
-    let serves = |link: &&Link| {
-        let mut own = addresses.iter().filter(|address| address.link == link.index);
-        link.name != BRIDGE_NAME
-            && link.is_inner_bridge(&links)
-            && own.any(|address| address.net.addr().is_ipv4())
-    };
-    let named = links.iter().filter(serves).map(|link| link.name.clone());
-    Ok(named.collect())
+
+    let mut bridges = Vec::new();
+    for link in &links {
+        let has_ipv4 = addresses
+            .iter()
+            .any(|address| address.link == link.index && address.net.addr().is_ipv4());
+        if has_ipv4 && link.name != BRIDGE_NAME && link.is_inner_bridge(&links) {
+            bridges.push(link.name.clone());
+        }
+    }
+    Ok(bridges)
 }
 
 /// Restores the recorded kernel parameters. Bridges come last: they need their own setting until the host's
@@ -284,18 +323,20 @@ fn other_bridges(rtnl: &mut Rtnl) -> anyhow::Result<Vec<String>> {
 pub(crate) fn restore(record: &Sysctls, bridges: &[String]) -> Vec<Operation> {
     let mut former = record.former_in_order();
     former.compact_sort_by_key(|(name, _)| bridge_filter::of_note(name).is_some());
-    let restore = |(name, value): (String, String)| {
+
+    let mut operations = Vec::new();
+    for (name, value) in former {
         let record = record.clone();
-        match bridges.first() {
+        operations.push(match bridges.first() {
             Some(bridge) if value == "0" && forwards_ipv4(&name) => Operation::KeepForwarding {
                 record,
                 name,
                 bridge: bridge.clone(),
             },
             _ => Operation::Restore { record, name, value },
-        }
-    };
-    former.into_iter().map(restore).collect()
+        });
+    }
+    operations
 }
 
 /// Whether the parameter turns on forwarding, for all links or for one.
@@ -307,39 +348,30 @@ fn forwards_ipv4(name: &str) -> bool {
 fn file_removals(scope: &CleanupScope, records: &[Sysctls]) -> Vec<Operation> {
     let record = &scope.record;
     let mut operations: Vec<Operation> = records.iter().cloned().map(Operation::Record).collect();
-    let sockets = record.run_dirs.iter().map(|dir| svcnet_cni::socket_path(dir));
-    let sockets = sockets.chain(
-        record
-            .run_dirs
-            .iter()
-            .flat_map(|dir| wireguard::control_sockets(dir)),
-    );
-    let holdings = record
+
+    let files = run_files(&record.run_dirs);
+    let handovers: Vec<PathBuf> = record
         .run_dirs
         .iter()
-        .map(|dir| svcnet_announcer::holdings_file(dir));
-    let ingress = record.run_dirs.iter().flat_map(|dir| role_files(dir));
-    let left: Vec<PathBuf> = sockets
-        .chain(holdings)
-        .chain(record.run_dirs.iter().map(|dir| svcnet_ports::fallback_file(dir)))
-        .filter(|file| file.exists())
-        .chain(ingress)
+        .map(|dir| svcnet_handover::directory(dir))
+        .filter(|dir| dir.exists())
         .collect();
-    let written = records.iter().map(|record| record.path().to_path_buf());
-    let handovers = record.run_dirs.iter().map(|dir| svcnet_handover::directory(dir));
-    let handovers: Vec<PathBuf> = handovers.filter(|dir| dir.exists()).collect();
-    let mut in_run_dirs: Vec<PathBuf> = written.chain(left.iter().chain(&handovers).cloned()).collect();
+    let mut in_run_dirs: Vec<PathBuf> = records.iter().map(|record| record.path().to_path_buf()).collect();
+    in_run_dirs.extend_from_slice(&files);
+    in_run_dirs.extend_from_slice(&handovers);
+
     for directory in record.run_dirs.iter().map(|dir| cache::state_directory(dir)) {
         if directory.is_dir() {
             remove_tree(&directory, &mut operations);
             in_run_dirs.push(directory);
         }
     }
+
     for directory in handovers {
-        let sockets = std::fs::read_dir(&directory).into_iter().flatten().flatten();
-        operations.extend(sockets.map(|socket| Operation::File(socket.path())));
+        operations.extend(readable_entries(&directory).map(|socket| Operation::File(socket.path())));
         operations.push(Operation::EmptyDirectory(directory));
     }
+
     // Any pair of former directories may have been in use together.
     let installed: BTreeSet<PathBuf> = record
         .cni_conf_dirs
@@ -347,29 +379,44 @@ fn file_removals(scope: &CleanupScope, records: &[Sysctls]) -> Vec<Operation> {
         .flat_map(|conf| record.cni_bin_dirs.iter().map(move |bin| (conf, bin)))
         .flat_map(|(conf, bin)| svcnet_cni::conflist::installed(conf, bin))
         .collect();
-    operations.extend(left.into_iter().chain(installed).map(Operation::File));
-    let others = record
-        .cni_conf_dirs
-        .iter()
-        .flat_map(|dir| svcnet_cni::conflist::set_aside(dir));
-    operations.extend(others.map(|(path, original)| Operation::Rename(path, original)));
-    let emptied = record
-        .run_dirs
-        .iter()
-        .filter(|dir| becomes_empty(dir, &in_run_dirs));
-    operations.extend(emptied.cloned().map(Operation::EmptyDirectory));
+    operations.extend(files.into_iter().chain(installed).map(Operation::File));
+    for dir in &record.cni_conf_dirs {
+        for (path, original) in svcnet_cni::conflist::set_aside(dir) {
+            operations.push(Operation::Rename(path, original));
+        }
+    }
+
+    for dir in &record.run_dirs {
+        if becomes_empty(dir, &in_run_dirs) {
+            operations.push(Operation::EmptyDirectory(dir.clone()));
+        }
+    }
     operations
+}
+
+/// Lists the sockets and files that the roles have left in the run directories.
+fn run_files(run_dirs: &BTreeSet<PathBuf>) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    files.extend(run_dirs.iter().map(|dir| svcnet_cni::socket_path(dir)));
+    files.extend(run_dirs.iter().flat_map(|dir| wireguard::control_sockets(dir)));
+    files.extend(run_dirs.iter().map(|dir| svcnet_announcer::holdings_file(dir)));
+    files.extend(run_dirs.iter().map(|dir| svcnet_ports::fallback_file(dir)));
+    files.retain(|file| file.exists());
+
+    files.extend(run_dirs.iter().flat_map(|dir| role_files(dir)));
+    files
 }
 
 /// Plans the removal of a directory and its contents, without following symbolic links.
 fn remove_tree(directory: &Path, operations: &mut Vec<Operation>) {
-    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
+    for entry in readable_entries(directory) {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             remove_tree(&entry.path(), operations);
         } else {
             operations.push(Operation::File(entry.path()));
         }
     }
+
     operations.push(Operation::EmptyDirectory(directory.to_path_buf()));
 }
 
@@ -380,12 +427,11 @@ fn data_removals(record: &HostRecord) -> Vec<Operation> {
     let kubeconfigs = record.kubeconfigs.iter().filter(|file| file.exists());
     operations.extend(kubeconfigs.cloned().map(Operation::File));
 
-    let mut dirs = Vec::from_iter(
-        record
-            .data_dirs
-            .iter()
-            .filter(|dir| data_directory::has_state(dir)),
-    );
+    let mut dirs: Vec<&PathBuf> = record
+        .data_dirs
+        .iter()
+        .filter(|dir| data_directory::has_state(dir))
+        .collect();
     dirs.compact_sort_by_key(|dir| *dir == Path::new(DEFAULT_DATA_DIR));
     operations.extend(dirs.into_iter().cloned().map(Operation::Directory));
     operations
@@ -401,7 +447,7 @@ fn becomes_empty(dir: &Path, files: &[PathBuf]) -> bool {
 
 fn shared_chains() -> anyhow::Result<Vec<Operation>> {
     let mut found = Vec::new();
-    for family in [Family::Ip, Family::Ip6] {
+    for family in FAMILIES {
         let table = Table::new(family, "filter");
         match Socket::open().and_then(|mut socket| socket.chains(&table)) {
             Ok(chains) => {
@@ -414,12 +460,15 @@ fn shared_chains() -> anyhow::Result<Vec<Operation>> {
             Err(error) => return Err(error).context("list chains of nf_tables"),
         }
     }
+
     Ok(found)
 }
 
 pub(crate) fn existing_tables() -> anyhow::Result<Vec<Table>> {
-    let families = |name| [Family::Ip, Family::Ip6].map(|family| Table::new(family, name));
-    let ours = TABLES.into_iter().flat_map(families);
+    let ours = TABLES
+        .into_iter()
+        .flat_map(|name| FAMILIES.map(|family| Table::new(family, name)));
+
     let mut found = Vec::new();
     for table in ours.chain([svcnet_policy::antispoofing::table()]) {
         match Socket::open().and_then(|mut socket| socket.table(&table)) {
@@ -430,16 +479,18 @@ pub(crate) fn existing_tables() -> anyhow::Result<Vec<Table>> {
             Err(error) => return Err(error).with_context(|| format!("look for nftables table {table}")),
         }
     }
+
     Ok(found)
 }
 
 /// Lists the cached Secrets and the files of the ingress in a run directory. The core build also removes those
 /// that the full build left.
 fn role_files(run_dir: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(run_dir).into_iter().flatten().flatten();
-    let own = entries.filter(|entry| {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        name.starts_with(FILE_PREFIX) || SecretKind::is_file_name(&name)
-    });
-    own.map(|entry| entry.path()).collect()
+    readable_entries(run_dir)
+        .filter(|entry| {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            name.starts_with(FILE_PREFIX) || SecretKind::is_file_name(&name)
+        })
+        .map(|entry| entry.path())
+        .collect()
 }

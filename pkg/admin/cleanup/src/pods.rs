@@ -32,8 +32,11 @@ pub struct Plugin {
 
 impl Plugin {
     pub(crate) fn plan(record: &HostRecord, data_dir: PathBuf) -> Self {
-        let is_configured = |dir: &PathBuf| dir.join(conflist::FILE_NAME).exists();
-        let conf_dirs = if record.cni_conf_dirs.iter().any(is_configured) {
+        let is_configured = record
+            .cni_conf_dirs
+            .iter()
+            .any(|dir| dir.join(conflist::FILE_NAME).exists());
+        let conf_dirs = if is_configured {
             Vec::new()
         } else {
             existing_or_all(&record.cni_conf_dirs)
@@ -80,11 +83,13 @@ pub(crate) async fn remove(runtime: &Runtime, pods: &[Pod], plugin: &Plugin) -> 
             return Ok(());
         };
 
-        let listed = container_runtime::pods(runtime).await;
-        let listed = listed.context("list the pods of this host")?;
+        let listed = container_runtime::pods(runtime)
+            .await
+            .context("list the pods of this host")?;
         if listed.is_empty() {
             return Ok(());
         }
+
         futile_attempts = if listed.len() < left.len() {
             0
         } else {

@@ -11,6 +11,7 @@ use svcnet_netlink::nft::{Batch, Family, Socket, Table};
 use svcnet_netlink::{Rtnl, nft};
 use svcnet_proxy::ipvs;
 
+use crate::FAMILIES;
 use crate::running_processes::file_id;
 
 /// A program that svcnet replaces.
@@ -87,10 +88,12 @@ impl FromStr for Program {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let known = Self::ALL.into_iter().find(|program| program.to_string() == text);
-        known.ok_or_else(|| {
-            format!("{text:?} is not a program that svcnet cleans up after (kube-proxy, flannel)")
-        })
+        Self::ALL
+            .into_iter()
+            .find(|program| program.to_string() == text)
+            .ok_or_else(|| {
+                format!("{text:?} is not a program that svcnet cleans up after (kube-proxy, flannel)")
+            })
     }
 }
 
@@ -130,35 +133,39 @@ pub fn plan(programs: &[Program]) -> anyhow::Result<Vec<Operation>> {
     let mut found = Vec::new();
     for program in programs {
         found.extend(tables(*program)?);
-        for (family, table) in families().flat_map(|family| SHARED_TABLES.map(|table| (family, table))) {
-            // Without legacy iptables there are no such chains.
-            let chains = legacy_chains(family, table).unwrap_or_default();
-            if chains.iter().any(|chain| program.owns_chain(chain)) {
-                found.push(Operation::LegacyChains(*program, family, table));
+        for family in FAMILIES {
+            for table in SHARED_TABLES {
+                // Without legacy iptables there are no such chains.
+                let chains = legacy_chains(family, table).unwrap_or_default();
+                if chains.iter().any(|chain| program.owns_chain(chain)) {
+                    found.push(Operation::LegacyChains(*program, family, table));
+                }
             }
         }
+
         let links = Rtnl::open()?.links()?;
         let has_ipvs = links.iter().any(|link| link.name == ipvs::LINK);
         if *program == Program::KubeProxy && has_ipvs && !svcnet_uses_ipvs()? {
             found.push(Operation::Ipvs);
         }
-        let links = links.into_iter().filter(|link| program.owns_link(&link.name));
-        found.extend(links.map(|link| Operation::Link {
-            index: link.index,
-            name: link.name,
-        }));
-    }
-    Ok(found)
-}
 
-fn families() -> impl Iterator<Item = Family> {
-    [Family::Ip, Family::Ip6].into_iter()
+        for link in links {
+            if program.owns_link(&link.name) {
+                found.push(Operation::Link {
+                    index: link.index,
+                    name: link.name,
+                });
+            }
+        }
+    }
+
+    Ok(found)
 }
 
 fn tables(program: Program) -> Result<Vec<Operation>, nft::Error> {
     let mut socket = Socket::open()?;
     let mut found = Vec::new();
-    for family in families() {
+    for family in FAMILIES {
         let tables = match socket.tables(family) {
             // Without nf_tables there are none.
             Err(error) if error.is_unsupported() => continue,
@@ -177,6 +184,7 @@ fn tables(program: Program) -> Result<Vec<Operation>, nft::Error> {
             }
         }
     }
+
     Ok(found)
 }
 
@@ -184,7 +192,7 @@ fn tables(program: Program) -> Result<Vec<Operation>, nft::Error> {
 /// this table.
 fn svcnet_uses_ipvs() -> Result<bool, nft::Error> {
     let mut socket = Socket::open()?;
-    for family in families() {
+    for family in FAMILIES {
         if socket.table(&Table::new(family, "svcnet-ipvs"))?.is_some() {
             return Ok(true);
         }
@@ -203,6 +211,7 @@ pub fn in_use(programs: &[Program]) -> anyhow::Result<Option<String>> {
             )));
         }
     }
+
     if programs.contains(&Program::Flannel) {
         let links = Rtnl::open()?.links()?;
         let bridge = links
@@ -220,20 +229,21 @@ pub fn in_use(programs: &[Program]) -> anyhow::Result<Option<String>> {
             )));
         }
     }
+
     Ok(None)
 }
 
 /// The id of a process with this name in this network namespace.
 fn running(name: &str) -> Option<u32> {
     let own = file_id(Path::new("/proc/self/ns/net"))?;
-    let processes = std::fs::read_dir("/proc").ok()?.flatten();
-    let mut named = processes.filter_map(|process| {
+    std::fs::read_dir("/proc").ok()?.flatten().find_map(|process| {
         let comm = std::fs::read_to_string(process.path().join("comm")).ok()?;
         let is_here = file_id(&process.path().join("ns/net")) == Some(own);
-        (comm.trim_end() == name && is_here).then_some(())?;
+        if comm.trim_end() != name || !is_here {
+            return None;
+        }
         process.file_name().to_str()?.parse().ok()
-    });
-    named.next()
+    })
 }
 
 pub fn execute(operation: &Operation) -> anyhow::Result<()> {
@@ -242,10 +252,11 @@ pub fn execute(operation: &Operation) -> anyhow::Result<()> {
             Socket::open()?.remove_chains(table, |name| program.owns_chain(name))?;
         }
         Operation::LegacyChains(program, family, table) => {
-            let remove = || remove_legacy_chains(*family, table, |name| program.owns_chain(name));
             // The kernel refuses the change if a rule was added since the table was read.
-            match remove() {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => remove()?,
+            match remove_legacy_chains(*family, table, |name| program.owns_chain(name)) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    remove_legacy_chains(*family, table, |name| program.owns_chain(name))?
+                }
                 other => other?,
             };
         }

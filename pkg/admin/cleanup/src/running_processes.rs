@@ -26,6 +26,7 @@ pub fn announce() -> io::Result<()> {
     let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)?;
     listener.set_nonblocking(true)?;
     let listener = tokio::net::UnixListener::from_std(listener)?;
+
     tokio::spawn(async move {
         // Clients only ask the kernel for the peer's credentials.
         while listener.accept().await.is_ok() {}
@@ -66,20 +67,23 @@ impl RunningProcess {
 /// older releases have only that socket.
 pub fn running_processes(run_dirs: &[PathBuf]) -> Vec<RunningProcess> {
     let sockets = std::fs::read_to_string(SOCKETS).unwrap_or_default();
-    let names = sockets
+    let announced = sockets
         .lines()
         .filter_map(|line| line.split_once('@'))
-        .map(|(_, name)| name);
-    let announced = names.filter(|name| name.starts_with(PREFIX)).filter_map(|name| {
-        let address = SocketAddr::from_abstract_name(name).ok()?;
-        UnixStream::connect_addr(&address).ok()
-    });
-    let plugins = run_dirs.iter().map(|dir| svcnet_cni::socket_path(dir));
-    let answering = plugins.filter_map(|socket| UnixStream::connect(socket).ok());
+        .filter(|(_, name)| name.starts_with(PREFIX))
+        .filter_map(|(_, name)| {
+            let address = SocketAddr::from_abstract_name(name).ok()?;
+            UnixStream::connect_addr(&address).ok()
+        });
+    let cni_servers = run_dirs
+        .iter()
+        .filter_map(|dir| UnixStream::connect(svcnet_cni::socket_path(dir)).ok());
+
     let mut all: Vec<RunningProcess> = announced
-        .chain(answering)
+        .chain(cni_servers)
         .filter_map(|stream| listener_of(&stream))
         .collect();
+
     all.compact_sort();
     all.dedup();
     all
@@ -91,13 +95,16 @@ fn listener_of(stream: &UnixStream) -> Option<RunningProcess> {
     if ![0, nix::unistd::geteuid().as_raw()].contains(&peer.uid()) {
         return None;
     }
+
     let cmdline = std::fs::read(format!("/proc/{}/cmdline", peer.pid())).unwrap_or_default();
-    let command = cmdline.split(|byte| *byte == 0).nth(1);
+    let command = cmdline
+        .split(|byte| *byte == 0)
+        .nth(1)
+        .filter(|word| !word.is_empty())
+        .map(|word| String::from_utf8_lossy(word).into_owned());
     Some(RunningProcess {
         pid: peer.pid(),
-        command: command
-            .filter(|word| !word.is_empty())
-            .map(|word| String::from_utf8_lossy(word).into_owned()),
+        command,
     })
 }
 

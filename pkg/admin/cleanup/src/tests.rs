@@ -269,7 +269,7 @@ fn a_failure_keeps_what_a_repetition_needs() {
             Operation::File(conflist.clone()),
             Operation::Directory(at("data")),
         ];
-        let plan = crate::Plan([&[first], &rest[..]].concat(), Vec::new());
+        let plan = crate::Plan::of([&[first], &rest[..]].concat());
         apply(&plan, &mut |_, _| {})
     };
 

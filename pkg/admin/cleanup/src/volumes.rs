@@ -51,6 +51,7 @@ pub(crate) fn plan(data_dir: &Path) -> (Vec<PathBuf>, Vec<Parent>) {
             _ => {}
         }
     }
+
     (own, parents)
 }
 
@@ -59,6 +60,7 @@ pub(crate) fn execute(parent: &Parent) -> io::Result<()> {
         Parent::Delete(path) => fs::remove_dir(path),
         Parent::RestoreMode(path, mode) => fs::set_permissions(path, Permissions::from_mode(*mode)),
     };
+
     match result {
         // The administrator may have mounted a disk there since.
         Err(error)
