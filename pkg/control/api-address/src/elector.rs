@@ -115,6 +115,7 @@ impl Elector {
         let mut renew_at = Instant::now();
         let mut check_carrier_at = Instant::now();
         let mut leased = None;
+
         loop {
             // A process that was suspended must learn of its successor before it acts. Yielding lets the
             // runtime notice the frames.
@@ -139,6 +140,7 @@ impl Elector {
                 leased = lifetime;
                 self.report(election, link);
             }
+
             link.send(&step);
 
             tokio::select! {
@@ -186,6 +188,7 @@ impl Elector {
             }
             link.send(&election.step(Instant::now()));
         }
+
         self.report(election, link);
     }
 

@@ -66,8 +66,10 @@ impl Freshness {
 
     pub(crate) fn judge(&mut self, status: &Status) -> Verdict {
         let stamp = status.stamp;
-        let mut known = self.accepted.iter();
-        let known = known.find(|session| session.latest.session == stamp.session);
+        let known = self
+            .accepted
+            .iter()
+            .find(|session| session.latest.session == stamp.session);
         if known.is_some_and(|session| stamp.number <= session.latest.number) {
             return Verdict::Outdated;
         }
@@ -77,8 +79,11 @@ impl Freshness {
             return Verdict::Continued;
         }
 
-        let mut echoes = status.echoes.iter();
-        if echoes.any(|echo| echo.session == self.own.session && self.is_recent(echo.number)) {
+        let has_proof = status
+            .echoes
+            .iter()
+            .any(|echo| echo.session == self.own.session && self.is_recent(echo.number));
+        if has_proof {
             self.accept(stamp);
             return Verdict::Proven;
         }

@@ -57,7 +57,10 @@ impl Health {
 
     /// The verdict for a standby.
     pub(crate) fn fitness(&self, now: Instant) -> Fitness {
-        let (Some(since), Some(last)) = (self.passing_since, self.last_pass) else {
+        let Some(since) = self.passing_since else {
+            return Fitness::Unfit;
+        };
+        let Some(last) = self.last_pass else {
             return Fitness::Unfit;
         };
 

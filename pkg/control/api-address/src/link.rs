@@ -69,19 +69,22 @@ impl Place {
             bail!("this host has the address already");
         }
 
-        let containing = others.iter().filter(|found| found.net.contains(&address));
-        let found = containing.max_by_key(|found| found.net.prefix_len());
-        let found = found.context("no interface of this host is in its network")?;
+        let found = others
+            .iter()
+            .filter(|found| found.net.contains(&address))
+            .max_by_key(|found| found.net.prefix_len())
+            .context("no interface of this host is in its network")?;
         let link = rtnl.link_at(found.link)?.context("its interface was removed")?;
-        let mac = link
-            .mac
-            .filter(|_| !link.no_arp && !link.loopback && !OWN_LINKS.contains(&link.name.as_str()));
-        let mac = mac.with_context(|| {
-            format!(
+
+        let is_ethernet = !link.no_arp && !link.loopback && !OWN_LINKS.contains(&link.name.as_str());
+        let mac = match link.mac {
+            Some(mac) if is_ethernet => mac,
+            _ => bail!(
                 "its interface {} is not connected to an Ethernet network",
                 link.name
-            )
-        })?;
+            ),
+        };
+
         Ok(Self {
             index: link.index,
             name: link.name,
@@ -100,6 +103,7 @@ impl Link {
         } else {
             Protocol::Ndp
         };
+
         Ok(Self {
             heartbeats: LinkSocket::open_ethertype(place.index, ETHERTYPE)?,
             neighbours: LinkSocket::open(place.index, protocol)?,
@@ -143,11 +147,9 @@ impl Link {
             IpAddr::V4(address) => Arp::parse(frame)
                 .filter(|arp| arp.sender == address)
                 .map(|arp| arp.sender_mac),
-            IpAddr::V6(address) => {
-                let claim = Ndp::parse(frame)
-                    .filter(|ndp| ndp.target == address && ndp.message != ndp::Message::Solicitation);
-                claim.map(|ndp| ndp.source_mac)
-            }
+            IpAddr::V6(address) => Ndp::parse(frame)
+                .filter(|ndp| ndp.target == address && ndp.message != ndp::Message::Solicitation)
+                .map(|ndp| ndp.source_mac),
         }
     }
 
@@ -157,26 +159,34 @@ impl Link {
             _ = self.heartbeats.send(&heartbeat.encode(&self.key));
         }
 
-        let mac = self.place.mac;
-        let (announcements, probe) = match self.address {
-            IpAddr::V4(address) => (
-                [Operation::Request, Operation::Reply]
-                    .map(|kind| Arp::gratuitous(kind, address, mac).encode().to_vec())
-                    .to_vec(),
-                Arp::probe(address, mac).encode().to_vec(),
-            ),
-            IpAddr::V6(address) => (
-                vec![Ndp::unsolicited(address, mac).encode()],
-                Ndp::probe(address, mac).encode(),
-            ),
-        };
-        for frame in announcements
-            .iter()
-            .filter(|_| step.announce)
-            .chain(step.probe.then_some(&probe))
-        {
-            _ = self.neighbours.send(frame);
+        if step.announce {
+            self.announce();
         }
+        if step.probe {
+            self.probe();
+        }
+    }
+
+    fn announce(&self) {
+        let mac = self.place.mac;
+        match self.address {
+            IpAddr::V4(address) => {
+                for operation in [Operation::Request, Operation::Reply] {
+                    _ = self
+                        .neighbours
+                        .send(&Arp::gratuitous(operation, address, mac).encode());
+                }
+            }
+            IpAddr::V6(address) => _ = self.neighbours.send(&Ndp::unsolicited(address, mac).encode()),
+        }
+    }
+
+    fn probe(&self) {
+        let mac = self.place.mac;
+        _ = match self.address {
+            IpAddr::V4(address) => self.neighbours.send(&Arp::probe(address, mac).encode()),
+            IpAddr::V6(address) => self.neighbours.send(&Ndp::probe(address, mac).encode()),
+        };
     }
 
     /// Adds or renews the address. Without a lifetime, removes it.

@@ -44,6 +44,7 @@ impl Reporter {
                 return self.report(None, Some((cause, "check the interface and its cable")));
             }
         };
+
         let conflict = foreign.map(|mac| {
             let cause = format!("another device, {} on {link}, answers for it", MacAddr::new(mac));
             let remedy = "give the device another address, or change --api-address on all servers";
@@ -61,14 +62,16 @@ impl Reporter {
     /// `problem` is a cause and its remedy.
     fn report(&mut self, state: Option<String>, problem: Option<(String, &str)>) {
         let node = &self.node;
-        let problem = problem.map(|(cause, remedy)| {
+        let mut feature = Feature::default();
+        if let Some(state) = state {
+            feature.states.push(format!("{node} {state}"));
+        }
+        if let Some((cause, remedy)) = problem {
             let cause = format!("{node}: cannot use the API address {}: {cause}", self.address);
-            Problem::new(ProblemId::ApiAddressUnavailable, ("Node", node), cause, remedy)
-        });
-        let feature = Feature::new(
-            Vec::from_iter(state.map(|state| format!("{node} {state}"))),
-            Vec::from_iter(problem),
-        );
+            let problem = Problem::new(ProblemId::ApiAddressUnavailable, ("Node", node), cause, remedy);
+            feature.problems.push(problem);
+        }
+
         if self.reported.as_ref() == Some(&feature) {
             return;
         }
@@ -81,6 +84,7 @@ impl Reporter {
             ),
             (None, state) => tracing::info!(state, "API address"),
         }
+
         feature.report(&self.health, COMPONENT);
         self.reported = Some(feature);
     }

@@ -488,6 +488,7 @@ impl Election {
         if announce {
             self.next_refresh = now + REFRESH_INTERVAL;
         }
+
         Step {
             heartbeat: Some(self.heartbeat(now)),
             announce,

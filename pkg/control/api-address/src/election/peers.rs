@@ -91,10 +91,9 @@ impl Peers {
         // One heartbeat may be lost.
         const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-        let fit = self
-            .within(SILENCE_MAX, now)
-            .filter(|peer| peer.is_signed && peer.fitness >= fitness_min);
-        let best = fit.max_by_key(|peer| (peer.fitness, peer.mac));
-        best.map(|peer| peer.mac)
+        self.within(SILENCE_MAX, now)
+            .filter(|peer| peer.is_signed && peer.fitness >= fitness_min)
+            .max_by_key(|peer| (peer.fitness, peer.mac))
+            .map(|peer| peer.mac)
     }
 }

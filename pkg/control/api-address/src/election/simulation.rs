@@ -138,7 +138,8 @@ impl Host {
                     election.receive(frame, now);
                 }
                 let step = election.step(check, now);
-                (step, election.is_holder.then_some(LIFETIME))
+                let lifetime = if election.is_holder { Some(LIFETIME) } else { None };
+                (step, lifetime)
             }
         };
 
@@ -219,8 +220,8 @@ impl Network {
 
     /// The live processes that hold the address.
     pub(super) fn holders(&self) -> Vec<usize> {
-        let all = 0..self.hosts.len();
-        all.filter(|&index| self.hosts[index].is_running() && self.hosts[index].is_holder())
+        (0..self.hosts.len())
+            .filter(|&index| self.hosts[index].is_running() && self.hosts[index].is_holder())
             .collect()
     }
 
@@ -366,8 +367,12 @@ impl EarlierElection {
             self.next_frames = now;
         }
 
-        let healthy = self.others.iter().filter(|(other, _)| other.is_healthy);
-        let last_claim = healthy.map(|(_, heard)| *heard).fold(self.started, Instant::max);
+        let last_claim = self
+            .others
+            .iter()
+            .filter(|(other, _)| other.is_healthy)
+            .map(|(_, heard)| *heard)
+            .fold(self.started, Instant::max);
         let claim_at = last_claim + TIMEOUT + Duration::from_millis(self.own.mac[5].into());
         if !self.is_holder && is_healthy && now >= claim_at {
             self.is_holder = true;
