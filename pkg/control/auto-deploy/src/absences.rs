@@ -41,9 +41,11 @@ impl Absences {
     }
 
     pub(crate) fn overdue(&self, now: Instant) -> Vec<String> {
-        let all = self.deadlines.iter();
-        let overdue = all.filter(|(_, deadline)| deadline.is_some_and(|time| time <= now));
-        overdue.map(|(name, _)| name.clone()).collect()
+        self.deadlines
+            .iter()
+            .filter(|(_, deadline)| deadline.is_some_and(|time| time <= now))
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 
     /// Must succeed before files are applied. `scanned` is the time of the last scan.
@@ -74,6 +76,7 @@ impl Absences {
                 self.deadlines.remove(&name);
             }
         }
+
         Ok(())
     }
 }

@@ -7,7 +7,8 @@ use http::{Method, Request, StatusCode, header};
 use kube::client::Body;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
+use svcnet_api::Fields as _;
 use svcnet_runtime::reason;
 
 use crate::manifest::{ANNOTATION_FILE, Checksum, Document, ObjectRef};
@@ -80,7 +81,7 @@ impl Cluster {
         let body = ("application/apply-patch+yaml", &document.value);
         let response = self.send(Method::PATCH, &path, Some(body)).await?;
         Ok(Applied {
-            uid: text(&response.body["metadata"]["uid"]),
+            uid: metadata(&response.body).text("uid").to_string(),
             warnings: response.warnings,
         })
     }
@@ -95,11 +96,17 @@ impl Cluster {
             Err(Error::NoSuchKind(_)) => return Ok(None),
             path => path?,
         };
+
         let found = self.get(&path).await?.unwrap_or_default();
-        if found["metadata"]["annotations"][ANNOTATION_FILE] != file {
+        let metadata = metadata(&found);
+        let origin = metadata
+            .get("annotations")
+            .and_then(|annotations| annotations.get(ANNOTATION_FILE)?.as_str());
+        if origin != Some(file) {
             return Ok(None);
         }
-        Ok(Some(text(&found["metadata"]["uid"])))
+
+        Ok(Some(metadata.text("uid").to_string()))
     }
 
     pub(crate) async fn delete(&mut self, object: &ObjectRef, uid: &str) -> Result<(), Error> {
@@ -119,10 +126,12 @@ impl Cluster {
                 resource_version: None,
             });
         };
-        let record = serde_json::from_str(&text(&found["data"][RECORD_KEY]));
+
+        let record =
+            serde_json::from_str(data(&found).text(RECORD_KEY)).map_err(|_| Error::InvalidRecord(name))?;
         Ok(StoredRecord {
-            record: record.map_err(|_| Error::InvalidRecord(name))?,
-            resource_version: Some(text(&found["metadata"]["resourceVersion"])),
+            record,
+            resource_version: Some(metadata(&found).text("resourceVersion").to_string()),
         })
     }
 
@@ -138,13 +147,23 @@ impl Cluster {
         }
 
         let name = record_name(file);
-        let mut object = json!({
-            "apiVersion": "v1", "kind": "ConfigMap",
-            "metadata": {"name": name, "labels": {"app.kubernetes.io/managed-by": FIELD_MANAGER}},
+        let mut object_meta = Map::new();
+        object_meta.insert("name".into(), json!(name));
+        object_meta.insert(
+            "labels".into(),
+            json!({"app.kubernetes.io/managed-by": FIELD_MANAGER}),
+        );
+        if let Some(version) = &stored.resource_version {
+            object_meta.insert("resourceVersion".into(), json!(version));
+        }
+        let object = json!({
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": object_meta,
             "data": {"file": file, RECORD_KEY: json!(record).to_string()},
         });
-        let response = if let Some(version) = &stored.resource_version {
-            object["metadata"]["resourceVersion"] = version.as_str().into();
+
+        let response = if stored.resource_version.is_some() {
             let path = format!("{RECORDS}/{name}");
             self.send(Method::PUT, &path, Some((JSON, &object))).await?
         } else {
@@ -152,7 +171,7 @@ impl Cluster {
         };
 
         stored.record = record;
-        stored.resource_version = Some(text(&response.body["metadata"]["resourceVersion"]));
+        stored.resource_version = Some(metadata(&response.body).text("resourceVersion").to_string());
         Ok(())
     }
 
@@ -177,16 +196,18 @@ impl Cluster {
     /// The files whose records list a server.
     pub(crate) async fn files_of(&self, server: &str) -> Result<Vec<String>, Error> {
         let selector = escape(&format!("app.kubernetes.io/managed-by={FIELD_MANAGER}"));
-        let list = self.get(&format!("{RECORDS}?labelSelector={selector}")).await?;
-        let list = list.unwrap_or_default();
+        let path = format!("{RECORDS}?labelSelector={selector}");
+        let list = self.get(&path).await?.unwrap_or_default();
 
         let mut files = Vec::new();
-        for item in list["items"].as_array().into_iter().flatten() {
-            let record: Record = serde_json::from_str(&text(&item["data"][RECORD_KEY])).unwrap_or_default();
+        for item in list.list("items") {
+            let data = data(item);
+            let record: Record = serde_json::from_str(data.text(RECORD_KEY)).unwrap_or_default();
             if record.has_server(server) {
-                files.push(text(&item["data"]["file"]));
+                files.push(data.text("file").to_string());
             }
         }
+
         Ok(files)
     }
 
@@ -213,6 +234,7 @@ impl Cluster {
             let namespace = escape(object.namespace_or_default());
             return Ok(format!("{base}/namespaces/{namespace}/{tail}"));
         }
+
         Ok(format!("{base}/{tail}"))
     }
 
@@ -220,8 +242,10 @@ impl Cluster {
         let Some(list) = self.get(base).await? else {
             return Ok(Vec::new());
         };
-        let resources = Vec::deserialize(&list["resources"]);
-        resources.map_err(|error| Error::Transport(format!("{base} is not a list of resources: {error}")))
+
+        let resources = list.get("resources").unwrap_or(&Value::Null);
+        Vec::deserialize(resources)
+            .map_err(|error| Error::Transport(format!("{base} is not a list of resources: {error}")))
     }
 
     async fn get(&self, path: &str) -> Result<Option<Value>, Error> {
@@ -247,24 +271,30 @@ impl Cluster {
             let (head, body) = self.client.send(request).await?.into_parts();
             Ok::<_, kube::Error>((head, body.collect_bytes().await?))
         };
-        let exchanged = tokio::time::timeout(TIMEOUT, exchange).await;
-        let exchanged = exchanged.map_err(|_| Error::Transport(format!("no response within {TIMEOUT:?}")))?;
-        let (head, bytes) = exchanged.map_err(|error| Error::Transport(reason(&error)))?;
+        let (head, bytes) = tokio::time::timeout(TIMEOUT, exchange)
+            .await
+            .map_err(|_| Error::Transport(format!("no response within {TIMEOUT:?}")))?
+            .map_err(|error| Error::Transport(reason(&error)))?;
 
         let body: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         if !head.status.is_success() {
-            let message = body["message"].as_str().unwrap_or(head.status.as_str());
+            let message = body
+                .get("message")
+                .and_then(Value::as_str)
+                .unwrap_or(head.status.as_str());
             return Err(Error::Status {
                 code: head.status,
                 message: message.to_string(),
             });
         }
-        let warnings = head.headers.get_all(header::WARNING).iter();
-        let warnings = warnings.map(|value| warning_text(&String::from_utf8_lossy(value.as_bytes())));
-        Ok(Response {
-            body,
-            warnings: warnings.collect(),
-        })
+
+        let warnings = head
+            .headers
+            .get_all(header::WARNING)
+            .iter()
+            .map(|value| warning_text(&String::from_utf8_lossy(value.as_bytes())))
+            .collect();
+        Ok(Response { body, warnings })
     }
 }
 
@@ -294,6 +324,11 @@ fn escape(segment: &str) -> String {
     utf8_percent_encode(segment, ESCAPED).to_string()
 }
 
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_string()
+fn metadata(object: &Value) -> &Value {
+    object.get("metadata").unwrap_or(&Value::Null)
+}
+
+/// The entries of a ConfigMap.
+fn data(object: &Value) -> &Value {
+    object.get("data").unwrap_or(&Value::Null)
 }

@@ -49,9 +49,10 @@ struct Work {
 
 impl Files {
     pub(crate) fn checksums(&self) -> BTreeMap<String, Checksum> {
-        let files = self.0.iter();
-        let known = files.filter_map(|(name, file)| Some((name.clone(), file.checksum.clone()?)));
-        known.collect()
+        self.0
+            .iter()
+            .filter_map(|(name, file)| Some((name.clone(), file.checksum.clone()?)))
+            .collect()
     }
 
     /// Takes in a scan of the folder. Returns whether any file has new objects to apply.
@@ -63,12 +64,14 @@ impl Files {
             if matches!(content, Content::Unchanged) {
                 continue;
             }
+
             // The work on the previous version stops, even if the new one is unusable.
             let file = self.0.entry(name).or_default();
             *file = File {
                 objects: std::mem::take(&mut file.objects),
                 ..File::default()
             };
+
             match content {
                 Content::Unchanged | Content::BeingWritten => {}
                 Content::Unreadable(error) => file.problems.push(Problem::Unreadable(error.to_string())),
@@ -83,6 +86,7 @@ impl Files {
                 }
             }
         }
+
         has_changed
     }
 
@@ -103,10 +107,8 @@ impl Files {
 
     /// The number of files, and of those that are applied completely.
     pub(crate) fn counts(&self) -> (usize, usize) {
-        (
-            self.0.len(),
-            self.0.values().filter(|file| file.is_applied()).count(),
-        )
+        let applied = self.0.values().filter(|file| file.is_applied()).count();
+        (self.0.len(), applied)
     }
 
     pub(crate) fn problems(&self) -> BTreeMap<&str, Vec<Problem>> {
@@ -163,15 +165,20 @@ impl Files {
     }
 
     fn contains(&self, object: &ObjectRef) -> bool {
-        let mut objects = self.0.values().flat_map(|file| &file.objects);
-        objects.any(|other| other.identity() == object.identity())
+        self.0
+            .values()
+            .flat_map(|file| &file.objects)
+            .any(|other| other.identity() == object.identity())
     }
 }
 
 impl File {
     fn start(&mut self, checksum: Checksum, manifest: Manifest, now: Instant) {
-        let documents = manifest.documents.iter();
-        self.objects = documents.map(|document| document.object.clone()).collect();
+        self.objects = manifest
+            .documents
+            .iter()
+            .map(|document| document.object.clone())
+            .collect();
         self.checksum = Some(checksum.clone());
         self.work = Some(Work {
             checksum,
@@ -199,32 +206,21 @@ impl File {
         let work = self.work.as_ref()?;
         self.problems.retain(|problem| !problem.is_retried());
 
-        let claim = async {
-            let mut stored = cluster.record(name).await.map_err(Problem::NoRecord)?;
-            let joined = stored.record.joined(server, &work.checksum);
-            cluster
-                .save(name, &mut stored, joined)
-                .await
-                .map_err(Problem::NoRecord)?;
-
-            let record = stored.record.claimed(server, &work.checksum, &self.objects);
-            let record = record.map_err(|SupersededBy(other)| Problem::SupersededBy(other))?;
-            cluster
-                .save(name, &mut stored, record)
-                .await
-                .map_err(Problem::NoRecord)?;
-            Ok::<_, Problem>(stored)
-        };
-        let claimed = claim.await;
-        claimed.map_err(|problem| self.problems.push(problem)).ok()
+        match claim_record(cluster, name, server, &work.checksum, &self.objects).await {
+            Ok(stored) => Some(stored),
+            Err(problem) => {
+                self.problems.push(problem);
+                None
+            }
+        }
     }
 
     async fn apply(&mut self, cluster: &mut Cluster, stage: Stage, slow_kinds: &mut BTreeMap<String, Error>) {
         let Some(work) = &mut self.work else { return };
-        let documents = work
+        let documents: Vec<Document> = work
             .pending
-            .extract_if(.., |document| document.object.stage() == stage);
-        let documents: Vec<Document> = documents.collect();
+            .extract_if(.., |document| document.object.stage() == stage)
+            .collect();
 
         for document in documents {
             let object = &document.object;
@@ -239,9 +235,10 @@ impl File {
             match result {
                 Ok(applied) => {
                     work.applied.insert(applied.uid);
-                    let warnings = applied.warnings.iter();
-                    let warnings = warnings.map(|text| Problem::Warning(format!("{document}: {text}")));
-                    self.problems.extend(warnings);
+                    for text in &applied.warnings {
+                        self.problems
+                            .push(Problem::Warning(format!("{document}: {text}")));
+                    }
                 }
                 Err(error) => {
                     if started.elapsed() > SLOW_FAILURE {
@@ -271,6 +268,7 @@ impl File {
         let Some(work) = self.work.as_ref().filter(|work| work.pending.is_empty()) else {
             return;
         };
+
         let removed: Vec<ObjectRef> = stored.record.removed(&self.objects).cloned().collect();
         if !removed.is_empty() {
             if scanned < work.deletions_after {
@@ -295,6 +293,7 @@ impl File {
                 record.forget(&object);
             }
         }
+
         if let Err(error) = cluster.save(name, &mut stored, record).await {
             self.problems.push(Problem::NoRecord(error));
         }
@@ -304,6 +303,32 @@ impl File {
             self.work = None;
         }
     }
+}
+
+/// Stores in the file's record that `server` applies this version, which has these objects.
+async fn claim_record(
+    cluster: &Cluster,
+    file: &str,
+    server: &str,
+    version: &Checksum,
+    objects: &[ObjectRef],
+) -> Result<StoredRecord, Problem> {
+    let mut stored = cluster.record(file).await.map_err(Problem::NoRecord)?;
+    let joined = stored.record.joined(server, version);
+    cluster
+        .save(file, &mut stored, joined)
+        .await
+        .map_err(Problem::NoRecord)?;
+
+    let claimed = stored
+        .record
+        .claimed(server, version, objects)
+        .map_err(|SupersededBy(other)| Problem::SupersededBy(other))?;
+    cluster
+        .save(file, &mut stored, claimed)
+        .await
+        .map_err(Problem::NoRecord)?;
+    Ok(stored)
 }
 
 /// Deletes an object unless the file still has it under another spelling, such as a cluster-scoped object

@@ -1,7 +1,7 @@
 //! Lists and reads the files of the manifests folder. All functions block.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs::{self, DirEntry, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -82,16 +82,17 @@ pub(crate) fn scan(root: &Path, known: &BTreeMap<String, Checksum>, watcher: &Wa
             Ok(bytes) if open.contains(&path) || Checksum::of(&bytes) != checksum => Content::BeingWritten,
             Ok(bytes) => match Manifest::parse(&name, &bytes) {
                 Ok(manifest) => Content::Changed(checksum, manifest),
-                Err(why) => Content::Invalid {
+                Err(error) => Content::Invalid {
                     checksum,
                     text: svcnet_text::read_lossy(&path).unwrap_or_default(),
-                    why,
+                    why: error.to_string(),
                 },
             },
             Err(error) => Content::Unreadable(error),
         };
         scan.files.insert(name, content);
     }
+
     scan
 }
 
@@ -205,12 +206,9 @@ fn open_for_writing<'a>(paths: impl Iterator<Item = &'a Path>) -> BTreeSet<PathB
     if by_target.is_empty() {
         return open;
     }
-    for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
-        for descriptor in fs::read_dir(process.path().join("fd"))
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
+
+    for process in readable_entries(Path::new("/proc")) {
+        for descriptor in readable_entries(&process.path().join("fd")) {
             let target = fs::read_link(descriptor.path()).unwrap_or_default();
             if let Some(paths) = by_target.get(&target)
                 && is_writable(&process.path().join("fdinfo").join(descriptor.file_name()))
@@ -219,14 +217,23 @@ fn open_for_writing<'a>(paths: impl Iterator<Item = &'a Path>) -> BTreeSet<PathB
             }
         }
     }
+
     open
+}
+
+/// Lists a directory, ignoring errors: a process may exit at any time.
+fn readable_entries(dir: &Path) -> impl Iterator<Item = DirEntry> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten()
 }
 
 fn is_writable(fdinfo: &Path) -> bool {
     let text = fs::read_to_string(fdinfo).unwrap_or_default();
-    let flags = text.lines().find_map(|line| line.strip_prefix("flags:"));
-    let flags = flags.and_then(|flags| u32::from_str_radix(flags.trim(), 8).ok());
-    OFlags::from_bits_retain(flags.unwrap_or(0)).intersects(OFlags::WRONLY | OFlags::RDWR)
+    let flags = text
+        .lines()
+        .find_map(|line| line.strip_prefix("flags:"))
+        .and_then(|flags| u32::from_str_radix(flags.trim(), 8).ok())
+        .unwrap_or(0);
+    OFlags::from_bits_retain(flags).intersects(OFlags::WRONLY | OFlags::RDWR)
 }
 
 #[cfg(test)]

@@ -114,8 +114,10 @@ impl AutoDeploy {
 
     async fn sync(&mut self, scanned: Instant) -> Result<(), Error> {
         // The server rewrites the kubeconfig when its address changes.
-        let client = connect::client(&self.kubeconfig).await;
-        let mut cluster = Cluster::new(client.map_err(|error| Error::Transport(reason(&error)))?);
+        let client = connect::client(&self.kubeconfig)
+            .await
+            .map_err(|error| Error::Transport(reason(&error)))?;
+        let mut cluster = Cluster::new(client);
 
         let server = &self.context.node_name;
         self.absences
@@ -129,9 +131,11 @@ impl AutoDeploy {
         let node = &self.context.node_name;
         let mut problems = Vec::new();
         for (file, of_file) in self.files.problems() {
-            let shown = of_file.iter().take(PROBLEMS_MAX);
-            problems.extend(shown.map(|problem| problem.report(node, &self.folder, file)));
+            for problem in of_file.iter().take(PROBLEMS_MAX) {
+                problems.push(problem.report(node, &self.folder, file));
+            }
         }
+
         for problem in &problems {
             if !self.logged.iter().any(|logged| is_repetition(logged, problem)) {
                 tracing::warn!("{}; {}", problem.cause, problem.remedy);

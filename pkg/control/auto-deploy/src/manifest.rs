@@ -2,13 +2,16 @@
 
 use std::fmt;
 
+use anyhow::{anyhow, bail};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use svcnet_api::Fields as _;
 
 /// Annotation of every applied object: the path of its file in the folder. Only objects that still have it
 /// are deleted.
 pub(crate) const ANNOTATION_FILE: &str = "svcnet.io/manifest";
+const NO_NAME: &str = "metadata.name is missing or not a string";
 
 /// A SHA-256 hash, in hexadecimal.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,17 +111,18 @@ impl fmt::Display for Document {
 
 impl Manifest {
     /// `file` is the path in the folder.
-    pub(crate) fn parse(file: &str, bytes: &[u8]) -> Result<Self, String> {
-        let text = svcnet_text::decode(bytes).map_err(|error| error.to_string())?;
-        let objects = svcnet_api::manifest::objects(&text);
-        let objects = objects.map_err(|error| without_excerpt(&error.to_string()))?;
+    pub(crate) fn parse(file: &str, bytes: &[u8]) -> anyhow::Result<Self> {
+        let text = svcnet_text::decode(bytes)?;
+        let objects = svcnet_api::manifest::objects(&text)
+            .map_err(|error| anyhow!(without_excerpt(&error.to_string())))?;
 
         let mut documents = Vec::new();
         for (index, object) in objects.into_iter().enumerate() {
             let number = index + 1;
             let subject = format!("document {number} ({})", object.kind());
-            let document = Document::new(number, object.value, file);
-            documents.push(document.map_err(|why| format!("{subject}: {why}"))?);
+            let document =
+                Document::new(number, object.value, file).map_err(|error| anyhow!("{subject}: {error}"))?;
+            documents.push(document);
         }
 
         // JSON does not parse if it is cut off.
@@ -130,33 +134,46 @@ impl Manifest {
         } else {
             None
         };
+
         Ok(Self { documents, doubt })
     }
 }
 
 impl Document {
-    fn new(number: usize, mut value: Value, file: &str) -> Result<Self, &'static str> {
-        let metadata = &value["metadata"];
-        let object = ObjectRef {
-            api_version: text(&value["apiVersion"]).unwrap_or_default(),
-            kind: text(&value["kind"]).unwrap_or_default(),
-            namespace: text(&metadata["namespace"]),
-            name: text(&metadata["name"]).ok_or("metadata.name is missing or not a string")?,
+    fn new(number: usize, mut value: Value, file: &str) -> anyhow::Result<Self> {
+        let api_version = value.text("apiVersion").to_string();
+        let kind = value.text("kind").to_string();
+
+        let Some(Value::Object(metadata)) = value.get_mut("metadata") else {
+            bail!(NO_NAME);
         };
-        if !(metadata["namespace"].is_null() || metadata["namespace"].is_string()) {
-            return Err("metadata.namespace is not a string");
-        }
-        if !(metadata["annotations"].is_null() || metadata["annotations"].is_object()) {
-            return Err("metadata.annotations is not a map");
+        let name = match metadata.get("name") {
+            Some(Value::String(name)) if !name.is_empty() => name.clone(),
+            _ => bail!(NO_NAME),
+        };
+        let namespace = match metadata.get("namespace") {
+            Some(Value::String(namespace)) if !namespace.is_empty() => Some(namespace.clone()),
+            Some(Value::String(_) | Value::Null) | None => None,
+            Some(_) => bail!("metadata.namespace is not a string"),
+        };
+
+        match metadata.entry("annotations").or_insert(Value::Null) {
+            Value::Object(annotations) => _ = annotations.insert(ANNOTATION_FILE.into(), file.into()),
+            missing @ Value::Null => *missing = json!({ANNOTATION_FILE: file}),
+            _ => bail!("metadata.annotations is not a map"),
         }
 
-        value["metadata"]["annotations"][ANNOTATION_FILE] = file.into();
-        if let Some(metadata) = value["metadata"].as_object_mut() {
-            // The output of `kubectl get` has these, which would become preconditions.
-            for field in ["uid", "resourceVersion", "managedFields", "creationTimestamp"] {
-                metadata.remove(field);
-            }
+        // The output of `kubectl get` has these, which would become preconditions.
+        for field in ["uid", "resourceVersion", "managedFields", "creationTimestamp"] {
+            metadata.remove(field);
         }
+
+        let object = ObjectRef {
+            api_version,
+            kind,
+            namespace,
+            name,
+        };
         Ok(Self {
             number,
             object,
@@ -165,14 +182,13 @@ impl Document {
     }
 }
 
-fn text(value: &Value) -> Option<String> {
-    value.as_str().filter(|text| !text.is_empty()).map(str::to_string)
-}
-
 /// The YAML parser quotes the lines around an error, which may belong to a Secret.
 fn without_excerpt(error: &str) -> String {
-    let lines = error.lines().map(str::trim);
-    let message: Vec<&str> = lines.take_while(|line| !line.starts_with("-->")).collect();
+    let message: Vec<&str> = error
+        .lines()
+        .map(str::trim)
+        .take_while(|line| !line.starts_with("-->"))
+        .collect();
     message.join(" ")
 }
 
@@ -183,7 +199,7 @@ mod tests {
     const SECRET: &str = "apiVersion: v1\nkind: Secret\nmetadata: {name: a, uid: '1'}\n";
 
     fn parse(text: &str) -> Result<Manifest, String> {
-        Manifest::parse("app/a.yaml", text.as_bytes())
+        Manifest::parse("app/a.yaml", text.as_bytes()).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -75,8 +75,9 @@ impl Record {
     /// The objects of earlier versions that are not among `objects`.
     pub(crate) fn removed<'a>(&'a self, objects: &'a [ObjectRef]) -> impl Iterator<Item = &'a ObjectRef> {
         let kept: BTreeSet<Identity<'_>> = objects.iter().map(ObjectRef::identity).collect();
-        let all = self.objects.iter();
-        all.filter(move |object| !kept.contains(&object.identity()))
+        self.objects
+            .iter()
+            .filter(move |object| !kept.contains(&object.identity()))
     }
 
     pub(crate) fn forget(&mut self, object: &ObjectRef) {
