@@ -47,8 +47,10 @@ impl ClientQuota {
         if count >= CLIENT_MIN.max(self.0.free.available_permits()) {
             return None;
         }
+
         let permit = self.0.free.clone().try_acquire_owned().ok()?;
         held.insert(client, count + 1);
+
         Some(Permit {
             quota: self.clone(),
             client,

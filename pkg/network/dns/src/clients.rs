@@ -59,6 +59,7 @@ impl Clients {
             networks.extend(config.addresses.iter().copied().map(IpNet::from));
             networks
         });
+
         Self {
             networks,
             nodes: ArcSwap::default(),
@@ -71,14 +72,17 @@ impl Clients {
         let Some(networks) = &self.networks else {
             return true;
         };
+
         let client = client.to_canonical();
         if client.is_loopback() || networks.iter().any(|network| network.contains(&client)) {
             return true;
         }
+
         let nodes = self.nodes.load();
         if nodes.addresses.contains(&client) || nodes.pod_networks.iter().any(|net| net.contains(client)) {
             return true;
         }
+
         let mut kernel = self.kernel.lock().unwrap_or_else(PoisonError::into_inner);
         kernel.is_on_this_host(client, &nodes)
     }
@@ -99,10 +103,10 @@ impl Clients {
         let mut index: Index<(Vec<IpAddr>, Vec<PodCidr>)> = Index::default();
         while let Some(Some(change)) = shutdown.run_until_cancelled(changes.recv()).await {
             // Most changes are heartbeats.
-            let read = |node: &Node| Some((node::addresses(node).collect(), node::pod_cidrs(node)));
-            if index.take(change, read).is_empty() {
+            if index.take(change, node_networks).is_empty() {
                 continue;
             }
+
             let mut nodes = Nodes::default();
             for (_, (addresses, networks)) in index.iter() {
                 nodes.addresses.extend(addresses);
@@ -111,6 +115,10 @@ impl Clients {
             self.nodes.store(nodes.into());
         }
     }
+}
+
+fn node_networks(node: &Node) -> Option<(Vec<IpAddr>, Vec<PodCidr>)> {
+    Some((node::addresses(node).collect(), node::pod_cidrs(node)))
 }
 
 /// Classifies clients by the kernel's routes and links.
@@ -126,25 +134,28 @@ struct Kernel {
 
 impl Kernel {
     fn is_on_this_host(&mut self, client: IpAddr, nodes: &Nodes) -> bool {
-        let is_old = |since: Option<Instant>, age| since.is_none_or(|since| since.elapsed() > age);
-        if is_old(self.verdicts_since, VERDICT_TTL) {
+        if is_expired(self.verdicts_since, VERDICT_TTL) {
             self.verdicts.clear();
             self.verdicts_since = Some(Instant::now());
         }
+
         if let Some(verdict) = self.verdicts.get(&client) {
             return *verdict;
         }
         if self.verdicts.len() >= VERDICTS_MAX {
             return false;
         }
-        if is_old(self.links_since, LINKS_TTL) {
+
+        if is_expired(self.links_since, LINKS_TTL) {
             self.links.clear();
         }
+
         let verdict = self.look_up(client, nodes).unwrap_or_else(|error| {
             tracing::debug!(src.addr = %client, %error, "cannot determine whether a DNS client is on this host");
             false
         });
         self.verdicts.insert(client, verdict);
+
         verdict
     }
 
@@ -153,32 +164,49 @@ impl Kernel {
             Some(rtnl) => rtnl,
             none => none.insert(Rtnl::open()?),
         };
+
         let link = match rtnl.way_of(Packet::to(client))? {
             RouteLookup::Here => return Ok(true),
             RouteLookup::Along(route) => route.link,
             RouteLookup::NoRoute | RouteLookup::Refused => return Ok(false),
         };
+
         if !self.links.contains_key(&link) {
             self.links = inner_links(rtnl, nodes)?;
             self.links_since = Some(Instant::now());
         }
+
         Ok(*self.links.entry(link).or_default())
     }
+}
+
+fn is_expired(since: Option<Instant>, ttl: Duration) -> bool {
+    since.is_none_or(|since| since.elapsed() > ttl)
 }
 
 /// Whether each link connects only to containers on this host.
 fn inner_links(rtnl: &mut Rtnl, nodes: &Nodes) -> Result<HashMap<u32, bool>, rt::Error> {
     let links = rtnl.links()?;
-    let defaults = rtnl.routes(RouteFilter::default())?.into_iter();
-    let defaults = defaults.filter(|route| route.destination.prefix_len() == 0);
-    let addresses = rtnl.addresses(None)?.into_iter();
-    let of_nodes = addresses.filter(|address| nodes.addresses.contains(&address.net.addr()));
-    let outer: HashSet<u32> = defaults
-        .map(|route| route.link)
-        .chain(of_nodes.map(|address| address.link))
-        .collect();
-    let is_inner = |link: &Link| !outer.contains(&link.index) && is_container_link(link, &links);
-    Ok(links.iter().map(|link| (link.index, is_inner(link))).collect())
+
+    let mut uplinks = HashSet::new();
+    for route in rtnl.routes(RouteFilter::default())? {
+        if route.destination.prefix_len() == 0 {
+            uplinks.insert(route.link);
+        }
+    }
+    for address in rtnl.addresses(None)? {
+        if nodes.addresses.contains(&address.net.addr()) {
+            uplinks.insert(address.link);
+        }
+    }
+
+    Ok(links
+        .iter()
+        .map(|link| {
+            let is_inner = !uplinks.contains(&link.index) && is_container_link(link, &links);
+            (link.index, is_inner)
+        })
+        .collect())
 }
 
 fn is_container_link(link: &Link, all: &[Link]) -> bool {

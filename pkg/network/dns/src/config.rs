@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use ipnet::IpNet;
 use svcnet_api::types::IfName;
 
+use crate::ConfigError;
 use crate::handover::Handover;
 use crate::name::Name;
 
@@ -70,7 +71,7 @@ impl Default for Config {
 
 impl Config {
     /// Validates the configuration, and reports all errors together.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), ConfigError> {
         let mut errors = Vec::new();
         if self.cluster_domain == Name::root() {
             errors.push("cluster domain: cannot be the root zone".to_string());
@@ -86,10 +87,11 @@ impl Config {
         if self.upstreams.iter().flatten().count() > UPSTREAMS_MAX {
             errors.push(format!("upstreams: more than {UPSTREAMS_MAX}"));
         }
+
         if errors.is_empty() {
             Ok(())
         } else {
-            Err(errors.join("; "))
+            Err(ConfigError(errors.join("; ")))
         }
     }
 
@@ -113,11 +115,11 @@ mod tests {
             addresses: vec!["0.0.0.0".parse().unwrap()],
             ..Config::default()
         };
-        let error = config.check().unwrap_err();
+        let error = config.check().unwrap_err().to_string();
         assert!(
             error.contains("cluster domain") && error.contains("0.0.0.0"),
             "{error}"
         );
-        assert_eq!(Config::default().check(), Ok(()));
+        Config::default().check().unwrap();
     }
 }

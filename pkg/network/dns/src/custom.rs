@@ -30,8 +30,13 @@ type Files = BTreeMap<String, String>;
 #[derive(Debug, Clone, PartialEq)]
 struct Source {
     uid: String,
-    files: Result<Files, String>,
+    files: Result<Files, NotText>,
 }
+
+/// A key of `binaryData` whose value cannot be decoded.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+#[error("{0} is not text: save it as UTF-8")]
+struct NotText(String);
 
 pub(crate) struct CustomEntries {
     context: Context,
@@ -72,16 +77,21 @@ impl CustomEntries {
     pub(crate) async fn restore(&mut self) {
         let saved = self.saved.read();
         if let Some(files) = saved.and_then(|bytes| serde_json::from_slice(&bytes).ok())
-            && let Err(reason) = self.apply(files).await
+            && let Err(error) = self.apply(files).await
         {
-            tracing::warn!(reason, "cannot use the saved custom DNS entries");
+            tracing::warn!(
+                reason = error.to_string(),
+                "cannot use the saved custom DNS entries"
+            );
         }
     }
 
     /// Runs until the watch is closed.
     pub(crate) async fn follow(mut self) {
         let key = ObjectKey::new(NAMESPACE_SYSTEM, CONFIG_MAP_CUSTOM_DNS);
-        let (mut index, mut recorder) = (Index::default(), None);
+        let mut index = Index::default();
+        let mut recorder = None;
+
         while let Some(change) = self.changes.recv().await {
             let was_synced = index.is_synced();
             let is_changed = !index.take(change, |map| Some(Source::of(map))).is_empty();
@@ -95,7 +105,7 @@ impl CustomEntries {
             };
             let result = match files {
                 Ok(files) => self.apply_and_save(files).await,
-                Err(error) => Err(error),
+                Err(error) => Err(error.into()),
             };
 
             let problems = self.problems(&key, result.err());
@@ -112,6 +122,7 @@ impl CustomEntries {
                     problem.cause.as_str(),
                 );
             }
+
             let state = self
                 .summary
                 .iter()
@@ -120,24 +131,28 @@ impl CustomEntries {
         }
     }
 
-    async fn apply(&mut self, files: Files) -> Result<(), String> {
-        let (apex, own) = (self.apex.clone(), self.own_addresses.clone());
+    async fn apply(&mut self, files: Files) -> anyhow::Result<()> {
+        let apex = self.apex.clone();
+        let own = self.own_addresses.clone();
         // Compiling many regular expressions takes a while.
-        let parsing =
-            svcnet_runtime::task::spawn_blocking(move || (Entries::parse(&files, &apex, &own), files));
-        let (parsed, files) = parsing.await.map_err(|error| error.to_string())?;
+        let (parsed, files) =
+            svcnet_runtime::task::spawn_blocking(move || (Entries::parse(&files, &apex, &own), files))
+                .await?;
         let (entries, ignored) = parsed?;
 
-        let entries = (!files.is_empty()).then_some(entries);
+        let entries = if files.is_empty() { None } else { Some(entries) };
         self.summary = entries.as_ref().map(Entries::summary);
         tracing::info!(entries = self.summary, "applied the custom DNS entries");
+
         std::mem::replace(&mut self.health_checks, self.context.shutdown.child_token()).cancel();
         self.publisher.publish_entries(entries, &self.health_checks);
-        (self.in_effect, self.ignored) = (files, ignored);
+        self.in_effect = files;
+        self.ignored = ignored;
+
         Ok(())
     }
 
-    async fn apply_and_save(&mut self, files: Files) -> Result<(), String> {
+    async fn apply_and_save(&mut self, files: Files) -> anyhow::Result<()> {
         if files == self.in_effect {
             return Ok(());
         }
@@ -152,31 +167,27 @@ impl CustomEntries {
         Ok(())
     }
 
-    fn problems(&self, key: &ObjectKey, error: Option<String>) -> Vec<Problem> {
-        let problem = |id, text: &str, suffix: &str| {
-            let text: String = text.chars().take(MESSAGE_CHARS_MAX).collect();
-            let remedy = format!("kubectl -n {} edit configmap {}", key.namespace, key.name);
-            Problem::new(
-                id,
-                ("ConfigMap", &key.to_string()),
-                format!("{key}: {text}{suffix}"),
-                &remedy,
-            )
-        };
+    fn problems(&self, key: &ObjectKey, error: Option<anyhow::Error>) -> Vec<Problem> {
         if let Some(error) = error {
             return vec![problem(
                 ProblemId::DnsEntriesInvalid,
-                &error,
+                key,
+                &error.to_string(),
                 ". The last valid entries stay in effect",
             )];
         }
 
-        let more = self.ignored.len().saturating_sub(REPORTED_MAX);
-        let more = (more > 0).then(|| format!("{more} more lines have no effect"));
-        let listed = self.ignored.iter().take(REPORTED_MAX).chain(&more);
-        listed
-            .map(|text| problem(ProblemId::DnsEntryIgnored, text, ""))
-            .collect()
+        let mut problems: Vec<Problem> = self
+            .ignored
+            .iter()
+            .take(REPORTED_MAX)
+            .map(|text| problem(ProblemId::DnsEntryIgnored, key, text, ""))
+            .collect();
+        if self.ignored.len() > REPORTED_MAX {
+            let text = format!("{} more lines have no effect", self.ignored.len() - REPORTED_MAX);
+            problems.push(problem(ProblemId::DnsEntryIgnored, key, &text, ""));
+        }
+        problems
     }
 
     fn start_recorder(&self) -> Recorder {
@@ -185,6 +196,17 @@ impl CustomEntries {
         svcnet_runtime::task::spawn(notices.write(self.context.client.clone(), node));
         recorder
     }
+}
+
+fn problem(id: ProblemId, key: &ObjectKey, text: &str, suffix: &str) -> Problem {
+    let text: String = text.chars().take(MESSAGE_CHARS_MAX).collect();
+    let remedy = format!("kubectl -n {} edit configmap {}", key.namespace, key.name);
+    Problem::new(
+        id,
+        ("ConfigMap", &key.to_string()),
+        format!("{key}: {text}{suffix}"),
+        &remedy,
+    )
 }
 
 impl Source {
@@ -196,10 +218,10 @@ impl Source {
             .flatten()
             .map(|(key, text)| Ok((key.clone(), text.clone())));
         let binary = map.binary_data.iter().flatten().map(|(key, bytes)| {
-            let text =
-                svcnet_text::decode(&bytes.0).map_err(|_| format!("{key} is not text: save it as UTF-8"))?;
+            let text = svcnet_text::decode(&bytes.0).map_err(|_| NotText(key.clone()))?;
             Ok((key.clone(), text.to_string()))
         });
+
         Self {
             uid: map.metadata.uid.clone().unwrap_or_default(),
             files: text.chain(binary).collect(),

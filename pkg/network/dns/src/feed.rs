@@ -46,7 +46,10 @@ impl Feed {
             slices: informers.subscribe(Scope::default()),
             namespaces: informers.subscribe(Scope::default()),
             // Pod aliases need the watch even where names of pod addresses are not verified.
-            pods: (pods != PodRecords::Disabled).then(|| informers.subscribe(Scope::default())),
+            pods: match pods {
+                PodRecords::Disabled => None,
+                PodRecords::Verified | PodRecords::Insecure => Some(informers.subscribe(Scope::default())),
+            },
             listed: SyncedWatches {
                 pods: pods == PodRecords::Disabled,
                 ..SyncedWatches::default()
@@ -63,10 +66,16 @@ impl Feed {
     ) {
         let mut view = View::default();
         readiness.waiting(PROGRESS.to_string());
-        while tokio::select! {
-            () = shutdown.cancelled() => return,
-            more = self.apply_next(&mut view) => more,
-        } {
+
+        loop {
+            let is_open = tokio::select! {
+                () = shutdown.cancelled() => return,
+                is_open = self.apply_next(&mut view) => is_open,
+            };
+            if !is_open {
+                break;
+            }
+
             let started = Instant::now();
             for _ in 0..BATCH_MAX {
                 let applied = tokio::select! {
@@ -78,8 +87,10 @@ impl Feed {
                     break;
                 }
             }
+
             publish(&mut view, &self.listed, &publisher, &readiness, started);
         }
+
         shutdown.cancelled().await;
     }
 
@@ -91,6 +102,7 @@ impl Feed {
                 None => pending().await,
             }
         };
+
         tokio::select! {
             Some(change) = self.services.recv() => match change {
                 Change::Reset(list) => {
@@ -126,6 +138,7 @@ impl Feed {
             },
             else => return false,
         }
+
         true
     }
 }
@@ -144,20 +157,24 @@ fn publish(
     if plan.is_empty() && !newly_synced {
         return;
     }
+
     let operations = plan.len();
     tracing::trace!(%plan, "planned");
     let mut zone = held.with(plan, serial());
     if synced {
         zone = zone.into_synced();
     }
+
     metrics::gauge!("svcnet_dns_services").set(zone.services() as f64);
     metrics::counter!("svcnet_dns_zone_changes_total").increment(operations as u64);
     let services = zone.services();
     publisher.publish(zone);
+
     if newly_synced {
         readiness.done(PROGRESS);
         tracing::info!(services, "cluster zone complete");
     }
+
     let elapsed_ms = started.elapsed().as_secs_f64() * 1000.0;
     tracing::debug!(plan.ops = operations, elapsed_ms, "zone changed");
 }

@@ -61,6 +61,7 @@ impl Handover {
             self.part.offer(sockets);
             return self.part.has_grace_period();
         };
+
         if let Err(error) = self.start_holder(args, sockets) {
             tracing::warn!(%error, "cannot keep the DNS sockets open: clients are refused until the next start");
         }
@@ -71,6 +72,7 @@ impl Handover {
         let listener = self.part.listen()?;
         let (here, there) = UnixStream::pair()?;
         descriptors::send(&here, &[&[listener.as_fd()], sockets].concat())?;
+
         Command::new(THIS_PROGRAM)
             // The name in `ps`, by which the next process recognizes the holder.
             .arg0(std::fs::read_to_string("/proc/self/comm")?.trim())
@@ -109,6 +111,7 @@ fn hold(source: &UnixStream) -> io::Result<()> {
     let Some(listener) = sockets.next() else {
         return Ok(());
     };
+
     // The listener is already bound, so the run directory is not used.
     let keeper = Keeper::new(Path::new("/"), HOLD);
     let part = keeper.handover(Part::Dns);
@@ -133,8 +136,9 @@ impl Inherited {
 
     /// Whether the previous process still has sockets to pass on.
     pub(crate) fn is_offered(&self) -> bool {
-        let handover = self.handover.as_ref();
-        handover.is_some_and(|handover| handover.part.has_predecessor())
+        self.handover
+            .as_ref()
+            .is_some_and(|handover| handover.part.has_predecessor())
     }
 
     /// The sockets of an address that `fits` accepts.
@@ -153,7 +157,11 @@ impl Inherited {
         let address = held.addresses().find(fits)?;
         let udp = held.claim(Type::DGRAM, address);
         let tcp = held.claim(Type::STREAM, address).pop()?;
-        (!udp.is_empty()).then(|| Sockets {
+        if udp.is_empty() {
+            return None;
+        }
+
+        Some(Sockets {
             udp: udp.into_iter().map(Into::into).collect(),
             tcp: tcp.into(),
         })

@@ -61,17 +61,21 @@ impl Dns {
     /// Subscribes to Services, EndpointSlices and Namespaces, and to Pods and Nodes if the configuration
     /// needs them.
     pub fn new(config: Config, ctx: &Context) -> Result<Self, ConfigError> {
-        config.check().map_err(ConfigError)?;
+        config.check()?;
+
         let feed = Feed::subscribe(&ctx.informers, config.pods);
-        let nodes = config
-            .clients
-            .as_ref()
-            .map(|_| ctx.informers.subscribe(Scope::default()));
+        let nodes = if config.clients.is_some() {
+            Some(ctx.informers.subscribe(Scope::default()))
+        } else {
+            None
+        };
+
         let component = ctx.health.component("dns");
         component.tell(serde_json::json!({
             "addresses": config.addresses,
             "domain": config.cluster_domain.to_string().trim_end_matches('.'),
         }));
+
         let server = Server::new(config.clone());
         Ok(Self {
             custom: CustomEntries::subscribe(&config, ctx, server.publisher()),
@@ -87,11 +91,13 @@ impl Dns {
     pub async fn run(mut self) -> Result<(), ConfigError> {
         self.custom.restore().await;
         let clients = self.server.clients();
+
         let following = async {
             if let Some(nodes) = self.nodes {
                 clients.follow(nodes, self.shutdown.clone()).await;
             }
         };
+
         tokio::join!(
             following,
             self.shutdown.run_until_cancelled(self.custom.follow()),

@@ -18,6 +18,15 @@ pub struct NameError {
     pub why: &'static str,
 }
 
+impl NameError {
+    fn new(text: &str, why: &'static str) -> Self {
+        Self {
+            text: text.to_string(),
+            why,
+        }
+    }
+}
+
 /// A domain name in wire format and lower case. Ends with the root label.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Arc<[u8]>);
@@ -39,6 +48,7 @@ impl Name {
                 why,
             })?;
         }
+
         wire.extend_from_slice(&suffix.0);
         if wire.len() > NAME_MAX {
             return Err(NameError {
@@ -46,6 +56,7 @@ impl Name {
                 why: "longer than 255 bytes",
             });
         }
+
         Ok(Self(wire.into()))
     }
 
@@ -98,25 +109,23 @@ impl FromStr for Name {
 
     /// Parses a name. The trailing dot is optional. Escapes are not supported: no Kubernetes name needs them.
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let wrong = |why| NameError {
-            text: text.to_string(),
-            why,
-        };
         let body = text.strip_suffix('.').unwrap_or(text);
         if body.is_empty() {
             return if text == "." {
                 Ok(Self::root())
             } else {
-                Err(wrong("empty"))
+                Err(NameError::new(text, "empty"))
             };
         }
+
         let mut wire = Vec::with_capacity(text.len() + 2);
         for label in body.split('.') {
-            push_label(&mut wire, label.as_bytes()).map_err(wrong)?;
+            push_label(&mut wire, label.as_bytes()).map_err(|why| NameError::new(text, why))?;
         }
+
         wire.push(0);
         if wire.len() > NAME_MAX {
-            return Err(wrong("longer than 255 bytes"));
+            return Err(NameError::new(text, "longer than 255 bytes"));
         }
         Ok(Self(wire.into()))
     }
@@ -141,6 +150,7 @@ pub(crate) fn fmt_wire(wire: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     if labels.peek().is_none() {
         return f.write_str(".");
     }
+
     for label in labels {
         for &byte in label {
             match byte {
@@ -151,22 +161,21 @@ pub(crate) fn fmt_wire(wire: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
         }
         f.write_str(".")?;
     }
+
     Ok(())
 }
 
 pub(crate) fn push_label(wire: &mut Vec<u8>, label: &[u8]) -> Result<(), &'static str> {
-    let length = u8::try_from(label.len())
-        .ok()
-        .filter(|&l| usize::from(l) <= LABEL_MAX);
-    match length {
-        None => Err("a label is longer than 63 bytes"),
-        Some(0) => Err("a label is empty"),
-        Some(length) => {
-            wire.push(length);
-            wire.extend(label.iter().map(u8::to_ascii_lowercase));
-            Ok(())
-        }
+    if label.is_empty() {
+        return Err("a label is empty");
     }
+    if label.len() > LABEL_MAX {
+        return Err("a label is longer than 63 bytes");
+    }
+
+    wire.push(label.len() as u8);
+    wire.extend(label.iter().map(u8::to_ascii_lowercase));
+    Ok(())
 }
 
 fn is_well_formed(wire: &[u8]) -> bool {

@@ -37,6 +37,7 @@ impl Readiness {
     fn update(&self, change: impl FnOnce(&mut BTreeMap<String, String>)) {
         let mut missing = self.missing.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut missing);
+
         if missing.is_empty() {
             self.component.ready();
         } else {

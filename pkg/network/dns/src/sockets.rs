@@ -19,7 +19,7 @@ pub(crate) struct Sockets {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BindError {
-    #[error("{address} is in use{}", by(processes))]
+    #[error("{address} is in use{}", describe_holders(processes))]
     Busy {
         address: SocketAddr,
         /// Processes that may be the cause.
@@ -31,7 +31,20 @@ pub(crate) enum BindError {
     Other { address: SocketAddr, error: io::Error },
 }
 
-fn by(processes: &[ListeningProcess]) -> String {
+impl BindError {
+    fn new(address: SocketAddr, error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::AddrInUse => Self::Busy {
+                address,
+                processes: listening_processes(address),
+            },
+            io::ErrorKind::AddrNotAvailable => Self::NoAddress(address),
+            _ => Self::Other { address, error },
+        }
+    }
+}
+
+fn describe_holders(processes: &[ListeningProcess]) -> String {
     if processes.is_empty() {
         return " by an unknown process".to_string();
     }
@@ -44,22 +57,17 @@ fn by(processes: &[ListeningProcess]) -> String {
 /// TCP comes first and its port is not shared. That stops a second svcnet server, which could otherwise share
 /// the UDP port and take half of the datagrams unnoticed.
 pub(crate) fn bind(address: SocketAddr, threads: usize) -> Result<Sockets, BindError> {
-    let refused = |error: io::Error| match error.kind() {
-        io::ErrorKind::AddrInUse => BindError::Busy {
-            address,
-            processes: listening_processes(address),
-        },
-        io::ErrorKind::AddrNotAvailable => BindError::NoAddress(address),
-        _ => BindError::Other { address, error },
-    };
-    let tcp = tcp(address).map_err(refused)?;
+    try_bind(address, threads).map_err(|error| BindError::new(address, error))
+}
+
+fn try_bind(address: SocketAddr, threads: usize) -> io::Result<Sockets> {
+    let tcp = tcp(address)?;
     // With port 0, UDP uses the port that the kernel chose for TCP.
-    let address = tcp.local_addr().map_err(refused)?;
-    let udp: Result<Vec<_>, io::Error> = (0..threads.max(1)).map(|_| udp(address)).collect();
-    Ok(Sockets {
-        udp: udp.map_err(refused)?,
-        tcp,
-    })
+    let address = tcp.local_addr()?;
+    let udp = (0..threads.max(1))
+        .map(|_| udp(address))
+        .collect::<io::Result<_>>()?;
+    Ok(Sockets { udp, tcp })
 }
 
 fn tcp(address: SocketAddr) -> io::Result<std::net::TcpListener> {
@@ -68,11 +76,13 @@ fn tcp(address: SocketAddr) -> io::Result<std::net::TcpListener> {
         Type::STREAM.nonblocking(),
         Some(Protocol::TCP),
     )?;
+
     // Allow binding while connections of an earlier process are in TIME_WAIT.
     socket.set_reuse_address(true)?;
     if address.is_ipv6() {
         socket.set_only_v6(true)?;
     }
+
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     Ok(socket.into())
@@ -84,6 +94,7 @@ fn udp(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
     if address.is_ipv6() {
         socket.set_only_v6(true)?;
     }
+
     // Root may exceed net.core.rmem_max.
     if setsockopt(&socket, sockopt::RcvBufForce, &RECEIVE_BUFFER).is_err() {
         _ = socket.set_recv_buffer_size(RECEIVE_BUFFER);

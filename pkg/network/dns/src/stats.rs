@@ -143,7 +143,8 @@ impl Counters {
     /// Records a response that had to wait for an upstream.
     pub(crate) fn finished(
         &mut self,
-        (domain, rcode): (Domain, Rcode),
+        domain: Domain,
+        rcode: Rcode,
         request: usize,
         response: usize,
         time: Duration,
@@ -175,6 +176,7 @@ impl Counters {
                 });
             }
         }
+
         for (domain, lines) in self.responses.iter_mut().enumerate() {
             for (at, line) in lines.iter_mut().enumerate() {
                 line.flush(|| {
@@ -184,13 +186,17 @@ impl Counters {
                 });
             }
         }
-        let (server, cluster) = (&self.server, &self.cluster);
+
+        let server = &self.server;
+        let cluster = &self.cluster;
+
         for (domain, times) in self.times.iter_mut().enumerate() {
             times.flush(|bounds| {
                 let labels = [("server", server.as_str()), ("zone", &zone(domain, cluster))];
                 Histogram::new("coredns_dns_request_duration_seconds", &labels, bounds)
             });
         }
+
         for (name, sizes) in [
             ("coredns_dns_request_size_bytes", &mut self.request_sizes),
             ("coredns_dns_response_size_bytes", &mut self.response_sizes),
@@ -203,6 +209,7 @@ impl Counters {
                 });
             }
         }
+
         for (line, kind) in self.cache.iter_mut().zip(["success", "denial"]) {
             line.flush(|| {
                 counter!("coredns_cache_hits_total", "server" => server.clone(), "type" => kind, "zones" => ".")

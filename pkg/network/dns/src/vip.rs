@@ -56,6 +56,7 @@ impl Vip {
         let what = format!("the cluster DNS address on {link}");
         readiness.waiting(what.clone());
         let mut backoff = Backoff::default();
+
         loop {
             let placing = async {
                 // Subscribe first, to notice a removal right after the check.
@@ -83,6 +84,7 @@ impl Vip {
                     delay
                 }
             };
+
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(delay) => {}
@@ -94,20 +96,21 @@ impl Vip {
     async fn changed(&self, mut monitor: ChangeMonitor) {
         loop {
             let Ok(events) = monitor.next().await else { return };
-            let ours = |event: &Notification| match event {
-                Notification::Route(ChangeKind::Deleted, route) => {
-                    self.addresses.contains(&route.destination.addr())
-                }
-                Notification::Event(Event::Address(_, address)) => {
-                    self.addresses.contains(&address.net.addr())
-                }
-                Notification::Event(Event::Link(_, link)) => Some(&link.name) == self.link.as_ref(),
-                Notification::Event(Event::Lost) => true,
-                _ => false,
-            };
-            if events.iter().any(ours) {
+            if events.iter().any(|event| self.is_affected_by(event)) {
                 return;
             }
+        }
+    }
+
+    fn is_affected_by(&self, event: &Notification) -> bool {
+        match event {
+            Notification::Route(ChangeKind::Deleted, route) => {
+                self.addresses.contains(&route.destination.addr())
+            }
+            Notification::Event(Event::Address(_, address)) => self.addresses.contains(&address.net.addr()),
+            Notification::Event(Event::Link(_, link)) => Some(&link.name) == self.link.as_ref(),
+            Notification::Event(Event::Lost) => true,
+            _ => false,
         }
     }
 }
@@ -115,32 +118,38 @@ impl Vip {
 /// Adds missing addresses to the link.
 async fn place(link: &str, addresses: &[IpAddr]) -> anyhow::Result<()> {
     let mut rtnl = Rtnl::shared()?;
-    let found = rtnl.link(link).await?;
-    let found = found.with_context(|| format!("link {link} does not exist"))?;
+    let found = rtnl
+        .link(link)
+        .await?
+        .with_context(|| format!("link {link} does not exist"))?;
     if !found.up {
         rtnl.change_link(found.index, &Change::up()).await?;
         tracing::info!(link, "set the link up for the cluster DNS address");
     }
+
     for address in missing(found.index, addresses, &rtnl.addresses(Some(found.index)).await?) {
         rtnl.replace_address(address).await?;
         tracing::info!(link, address = %address.net, "added the cluster DNS address");
     }
-    if rtnl
+
+    let restored = rtnl
         .restore_implicit(&found, |net| addresses.contains(&net.addr()))
-        .await?
-        > 0
-    {
+        .await?;
+    if restored > 0 {
         tracing::info!(link, "restored the routes of the cluster DNS address");
     }
     Ok(())
 }
 
 fn missing(link: u32, desired: &[IpAddr], observed: &[Address]) -> Vec<Address> {
-    let desired = desired.iter().map(|&address| Address {
-        link,
-        net: IpNet::from(address),
-    });
-    desired.filter(|address| !observed.contains(address)).collect()
+    desired
+        .iter()
+        .map(|&address| Address {
+            link,
+            net: IpNet::from(address),
+        })
+        .filter(|address| !observed.contains(address))
+        .collect()
 }
 
 #[cfg(test)]

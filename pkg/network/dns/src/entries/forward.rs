@@ -91,13 +91,16 @@ fn target(directive: &Directive, words: &[String], own: &[SocketAddr]) -> Result
         if text.contains('/') {
             return Ok(Target::Unsupported);
         }
-        let bare = text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, PORT));
-        let invalid = |_| {
-            directive.remark(format_args!(
-                "{word:?} is not an ADDRESS or ADDRESS:PORT, as in 192.168.1.1"
-            ))
+
+        let address = match text.parse::<IpAddr>() {
+            Ok(ip) => SocketAddr::new(ip, PORT),
+            Err(_) => text.parse().map_err(|_| {
+                directive.remark(format_args!(
+                    "{word:?} is not an ADDRESS or ADDRESS:PORT, as in 192.168.1.1"
+                ))
+            })?,
         };
-        addresses.push(bare.or_else(|_| text.parse()).map_err(invalid)?);
+        addresses.push(address);
     }
 
     // In CoreDNS's pod, localhost is CoreDNS itself.
@@ -105,6 +108,7 @@ fn target(directive: &Directive, words: &[String], own: &[SocketAddr]) -> Result
     let is_own = addresses
         .iter()
         .any(|address| own.contains(address) || *address == localhost);
+
     Ok(if is_own {
         Target::Own
     } else {

@@ -36,28 +36,29 @@ impl Hosts {
         files: &BTreeMap<String, String>,
         ignored: &mut Vec<Remark>,
     ) -> Result<(), Remark> {
-        let (mut ttl, mut has_reverse, mut entries) = (DEFAULT_TTL, true, Vec::new());
+        let mut ttl = DEFAULT_TTL;
+        let mut has_reverse = true;
+        let mut entries = Vec::new();
         for option in &directive.block {
             match (option.name.as_str(), &option.args[..]) {
                 ("fallthrough", _) => self.fallthrough.extend(zones::fallthrough(option)?),
                 ("no_reverse", []) => has_reverse = false,
                 ("reload", _) => {}
-                ("ttl", [seconds]) => {
-                    let valid = seconds.parse::<u16>().ok().filter(|seconds| *seconds > 0);
-                    ttl = valid
-                        .ok_or_else(|| option.remark("must be from 1 to 65535 seconds"))?
-                        .into();
-                }
+                ("ttl", [seconds]) => match seconds.parse::<u16>() {
+                    Ok(seconds) if seconds > 0 => ttl = seconds.into(),
+                    _ => return Err(option.remark("must be from 1 to 65535 seconds")),
+                },
                 _ => entries.push(entry(option)?),
             }
         }
 
         if let Some(key) = file_key(directive) {
-            let missing = || directive.remark(format_args!("the ConfigMap has no key {key:?}: add it"));
-            let in_file = |remark| directive.remark(format_args!("{key}, {remark}"));
-            for line in syntax::parse(files.get(key).ok_or_else(missing)?).map_err(in_file)? {
-                entries.push(entry(&line).map_err(in_file)?);
-            }
+            let Some(text) = files.get(key) else {
+                return Err(directive.remark(format_args!("the ConfigMap has no key {key:?}: add it")));
+            };
+            let from_file =
+                file_entries(text).map_err(|remark| directive.remark(format_args!("{key}, {remark}")))?;
+            entries.extend(from_file);
         } else if let Some(path) = directive.args.first() {
             let text = format_args!(
                 "the file {path:?} is not read: only keys of this ConfigMap are, as {DIRECTORY}KEY"
@@ -71,6 +72,7 @@ impl Hosts {
         } else {
             &own_zones
         };
+
         for (address, name) in entries
             .iter()
             .flat_map(|(ip, names)| names.iter().map(move |name| (ip, name)))
@@ -78,11 +80,13 @@ impl Hosts {
             if !served.is_empty() && zones::containing(served, name.wire()).is_none() {
                 continue;
             }
+
             let data = match address {
                 IpAddr::V4(ip) => Data::A(*ip),
                 IpAddr::V6(ip) => Data::Aaaa(*ip),
             };
             self.insert(name, ttl, data);
+
             if has_reverse {
                 self.insert(
                     &zones::reverse(*address, usize::MAX),
@@ -107,8 +111,8 @@ impl Hosts {
 
     /// The number of names, without reverse names.
     pub(super) fn count(&self) -> usize {
-        let names = self.records.values();
-        names
+        self.records
+            .values()
             .filter(|records| !matches!(records.first(), Some((_, Data::Ptr(_)))))
             .count()
     }
@@ -120,34 +124,50 @@ impl Hosts {
     /// Returns `None` to continue with the next source.
     pub(super) fn answer(&self, name: &[u8], record_type: RecordType) -> Option<Answer> {
         let known = self.records.get(name);
-        let matching = known.into_iter().flatten();
-        let matching = matching.filter(|(_, data)| data.record_type() == record_type);
-        let records: Vec<Record> = matching
+        let records: Vec<Record> = known
+            .into_iter()
+            .flatten()
+            .filter(|(_, data)| data.record_type() == record_type)
             .map(|(ttl, data)| Record {
                 owner: Owner::Question,
                 ttl: *ttl,
                 data: data.clone(),
             })
             .collect();
+
         if records.is_empty() && record_type == RecordType::PTR {
             return None;
         }
+
         if known.is_some() {
             let answer = Answer::empty(Rcode::NoError, true);
             return Some(Answer { records, ..answer });
         }
 
         // Like CoreDNS, which has no SOA record for an NXDOMAIN here.
-        let is_final = zones::containing(&self.zones, name).is_some()
-            && zones::containing(&self.fallthrough, name).is_none();
-        is_final.then(|| Answer::empty(Rcode::ServFail, false))
+        if zones::containing(&self.zones, name).is_some()
+            && zones::containing(&self.fallthrough, name).is_none()
+        {
+            return Some(Answer::empty(Rcode::ServFail, false));
+        }
+        None
     }
 }
 
+fn file_entries(text: &str) -> Result<Vec<(IpAddr, Vec<Name>)>, Remark> {
+    syntax::parse(text)?.iter().map(entry).collect()
+}
+
 fn entry(line: &Directive) -> Result<(IpAddr, Vec<Name>), Remark> {
-    let address = line.name.parse().ok().filter(|_| !line.args.is_empty());
-    let address =
-        address.ok_or_else(|| line.remark("expected ADDRESS NAME..., as in 192.168.1.20 nas.example.com"))?;
-    let names = line.args.iter().map(|word| zones::name(line, word));
-    Ok((address, names.collect::<Result<_, _>>()?))
+    let address = match line.name.parse() {
+        Ok(address) if !line.args.is_empty() => address,
+        _ => return Err(line.remark("expected ADDRESS NAME..., as in 192.168.1.20 nas.example.com")),
+    };
+
+    let names = line
+        .args
+        .iter()
+        .map(|word| zones::name(line, word))
+        .collect::<Result<_, _>>()?;
+    Ok((address, names))
 }

@@ -21,6 +21,7 @@ mod zones;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 
+use anyhow::{anyhow, bail};
 use regex::bytes::{Regex, RegexBuilder};
 
 use self::forward::{Forward, Target};
@@ -95,7 +96,7 @@ impl Entries {
         files: &BTreeMap<String, String>,
         apex: &Name,
         own: &[SocketAddr],
-    ) -> Result<(Self, Vec<String>), String> {
+    ) -> anyhow::Result<(Self, Vec<String>)> {
         let mut entries = Self {
             apex: apex.clone(),
             default: Block::default(),
@@ -116,13 +117,18 @@ impl Entries {
 
         let mut ignored = Vec::new();
         for (key, text) in files {
-            let in_key = |remark| format!("{key}, {remark}");
-            entries.add_file(key, text, &mut parser).map_err(in_key)?;
-            ignored.extend(parser.ignored.drain(..).map(in_key));
+            entries
+                .add_file(key, text, &mut parser)
+                .map_err(|remark| anyhow!("{key}, {remark}"))?;
+            ignored.extend(parser.ignored.drain(..).map(|remark| format!("{key}, {remark}")));
         }
-        let unused = files.keys().filter(|key| !parser.used.contains(*key));
-        ignored
-            .extend(unused.map(|key| format!("{key} has no effect: keys must end in .server or .override")));
+        for key in files.keys() {
+            if !parser.used.contains(key) {
+                ignored.push(format!(
+                    "{key} has no effect: keys must end in .server or .override"
+                ));
+            }
+        }
 
         entries.collect_resolvers()?;
         entries.cluster_names = entries.affected_cluster_names();
@@ -139,6 +145,7 @@ impl Entries {
         } else {
             return Ok(());
         }
+
         parser.used.insert(key.to_string());
         Ok(())
     }
@@ -150,12 +157,12 @@ impl Entries {
             );
         }
 
-        let words = server
+        let words: Vec<&str> = server
             .words()
             .flat_map(|word| word.split(','))
-            .filter(|word| !word.is_empty());
-        let words = words.map(|word| word.trim_start_matches("dns://").trim_end_matches(":53"));
-        let words: Vec<&str> = words.collect();
+            .filter(|word| !word.is_empty())
+            .map(|word| word.trim_start_matches("dns://").trim_end_matches(":53"))
+            .collect();
         if words
             .iter()
             .any(|word| word.contains(':') && word.parse::<ipnet::IpNet>().is_err())
@@ -180,13 +187,14 @@ impl Entries {
                 return Err(server.remark(format_args!("the zone {zone} has two blocks: merge them")));
             }
         }
+
         let mut block = Block::default();
         parser.fill(&mut block, &server.block, &zones)?;
         self.blocks.push(block);
         Ok(())
     }
 
-    fn collect_resolvers(&mut self) -> Result<(), String> {
+    fn collect_resolvers(&mut self) -> anyhow::Result<()> {
         for forward in self
             .blocks
             .iter()
@@ -199,17 +207,20 @@ impl Entries {
                 self.resolvers.push(list.clone());
             }
         }
+
         if self.resolvers.len() > RESOLVER_LISTS_MAX {
-            return Err(format!(
-                "there are more than {RESOLVER_LISTS_MAX} different lists of resolvers: remove some"
-            ));
+            bail!("there are more than {RESOLVER_LISTS_MAX} different lists of resolvers: remove some");
         }
+
         Ok(())
     }
 
     fn affected_cluster_names(&self) -> Affected {
-        let is_below_apex = |zone: &[u8]| zone != self.apex.wire() && zones::is_within(zone, &self.apex);
-        if self.default.hosts.has_name_in(&self.apex) || self.by_zone.keys().any(|zone| is_below_apex(zone)) {
+        let has_zone_below_apex = self
+            .by_zone
+            .keys()
+            .any(|zone| **zone != *self.apex.wire() && zones::is_within(zone, &self.apex));
+        if has_zone_below_apex || self.default.hosts.has_name_in(&self.apex) {
             return Affected::Any;
         }
 
@@ -224,19 +235,28 @@ impl Entries {
             .templates
             .iter()
             .flat_map(|template| template.patterns_within(&self.apex));
-        let patterns = rewrites.chain(templates).map(|pattern| format!("(?:{pattern})"));
-        let patterns: Vec<String> = patterns.collect();
+        let patterns: Vec<String> = rewrites
+            .chain(templates)
+            .map(|pattern| format!("(?:{pattern})"))
+            .collect();
+
         if patterns.is_empty() {
             return Affected::None;
         }
-        let combined = RegexBuilder::new(&patterns.join("|")).unicode(false).build();
-        combined.map_or(Affected::Any, Affected::Matching)
+
+        match RegexBuilder::new(&patterns.join("|")).unicode(false).build() {
+            Ok(combined) => Affected::Matching(combined),
+            Err(_) => Affected::Any,
+        }
     }
 
     /// Whether the cluster zone's own answer for a name may be wrong.
     pub(crate) fn may_apply(&self, name: &[u8]) -> bool {
+        if !zones::is_within(name, &self.apex) {
+            return true;
+        }
+
         match &self.cluster_names {
-            _ if !zones::is_within(name, &self.apex) => true,
             Affected::None => false,
             Affected::Matching(names) => names.is_match(Text::of(name).as_str().as_bytes()),
             Affected::Any => true,
@@ -249,20 +269,17 @@ impl Entries {
     }
 
     pub(crate) fn summary(&self) -> String {
-        let sum = |count: fn(&Block) -> usize| {
-            self.blocks
-                .iter()
-                .chain([&self.default])
-                .map(count)
-                .sum::<usize>()
-        };
         format!(
             "hosts {}, rewrite {}, template {}, forward {}",
-            sum(|block| block.hosts.count()),
-            sum(|block| block.rewrites.len()),
-            sum(|block| block.templates.len()),
-            sum(|block| block.forwards.len())
+            self.total(|block| block.hosts.count()),
+            self.total(|block| block.rewrites.len()),
+            self.total(|block| block.templates.len()),
+            self.total(|block| block.forwards.len())
         )
+    }
+
+    fn total(&self, count: fn(&Block) -> usize) -> usize {
+        self.blocks.iter().chain([&self.default]).map(count).sum()
     }
 }
 
@@ -272,8 +289,11 @@ impl Parser<'_> {
         let root = [Name::root()];
         let ignored = &mut self.ignored;
         let patterns = &mut self.patterns;
+
         for directive in directives {
-            self.rules += usize::from(["rewrite", "template", "forward"].contains(&&*directive.name));
+            if matches!(directive.name.as_str(), "rewrite" | "template" | "forward") {
+                self.rules += 1;
+            }
             if self.rules > RULES_MAX {
                 return Err(directive.remark(format_args!(
                     "there are more than {RULES_MAX} rules: use `hosts` for single names"
@@ -281,18 +301,22 @@ impl Parser<'_> {
             }
 
             match directive.name.as_str() {
-                "rewrite" => block
-                    .rewrites
-                    .extend(Rewrite::parse(directive, patterns, ignored)?),
+                "rewrite" => {
+                    if let Some(rewrite) = Rewrite::parse(directive, patterns, ignored)? {
+                        block.rewrites.push(rewrite);
+                    }
+                }
                 "template" => {
                     let zones = if zones.is_empty() { &root[..] } else { zones };
-                    block
-                        .templates
-                        .extend(Template::parse(directive, zones, patterns, ignored)?);
+                    if let Some(template) = Template::parse(directive, zones, patterns, ignored)? {
+                        block.templates.push(template);
+                    }
                 }
                 "hosts" => {
                     block.hosts.add(directive, zones, self.files, ignored)?;
-                    self.used.extend(hosts::file_key(directive).map(str::to_string));
+                    if let Some(key) = hosts::file_key(directive) {
+                        self.used.insert(key.to_string());
+                    }
                 }
                 "forward" => block.forwards.push(Forward::parse(directive, self.own, ignored)?),
                 "kubernetes" if !zones.is_empty() => block.serves_cluster = true,
@@ -300,6 +324,7 @@ impl Parser<'_> {
                 _ => ignored.push(directive.ignored()),
             }
         }
+
         Ok(())
     }
 }

@@ -68,18 +68,22 @@ impl Entries {
                 }
                 answer.records.splice(0..0, aliases.records);
             }
+
             match next {
                 Some(target) => chain = Some((answer, target)),
                 None => return Resolution::Local(answer, reason),
             }
         }
+
         Resolution::Local(Answer::empty(Rcode::ServFail, false), Reason::AliasLoop)
     }
 
     /// The server block of a name; `None` for the default block.
     fn block_of(&self, name: &[u8]) -> Option<&Block> {
-        let mut own = zones::ancestors(name).take_while(|zone| *zone != self.apex.wire());
-        self.blocks.get(*own.find_map(|zone| self.by_zone.get(zone))?)
+        let index = zones::ancestors(name)
+            .take_while(|zone| *zone != self.apex.wire())
+            .find_map(|zone| self.by_zone.get(zone))?;
+        self.blocks.get(*index)
     }
 
     fn step(&self, zone: &Zone, question: Question<'_>) -> Step {
@@ -88,23 +92,25 @@ impl Entries {
         let Ok(rewritten) = rewrite::apply(&block.rewrites, question.name) else {
             return Step::failure();
         };
+
         let name = rewritten.as_ref().map_or(question.name, Name::wire);
         let record_type = question.record_type;
 
         for template in &block.templates {
             match template.answer(name, record_type) {
                 Outcome::Answer(answer) => {
+                    let wants_address = [RecordType::A, RecordType::AAAA].contains(&record_type);
                     let alias = match answer.records.last().map(|record| &record.data) {
-                        Some(Data::Cname(target)) => Some(target.clone()),
+                        Some(Data::Cname(target)) if wants_address => Some(target.clone()),
                         _ => None,
                     };
-                    let wants_address = [RecordType::A, RecordType::AAAA].contains(&record_type);
-                    return Step::Answer(answer, Reason::Found, alias.filter(|_| wants_address));
+                    return Step::Answer(answer, Reason::Found, alias);
                 }
                 Outcome::NoMatch if !zones::is_within(name, &self.apex) => return Step::failure(),
                 Outcome::NoMatch | Outcome::Continue => {}
             }
         }
+
         if let Some(answer) = block.hosts.answer(name, record_type) {
             return Step::Answer(answer, Reason::Found, None);
         }
@@ -122,17 +128,14 @@ impl Entries {
         }
 
         let resolvers = match target {
-            Some(Target::Resolvers(list)) => self
-                .resolvers
-                .iter()
-                .position(|known| known == list)
-                .map(Resolvers::Listed),
-            Some(Target::Default | Target::Own) => Some(Resolvers::Default),
-            Some(Target::Unsupported) => None,
-            None => own_block.is_none().then_some(Resolvers::Default),
+            Some(Target::Resolvers(list)) => match self.resolvers.iter().position(|known| known == list) {
+                Some(index) => Resolvers::Listed(index),
+                None => return Step::failure(),
+            },
+            Some(Target::Default | Target::Own) => Resolvers::Default,
+            None if own_block.is_none() => Resolvers::Default,
+            Some(Target::Unsupported) | None => return Step::failure(),
         };
-        resolvers.map_or_else(Step::failure, |resolvers| {
-            Step::Forward(Name::from_lower_wire(name.to_vec()), resolvers)
-        })
+        Step::Forward(Name::from_lower_wire(name.to_vec()), resolvers)
     }
 }

@@ -41,8 +41,10 @@ impl Rewrite {
             .map(String::as_str)
             .chain(in_block)
             .collect();
+
         let (continues, words) = match &words[..] {
-            [mode @ ("continue" | "stop"), rest @ ..] => (*mode == "continue", rest),
+            ["continue", rest @ ..] => (true, rest),
+            ["stop", rest @ ..] => (false, rest),
             all => (false, all),
         };
         let (kind, from, to, options) = match words {
@@ -62,12 +64,12 @@ impl Rewrite {
                 return Ok(None);
             }
         };
+
         if !matches!(options, [] | ["answer", "auto"] | ["answer", "name", _, _]) {
             let options = options.join(" ");
             ignored.push(directive.remark(format_args!("{options:?} is not supported and has no effect")));
         }
 
-        let absolute = |text: &str| format!("{}.", text.trim_end_matches('.').to_lowercase());
         let (from, to) = match kind {
             "exact" => (
                 Pattern::Exact(zones::name(directive, from)?.to_string()),
@@ -78,18 +80,19 @@ impl Rewrite {
             "substring" => (Pattern::Substring(from.to_lowercase()), to.to_lowercase()),
             _ => (Pattern::Regex(patterns.compile(directive, from)?), absolute(to)),
         };
+
         Ok(Some(Self { from, to, continues }))
     }
 
     /// A regular expression for the names that the rule matches, unless none of them is in the zone.
     pub(super) fn pattern_within(&self, zone: &str) -> Option<String> {
         match &self.from {
-            Pattern::Exact(name) => name.ends_with(zone).then(|| format!("^{}$", regex::escape(name))),
-            Pattern::Prefix(prefix) => Some(format!("^{}", regex::escape(prefix))),
-            Pattern::Suffix(suffix) => {
-                let overlaps = suffix.ends_with(zone) || zone.ends_with(suffix);
-                overlaps.then(|| format!("{}$", regex::escape(suffix)))
+            Pattern::Exact(name) if name.ends_with(zone) => Some(format!("^{}$", regex::escape(name))),
+            Pattern::Suffix(suffix) if suffix.ends_with(zone) || zone.ends_with(suffix) => {
+                Some(format!("{}$", regex::escape(suffix)))
             }
+            Pattern::Exact(_) | Pattern::Suffix(_) => None,
+            Pattern::Prefix(prefix) => Some(format!("^{}", regex::escape(prefix))),
             Pattern::Substring(part) => Some(regex::escape(part)),
             Pattern::Regex(regex) => Some(combinable(regex)),
         }
@@ -98,20 +101,26 @@ impl Rewrite {
     fn apply(&self, name: &str) -> Option<String> {
         let to = &self.to;
         match &self.from {
-            Pattern::Exact(exact) => (name == exact).then(|| to.clone()),
+            Pattern::Exact(exact) if name == exact => Some(to.clone()),
+            Pattern::Substring(part) if name.contains(part) => Some(name.replace(part, to)),
+            Pattern::Exact(_) | Pattern::Substring(_) => None,
             Pattern::Prefix(prefix) => Some(format!("{to}{}", name.strip_prefix(prefix)?)),
             Pattern::Suffix(suffix) => Some(format!("{}{to}", name.strip_suffix(suffix)?)),
-            Pattern::Substring(part) => name.contains(part).then(|| name.replace(part, to)),
             Pattern::Regex(regex) => {
                 let captures = regex.captures(name)?;
-                let groups = captures.groups().iter().enumerate();
-                Some(groups.fold(to.clone(), |text, (index, group)| {
+                let mut text = to.clone();
+                for (index, group) in captures.groups().iter().enumerate() {
                     // A brace from the client must not become a reference to a later group.
-                    text.replace(&format!("{{{index}}}"), &group.replace('{', "?"))
-                }))
+                    text = text.replace(&format!("{{{index}}}"), &group.replace('{', "?"));
+                }
+                Some(text)
             }
         }
     }
+}
+
+fn absolute(name: &str) -> String {
+    format!("{}.", name.trim_end_matches('.').to_lowercase())
 }
 
 /// The rewritten name; `None` if no rule matches.
@@ -127,5 +136,6 @@ pub(super) fn apply(rules: &[Rewrite], name: &[u8]) -> Result<Option<Name>, Name
             break;
         }
     }
+
     Ok(rewritten)
 }

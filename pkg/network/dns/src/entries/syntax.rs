@@ -63,6 +63,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Directive>, Remark> {
     for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
         tokenize(line, index + 1, &mut tokens)?;
     }
+
     block(&mut tokens.into_iter(), None, 0)
 }
 
@@ -81,26 +82,27 @@ fn tokenize(mut rest: &str, line: usize, tokens: &mut Vec<(usize, Token)>) -> Re
             return Ok(());
         }
 
-        let token;
-        if let Some(quoted) = rest.strip_prefix('"') {
-            let mut quotes = quoted.match_indices('"').map(|(at, _)| at);
-            let end = quotes.find(|at| !quoted[..*at].ends_with('\\'));
-            let end =
-                end.ok_or_else(|| error(line, "a quote is not closed: add \" at the end of the value"))?;
-            (token, rest) = (
-                Token::Word(quoted[..end].replace("\\\"", "\"")),
-                &quoted[end + 1..],
-            );
+        let token = if let Some(quoted) = rest.strip_prefix('"') {
+            let end = quoted
+                .match_indices('"')
+                .map(|(at, _)| at)
+                .find(|at| !quoted[..*at].ends_with('\\'))
+                .ok_or_else(|| error(line, "a quote is not closed: add \" at the end of the value"))?;
+            rest = &quoted[end + 1..];
+            Token::Word(quoted[..end].replace("\\\"", "\""))
         } else {
-            let end = rest.find(|c: char| c.is_whitespace() || c == '#');
-            let word;
-            (word, rest) = rest.split_at(end.unwrap_or(rest.len()));
-            token = match word {
+            let end = rest
+                .find(|c: char| c.is_whitespace() || c == '#')
+                .unwrap_or(rest.len());
+            let word = &rest[..end];
+            rest = &rest[end..];
+            match word {
                 "{" => Token::Open,
                 "}" => Token::Close,
                 _ => Token::Word(word.to_string()),
-            };
-        }
+            }
+        };
+
         tokens.push((line, token));
     }
 }
@@ -136,6 +138,7 @@ fn block(
                 ));
             }
         }
+
         is_new_line = !continues;
     }
 

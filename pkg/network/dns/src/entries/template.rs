@@ -61,12 +61,18 @@ impl Template {
         let [class, record_type, own_zones @ ..] = &directive.args[..] else {
             return Err(directive.remark("expected CLASS TYPE [ZONE...], as in IN A example.com"));
         };
-        let mut types = (1..=RecordType::CAA.0).map(RecordType);
-        let record_type = types.find(|known| known.mnemonic() == Some(&record_type.to_uppercase()));
-        let Some(record_type) = record_type.filter(|_| ["IN", "ANY"].contains(&&*class.to_uppercase()))
-        else {
-            ignored.push(directive.ignored());
-            return Ok(None);
+
+        let is_internet = matches!(class.to_uppercase().as_str(), "IN" | "ANY");
+        let mnemonic = record_type.to_uppercase();
+        let record_type = (1..=RecordType::CAA.0)
+            .map(RecordType)
+            .find(|known| known.mnemonic() == Some(&mnemonic));
+        let record_type = match record_type {
+            Some(record_type) if is_internet => record_type,
+            _ => {
+                ignored.push(directive.ignored());
+                return Ok(None);
+            }
         };
 
         let own_zones = zones::parse(directive, own_zones.iter().map(String::as_str))?;
@@ -82,6 +88,7 @@ impl Template {
             records: Vec::new(),
             fallthrough: Vec::new(),
         };
+
         for option in &directive.block {
             if !template.add_option(option, patterns, ignored)? {
                 ignored.push(option.remark(format_args!(
@@ -92,6 +99,7 @@ impl Template {
                 return Ok(None);
             }
         }
+
         Ok(Some(template))
     }
 
@@ -125,9 +133,13 @@ impl Template {
 
         for text in &option.args {
             let is_supported = text.split_whitespace().any(|word| RECORD_TYPES.contains(&word));
-            let Some(parts) = parts(text).filter(|_| is_supported || text.contains(".Type")) else {
+            if !is_supported && !text.contains(".Type") {
+                return Ok(false);
+            }
+            let Some(parts) = parts(text) else {
                 return Ok(false);
             };
+
             // Records that depend on the query's groups or type can only be checked when they are rendered.
             let is_fixed = parts
                 .iter()
@@ -136,15 +148,20 @@ impl Template {
                 let example = "\"{{ .Name }} 60 IN A 192.168.1.20\"";
                 return Err(option.remark(format_args!("{text:?} is not a valid record, such as {example}")));
             }
+
             self.records.push((section, parts));
         }
+
         Ok(true)
     }
 
     /// Regular expressions for the names that the template answers, unless none of them is in the zone.
     pub(super) fn patterns_within(&self, zone: &Name) -> Vec<String> {
-        let overlaps = |own: &Name| zones::is_within(own.wire(), zone) || zones::is_within(zone.wire(), own);
-        if !self.zones.iter().any(overlaps) {
+        let overlaps = self
+            .zones
+            .iter()
+            .any(|own| zones::is_within(own.wire(), zone) || zones::is_within(zone.wire(), own));
+        if !overlaps {
             Vec::new()
         } else if self.patterns.is_empty() {
             vec![String::new()]
@@ -154,9 +171,13 @@ impl Template {
     }
 
     pub(super) fn answer(&self, name: &[u8], record_type: RecordType) -> Outcome {
-        let types = [self.record_type, record_type];
-        let zone = zones::containing(&self.zones, name);
-        let Some(zone) = zone.filter(|_| types[0] == types[1] || types.contains(&RecordType::ANY)) else {
+        let type_matches = self.record_type == record_type
+            || self.record_type == RecordType::ANY
+            || record_type == RecordType::ANY;
+        if !type_matches {
+            return Outcome::Continue;
+        }
+        let Some(zone) = zones::containing(&self.zones, name) else {
             return Outcome::Continue;
         };
 
@@ -190,6 +211,7 @@ impl Template {
                 Section::Additional => answer.additional.push(record),
             }
         }
+
         Outcome::Answer(answer)
     }
 }
@@ -203,20 +225,23 @@ fn rcode(option: &Directive) -> Result<Rcode, Remark> {
         Rcode::NotImp,
         Rcode::FormErr,
     ];
-    let found = known.into_iter().find(|code| option.args == [code.as_str()]);
-    found.ok_or_else(|| {
-        option.remark(format_args!(
-            "must be one of {}",
-            known.map(Rcode::as_str).join(", ")
-        ))
-    })
+
+    known
+        .into_iter()
+        .find(|code| option.args == [code.as_str()])
+        .ok_or_else(|| {
+            option.remark(format_args!(
+                "must be one of {}",
+                known.map(Rcode::as_str).join(", ")
+            ))
+        })
 }
 
 fn parts(mut text: &str) -> Option<Vec<Part>> {
     let mut parts = Vec::new();
     while let Some((before, rest)) = text.split_once("{{") {
-        let action;
-        (action, text) = rest.split_once("}}")?;
+        let (action, after) = rest.split_once("}}")?;
+        text = after;
         parts.push(Part::Text(before.to_string()));
         parts.push(match action.split_whitespace().collect::<Vec<_>>()[..] {
             [".Name"] => Part::Name,
@@ -228,6 +253,7 @@ fn parts(mut text: &str) -> Option<Vec<Part>> {
             _ => return None,
         });
     }
+
     parts.push(Part::Text(text.to_string()));
     Some(parts)
 }
@@ -252,6 +278,7 @@ fn render(
                 .unwrap_or_default(),
         };
     }
+
     line
 }
 
@@ -259,6 +286,7 @@ fn render(
 fn record(line: &str, question: &[u8]) -> Option<Record> {
     let mut words = line.split([' ', '\t', '(', ')']).filter(|word| !word.is_empty());
     let owner: Name = words.next()?.parse().ok()?;
+
     let mut ttl = DEFAULT_TTL;
     let record_type = loop {
         match words.next()? {
@@ -287,6 +315,7 @@ fn record(line: &str, question: &[u8]) -> Option<Record> {
         })),
         _ => return None,
     };
+
     let is_question = owner.wire() == question || owner.to_string() == Text::of(question).as_str();
     let owner = if is_question {
         Owner::Question

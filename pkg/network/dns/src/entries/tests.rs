@@ -12,6 +12,7 @@ fn parse(files: &[(&str, &str)]) -> Result<(Entries, Vec<String>), String> {
         .map(|(key, text)| (key.to_string(), text.to_string()));
     let config = Config::default();
     Entries::parse(&files.collect(), &config.cluster_domain, &config.listen())
+        .map_err(|error| error.to_string())
 }
 
 fn valid(key: &str, text: &str) -> Entries {

@@ -21,8 +21,10 @@ pub(super) fn is_within(name: &[u8], zone: &Name) -> bool {
 
 /// The longest of the zones that contains the name.
 pub(super) fn containing<'a>(zones: &'a [Name], name: &[u8]) -> Option<&'a Name> {
-    let all = zones.iter().filter(|zone| is_within(name, zone));
-    all.max_by_key(|zone| zone.wire().len())
+    zones
+        .iter()
+        .filter(|zone| is_within(name, zone))
+        .max_by_key(|zone| zone.wire().len())
 }
 
 /// Parses names and networks. A network stands for its reverse zones.
@@ -37,6 +39,7 @@ pub(super) fn parse<'a>(
             Err(_) => zones.push(name(of, word)?),
         }
     }
+
     Ok(zones)
 }
 
@@ -54,6 +57,7 @@ pub(super) fn name(of: &Directive, word: &str) -> Result<Name, Remark> {
             "{word:?}: wildcards are not supported here; use `template` for all names of a zone"
         )));
     }
+
     if !word
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
@@ -62,6 +66,7 @@ pub(super) fn name(of: &Directive, word: &str) -> Result<Name, Remark> {
             "{word:?} is not a domain name: use letters, digits, hyphens and dots"
         )));
     }
+
     word.parse().map_err(|error| of.remark(error))
 }
 
@@ -82,6 +87,7 @@ pub(super) fn reverse(address: IpAddr, labels: usize) -> Name {
             (nibbles.map(|nibble| format!("{nibble:x}")).collect(), "ip6.arpa")
         }
     };
+
     parts.truncate(labels);
     parts.reverse();
     parts.push(suffix.to_string());
@@ -89,26 +95,33 @@ pub(super) fn reverse(address: IpAddr, labels: usize) -> Name {
 }
 
 /// A name as text with a trailing dot, without an allocation.
-pub(super) struct Text([u8; NAME_MAX], usize);
+pub(super) struct Text {
+    bytes: [u8; NAME_MAX],
+    len: usize,
+}
 
 impl Text {
     /// Replaces bytes that could change the structure of a rendered record or name with `?`.
     pub(super) fn of(name: &[u8]) -> Self {
-        let mut text = Self([b'.'; NAME_MAX], 0);
+        let mut text = Self {
+            bytes: [b'.'; NAME_MAX],
+            len: 0,
+        };
         for label in Labels::new(name) {
-            for (target, &byte) in text.0[text.1..].iter_mut().zip(label) {
+            for (target, &byte) in text.bytes[text.len..].iter_mut().zip(label) {
                 *target = if byte.is_ascii_graphic() && byte != b'.' {
                     byte
                 } else {
                     b'?'
                 };
             }
-            text.1 += label.len() + 1;
+            text.len += label.len() + 1;
         }
+
         text
     }
 
     pub(super) fn as_str(&self) -> &str {
-        std::str::from_utf8(&self.0[..self.1.max(1)]).unwrap_or(".")
+        std::str::from_utf8(&self.bytes[..self.len.max(1)]).unwrap_or(".")
     }
 }

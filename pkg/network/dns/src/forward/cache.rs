@@ -46,11 +46,13 @@ impl Cache {
         if response.lifetime.is_zero() || response.len() > BYTES_MAX {
             return;
         }
+
         let entry = Entry {
             until: now + response.lifetime,
             response,
             used: false,
         };
+
         let mut entries = self.entries();
         if entries.by_lookup.insert(lookup.clone(), entry).is_none() {
             entries.order.push_back(lookup);

@@ -40,22 +40,25 @@ impl ExchangeError {
 
 /// Queries an upstream and returns its response.
 pub(crate) async fn exchange(upstream: &Upstream, lookup: &Lookup) -> Result<Vec<u8>, ExchangeError> {
-    let answer = ask(upstream, lookup, true).await?;
+    let answer = query(upstream, lookup, true).await?;
     // A server that predates EDNS answers FORMERR or NOTIMP without an OPT record (RFC 6891, 7).
     if matches!(answer.get(3).map(|flags| flags & 0xf), Some(1 | 4)) && u16_at(&answer, 10) == Some(0) {
-        return ask(upstream, lookup, false).await;
+        return query(upstream, lookup, false).await;
     }
+
     Ok(answer)
 }
 
-async fn ask(upstream: &Upstream, lookup: &Lookup, edns: bool) -> Result<Vec<u8>, ExchangeError> {
+async fn query(upstream: &Upstream, lookup: &Lookup, edns: bool) -> Result<Vec<u8>, ExchangeError> {
     // A random ID and source port make responses hard to forge.
     let message = lookup.message(rand::random(), edns);
     let question = HEADER + lookup.question().len();
     let answer = with_timeout(over_udp(upstream, &message, question)).await?;
+
     if answer[2] & TC == 0 {
         return Ok(answer);
     }
+
     // If TCP is filtered, the client gets the truncated response.
     Ok(with_timeout(over_tcp(upstream, &message, question))
         .await
@@ -75,15 +78,17 @@ async fn over_udp(upstream: &Upstream, message: &[u8], question: usize) -> Resul
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
+
     upstream.metrics.connected(Protocol::Udp);
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(upstream.address).await?;
     socket.send(message).await?;
+
     let mut answer = vec![0; DATAGRAM_MAX];
     loop {
         let length = socket.recv(&mut answer).await?;
         // Skip late, forged or mismatched datagrams: the right one may follow.
-        if answers(&answer[..length], message, question) {
+        if is_response_to(&answer[..length], message, question) {
             answer.truncate(length);
             return Ok(answer);
         }
@@ -95,21 +100,23 @@ async fn over_tcp(upstream: &Upstream, message: &[u8], question: usize) -> Resul
     let mut stream = TcpStream::connect(upstream.address).await?;
     let framed = [&(message.len() as u16).to_be_bytes(), message].concat();
     stream.write_all(&framed).await?;
+
     let mut answer = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut answer).await?;
-    if answers(&answer, message, question) {
+
+    if is_response_to(&answer, message, question) {
         Ok(answer)
     } else {
         Err(ExchangeError::Malformed)
     }
 }
 
-/// Whether a message is a response with the ID and the question of `asked`, whose question section ends at
+/// Whether a message is a response with the ID and the question of `query`, whose question section ends at
 /// `question`.
-fn answers(answer: &[u8], asked: &[u8], question: usize) -> bool {
+fn is_response_to(answer: &[u8], query: &[u8], question: usize) -> bool {
     answer.len() >= question
-        && answer[..2] == asked[..2]
+        && answer[..2] == query[..2]
         && answer[2] & 0xf8 == 0x80
-        && answer[4..6] == asked[4..6]
-        && answer[HEADER..question].eq_ignore_ascii_case(&asked[HEADER..question])
+        && answer[4..6] == query[4..6]
+        && answer[HEADER..question].eq_ignore_ascii_case(&query[HEADER..question])
 }

@@ -47,6 +47,7 @@ impl Forwarder {
         loops.tick().await;
         let mut backoff = Backoff::new(PROBE_MIN, PROBE_MAX);
         let mut probe_at = Instant::now();
+
         loop {
             let down = self.0.upstreams.load().iter().any(|upstream| upstream.is_down());
             tokio::select! {
@@ -63,6 +64,7 @@ impl Forwarder {
                     self.probe(|upstream| upstream.is_down() && !upstream.is_looping(), Self::probe_health);
                 }
             }
+
             if self.0.id == 0 {
                 self.0.cache.remove_expired(std::time::Instant::now());
                 let (positive, negative) = self.0.cache.count();
@@ -89,11 +91,13 @@ impl Forwarder {
                 }
             },
         };
+
         let current = self.0.upstreams.load_full();
         if loaded.once && current.iter().map(|upstream| &upstream.address).eq(&desired) {
             return;
         }
         loaded.once = true;
+
         if desired.is_empty() {
             tracing::warn!(
                 "no upstream resolver: names outside the cluster fail; list resolvers in resolv.conf or with --upstream-dns"
@@ -105,16 +109,15 @@ impl Forwarder {
                 "forwarding names outside the cluster"
             );
         }
-        let known = |address| {
-            current
-                .iter()
-                .find(|upstream| upstream.address == address)
-                .cloned()
-        };
-        let upstreams = desired
-            .into_iter()
-            .map(|address| known(address).unwrap_or_else(|| Arc::new(Upstream::new(address))));
-        self.0.upstreams.store(Arc::new(upstreams.collect()));
+
+        let mut upstreams = Vec::with_capacity(desired.len());
+        for address in desired {
+            match current.iter().find(|upstream| upstream.address == address) {
+                Some(known) => upstreams.push(known.clone()),
+                None => upstreams.push(Arc::new(Upstream::new(address))),
+            }
+        }
+        self.0.upstreams.store(Arc::new(upstreams));
         self.probe(|_| true, Self::probe_loop);
     }
 

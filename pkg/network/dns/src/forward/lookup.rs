@@ -13,9 +13,14 @@ pub(crate) struct Lookup(Box<[u8]>, u64);
 impl Lookup {
     /// A client's query for `name`: the queried name, or the target of an alias.
     pub(crate) fn new(query: &Query<'_>, name: &[u8]) -> Self {
-        let dnssec_ok = query.edns.is_some_and(|edns| edns.dnssec_ok);
-        let flags =
-            (u8::from(dnssec_ok) * DNSSEC_OK) | (u8::from(query.checking_disabled()) * CHECKING_DISABLED);
+        let mut flags = 0;
+        if query.edns.is_some_and(|edns| edns.dnssec_ok) {
+            flags |= DNSSEC_OK;
+        }
+        if query.checking_disabled() {
+            flags |= CHECKING_DISABLED;
+        }
+
         Self::from_parts(name, query.record_type, query.class, flags)
     }
 
@@ -41,18 +46,22 @@ impl Lookup {
     /// The message to send to an upstream.
     pub(crate) fn message(&self, id: u16, edns: bool) -> Vec<u8> {
         let flags = self.0.last().copied().unwrap_or_default();
-        let bit = |flag| u8::from(flags & flag != 0);
+        let checking_disabled = u8::from(flags & CHECKING_DISABLED != 0);
+        let dnssec_ok = u8::from(flags & DNSSEC_OK != 0);
         let recursion_desired = 1;
+
         let mut message = Vec::with_capacity(64);
         message.extend(id.to_be_bytes());
-        message.extend([recursion_desired, bit(CHECKING_DISABLED) << 4]);
+        message.extend([recursion_desired, checking_disabled << 4]);
         message.extend([0, 1, 0, 0, 0, 0, 0, u8::from(edns)]);
         message.extend(self.question());
+
         if edns {
             message.extend([0, 0, RecordType::OPT.0 as u8]);
             message.extend((UDP_MAX as u16).to_be_bytes());
-            message.extend([0, 0, bit(DNSSEC_OK) << 7, 0, 0, 0]);
+            message.extend([0, 0, dnssec_ok << 7, 0, 0, 0]);
         }
+
         message
     }
 }

@@ -147,6 +147,7 @@ impl Forwarder {
         if upstreams.iter().all(|upstream| upstream.is_looping()) {
             return Err(Failure::Loop);
         }
+
         self.0.pending.take(client).ok_or_else(|| {
             stats::rejected();
             Failure::Busy
@@ -164,6 +165,7 @@ impl Forwarder {
         if !upstream::is_loop_probe(query.name()) {
             return false;
         }
+
         for upstream in self.0.upstreams.load().iter() {
             if upstream.is_probe(query.name()) && upstream.found_looping() {
                 tracing::warn!(
@@ -172,6 +174,7 @@ impl Forwarder {
                 );
             }
         }
+
         true
     }
 
@@ -180,9 +183,11 @@ impl Forwarder {
         if let Some(response) = self.cached(&lookup) {
             return Ok(response);
         }
+
         let mut pending = self.share(lookup);
-        let outcome = pending.wait_for(Option::is_some).await;
-        outcome
+        pending
+            .wait_for(Option::is_some)
+            .await
             .ok()
             .and_then(|outcome| outcome.clone())
             .unwrap_or(Err(Failure::NoAnswer))
@@ -195,8 +200,10 @@ impl Forwarder {
         if let Some(receiver) = in_flight.get(&lookup) {
             return receiver.clone();
         }
+
         let (sender, receiver) = watch::channel(None);
         in_flight.insert(lookup.clone(), receiver.clone());
+
         let this = self.clone();
         tokio::spawn(async move {
             let outcome = this.query_upstreams(&lookup).await;
@@ -221,6 +228,7 @@ impl Forwarder {
             Failure::AllDown
         });
         let started = Instant::now();
+
         for upstream in upstreams.iter() {
             if started.elapsed() >= QUERY_TIMEOUT {
                 break;
@@ -228,7 +236,8 @@ impl Forwarder {
             if !upstream.begin_try(all_down) {
                 continue;
             }
-            let response = self.ask(upstream, lookup).await;
+
+            let response = self.query_upstream(upstream, lookup).await;
             upstream.end_try();
             match response {
                 Some(response) if response.is_conclusive() => return Ok(response),
@@ -236,16 +245,18 @@ impl Forwarder {
                 None => last = last.or(Err(Failure::NoAnswer)),
             }
         }
+
         if matches!(last, Err(Failure::AllDown)) {
             stats::all_down();
         }
         last
     }
 
-    async fn ask(&self, upstream: &Upstream, lookup: &Lookup) -> Option<Arc<Response>> {
+    async fn query_upstream(&self, upstream: &Upstream, lookup: &Lookup) -> Option<Arc<Response>> {
         let started = Instant::now();
         let answer = exchange(upstream, lookup).await;
         let elapsed = started.elapsed();
+
         match answer {
             Ok(bytes) => {
                 upstream.answered();
@@ -258,6 +269,7 @@ impl Forwarder {
             }
             Err(error) => {
                 upstream.metrics.forwarded(error.as_str(), elapsed);
+
                 tracing::debug!(dst.addr = %upstream.address, %error, "no response from an upstream resolver");
                 if upstream.failed() {
                     tracing::warn!(

@@ -51,12 +51,19 @@ impl External {
         // EDNS option.
         let mut question = [&query.bytes()[..HEADER], query.raw_question()].concat();
         question[6..HEADER].fill(0);
-        let (answer, extended) = (
-            &aliases.unwrap_or_else(|| Answer::empty(Rcode::NoError, false)),
-            None,
-        );
+
+        let answer = aliases.unwrap_or_else(|| Answer::empty(Rcode::NoError, false));
         let mut reply = Vec::new();
-        wire::encode(query, Reply { answer, extended }, TCP_MAX, &mut reply);
+        wire::encode(
+            query,
+            Reply {
+                answer: &answer,
+                extended: None,
+            },
+            TCP_MAX,
+            &mut reply,
+        );
+
         Ok(Self {
             request: Request::from_bytes(question, client, protocol)?,
             reply: Message::from_vec(&reply)?,
@@ -70,9 +77,10 @@ impl External {
 
     /// The encoded reply and its response code, once the answer is known.
     pub(crate) async fn reply(self) -> Option<(Vec<u8>, Rcode)> {
-        let (client, protocol) = (self.request.src(), self.request.protocol());
+        let client = self.request.src();
         let (sender, mut replies) = BufDnsStreamHandle::new(client);
-        let client = ResponseHandle::new(client, sender, protocol);
+        let client = ResponseHandle::new(client, sender, self.request.protocol());
+
         let info = self.handle_request::<_, TokioTime>(&self.request, client).await;
         let (bytes, _) = replies.next().await?.into_parts();
         Some((bytes, info.response_code.into()))
@@ -90,6 +98,7 @@ impl RequestHandler for External {
             Source::Known(outcome) => outcome.clone(),
             Source::Upstreams(forwarder, lookup, _) => forwarder.resolve(lookup.clone()).await,
         };
+
         let mut reply = self.reply.clone();
         match outcome {
             Ok(response) => response.add_to(&mut reply),
@@ -104,12 +113,18 @@ impl RequestHandler for External {
                 }
             }
         }
+
         fit(request, &mut reply, self.limit);
-        let sent = client.send_response(response(request, &reply, reply.edns.as_ref()));
-        sent.await.unwrap_or_else(|_| {
-            let (metadata, counts) = (reply.metadata, HeaderCounts::default());
-            Header { metadata, counts }.into()
-        })
+        client
+            .send_response(response(request, &reply, reply.edns.as_ref()))
+            .await
+            .unwrap_or_else(|_| {
+                let header = Header {
+                    metadata: reply.metadata,
+                    counts: HeaderCounts::default(),
+                };
+                header.into()
+            })
     }
 }
 
@@ -124,8 +139,10 @@ fn fit(request: &Request, reply: &mut Message, limit: usize) {
     let Ok(written) = response(request, reply, None).destructive_emit(&mut encoder) else {
         return;
     };
+
     let counts = written.counts();
-    let [answers, authorities] = [counts.answers, counts.authorities].map(usize::from);
+    let answers = usize::from(counts.answers);
+    let authorities = usize::from(counts.authorities);
     reply.metadata.truncation |= answers < reply.answers.len() || authorities < reply.authorities.len();
     reply.answers.truncate(answers);
     reply.authorities.truncate(authorities);
@@ -140,7 +157,11 @@ fn response<'a>(
     reply: &'a Message,
     edns: Option<&'a Edns>,
 ) -> MessageResponse<'a, 'a, Records<'a>, Records<'a>, Records<'a>, Records<'a>> {
-    let (answers, authorities) = (&reply.answers, &reply.authorities);
-    let builder = MessageResponseBuilder::new(&request.queries, edns);
-    builder.build(reply.metadata, answers, authorities, &[], &reply.additionals)
+    MessageResponseBuilder::new(&request.queries, edns).build(
+        reply.metadata,
+        &reply.answers,
+        &reply.authorities,
+        &[],
+        &reply.additionals,
+    )
 }

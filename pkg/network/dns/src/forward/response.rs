@@ -59,6 +59,7 @@ impl Response {
         let Ok(answer) = Message::from_vec(&self.bytes) else {
             return;
         };
+
         let age = u32::try_from(self.received.elapsed().as_secs()).unwrap_or(u32::MAX);
         let alias = reply.answers.last().and_then(|record| match &record.data {
             RData::CNAME(target) => Some(&target.0),
@@ -67,21 +68,26 @@ impl Response {
         let expected = alias.or(reply.queries.first().map(Question::name)).cloned();
         let queried = answer.queries.first().map(Question::name);
         let is_rewritten = queried != expected.as_ref();
-        let for_client = |mut record: Record| {
-            record.decrement_ttl(age);
-            // Restore the client's name, in its letter case.
-            if let Some(name) = expected.as_ref().filter(|_| queried == Some(&record.name)) {
-                record.name = name.clone();
+
+        let sections = [
+            (answer.answers, &mut reply.answers),
+            (answer.authorities, &mut reply.authorities),
+            (answer.additionals, &mut reply.additionals),
+        ];
+        for (records, section) in sections {
+            section.reserve(records.len());
+            for mut record in records {
+                record.decrement_ttl(age);
+                // Restore the client's name, in its letter case.
+                if let Some(name) = &expected
+                    && queried == Some(&record.name)
+                {
+                    record.name = name.clone();
+                }
+                section.push(record);
             }
-            record
-        };
-        reply.answers.extend(answer.answers.into_iter().map(for_client));
-        reply
-            .authorities
-            .extend(answer.authorities.into_iter().map(for_client));
-        reply
-            .additionals
-            .extend(answer.additionals.into_iter().map(for_client));
+        }
+
         reply.metadata.authentic_data = answer.metadata.authentic_data && !is_rewritten;
         reply.metadata.truncation = answer.metadata.truncation;
         // Extended codes concern only the exchange with the upstream. Their low bits alone have another
@@ -107,24 +113,29 @@ impl From<ResponseCode> for Rcode {
     }
 }
 
+/// A TTL with the highest bit set counts as 0 (RFC 2181, 8).
+fn ttl(record: &Record) -> u32 {
+    if record.ttl > i32::MAX as u32 {
+        0
+    } else {
+        record.ttl
+    }
+}
+
 /// How many seconds to cache an answer.
 fn lifetime(message: &Message) -> u32 {
-    // A TTL with the highest bit set counts as 0 (RFC 2181, 8).
-    let ttl = |record: &Record| {
-        if record.ttl > i32::MAX as u32 {
-            0
-        } else {
-            record.ttl
-        }
-    };
+    if message.metadata.truncation {
+        return 0;
+    }
+
     let positive = message.answers.iter().map(ttl).min();
     let of_soa = message.authorities.iter().find_map(|record| match &record.data {
         RData::SOA(soa) => Some(ttl(record).min(soa.minimum)),
         _ => None,
     });
     let negative = of_soa.unwrap_or(NEGATIVE_DEFAULT).min(NEGATIVE_MAX);
+
     match (message.metadata.response_code, positive) {
-        _ if message.metadata.truncation => 0,
         (ResponseCode::NoError, Some(ttl)) => ttl.min(POSITIVE_MAX),
         // An alias whose target does not exist: neither part may outlive its TTL.
         (ResponseCode::NXDomain, Some(ttl)) => ttl.min(negative),

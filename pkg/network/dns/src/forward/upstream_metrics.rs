@@ -48,10 +48,9 @@ impl UpstreamMetrics {
     /// Records a query. `rcode` is the response code or the reason for a failure.
     pub(super) fn forwarded(&self, rcode: &'static str, time: Duration) {
         let to = ("to", self.to.as_str());
-        let requests = self
-            .requests
-            .get_or_init(|| counter("coredns_forward_requests_total", &[to]));
-        requests.increment(1);
+        self.requests
+            .get_or_init(|| counter("coredns_forward_requests_total", &[to]))
+            .increment(1);
 
         let mut outcomes = self.outcomes.lock().unwrap_or_else(PoisonError::into_inner);
         let (responses, times) = outcomes.entry(rcode).or_insert_with(|| {
@@ -72,6 +71,7 @@ impl UpstreamMetrics {
             _ => &self.tcp_connections,
         };
         let labels = [PROXY_NAME, ("to", &self.to), ("proto", protocol.as_str())];
+
         connections
             .get_or_init(|| counter("coredns_proxy_conn_cache_misses_total", &labels))
             .increment(1);
@@ -85,7 +85,10 @@ impl UpstreamMetrics {
                 counter("coredns_forward_healthcheck_failures_total", &[to]),
             ]
         });
-        counters.iter().for_each(|counter| counter.increment(1));
+
+        for counter in counters {
+            counter.increment(1);
+        }
     }
 }
 

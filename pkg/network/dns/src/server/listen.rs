@@ -4,6 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use anyhow::anyhow;
 use svcnet_runtime::backoff::Backoff;
 use tokio_util::sync::CancellationToken;
 
@@ -34,9 +35,10 @@ impl Binder {
                     self.keep_redirect(address, &sockets);
                     return Some(sockets);
                 }
-                Ok(Err(reason)) => reason,
+                Ok(Err(error)) => error.to_string(),
                 Err(error) => error.to_string(),
             };
+
             let delay = backoff.failed(&format!("cannot listen on {address}, retrying"), &reason);
             self.readiness.failed(&format!("listening on {address}"), reason);
             tokio::select! {
@@ -48,9 +50,10 @@ impl Binder {
 
     /// The sockets of an address that were taken over together with those of another one.
     pub(super) fn unclaimed(&self, address: SocketAddr) -> Option<Sockets> {
-        let exact = self.inherited.claim_taken(|held| *held == address);
-        // The port may be redirected.
-        exact.or_else(|| self.inherited.claim_taken(|held| held.ip() == address.ip()))
+        self.inherited.claim_taken(|held| *held == address).or_else(|| {
+            // The port may be redirected.
+            self.inherited.claim_taken(|held| held.ip() == address.ip())
+        })
     }
 
     /// Maintains the redirect until shutdown, if the sockets are bound to a different port than the address
@@ -69,10 +72,11 @@ impl Binder {
         }
     }
 
-    fn try_listen(&self, address: SocketAddr) -> Result<Sockets, String> {
+    fn try_listen(&self, address: SocketAddr) -> anyhow::Result<Sockets> {
         if let Some(sockets) = self.inherited.claim(|held| *held == address) {
             return Ok(sockets);
         }
+
         let is_cluster = self.cluster.contains(&address.ip());
         let error = match bind(address, self.threads) {
             Ok(sockets) => {
@@ -84,12 +88,13 @@ impl Binder {
             }
             Err(error) => error,
         };
+
         match &error {
             BindError::Busy { processes, .. }
                 if is_cluster && !processes.iter().any(|h| h.is_this_program()) =>
             {
                 let (sockets, port) = self.listen_redirected(address).map_err(|why| {
-                    format!(
+                    anyhow!(
                         "{error}; port {} cannot be redirected either: {why}",
                         address.port()
                     )
@@ -100,22 +105,22 @@ impl Binder {
                 );
                 Ok(sockets)
             }
-            _ => Err(error.to_string()),
+            _ => Err(error.into()),
         }
     }
 
     /// Listens on another port of the address and redirects the configured one to it.
-    fn listen_redirected(&self, address: SocketAddr) -> Result<(Sockets, u16), String> {
-        let is_redirected = |held: &SocketAddr| held.ip() == address.ip() && held.port() != address.port();
-        let sockets = match self.inherited.claim(is_redirected) {
+    fn listen_redirected(&self, address: SocketAddr) -> anyhow::Result<(Sockets, u16)> {
+        let inherited = self
+            .inherited
+            .claim(|held| held.ip() == address.ip() && held.port() != address.port());
+        let sockets = match inherited {
             Some(sockets) => sockets,
-            None => {
-                bind(SocketAddr::new(address.ip(), 0), self.threads).map_err(|error| error.to_string())?
-            }
+            None => bind(SocketAddr::new(address.ip(), 0), self.threads)?,
         };
-        let bound = sockets.tcp.local_addr();
-        let port = bound.map_err(|error| error.to_string())?.port();
-        redirect::install(address, port).map_err(|error| error.to_string())?;
+
+        let port = sockets.tcp.local_addr()?.port();
+        redirect::install(address, port)?;
         clear_stale_connections(address, port);
         Ok((sockets, port))
     }

@@ -70,6 +70,7 @@ impl Server {
             custom: ArcSwapOption::empty(),
             clients: Arc::new(Clients::new(&config)),
         };
+
         Self {
             config,
             handler: Arc::new(handler),
@@ -99,37 +100,47 @@ impl Server {
             readiness: readiness.clone(),
             shutdown: shutdown.clone(),
         });
+
         for address in self.config.listen() {
             readiness.waiting(format!("listening on {address}"));
         }
+
         let mut background = JoinSet::new();
-        {
-            let (vip, shutdown) = (vip.clone(), shutdown.clone());
-            background.spawn(async move { vip.keep(readiness, shutdown).await });
-        }
-        {
-            let (forwarder, shutdown) = (forwarder.clone(), shutdown.clone());
-            background.spawn(async move { forwarder.monitor(upstreams, shutdown).await });
-        }
+        background.spawn({
+            let vip = vip.clone();
+            let shutdown = shutdown.clone();
+            async move { vip.keep(readiness, shutdown).await }
+        });
+        background.spawn({
+            let forwarder = forwarder.clone();
+            let shutdown = shutdown.clone();
+            async move { forwarder.monitor(upstreams, shutdown).await }
+        });
+
         let mut servers = JoinSet::new();
         for address in self.config.listen() {
-            let (handler, binder, vip) = (self.handler.clone(), binder.clone(), vip.clone());
+            let handler = self.handler.clone();
+            let binder = binder.clone();
+            let vip = vip.clone();
             servers.spawn(async move {
                 tokio::select! {
                     () = binder.shutdown.cancelled() => return None,
                     () = vip.placed(address.ip()) => {}
                 }
+
                 if binder.inherited.is_offered() {
                     // Until the zone is complete, the previous process keeps serving; this one would return
                     // SERVFAIL.
                     binder.shutdown.run_until_cancelled(handler.complete()).await?;
                 }
+
                 let sockets = binder.listen(address).await?;
                 binder.readiness.done(&format!("listening on {address}"));
                 tracing::info!(src.addr = %address, threads = sockets.udp.len(), "answering DNS");
                 Some(serve(handler, sockets, address, &binder.shutdown).await)
             });
         }
+
         let mut stopped: Vec<ReleasedSockets> = servers.join_all().await.into_iter().flatten().collect();
 
         // The first address takes the sockets of all. After a stop in between, the others are passed on too.
@@ -139,6 +150,7 @@ impl Server {
                 stopped.push(serve(self.handler.clone(), sockets, address, &shutdown).await);
             }
         }
+
         stopped::finish(&self.config, &self.handler, stopped).await;
         background.join_all().await;
     }
@@ -192,6 +204,7 @@ async fn serve(
             None
         }
     };
+
     ReleasedSockets {
         address,
         udp: threads.stop().await,

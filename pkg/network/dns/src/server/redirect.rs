@@ -36,6 +36,7 @@ pub(super) fn install(from: SocketAddr, to: u16) -> Result<(), Error> {
     for change in contents(from, to).changes_from(&Contents::default()) {
         batch.change(&table, &change);
     }
+
     Socket::open()?.commit(batch)
 }
 
@@ -103,20 +104,29 @@ pub(super) fn remove(address: IpAddr) -> Result<bool, Error> {
 /// number of entries.
 pub(super) fn forget(from: SocketAddr, to: u16) -> Result<usize, Error> {
     let mut socket = Socket::open()?;
-    let right = SocketAddr::new(from.ip(), to);
-    let is_stale = |entry: &Entry| entry.original.destination == from && entry.reply.source != right;
+    let expected = SocketAddr::new(from.ip(), to);
+
     let mut forgotten = 0;
     for protocol in PROTOCOLS {
-        let stale = conntrack::list(&mut socket, Family::of(from.ip()), protocol as u8, is_stale)?;
+        let stale = conntrack::list(
+            &mut socket,
+            Family::of(from.ip()),
+            protocol as u8,
+            |entry: &Entry| entry.original.destination == from && entry.reply.source != expected,
+        )?;
         for entry in stale {
-            forgotten += usize::from(conntrack::delete(&mut socket, &entry)?);
+            if conntrack::delete(&mut socket, &entry)? {
+                forgotten += 1;
+            }
         }
     }
+
     Ok(forgotten)
 }
 
 fn ruleset(address: IpAddr) -> Ruleset {
     use DataType::{Ipv4, Ipv6, Port, Proto};
+
     let family = Family::of(address);
     let (key, value): (&'static [DataType], &'static [DataType]) = match family {
         Family::Ip => (&[Ipv4, Proto, Port], &[Ipv4, Port]),
@@ -124,6 +134,7 @@ fn ruleset(address: IpAddr) -> Ruleset {
     };
     let map = Set::map(MAP, key, MapOf::Data(value)).comment("the cluster's DNS : where svcnet answers");
     let mut ruleset = Ruleset::new(table(address), "svcnet DNS").set(map);
+
     for (chain, hook) in [("prerouting", Hook::Prerouting), ("output", Hook::Output)] {
         ruleset = ruleset
             .chain(Chain::base(chain, ChainKind::Nat, hook, PRIORITY_DSTNAT - 1))
@@ -133,5 +144,6 @@ fn ruleset(address: IpAddr) -> Ruleset {
                     .comment("another program has port 53"),
             );
     }
+
     ruleset
 }

@@ -37,15 +37,20 @@ pub(crate) struct Custom {
 
 impl Custom {
     pub(crate) fn new(entries: Arc<Entries>, default: &Forwarder) -> Self {
-        let lists = entries.resolvers().iter();
-        let forwarders = lists.map(|list| default.with_upstreams(list.clone())).collect();
+        let forwarders = entries
+            .resolvers()
+            .iter()
+            .map(|list| default.with_upstreams(list.clone()))
+            .collect();
         Self { entries, forwarders }
     }
 
     /// Starts the forwarders. Their health checks run until `stop` is cancelled.
     pub(crate) fn start(&self, stop: &tokio_util::sync::CancellationToken) {
         for forwarder in &self.forwarders {
-            let (upstreams, forwarder, stop) = (forwarder.start(), forwarder.clone(), stop.clone());
+            let upstreams = forwarder.start();
+            let forwarder = forwarder.clone();
+            let stop = stop.clone();
             svcnet_runtime::task::spawn(async move { forwarder.monitor(upstreams, stop).await });
         }
     }
@@ -89,7 +94,7 @@ impl Pending {
             let length = reply.len();
             send(reply);
             let mut counters = Counters::new(address, handler.zone_name(), self.protocol);
-            counters.finished((self.domain, rcode), self.length, length, self.since.elapsed());
+            counters.finished(self.domain, rcode, self.length, length, self.since.elapsed());
         }
     }
 }
@@ -122,46 +127,51 @@ impl Handler {
             Ok(query) => query,
             Err(refusal) => return refuse(refusal, message, counters, out),
         };
+
         if self.refuses(&query, client, counters, out) {
             return Outcome::Reply;
         }
+
         let question = Question {
             name: query.name(),
             record_type: query.record_type,
             // The ID varies between queries, and is cheaper than a random number.
             rotation: u32::from(query.id()),
         };
+
         let custom = self.custom.load();
         let custom = custom.as_deref();
         let skips_entries = custom.is_none_or(|custom| !custom.entries.may_apply(question.name));
-        let verdict = skips_entries.then(|| zone.answer(question));
-        let resolution = match (verdict, custom) {
-            (
-                Some(Verdict::Ours {
+        let resolution = match custom {
+            Some(custom) if !skips_entries => custom.entries.resolve(zone, question),
+            Some(custom) => match zone.answer(question) {
+                Verdict::Ours {
                     answer,
                     reason,
                     chase: None,
-                }),
-                _,
-            ) => Resolution::Local(answer, reason),
-            (_, Some(custom)) => custom.entries.resolve(zone, question),
-            (
-                Some(Verdict::Ours {
-                    answer,
-                    chase: Some(name),
-                    ..
-                }),
-                None,
-            ) => Resolution::Forward {
-                aliases: Some(answer),
-                name,
-                resolvers: Resolvers::Default,
+                } => Resolution::Local(answer, reason),
+                _ => custom.entries.resolve(zone, question),
             },
-            (_, None) => {
-                let upstream = self.upstream(None, Resolvers::Default, None, query.name());
-                return self.forward(&query, upstream, client, counters, out);
-            }
+            None => match zone.answer(question) {
+                Verdict::Ours {
+                    answer,
+                    reason,
+                    chase,
+                } => match chase {
+                    Some(name) => Resolution::Forward {
+                        aliases: Some(answer),
+                        name,
+                        resolvers: Resolvers::Default,
+                    },
+                    None => Resolution::Local(answer, reason),
+                },
+                Verdict::Elsewhere => {
+                    let upstream = self.upstream(None, Resolvers::Default, None, query.name());
+                    return self.forward(&query, upstream, client, counters, out);
+                }
+            },
         };
+
         let (answer, reason) = match resolution {
             Resolution::Local(answer, reason) => (answer, reason),
             Resolution::Forward {
@@ -183,9 +193,13 @@ impl Handler {
         counters.request(domain, query.record_type);
         counters.response(domain, answer.rcode);
         tracing::trace!(?query, ?reason, "answered from the zone");
-        let (answer, extended) = (&answer, extended(reason));
-        let (extended, limit) = (extended.as_ref(), limit(&query, client.protocol));
-        encode(&query, Reply { answer, extended }, limit, out);
+
+        let extended = extended(reason);
+        let reply = Reply {
+            answer: &answer,
+            extended: extended.as_ref(),
+        };
+        encode(&query, reply, limit(&query, client.protocol), out);
         Outcome::Reply
     }
 
@@ -195,15 +209,15 @@ impl Handler {
         let Some((rcode, extended)) = self.refusal(query, client.address.ip()) else {
             return false;
         };
+
         counters.request(Domain::Rest, query.record_type);
         counters.response(Domain::Rest, rcode);
-        let (answer, extended) = (&Answer::empty(rcode, false), Some(&extended));
-        encode(
-            query,
-            Reply { answer, extended },
-            limit(query, client.protocol),
-            out,
-        );
+
+        let reply = Reply {
+            answer: &Answer::empty(rcode, false),
+            extended: Some(&extended),
+        };
+        encode(query, reply, limit(query, client.protocol), out);
         true
     }
 
@@ -233,25 +247,26 @@ impl Handler {
                 forwarder.is_loop_probe(query);
             }
         }
-        let (rcode, code, text) = match query.record_type {
-            _ if !self.clients.allows(client) => {
-                self.clients.refused(client);
-                (
-                    Rcode::Refused,
-                    PROHIBITED,
-                    "only clients in the cluster are served",
-                )
-            }
-            _ if query.edns.is_some_and(|edns| edns.version != 0) => {
-                (Rcode::BadVers, OTHER, "only EDNS version 0 is supported")
-            }
-            _ if query.class != CLASS_IN => (Rcode::Refused, NOT_SUPPORTED, "only class IN is served"),
-            _ if is_loop_probe => (Rcode::Refused, PROHIBITED, "a probe for forwarding loops"),
-            RecordType::AXFR | RecordType::IXFR => (Rcode::Refused, PROHIBITED, "no zone transfer"),
-            RecordType::OPT | RecordType::TSIG => {
-                (Rcode::FormErr, OTHER, "OPT and TSIG are not valid query types")
-            }
-            _ => return None,
+
+        let (rcode, code, text) = if !self.clients.allows(client) {
+            self.clients.refused(client);
+            (
+                Rcode::Refused,
+                PROHIBITED,
+                "only clients in the cluster are served",
+            )
+        } else if query.edns.is_some_and(|edns| edns.version != 0) {
+            (Rcode::BadVers, OTHER, "only EDNS version 0 is supported")
+        } else if query.class != CLASS_IN {
+            (Rcode::Refused, NOT_SUPPORTED, "only class IN is served")
+        } else if is_loop_probe {
+            (Rcode::Refused, PROHIBITED, "a probe for forwarding loops")
+        } else if matches!(query.record_type, RecordType::AXFR | RecordType::IXFR) {
+            (Rcode::Refused, PROHIBITED, "no zone transfer")
+        } else if matches!(query.record_type, RecordType::OPT | RecordType::TSIG) {
+            (Rcode::FormErr, OTHER, "OPT and TSIG are not valid query types")
+        } else {
+            return None;
         };
         Some((rcode, Extended { code, text }))
     }
@@ -272,12 +287,19 @@ impl Handler {
         let lookup = forwarder.lookup(query, name);
         let cached = forwarder.cached(&lookup);
         // An ExternalName Service counts as a name of the cluster.
-        let domain = aliases.as_ref().map_or(Domain::Rest, |_| Domain::Cluster);
+        let domain = if aliases.is_some() {
+            Domain::Cluster
+        } else {
+            Domain::Rest
+        };
+
         counters.request(domain, query.record_type);
-        counters.cache(cached.as_ref().map(|response| match response.is_negative {
-            true => Cached::Denial,
-            false => Cached::Success,
-        }));
+        counters.cache(match &cached {
+            Some(response) if response.is_negative => Some(Cached::Denial),
+            Some(_) => Some(Cached::Success),
+            None => None,
+        });
+
         let source = match cached {
             Some(response) => Source::Known(Ok(response)),
             None => match forwarder.admit(client.address.ip()) {
@@ -287,9 +309,11 @@ impl Handler {
         };
         let is_pending = matches!(source, Source::Upstreams(..));
         let from = (client.address, client.protocol);
+
         let Ok(external) = External::new(query, from, aliases, source) else {
             return Outcome::Silence;
         };
+
         if is_pending {
             return Outcome::Pending(Box::new(Pending {
                 external,
@@ -299,9 +323,11 @@ impl Handler {
                 since: Instant::now(),
             }));
         }
+
         let Some((reply, rcode)) = external.reply().now_or_never().flatten() else {
             return Outcome::Silence;
         };
+
         counters.response(domain, rcode);
         out.extend_from_slice(&reply);
         Outcome::Reply
@@ -339,6 +365,7 @@ fn refuse(refusal: Refusal, message: &[u8], counters: &mut Counters, out: &mut V
         Refusal::Malformed => Rcode::FormErr,
         Refusal::Opcode => Rcode::NotImp,
     };
+
     counters.request(Domain::Rest, RecordType(0));
     counters.response(Domain::Rest, rcode);
     encode_header_only(message, rcode, out);

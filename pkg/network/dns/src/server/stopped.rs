@@ -35,21 +35,28 @@ impl ReleasedSockets {
 /// Offers the sockets to the next process, and waits for pending queries.
 pub(super) async fn finish(config: &Config, handler: &Handler, stopped: Vec<ReleasedSockets>) {
     let descriptors: Vec<_> = stopped.iter().flat_map(ReleasedSockets::descriptors).collect();
-    let handover = config.handover.as_ref();
-    let handover = handover.filter(|handover| !descriptors.is_empty() && handover.offer(&descriptors));
+    let handover = match &config.handover {
+        Some(handover) if !descriptors.is_empty() && handover.offer(&descriptors) => Some(handover),
+        _ => None,
+    };
 
-    let (mut sockets, mut connections) = (Vec::new(), Vec::new());
+    let mut sockets = Vec::new();
+    let mut connections = Vec::new();
     for ReleasedSockets { address, udp, tcp } in stopped {
         let (listener, open) = tcp.unzip();
         sockets.push((address, udp, listener));
-        connections.extend(open);
+        if let Some(open) = open {
+            connections.push(open);
+        }
     }
 
     if let Some(handover) = handover {
         // The tasks of the other forwarders stop with this runtime.
         let forwarder = Forwarder::new(config);
-        let custom = handler.custom.load_full();
-        let custom = custom.map(|custom| Arc::new(Custom::new(custom.entries.clone(), &forwarder)));
+        let custom = handler
+            .custom
+            .load_full()
+            .map(|custom| Arc::new(Custom::new(custom.entries.clone(), &forwarder)));
         let handler = Handler {
             zone: ArcSwap::new(handler.zone.load_full()),
             synced: watch::Sender::new(true),
@@ -57,11 +64,13 @@ pub(super) async fn finish(config: &Config, handler: &Handler, stopped: Vec<Rele
             custom: custom.into(),
             clients: handler.clients.clone(),
         };
+
         let serving = serve_until_released(handover.part.clone(), Arc::new(handler), sockets);
         if let Err(error) = handover.part.spawn("dns", serving) {
             tracing::warn!(%error, "cannot start a thread: DNS queries wait for the next process");
         }
     }
+
     complete_pending(handler, &connections).await;
 }
 
@@ -75,6 +84,7 @@ async fn serve_until_released(
     if let Some(custom) = handler.custom.load_full() {
         custom.start(&released);
     }
+
     let mut listeners = JoinSet::new();
     for (address, udp, tcp) in sockets {
         for socket in udp {
@@ -85,7 +95,9 @@ async fn serve_until_released(
                 released.clone(),
             ));
         }
-        let (handler, released) = (handler.clone(), released.clone());
+
+        let handler = handler.clone();
+        let released = released.clone();
         listeners.spawn(async move {
             let (_, connections) = tcp::serve(handler, tcp?, address, &released).await.ok()?;
             Some(connections)
@@ -96,6 +108,7 @@ async fn serve_until_released(
         _ = handover.released() => released.cancel(),
         () = handler.forwarder.monitor(upstreams, released.clone()) => {}
     }
+
     let connections: Vec<_> = listeners.join_all().await.into_iter().flatten().collect();
     complete_pending(&handler, &connections).await;
 }

@@ -56,6 +56,7 @@ pub(super) async fn serve(
     let listener = TcpListener::from_std(listener)?;
     let connections = ClientQuota::new(CONNECTIONS_MAX);
     let refused_quota = ClientQuota::new(REFUSED_CONNECTIONS_MAX);
+
     loop {
         let accepted = tokio::select! {
             () = shutdown.cancelled() => return Ok((listener.into_std()?, Connections(connections))),
@@ -66,16 +67,20 @@ pub(super) async fn serve(
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
+
         let quota = if handler.clients.allows(peer.ip()) {
             &connections
         } else {
             &refused_quota
         };
+
         // At the limit, disconnect new clients. Idle connections are closed within seconds.
         let Some(permit) = quota.take(peer.ip()) else {
             continue;
         };
-        let (handler, shutdown) = (handler.clone(), shutdown.clone());
+
+        let handler = handler.clone();
+        let shutdown = shutdown.clone();
         tokio::spawn(async move {
             serve_connection(handler, stream, peer, address, &shutdown).await;
             drop(permit);
@@ -97,10 +102,12 @@ async fn serve_connection(
     let stream = AsyncIoTokioAsStd(BufReader::new(stream));
     let (stream, answers) = DnsStream::from_stream(stream, client);
     let mut messages = TimeoutStream::new(stream, IDLE_TIMEOUT);
+
     // Use a separate handle for each response: the queue has room for one message per handle.
     let send = move |answer| _ = answers.clone().send(SerialMessage::new(answer, client));
     let mut counters = Counters::new(address, handler.zone_name(), Protocol::Tcp);
     let mut pending = JoinSet::new();
+
     loop {
         let stopping = async {
             shutdown.cancelled().await;
@@ -112,8 +119,10 @@ async fn serve_connection(
             Some(_) = pending.join_next() => continue,
             () = stopping, if pending.is_empty() => return,
         };
+
         let Some(Ok(message)) = received else { break };
         let (message, _) = message.into_parts();
+
         let started = Instant::now();
         let mut answer = Vec::new();
         let zone = handler.zone.load_full();
@@ -122,11 +131,13 @@ async fn serve_connection(
             protocol: Protocol::Tcp,
         };
         let outcome = handler.respond(&zone, &message, from, &mut counters, &mut answer);
+
         if let Outcome::Reply = outcome {
             counters.sizes(message.len(), answer.len());
         }
         counters.record_duration(started.elapsed());
         counters.flush();
+
         match outcome {
             Outcome::Silence => break,
             Outcome::Reply => send(answer),
@@ -135,6 +146,7 @@ async fn serve_connection(
             }
         }
     }
+
     // The stream sends only while it is read.
     while pending.join_next().await.is_some() {
         messages.next().await;

@@ -43,6 +43,7 @@ pub(super) fn spawn(
             Err(error) => tracing::error!(%error, "cannot start a thread"),
         }
     }
+
     Threads { threads, sockets }
 }
 
@@ -62,6 +63,7 @@ pub(super) async fn serve_in_task(
     else {
         return;
     };
+
     let mut batch = Batch::new(DATAGRAM_MAX);
     while let Some(Ok(mut ready)) = shutdown.run_until_cancelled(socket.readable()).await {
         if let Ok(Ok(_)) = ready.try_io(|socket| batch.try_receive(socket.as_fd())) {
@@ -139,6 +141,7 @@ impl Listener {
                 too_long(datagram.bytes, counters, datagram.reply);
                 continue;
             }
+
             let Some(peer) = datagram.peer() else { continue };
             let client = Client {
                 address: peer,
@@ -153,6 +156,7 @@ impl Listener {
                 Outcome::Pending(pending) => self.finish(peer, pending),
             }
         }
+
         batch.reply(self.socket.as_fd());
         self.counters.record_duration(started.elapsed());
         self.counters.flush();
@@ -162,10 +166,9 @@ impl Listener {
     fn finish(&self, peer: SocketAddr, pending: Box<Pending>) {
         let socket = self.socket.clone();
         // With a full send buffer the reply is lost. The task does not wait.
-        let send = move |reply: Vec<u8>| {
-            _ = SockRef::from(&*socket).send_to_with_flags(&reply, &peer.into(), libc::MSG_DONTWAIT);
-        };
         self.runtime
-            .spawn(pending.finish(self.handler.clone(), self.address, send));
+            .spawn(pending.finish(self.handler.clone(), self.address, move |reply| {
+                _ = SockRef::from(&*socket).send_to_with_flags(&reply, &peer.into(), libc::MSG_DONTWAIT);
+            }));
     }
 }

@@ -30,10 +30,12 @@ pub fn encode(query: &Query<'_>, reply: Reply<'_>, limit: usize, out: &mut Vec<u
     }
     out[5] = 1;
     out.extend_from_slice(query.raw_question());
+
     let opt = query
         .edns
         .map(|edns| opt_record(answer.rcode, edns.dnssec_ok, extended));
     let room = limit.saturating_sub(opt.as_ref().map_or(0, Vec::len));
+
     let mut writer = Writer {
         out,
         question: query.name(),
@@ -45,12 +47,14 @@ pub fn encode(query: &Query<'_>, reply: Reply<'_>, limit: usize, out: &mut Vec<u
         (8, &answer.authority),
         (10, &answer.additional),
     ];
+
     for (field, records) in sections {
         let mut count = 0_u16;
         for record in records {
             if full {
                 break;
             }
+
             let start = writer.out.len();
             writer.record(record);
             if writer.out.len() > room || count == u16::MAX - 1 {
@@ -65,6 +69,7 @@ pub fn encode(query: &Query<'_>, reply: Reply<'_>, limit: usize, out: &mut Vec<u
         }
         writer.out[field..field + 2].copy_from_slice(&count.to_be_bytes());
     }
+
     if let Some(opt) = opt {
         append_opt(&opt, out);
     }
@@ -72,8 +77,9 @@ pub fn encode(query: &Query<'_>, reply: Reply<'_>, limit: usize, out: &mut Vec<u
 
 /// Encodes the reply to a message that does not parse: a header without a question.
 pub fn encode_header_only(message: &[u8], rcode: Rcode, out: &mut Vec<u8>) {
-    let word = |at| super::u16_at(message, at).unwrap_or_default();
-    begin(word(0), word(2), rcode, out);
+    let id = super::u16_at(message, 0).unwrap_or_default();
+    let query_flags = super::u16_at(message, 2).unwrap_or_default();
+    begin(id, query_flags, rcode, out);
 }
 
 /// The OPT record of a reply.
@@ -81,10 +87,10 @@ fn opt_record(rcode: Rcode, dnssec_ok: bool, extended: Option<&Extended>) -> Vec
     let mut opt = vec![0, 0, RecordType::OPT.0 as u8];
     opt.extend_from_slice(&(UDP_MAX as u16).to_be_bytes());
     opt.extend_from_slice(&[(rcode as u8) >> 4, 0, u8::from(dnssec_ok) << 7, 0]);
-    let text = extended.map_or("", |e| e.text);
+
     match extended {
         None => opt.extend_from_slice(&[0, 0]),
-        Some(Extended { code, .. }) => {
+        Some(Extended { code, text }) => {
             let length = text.len() as u16 + 2;
             opt.extend_from_slice(&(length + 4).to_be_bytes());
             opt.extend_from_slice(&[0, 15]);
@@ -104,9 +110,10 @@ fn append_opt(opt: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Starts a reply to a message with this ID and these flags. All counts are zero.
-fn begin(id: u16, asked: u16, rcode: Rcode, out: &mut Vec<u8>) {
-    let kept = asked & (flags::OPCODE | flags::RD | flags::CD);
+fn begin(id: u16, query_flags: u16, rcode: Rcode, out: &mut Vec<u8>) {
+    let kept = query_flags & (flags::OPCODE | flags::RD | flags::CD);
     let word = flags::QR | flags::RA | kept | u16::from(rcode as u8 & 0xf);
+
     out.clear();
     out.extend_from_slice(&id.to_be_bytes());
     out.extend_from_slice(&word.to_be_bytes());
@@ -131,6 +138,7 @@ impl Writer<'_> {
             .extend_from_slice(&record.data.record_type().0.to_be_bytes());
         self.out.extend_from_slice(&[0, 1]);
         self.out.extend_from_slice(&record.ttl.to_be_bytes());
+
         let length_at = self.out.len();
         self.out.extend_from_slice(&[0, 0]);
         match &record.data {
@@ -151,6 +159,7 @@ impl Writer<'_> {
             }
             Data::Soa(soa) => self.soa(soa),
         }
+
         let length = (self.out.len() - length_at - 2) as u16;
         self.out[length_at..length_at + 2].copy_from_slice(&length.to_be_bytes());
     }
@@ -169,6 +178,7 @@ impl Writer<'_> {
     fn name(&mut self, name: &Name) {
         let start = self.out.len();
         let new = self.name_once(name);
+
         let wire = name.wire();
         let mut at = 0;
         while at < new {
@@ -191,6 +201,7 @@ impl Writer<'_> {
             }
             at += 1 + usize::from(wire[at]);
         }
+
         self.out.extend_from_slice(wire);
         at
     }
@@ -208,6 +219,7 @@ impl Writer<'_> {
         if &self.question[start..] != wire {
             return None;
         }
+
         // The bytes are equal, but it is the same name only if a label begins there.
         let mut at = 0;
         while at < start {

@@ -49,9 +49,11 @@ pub struct Query<'a> {
 
 impl<'a> Query<'a> {
     pub fn parse(bytes: &'a [u8]) -> Result<Self, Refusal> {
-        let flags = u16_at(bytes, 2)
-            .filter(|_| bytes.len() >= HEADER)
-            .ok_or(Refusal::Ignore)?;
+        if bytes.len() < HEADER {
+            return Err(Refusal::Ignore);
+        }
+
+        let flags = u16_at(bytes, 2).ok_or(Refusal::Ignore)?;
         if flags & flags::QR != 0 {
             return Err(Refusal::Ignore);
         }
@@ -61,6 +63,7 @@ impl<'a> Query<'a> {
         if u16_at(bytes, 4) != Some(1) {
             return Err(Refusal::Malformed);
         }
+
         let mut query = Self {
             bytes,
             lower: [0; NAME_MAX],
@@ -70,6 +73,7 @@ impl<'a> Query<'a> {
             edns: None,
         };
         query.read_name()?;
+
         let at = HEADER + query.name_length;
         query.record_type = RecordType(u16_at(bytes, at).ok_or(Refusal::Malformed)?);
         query.class = u16_at(bytes, at + 2).ok_or(Refusal::Malformed)?;
@@ -122,6 +126,7 @@ impl<'a> Query<'a> {
             if usize::from(length) > LABEL_MAX || end > NAME_MAX {
                 return Err(Refusal::Malformed);
             }
+
             let label = self
                 .bytes
                 .get(HEADER + at..HEADER + end)
@@ -131,6 +136,7 @@ impl<'a> Query<'a> {
             // Lowercasing does not change the length byte: it is below 64, and 'A' is 65.
             lower.make_ascii_lowercase();
             at = end;
+
             if length == 0 {
                 self.name_length = at;
                 return Ok(());
@@ -152,6 +158,7 @@ fn read_edns(bytes: &[u8], mut at: usize) -> Result<Option<Edns>, Refusal> {
         .into_iter()
         .map(|field| u16_at(bytes, field).map_or(0, usize::from))
         .sum::<usize>();
+
     let mut edns = None;
     for _ in 0..count {
         let owner = at;
@@ -168,11 +175,13 @@ fn read_edns(bytes: &[u8], mut at: usize) -> Result<Option<Edns>, Refusal> {
                 dnssec_ok: fixed[6] & 0x80 != 0,
             });
         }
+
         at += 10 + length;
         if at > bytes.len() {
             return Err(Refusal::Malformed);
         }
     }
+
     Ok(edns)
 }
 
@@ -181,7 +190,7 @@ fn skip_name(bytes: &[u8], mut at: usize) -> Option<usize> {
     loop {
         match *bytes.get(at)? {
             0 => return Some(at + 1),
-            length if length & 0xc0 == 0xc0 => return (at + 2 <= bytes.len()).then_some(at + 2),
+            length if length & 0xc0 == 0xc0 && at + 2 <= bytes.len() => return Some(at + 2),
             length if length & 0xc0 != 0 => return None,
             length => at += 1 + usize::from(length),
         }

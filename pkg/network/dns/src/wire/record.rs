@@ -218,6 +218,7 @@ impl fmt::Display for Answer {
             ("authority ", &self.authority),
             ("additional ", &self.additional),
         ];
+
         for (section, records) in sections {
             for Record { owner, ttl, data } in records {
                 match owner {
@@ -226,6 +227,7 @@ impl fmt::Display for Answer {
                 }
             }
         }
+
         Ok(())
     }
 }

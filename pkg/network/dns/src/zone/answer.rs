@@ -57,9 +57,11 @@ impl Zone {
         {
             return verdict;
         }
+
         let Some(mut found) = self.find(question.name) else {
             return Verdict::Elsewhere;
         };
+
         let mut answer = Answer::empty(Rcode::NoError, true);
         let mut owner = Owner::Question;
         let mut aliases = 0;
@@ -70,10 +72,12 @@ impl Zone {
             if question.record_type == RecordType::CNAME {
                 return ours(answer, Reason::Found);
             }
+
             aliases += 1;
             if aliases > ALIASES_MAX {
                 return ours(Answer::empty(Rcode::ServFail, false), Reason::AliasLoop);
             }
+
             match self.find(target.wire()) {
                 Some(next) => found = next,
                 None => {
@@ -86,6 +90,7 @@ impl Zone {
             }
             owner = Owner::Name(target.clone());
         }
+
         match found {
             Ok(node) => self.answer_node(&node, question, owner, answer),
             Err(Missing::NotInSchema) => self.negative(answer, Rcode::NxDomain, Missing::NotInSchema.into()),
@@ -101,21 +106,21 @@ impl Zone {
         owner: Owner,
         mut answer: Answer,
     ) -> Verdict {
-        let asked = question.record_type;
+        let queried = question.record_type;
         let before = answer.records.len();
         match node {
-            Node::Apex => self.answer_apex(asked, &owner, &mut answer),
-            Node::Version if wants(asked, RecordType::TXT) => {
+            Node::Apex => self.answer_apex(queried, &owner, &mut answer),
+            Node::Version if wants(queried, RecordType::TXT) => {
                 answer.records.push(self.record(owner, Data::Txt(SCHEMA)));
             }
             Node::Server => {
                 let servers = self.settings.servers.iter().copied();
-                self.push_addresses(servers, asked, &owner, &mut answer.records);
+                self.push_addresses(servers, queried, &owner, &mut answer.records);
             }
             Node::Addresses(addresses) => {
-                self.push_addresses(addresses.iter().copied(), asked, &owner, &mut answer.records);
+                self.push_addresses(addresses.iter().copied(), queried, &owner, &mut answer.records);
             }
-            Node::Service(entry) if asked == RecordType::SRV => {
+            Node::Service(entry) if queried == RecordType::SRV => {
                 self.answer_srv(entry, None, &owner, &mut answer);
             }
             Node::Service(entry) => {
@@ -136,28 +141,33 @@ impl Zone {
                     &mut answer.records,
                 );
             }
-            Node::Port(entry, name, protocol) if wants(asked, RecordType::SRV) => {
+            Node::Port(entry, name, protocol) if wants(queried, RecordType::SRV) => {
                 self.answer_srv(entry, Some((name, *protocol)), &owner, &mut answer);
             }
-            Node::Version | Node::Between | Node::Alias(_) | Node::Port(..) => {}
+            Node::Version | Node::EmptyNonTerminal | Node::Alias(_) | Node::Port(..) => {}
         }
+
         if answer.records.len() > before {
             return ours(answer, Reason::Found);
         }
-        let certain = matches!(node, Node::Apex | Node::Version | Node::Server | Node::Between);
+
+        let certain = matches!(
+            node,
+            Node::Apex | Node::Version | Node::Server | Node::EmptyNonTerminal
+        );
         if !self.synced && !certain {
             return self.not_synced();
         }
         self.negative(answer, Rcode::NoError, Reason::NoSuchType)
     }
 
-    fn answer_apex(&self, asked: RecordType, owner: &Owner, answer: &mut Answer) {
-        if wants(asked, RecordType::SOA) {
+    fn answer_apex(&self, queried: RecordType, owner: &Owner, answer: &mut Answer) {
+        if wants(queried, RecordType::SOA) {
             answer
                 .records
                 .push(self.record(owner.clone(), Data::Soa(self.soa.clone())));
         }
-        if wants(asked, RecordType::NS) {
+        if wants(queried, RecordType::NS) {
             let server = &self.soa.server;
             answer
                 .records
@@ -176,14 +186,12 @@ impl Zone {
         owner: &Owner,
         answer: &mut Answer,
     ) {
-        let matches =
-            |p: &&super::Port| port.is_none_or(|(name, protocol)| p.protocol == protocol && *p.name == *name);
         // Target, port and addresses of the target, without duplicates, in the order of the slices.
         let mut found: Vec<(Name, u16, Vec<IpAddr>)> = Vec::new();
         if matches!(entry.facts.kind, Kind::Headless) {
             let mut seen = std::collections::HashMap::<(Name, u16), usize>::new();
             for (endpoint, ports) in entry.published() {
-                for port in ports.iter().filter(matches) {
+                for port in ports.iter().filter(|candidate| is_selected(candidate, port)) {
                     let hostname = endpoint.hostname.as_deref();
                     let target = self.endpoint_name(&entry.key, endpoint.address, hostname);
                     let at = *seen.entry((target.clone(), port.number)).or_insert(found.len());
@@ -196,9 +204,16 @@ impl Zone {
             }
         } else {
             let target = self.service_name(&entry.key);
-            let ports = entry.facts.ports.iter().filter(matches);
-            found.extend(ports.map(|port| (target.clone(), port.number, entry.addresses().collect())));
+            for port in entry
+                .facts
+                .ports
+                .iter()
+                .filter(|candidate| is_selected(candidate, port))
+            {
+                found.push((target.clone(), port.number, entry.addresses().collect()));
+            }
         }
+
         let weight = (100 / found.len().max(1)).max(1) as u16;
         let mut added = std::collections::HashSet::new();
         for (target, port, addresses) in found {
@@ -208,6 +223,7 @@ impl Zone {
                 target: target.clone(),
             };
             answer.records.push(self.record(owner.clone(), data));
+
             let owner = Owner::Name(target.clone());
             for address in addresses {
                 if added.insert((target.clone(), address)) {
@@ -223,16 +239,21 @@ impl Zone {
     fn answer_reverse(&self, name: &[u8]) -> Option<Verdict> {
         let address = Self::reverse_address(name)?;
         let Some(entry) = self.addresses.get(&wide(address)) else {
-            return (!self.synced).then(|| self.not_synced());
+            if self.synced {
+                return None;
+            }
+            return Some(self.not_synced());
         };
-        let names = entry.best().map(|name| match name {
-            AddressName::Service(key) => self.service_name(key),
-            AddressName::Hostname(key, hostname) => self.endpoint_name(key, address, Some(hostname)),
-            AddressName::Address(key) => self.endpoint_name(key, address, None),
-        });
-        let records = names.map(|name| self.record(Owner::Question, Data::Ptr(name)));
+
         let mut answer = Answer::empty(Rcode::NoError, true);
-        answer.records.extend(records);
+        for name in entry.best() {
+            let name = match name {
+                AddressName::Service(key) => self.service_name(key),
+                AddressName::Hostname(key, hostname) => self.endpoint_name(key, address, Some(hostname)),
+                AddressName::Address(key) => self.endpoint_name(key, address, None),
+            };
+            answer.records.push(self.record(Owner::Question, Data::Ptr(name)));
+        }
         Some(ours(answer, Reason::Found))
     }
 
@@ -248,6 +269,7 @@ impl Zone {
         if addresses.is_empty() || !wants(question.record_type, record_type) {
             return;
         }
+
         let (tail, head) = addresses.split_at(question.rotation as usize % addresses.len());
         records.reserve_exact(addresses.len());
         records.extend(
@@ -260,14 +282,15 @@ impl Zone {
     fn push_addresses(
         &self,
         addresses: impl Iterator<Item = IpAddr>,
-        asked: RecordType,
+        queried: RecordType,
         owner: &Owner,
         records: &mut Vec<Record>,
     ) {
-        let data = addresses
-            .map(address_data)
-            .filter(|data| wants(asked, data.record_type()));
-        records.extend(data.map(|data| self.record(owner.clone(), data)));
+        for data in addresses.map(address_data) {
+            if wants(queried, data.record_type()) {
+                records.push(self.record(owner.clone(), data));
+            }
+        }
     }
 
     fn record(&self, owner: Owner, data: Data) -> Record {
@@ -292,6 +315,7 @@ impl Zone {
                 dashed.as_str()
             }
         };
+
         let length = [label.len() as u8];
         Name::from_lower_wire(
             [
@@ -334,10 +358,15 @@ fn ours(answer: Answer, reason: Reason) -> Verdict {
     }
 }
 
-/// Whether records of this type answer a question for `asked`. ANY returns all records of the name itself
+/// Whether records of this type answer a question for `queried`. ANY returns all records of the name itself
 /// (RFC 8482, 4.1).
-fn wants(asked: RecordType, record_type: RecordType) -> bool {
-    asked == record_type || asked == RecordType::ANY
+fn wants(queried: RecordType, record_type: RecordType) -> bool {
+    queried == record_type || queried == RecordType::ANY
+}
+
+/// Whether a port has the queried name and protocol. A query without them selects all ports.
+fn is_selected(port: &super::Port, queried: Option<(&str, Protocol)>) -> bool {
+    queried.is_none_or(|(name, protocol)| port.protocol == protocol && *port.name == *name)
 }
 
 fn address_data(address: IpAddr) -> Data {

@@ -19,12 +19,16 @@ pub(super) fn service(
     let (v4, v6) = match &facts.kind {
         Kind::ClusterIp(addresses) => split(addresses.iter().copied(), false),
         Kind::Headless => {
-            let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter());
-            let published = endpoints.filter(|e| e.ready || facts.publish_not_ready);
-            split(published.map(|e| e.address), true)
+            let published = slices
+                .iter()
+                .flat_map(|slice| slice.endpoints.iter())
+                .filter(|endpoint| endpoint.ready || facts.publish_not_ready)
+                .map(|endpoint| endpoint.address);
+            split(published, true)
         }
         Kind::ExternalName(_) | Kind::Unusable => (Vec::new(), Vec::new()),
     };
+
     ServiceEntry {
         key,
         v4: v4.into(),
@@ -51,24 +55,28 @@ pub(super) fn alias(key: Key, addresses: impl Iterator<Item = IpAddr>) -> Servic
         endpoints: endpoints.collect(),
         ports: [].into(),
     };
+
     service(key, Arc::new(facts), std::iter::once(Arc::new(slice)))
 }
 
 /// Splits addresses by family. `sorted` also removes duplicates: an endpoint that moves between slices is in
 /// both for a moment.
 fn split(addresses: impl Iterator<Item = IpAddr>, sorted: bool) -> (Vec<Ipv4Addr>, Vec<Ipv6Addr>) {
-    let (mut v4, mut v6) = (Vec::new(), Vec::new());
+    let mut v4 = Vec::new();
+    let mut v6 = Vec::new();
     for address in addresses {
         match address {
             IpAddr::V4(ip) => v4.push(ip),
             IpAddr::V6(ip) => v6.push(ip),
         }
     }
+
     if sorted {
         v4.sort_unstable();
         v4.dedup();
         v6.sort_unstable();
         v6.dedup();
     }
+
     (v4, v6)
 }

@@ -98,10 +98,10 @@ impl ServiceFacts {
         } else {
             Kind::ClusterIp(service::cluster_ips(service).collect())
         };
-        let ports = service::ports(service);
+
         Self {
             kind,
-            ports: ports
+            ports: service::ports(service)
                 .map(|port| Port::new(port.name, port.protocol, port.number))
                 .collect(),
             publish_not_ready: service::publishes_not_ready(service),
@@ -134,19 +134,21 @@ impl SliceFacts {
             endpoint_slice::service(slice)?,
         )?;
         endpoint_slice::family(slice)?;
+
         let endpoints = endpoint_slice::endpoints(slice).flat_map(|endpoint| {
-            let hostname = endpoint.hostname.filter(|name| name.len() <= 63);
-            let hostname = hostname.map(|name| Box::from(name.to_ascii_lowercase()));
+            let hostname = endpoint
+                .hostname
+                .filter(|name| name.len() <= 63)
+                .map(|name| Box::from(name.to_ascii_lowercase()));
             endpoint.addresses().map(move |address| Endpoint {
                 address,
                 hostname: hostname.clone(),
                 ready: endpoint.ready,
             })
         });
-        let ports = endpoint_slice::ports(slice);
         let facts = Self {
             endpoints: endpoints.collect(),
-            ports: ports
+            ports: endpoint_slice::ports(slice)
                 .map(|(name, protocol, number)| Port::new(name, protocol, number))
                 .collect(),
         };
@@ -157,15 +159,19 @@ impl SliceFacts {
 /// The aliases of a Pod in its namespace (CNI's capability `aliases`). Invalid labels are skipped.
 pub(super) fn pod_aliases(pod: &Pod) -> Box<[Key]> {
     let annotations = pod.metadata.annotations.as_ref();
-    let (Some(list), Some(namespace)) = (
-        annotations.and_then(|a| a.get(ANNOTATION_ALIASES)),
-        pod.metadata.namespace.as_deref(),
-    ) else {
+    let Some(list) = annotations.and_then(|annotations| annotations.get(ANNOTATION_ALIASES)) else {
         return [].into();
     };
-    let names = list.split(',').map(|name| name.trim().to_ascii_lowercase());
-    let labels = names.filter(|name| !name.is_empty() && !name.contains('.'));
-    let mut keys: Vec<Key> = labels.filter_map(|name| Key::service(namespace, &name)).collect();
+    let Some(namespace) = pod.metadata.namespace.as_deref() else {
+        return [].into();
+    };
+
+    let mut keys: Vec<Key> = list
+        .split(',')
+        .map(|name| name.trim().to_ascii_lowercase())
+        .filter(|name| !name.is_empty() && !name.contains('.'))
+        .filter_map(|name| Key::service(namespace, &name))
+        .collect();
     keys.sort_unstable();
     keys.dedup();
     keys.into()

@@ -20,8 +20,8 @@ pub(super) enum Node<'z> {
     Server,
     /// `dns-version`
     Version,
-    /// An empty non-terminal: a name without records that has names below it.
-    Between,
+    /// A name without records that has names below it.
+    EmptyNonTerminal,
     Service(&'z ServiceEntry),
     /// The target of an ExternalName Service.
     Alias(&'z Name),
@@ -56,10 +56,8 @@ impl Zone {
     /// Looks up a name; `None` for names outside the zone.
     pub(super) fn find(&self, name: &[u8]) -> Option<Result<Node<'_>, Missing>> {
         let apex = self.apex().wire();
-        let below = name
-            .len()
-            .checked_sub(apex.len())
-            .filter(|&at| &name[at..] == apex)?;
+        let below = name.strip_suffix(apex)?.len();
+
         let mut labels: [&[u8]; DEPTH + 1] = [&[]; DEPTH + 1];
         let mut count = 0;
         let mut at = 0;
@@ -71,6 +69,7 @@ impl Zone {
             count += 1;
             at = end;
         }
+
         if at != below {
             // The apex matched in the middle of a label.
             return None;
@@ -78,12 +77,13 @@ impl Zone {
         if count > DEPTH {
             return Some(Err(Missing::NotInSchema));
         }
+
         Some(match labels[..count] {
             [] => Ok(Node::Apex),
             [.., b"svc"] => self.find_service(name, &labels[..count - 1]),
             [.., b"pod"] => self.find_pod(&labels[..count - 1]),
             [b"ns", b"dns"] => Ok(Node::Server),
-            [b"dns"] => Ok(Node::Between),
+            [b"dns"] => Ok(Node::EmptyNonTerminal),
             [b"dns-version"] => Ok(Node::Version),
             _ => Err(Missing::NotInSchema),
         })
@@ -92,10 +92,11 @@ impl Zone {
     fn find_service(&self, name: &[u8], labels: &[&[u8]]) -> Result<Node<'_>, Missing> {
         // Number of labels before the Service's name.
         let before = match labels {
-            [] => return Ok(Node::Between),
+            [] => return Ok(Node::EmptyNonTerminal),
             [namespace] => return self.find_namespace(namespace),
             _ => labels.len() - 2,
         };
+
         let start: usize = labels[..before].iter().map(|label| label.len() + 1).sum();
         let length: usize = labels[before..].iter().map(|label| label.len() + 1).sum();
         let key = name.get(start..start + length).unwrap_or_default();
@@ -103,6 +104,7 @@ impl Zone {
             let namespace = labels.last().copied().unwrap_or_default();
             return Err(self.find_namespace(namespace).err().unwrap_or(Missing::Service));
         };
+
         match (&entry.facts.kind, &labels[..before]) {
             (Kind::Unusable, _) => Err(Missing::BrokenAlias),
             (Kind::ExternalName(target), []) => Ok(Node::Alias(target)),
@@ -120,17 +122,19 @@ impl Zone {
 
     fn find_pod(&self, labels: &[&[u8]]) -> Result<Node<'_>, Missing> {
         match labels {
-            [] => Ok(Node::Between),
+            [] => Ok(Node::EmptyNonTerminal),
             [namespace] => self.find_namespace(namespace),
             [address, namespace] => {
                 if self.settings.pods == PodRecords::Disabled {
                     return Err(Missing::NotInSchema);
                 }
+
                 self.find_namespace(namespace)?;
                 let address = parse_dashed(address).ok_or(Missing::Pod)?;
                 if self.settings.pods == PodRecords::Insecure {
                     return Ok(Node::Addresses(vec![address]));
                 }
+
                 let key = namespace_key(namespace).ok_or(Missing::Namespace)?;
                 match self.pods.get(PodEntry::new(&key, address).key()) {
                     Some(_) => Ok(Node::Addresses(vec![address])),
@@ -142,14 +146,13 @@ impl Zone {
     }
 
     fn find_namespace(&self, label: &[u8]) -> Result<Node<'_>, Missing> {
-        let mut wire = [0; 64];
-        let known = wire.get_mut(..=label.len()).is_some_and(|wire| {
-            wire[0] = label.len() as u8;
-            wire[1..].copy_from_slice(label);
-            self.namespaces.get(wire).is_some()
-        });
-        if known {
-            Ok(Node::Between)
+        let mut buffer = [0; 64];
+        let wire = buffer.get_mut(..=label.len()).ok_or(Missing::Namespace)?;
+        wire[0] = label.len() as u8;
+        wire[1..].copy_from_slice(label);
+
+        if self.namespaces.get(wire).is_some() {
+            Ok(Node::EmptyNonTerminal)
         } else {
             Err(Missing::Namespace)
         }
@@ -159,18 +162,23 @@ impl Zone {
     pub(super) fn reverse_address(name: &[u8]) -> Option<IpAddr> {
         const V4: &[u8] = b"\x07in-addr\x04arpa\x00";
         const V6: &[u8] = b"\x03ip6\x04arpa\x00";
+
         if let Some(rest) = name.strip_suffix(V4) {
             let mut octets = [0_u8; 4];
             let mut labels = Labels::new(rest);
             for octet in octets.iter_mut().rev() {
                 let text = std::str::from_utf8(labels.next()?).ok()?;
-                *octet = text
-                    .parse()
-                    .ok()
-                    .filter(|_| text == "0" || !text.starts_with(['0', '+']))?;
+                if text != "0" && text.starts_with(['0', '+']) {
+                    return None;
+                }
+                *octet = text.parse().ok()?;
             }
-            return labels.next().is_none().then(|| octets.into());
+            if labels.next().is_some() {
+                return None;
+            }
+            return Some(octets.into());
         }
+
         let rest = name.strip_suffix(V6)?;
         let mut bytes = [0_u8; 16];
         let mut labels = Labels::new(rest);
@@ -179,7 +187,11 @@ impl Zone {
             let value = char::from(*digit).to_digit(16)? as u8;
             bytes[nibble / 2] |= value << (4 * (1 - nibble % 2));
         }
-        labels.next().is_none().then(|| bytes.into())
+        if labels.next().is_some() {
+            return None;
+        }
+
+        Some(bytes.into())
     }
 }
 
@@ -187,13 +199,9 @@ impl ServiceEntry {
     /// `_tcp.SERVICE` exists if the Service has a named TCP port.
     fn find_protocol(&self, label: &[u8]) -> Result<Node<'_>, Missing> {
         let protocol = protocol_of_label(label).ok_or(Missing::Port)?;
-        let below = self
-            .ports()
-            .any(|port| port.protocol == protocol && !port.name.is_empty());
-        if below {
-            Ok(Node::Between)
-        } else {
-            Err(Missing::Port)
+        match self.srv_port(|port| port.protocol == protocol && !port.name.is_empty()) {
+            Some(_) => Ok(Node::EmptyNonTerminal),
+            None => Err(Missing::Port),
         }
     }
 
@@ -203,23 +211,26 @@ impl ServiceEntry {
             .filter(|name| !name.is_empty())
             .ok_or(Missing::NotInSchema)?;
         let protocol = protocol_of_label(protocol).ok_or(Missing::NotInSchema)?;
-        let found = self
-            .ports()
-            .find(|p| p.protocol == protocol && p.name.as_bytes() == name);
-        found
-            .map(|p| Node::Port(self, &p.name, protocol))
-            .ok_or(Missing::Port)
+
+        let port = self
+            .srv_port(|port| port.protocol == protocol && port.name.as_bytes() == name)
+            .ok_or(Missing::Port)?;
+        Ok(Node::Port(self, &port.name, protocol))
     }
 
     fn find_endpoint(&self, label: &[u8]) -> Result<Node<'_>, Missing> {
         let dashed = parse_dashed(label);
-        let named = self.published().filter(|(endpoint, _)| match &endpoint.hostname {
-            Some(hostname) => hostname.as_bytes() == label,
-            None => Some(endpoint.address) == dashed,
-        });
-        let mut addresses: Vec<IpAddr> = named.map(|(endpoint, _)| endpoint.address).collect();
+        let mut addresses: Vec<IpAddr> = self
+            .published()
+            .filter(|(endpoint, _)| match &endpoint.hostname {
+                Some(hostname) => hostname.as_bytes() == label,
+                None => Some(endpoint.address) == dashed,
+            })
+            .map(|(endpoint, _)| endpoint.address)
+            .collect();
         addresses.sort_unstable();
         addresses.dedup();
+
         if addresses.is_empty() {
             Err(Missing::Endpoint)
         } else {
@@ -227,13 +238,16 @@ impl ServiceEntry {
         }
     }
 
-    /// The ports with SRV records: the Service's own, or for a headless Service the ports of its ready
-    /// endpoints.
-    fn ports(&self) -> impl Iterator<Item = &super::Port> {
-        let headless = matches!(self.facts.kind, Kind::Headless);
-        let own = if headless { &[] } else { &*self.facts.ports };
-        let of_endpoints = self.published().flat_map(|(_, ports)| ports);
-        own.iter().chain(of_endpoints.filter(move |_| headless))
+    /// The first matching port among those with SRV records: the Service's own, or for a headless Service the
+    /// ports of its ready endpoints.
+    fn srv_port(&self, matches: impl Fn(&super::Port) -> bool) -> Option<&super::Port> {
+        if self.facts.kind == Kind::Headless {
+            self.published()
+                .flat_map(|(_, ports)| ports)
+                .find(|port| matches(port))
+        } else {
+            self.facts.ports.iter().find(|port| matches(port))
+        }
     }
 }
 
@@ -244,6 +258,8 @@ fn namespace_key(label: &[u8]) -> Option<super::Key> {
 /// Parses an address in a label: `172-0-0-2` or `2001-db8--1`.
 fn parse_dashed(label: &[u8]) -> Option<IpAddr> {
     let text = std::str::from_utf8(label).ok()?;
-    let v4 = text.replace('-', ".").parse().ok().map(IpAddr::V4);
-    v4.or_else(|| text.replace('-', ":").parse().ok().map(IpAddr::V6))
+    if let Ok(ip) = text.replace('-', ".").parse() {
+        return Some(IpAddr::V4(ip));
+    }
+    text.replace('-', ":").parse().ok().map(IpAddr::V6)
 }

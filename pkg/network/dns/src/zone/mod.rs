@@ -71,11 +71,15 @@ pub(crate) struct ServiceEntry {
 impl ServiceEntry {
     /// The endpoints with DNS names, each with the ports of its slice.
     fn published(&self) -> impl Iterator<Item = (&Endpoint, &[Port])> {
-        let all = self
-            .slices
+        self.slices
             .iter()
-            .flat_map(|s| s.endpoints.iter().map(move |e| (e, &*s.ports)));
-        all.filter(|(endpoint, _)| endpoint.ready || self.facts.publish_not_ready)
+            .flat_map(|slice| {
+                slice
+                    .endpoints
+                    .iter()
+                    .map(move |endpoint| (endpoint, &*slice.ports))
+            })
+            .filter(|(endpoint, _)| endpoint.ready || self.facts.publish_not_ready)
     }
 
     fn addresses(&self) -> impl Iterator<Item = IpAddr> {
@@ -138,19 +142,21 @@ fn wide(address: IpAddr) -> [u8; 16] {
     }
 }
 
+/// A name in the zone; the root if the cluster domain leaves no space for further labels.
+fn subdomain(labels: &[&[u8]], apex: &Name) -> Name {
+    Name::from_labels(labels.iter().copied(), apex).unwrap_or_else(|_| Name::root())
+}
+
 impl Zone {
     pub fn empty(settings: Settings) -> Self {
-        let below = |labels: &[&[u8]]| {
-            // Fails for a cluster domain that leaves no space for further labels.
-            Name::from_labels(labels.iter().copied(), &settings.apex).unwrap_or_else(|_| Name::root())
-        };
         let soa = Soa {
             zone: settings.apex.clone(),
-            server: below(&[b"ns", b"dns"]),
-            mailbox: below(&[b"hostmaster"]),
+            server: subdomain(&[b"ns", b"dns"], &settings.apex),
+            mailbox: subdomain(&[b"hostmaster"], &settings.apex),
             serial: 1,
             minimum: settings.ttl,
         };
+
         Self {
             settings: Arc::new(settings),
             soa: Arc::new(soa),

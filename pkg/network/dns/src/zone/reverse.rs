@@ -32,6 +32,8 @@ pub(crate) enum AddressName {
 }
 
 type Names = BTreeSet<([u8; 16], AddressName)>;
+/// EndpointSlices by identity.
+type SliceSet = HashSet<*const SliceFacts>;
 
 impl AddressEntry {
     /// The names of the highest precedence.
@@ -52,58 +54,66 @@ impl Entry for AddressEntry {
 /// The changes to the index that follow from changes to Services.
 pub(super) fn changes(zone: &Zone, services: &[Change<ServiceEntry>]) -> Vec<Change<AddressEntry>> {
     let mut touched = BTreeMap::<[u8; 16], BTreeSet<AddressName>>::new();
-    let observed = |address: &[u8; 16]| -> BTreeSet<AddressName> {
-        let entry = zone.addresses.get(address);
-        entry.into_iter().flat_map(|e| e.names.iter().cloned()).collect()
-    };
     for change in services {
         let (key, after) = match change {
             Change::Put(entry) => (entry.key(), Some(&**entry)),
             Change::Remove(key) => (&**key, None),
         };
+
         let before = zone.services.get(key).map(|entry| &**entry);
         let (removed, added) = difference(before, after);
+
         for (address, name) in removed {
-            let names = touched.entry(address).or_insert_with(|| observed(&address));
+            let names = touched
+                .entry(address)
+                .or_insert_with(|| observed_names(zone, &address));
             names.remove(&name);
         }
         for (address, name) in added {
-            let names = touched.entry(address).or_insert_with(|| observed(&address));
+            let names = touched
+                .entry(address)
+                .or_insert_with(|| observed_names(zone, &address));
             names.insert(name);
         }
     }
-    let changes = touched.into_iter().map(|(address, names)| {
-        if names.is_empty() {
-            return Change::Remove(address.into());
-        }
-        let names = names.into_iter().collect();
-        Change::Put(Arc::new(AddressEntry { address, names }))
-    });
-    changes.collect()
+
+    touched
+        .into_iter()
+        .map(|(address, names)| {
+            if names.is_empty() {
+                return Change::Remove(address.into());
+            }
+            let names = names.into_iter().collect();
+            Change::Put(Arc::new(AddressEntry { address, names }))
+        })
+        .collect()
+}
+
+fn observed_names(zone: &Zone, address: &[u8; 16]) -> BTreeSet<AddressName> {
+    match zone.addresses.get(address) {
+        Some(entry) => entry.names.iter().cloned().collect(),
+        None => BTreeSet::new(),
+    }
 }
 
 /// The names that a changed Service loses and gains.
 fn difference(before: Option<&ServiceEntry>, after: Option<&ServiceEntry>) -> (Names, Names) {
-    let slices = |entry: Option<&ServiceEntry>| -> HashSet<*const SliceFacts> {
-        let slices = entry.into_iter().flat_map(|entry| entry.slices.iter());
-        slices.map(Arc::as_ptr).collect()
-    };
-    let shared: HashSet<_> = match (before, after) {
+    let shared: SliceSet = match (before, after) {
         (Some(old), Some(new)) if old.facts.publish_not_ready == new.facts.publish_not_ready => {
-            slices(before).intersection(&slices(after)).copied().collect()
+            slice_set(old).intersection(&slice_set(new)).copied().collect()
         }
         _ => HashSet::new(),
     };
-    let changed = |entry: Option<&ServiceEntry>| -> Names {
-        entry
-            .into_iter()
-            .flat_map(|entry| names(entry, |slice| !shared.contains(&Arc::as_ptr(slice))))
-            .collect()
-    };
-    let (old, new) = (changed(before), changed(after));
+
+    let old = unshared_names(before, &shared);
+    let new = unshared_names(after, &shared);
     let mut removed: Names = old.difference(&new).cloned().collect();
     let added = new.difference(&old).cloned().collect();
-    if let Some(after) = after.filter(|_| !removed.is_empty() && !shared.is_empty()) {
+
+    if let Some(after) = after
+        && !removed.is_empty()
+        && !shared.is_empty()
+    {
         for kept in names(after, |slice| shared.contains(&Arc::as_ptr(slice))) {
             removed.remove(&kept);
         }
@@ -111,23 +121,43 @@ fn difference(before: Option<&ServiceEntry>, after: Option<&ServiceEntry>) -> (N
     (removed, added)
 }
 
+fn slice_set(entry: &ServiceEntry) -> SliceSet {
+    entry.slices.iter().map(Arc::as_ptr).collect()
+}
+
+fn unshared_names(entry: Option<&ServiceEntry>, shared: &SliceSet) -> Names {
+    match entry {
+        Some(entry) => names(entry, |slice| !shared.contains(&Arc::as_ptr(slice))).collect(),
+        None => Names::new(),
+    }
+}
+
 /// The names of a Service's ClusterIPs, and of its endpoints in some slices.
 fn names(
     entry: &ServiceEntry,
     is_included: impl Fn(&Arc<SliceFacts>) -> bool,
 ) -> impl Iterator<Item = ([u8; 16], AddressName)> {
-    let is_service = matches!(entry.facts.kind, Kind::ClusterIp(_));
-    let own = entry.addresses().filter(move |_| is_service);
-    let own = own.map(|address| (wide(address), AddressName::Service(entry.key.clone())));
-    let slices = entry.slices.iter().filter(move |slice| is_included(slice));
-    let endpoints = slices.flat_map(|slice| slice.endpoints.iter());
-    let published = endpoints.filter(|endpoint| endpoint.ready || entry.facts.publish_not_ready);
-    own.chain(published.map(|endpoint| {
-        let key = entry.key.clone();
-        let name = match &endpoint.hostname {
-            Some(hostname) => AddressName::Hostname(key, hostname.clone()),
-            None => AddressName::Address(key),
-        };
-        (wide(endpoint.address), name)
-    }))
+    let cluster_ips = match &entry.facts.kind {
+        Kind::ClusterIp(addresses) => &addresses[..],
+        _ => &[],
+    };
+    let of_service = cluster_ips
+        .iter()
+        .map(|&address| (wide(address), AddressName::Service(entry.key.clone())));
+
+    let of_endpoints = entry
+        .slices
+        .iter()
+        .filter(move |slice| is_included(slice))
+        .flat_map(|slice| slice.endpoints.iter())
+        .filter(|endpoint| endpoint.ready || entry.facts.publish_not_ready)
+        .map(|endpoint| {
+            let key = entry.key.clone();
+            let name = match &endpoint.hostname {
+                Some(hostname) => AddressName::Hostname(key, hostname.clone()),
+                None => AddressName::Address(key),
+            };
+            (wide(endpoint.address), name)
+        });
+    of_service.chain(of_endpoints)
 }

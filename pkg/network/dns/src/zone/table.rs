@@ -77,9 +77,11 @@ impl<V: Entry> Table<V> {
         if changes.is_empty() {
             return self.clone();
         }
+
         changes.sort_by_cached_key(|change| shard_of(change.key()));
         let mut shards = self.shards.to_vec();
         let mut length = self.length;
+
         for group in changes.chunk_by(|a, b| shard_of(a.key()) == shard_of(b.key())) {
             let number = group.first().map_or(0, |change| shard_of(change.key()));
             let mut entries = shards[number].to_vec();
@@ -93,9 +95,11 @@ impl<V: Entry> Table<V> {
                     (Err(_), Change::Remove(_)) => {}
                 }
             }
+
             length += entries.len();
             shards[number] = entries.into();
         }
+
         Self {
             shards: shards.into(),
             length,

@@ -57,6 +57,7 @@ impl View {
         }
         let counted = std::mem::take(&mut self.services_in).into_keys();
         self.dirty.namespaces.extend(counted);
+
         for service in list {
             self.apply_service(service);
         }
@@ -66,6 +67,7 @@ impl View {
         let Some(key) = service_key(&service.metadata) else {
             return;
         };
+
         let facts = Arc::new(ServiceFacts::read(service));
         if self.services.insert(key.clone(), facts).is_none() {
             let namespace = key.parent();
@@ -106,6 +108,7 @@ impl View {
         if self.slice_owner.get(&id).is_some_and(|owner| *owner != key) {
             self.delete_slice(slice);
         }
+
         // Nearly all Services have one slice.
         let of_service = self
             .slices
@@ -116,6 +119,7 @@ impl View {
             Ok(at) => of_service[at].1 = facts,
             Err(at) => of_service.insert(at, (id.1.clone(), facts)),
         }
+
         self.slice_owner.insert(id, key.clone());
         self.dirty.services.insert(key);
     }
@@ -125,6 +129,7 @@ impl View {
         let Some(key) = self.slice_owner.remove(&id) else {
             return;
         };
+
         if let Some(of_service) = self.slices.get_mut(&key) {
             of_service.retain(|(name, _)| *name != id.1);
             if of_service.is_empty() {
@@ -193,10 +198,15 @@ impl View {
             }
             self.dirty.services.insert(key);
         }
+
         // A pod without an address has no names.
-        let Some(addresses) = self.pods.get(&id).filter(|_| !aliases.is_empty()) else {
+        let Some(addresses) = self.pods.get(&id) else {
             return;
         };
+        if aliases.is_empty() {
+            return;
+        }
+
         for key in &aliases {
             let pods = self.aliases.entry(key.clone()).or_default();
             pods.insert(id.clone(), addresses.clone());
@@ -210,6 +220,7 @@ impl View {
         let Some(namespace) = Key::namespace(&id.0) else {
             return;
         };
+
         let before = if addresses.is_empty() {
             self.pods.remove(&id)
         } else {
@@ -218,6 +229,7 @@ impl View {
         if before.as_ref() == Some(&addresses) {
             return;
         }
+
         for address in before.into_iter().flatten() {
             let at = (namespace.clone(), address);
             decrement(&mut self.pods_at, &at);
@@ -234,23 +246,23 @@ impl View {
     pub fn plan(&mut self, zone: &Zone) -> Plan {
         self.shrink();
         let dirty = std::mem::take(&mut self.dirty);
+
         let services = dirty.services.into_iter().filter_map(|key| {
             let desired = self.service(&key);
             plan::service(key, desired, zone)
         });
-        let services = services.collect();
         let namespaces = dirty.namespaces.into_iter().filter_map(|key| {
             let desired = self.namespaces.contains(&key) || self.services_in.contains_key(&key);
             plan::namespace(key, desired, zone)
         });
-        let namespaces = namespaces.collect();
         let pods = dirty.pods.into_iter().filter_map(|at| {
             let desired = self.pods_at.contains_key(&at);
             plan::pod(PodEntry::new(&at.0, at.1), desired, zone)
         });
+
         Plan {
-            services,
-            namespaces,
+            services: services.collect(),
+            namespaces: namespaces.collect(),
             pods: pods.collect(),
         }
     }
@@ -272,6 +284,7 @@ impl View {
             let pods = self.aliases.get(key)?;
             return Some(desired::alias(key.clone(), pods.values().flatten().copied()));
         };
+
         let slices = self.slices.get(key).map(Vec::as_slice).unwrap_or_default();
         Some(desired::service(
             key.clone(),
