@@ -82,8 +82,11 @@ pub(crate) struct State {
 
 /// The bytes at an offset; zeros if there are too few.
 fn field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
-    let field = bytes.get(offset..).and_then(<[u8]>::first_chunk);
-    field.copied().unwrap_or([0; N])
+    bytes
+        .get(offset..)
+        .and_then(<[u8]>::first_chunk)
+        .copied()
+        .unwrap_or([0; N])
 }
 
 /// Concatenates fields, and pads them with zeros.
@@ -95,14 +98,17 @@ fn join<const N: usize>(fields: &[&[u8]]) -> [u8; N] {
     bytes
 }
 
-pub(crate) fn encode_tuple(tuple: &Tuple) -> TupleBytes {
-    let address = |address: SocketAddr| match address.ip() {
+fn encode_address(address: IpAddr) -> [u8; 16] {
+    match address {
         IpAddr::V4(ip) => join(&[&ip.octets()]),
         IpAddr::V6(ip) => ip.octets(),
-    };
+    }
+}
+
+pub(crate) fn encode_tuple(tuple: &Tuple) -> TupleBytes {
     join(&[
-        &address(tuple.source),
-        &address(tuple.destination),
+        &encode_address(tuple.source.ip()),
+        &encode_address(tuple.destination.ip()),
         &tuple.source.port().to_be_bytes(),
         &tuple.destination.port().to_be_bytes(),
         &[tuple.protocol, tuple.source.is_ipv6().into()],
@@ -114,17 +120,18 @@ pub(crate) fn port_slot(tuple: &Tuple) -> u32 {
     u32::from(tuple.source.port() ^ tuple.destination.port()) % 4096
 }
 
-fn decode_tuple(bytes: &TupleBytes) -> Tuple {
-    let end = |address, port| {
-        let ip: IpAddr = match bytes[37] {
-            0 => field::<4>(bytes, address).into(),
-            _ => field::<16>(bytes, address).into(),
-        };
-        SocketAddr::new(ip, u16::from_be_bytes(field(bytes, port)))
+fn decode_socket_address(bytes: &TupleBytes, address_offset: usize, port_offset: usize) -> SocketAddr {
+    let ip: IpAddr = match bytes[37] {
+        0 => field::<4>(bytes, address_offset).into(),
+        _ => field::<16>(bytes, address_offset).into(),
     };
+    SocketAddr::new(ip, u16::from_be_bytes(field(bytes, port_offset)))
+}
+
+fn decode_tuple(bytes: &TupleBytes) -> Tuple {
     Tuple {
-        source: end(0, 32),
-        destination: end(16, 34),
+        source: decode_socket_address(bytes, 0, 32),
+        destination: decode_socket_address(bytes, 16, 34),
         protocol: bytes[36],
     }
 }
@@ -144,8 +151,9 @@ impl Frame {
 
     /// Source and destination of the outer IP header.
     pub(crate) fn tunnel(&self) -> (Ipv4Addr, Ipv4Addr) {
-        let address = |offset| field::<4>(&self.0, offset).into();
-        (address(Self::ADDRESSES), address(Self::ADDRESSES + 4))
+        let source = field::<4>(&self.0, Self::ADDRESSES);
+        let destination = field::<4>(&self.0, Self::ADDRESSES + 4);
+        (source.into(), destination.into())
     }
 
     fn macs_at(&self, offset: usize) -> Macs {
@@ -197,6 +205,7 @@ impl Flow {
         };
         let none = (Ipv4Addr::UNSPECIFIED, Ipv4Addr::UNSPECIFIED);
         let (peer, local) = entrance.tunnel.unwrap_or(none);
+
         join(&[
             &[0; Self::EXIT],
             &[exit, (self.tuple != observed.tuple).into(), 0, 0],

@@ -76,6 +76,7 @@ impl Cache {
         for link in programs::links_with_filters(&mut rt)? {
             programs::detach_filters(&mut rt, link.index)?;
         }
+
         let mut cache = Self {
             underlay: config.underlay.clone(),
             pods: config.pods.clone(),
@@ -126,18 +127,20 @@ impl Cache {
 
     /// Whether the location of any flow depends on the neighbour entry of an address.
     pub(crate) fn uses_neighbour(&self, address: IpAddr) -> bool {
-        let mut ends = self
-            .flows()
-            .flat_map(|cached| [&cached.ends.from, &cached.ends.to]);
-        ends.any(|end| end.neighbours().any(|neighbour| neighbour == address))
+        self.flows()
+            .flat_map(|cached| [&cached.ends.from, &cached.ends.to])
+            .any(|end| end.neighbours().any(|neighbour| neighbour == address))
     }
 
     pub(crate) fn set_own_headers(&mut self, own_headers: OwnHeaders) {
         self.own_headers = own_headers;
-        if let Some((vxlan, _)) = self.links.vxlan.as_ref().filter(|_| !self.observes_vxlan()) {
+        if let Some((vxlan, _)) = &self.links.vxlan
+            && !self.observes_vxlan()
+        {
             self.programs
                 .retain(|link, program| (link, program) != (vxlan.index, Program::Observe));
         }
+
         self.remove_where(|cached| cached.flow.exit == Exit::Link && own_headers.allow(&cached.flow.tuple));
     }
 
@@ -159,22 +162,27 @@ impl Cache {
             self.own_headers = OwnHeaders::Untested;
             self.retest.notify_one();
         }
+
         if links != self.links {
             self.remove_where(|_| true);
             self.programs.retain(|_, _| false);
             self.epoch.set_links(&links);
             self.links = links;
         }
-        let Links {
-            bridge,
-            vxlan,
-            underlay,
-            ..
-        } = &self.links;
-        let vxlan = vxlan.as_ref().filter(|_| self.observes_vxlan());
-        let vxlan = vxlan.map(|(interface, _)| *interface);
-        for link in [*bridge, vxlan, *underlay].into_iter().flatten() {
-            self.programs.attach(&mut self.rt, Program::Observe, link.index)?;
+
+        if let Some(bridge) = self.links.bridge {
+            self.programs
+                .attach(&mut self.rt, Program::Observe, bridge.index)?;
+        }
+        if let Some((vxlan, _)) = &self.links.vxlan
+            && self.observes_vxlan()
+        {
+            self.programs
+                .attach(&mut self.rt, Program::Observe, vxlan.index)?;
+        }
+        if let Some(underlay) = self.links.underlay {
+            self.programs
+                .attach(&mut self.rt, Program::Observe, underlay.index)?;
         }
 
         let mut locator = Locator::new(&mut self.rt, &self.links, &self.pods);
@@ -206,49 +214,61 @@ impl Cache {
             let Some(ends) = ends(&mut locator, &tuple, observed)? else {
                 continue;
             };
+
             let encapsulation = if self.own_headers.allow(&tuple) {
                 Encapsulation::ByCache
             } else {
                 Encapsulation::ByLink
             };
-            let flow = plan::flow(observed, &connection, &ends, &self.links, encapsulation);
-            planned.extend(flow.map(|flow| (flow, entry, ends)));
+            if let Some(flow) = plan::flow(observed, &connection, &ends, &self.links, encapsulation) {
+                planned.push((flow, entry, ends));
+            }
         }
 
         let mut added = 0;
         for (flow, entry, ends) in planned {
-            added += usize::from(self.insert(flow, &entry, ends)?);
+            if self.insert(flow, &entry, ends)? {
+                added += 1;
+            }
         }
         Ok(added)
     }
 
     fn insert(&mut self, flow: Flow, entry: &Entry, ends: Ends) -> Result<bool> {
         // Each CPU counts packets separately, so a flow may be reported more than once.
-        let is_same = |cached: &Cached| {
-            (cached.flow.observed.tuple, cached.flow.exit, cached.ends)
-                == (flow.observed.tuple, flow.exit, ends)
-        };
-        if self.flows.get(&flow.tuple).is_some_and(is_same) {
+        if let Some(cached) = self.flows.get(&flow.tuple)
+            && cached.flow.observed.tuple == flow.observed.tuple
+            && cached.flow.exit == flow.exit
+            && cached.ends == ends
+        {
             return Ok(false);
         }
+
         self.remove(&flow.tuple);
         if let Some(earlier) = self.exits.get(&flow.observed.tuple).copied() {
             self.remove(&earlier);
         }
+
         if self.flows.len() >= self.capacity {
             metrics::counter!("svcnet_fast_path_overflows_total").increment(1);
             return Ok(false);
         }
 
-        let underlay = self.links.underlay.filter(|_| flow.entrance.tunnel.is_some());
-        for link in std::iter::once(flow.entrance.link).chain(underlay.map(|underlay| underlay.index)) {
-            self.programs.attach(&mut self.rt, Program::Forward, link)?;
+        self.programs
+            .attach(&mut self.rt, Program::Forward, flow.entrance.link)?;
+        if flow.entrance.tunnel.is_some()
+            && let Some(underlay) = self.links.underlay
+        {
+            self.programs
+                .attach(&mut self.rt, Program::Forward, underlay.index)?;
         }
+
         if self.flows.is_empty() {
             self.generation = self.conntrack.generation()?;
             self.epoch.renew();
         }
         self.programs.insert(&flow)?;
+
         let cached = Cached {
             flow,
             connection: Connection::of(entry),
@@ -262,17 +282,16 @@ impl Cache {
         self.exits.insert(flow.observed.tuple, flow.tuple);
 
         // The flow notices from now on if the connection ends. Before that, another one could have replaced it.
-        let current = offload::find(&mut self.conntrack, &flow.tuple)?;
-        match current.filter(|current| Connection::of(current) == Connection::of(entry)) {
-            Some(current) if offload::update(&mut self.conntrack, &current, None)? => {
-                self.programs.enable(&flow)?;
-                Ok(true)
-            }
-            _ => {
-                self.remove(&flow.tuple);
-                Ok(false)
-            }
+        if let Some(current) = offload::find(&mut self.conntrack, &flow.tuple)?
+            && Connection::of(&current) == Connection::of(entry)
+            && offload::update(&mut self.conntrack, &current, None)?
+        {
+            self.programs.enable(&flow)?;
+            return Ok(true);
         }
+
+        self.remove(&flow.tuple);
+        Ok(false)
     }
 
     /// Extends the lease, and does for each connection what its packets would have done in conntrack.
@@ -283,32 +302,42 @@ impl Cache {
             self.epoch.advance();
         }
 
-        let (timeouts, now) = (Timeouts::read(), Instant::now());
+        let timeouts = Timeouts::read();
+        let now = Instant::now();
         let mut ended = Vec::new();
         for (tuple, cached) in &mut self.flows {
             let entry = offload::find(&mut self.conntrack, tuple)?;
-            let mut usage = (cached.usage, self.programs.usage(tuple).unwrap_or_default());
+            let mut usage = self.programs.usage(tuple).unwrap_or_default();
             let reverse = self.programs.usage(&cached.flow.observed.tuple.inverse());
             cached.is_reverse_closing = reverse.is_some_and(|reverse| reverse.is_closing);
-            usage.1.is_closing |= cached.is_reverse_closing;
+            usage.is_closing |= cached.is_reverse_closing;
+
             let connection = entry.as_ref().map(Connection::of);
-            let renewal = plan::renewal(&cached.flow, connection.as_ref(), usage, now - cached.last_used);
+            let idle = now - cached.last_used;
+            let renewal = plan::renewal(&cached.flow, connection.as_ref(), cached.usage, usage, idle);
             match (renewal, entry) {
                 (Renewal::Refresh, Some(entry)) => {
                     // A reset in the other direction, if that is not cached, may only have shortened the
                     // timeout. The connection is alive if packets still pass at the next renewal.
                     cached.is_refresh_deferred =
                         tuple.protocol == TCP && timeouts.may_be_reset(&entry) && !cached.is_refresh_deferred;
-                    let seconds = (!cached.is_refresh_deferred).then(|| timeouts.of(&entry));
+                    let seconds = if cached.is_refresh_deferred {
+                        None
+                    } else {
+                        Some(timeouts.of(&entry))
+                    };
                     offload::update(&mut self.conntrack, &entry, seconds)?;
                     cached.last_used = now;
-                    cached.count(usage.1);
+                    cached.count(usage);
                 }
                 (Renewal::Keep, _) => {}
                 _ => ended.push(*tuple),
             }
         }
-        ended.iter().for_each(|tuple| self.remove(tuple));
+
+        for tuple in &ended {
+            self.remove(tuple);
+        }
 
         if !self.flows.is_empty() {
             self.epoch.renew();
@@ -325,6 +354,7 @@ impl Cache {
             let Some(entry) = entry.filter(Entry::can_be_offloaded) else {
                 continue;
             };
+
             if timeouts.is_shortened(&entry) {
                 offload::update(&mut self.conntrack, &entry, Some(timeouts.of(&entry)))?;
             }
@@ -334,9 +364,14 @@ impl Cache {
     }
 
     pub(crate) fn remove_where(&mut self, is_removed: impl Fn(&Cached) -> bool) {
-        let removed = self.flows().filter(|cached| is_removed(cached));
-        let removed: Vec<Tuple> = removed.map(|cached| cached.flow.tuple).collect();
-        removed.iter().for_each(|tuple| self.remove(tuple));
+        let removed: Vec<Tuple> = self
+            .flows()
+            .filter(|cached| is_removed(cached))
+            .map(|cached| cached.flow.tuple)
+            .collect();
+        for tuple in &removed {
+            self.remove(tuple);
+        }
     }
 
     /// Returns a flow to the normal path.
@@ -344,14 +379,17 @@ impl Cache {
         let Some(mut cached) = self.flows.remove(tuple) else {
             return;
         };
+
         cached.count(self.usage(tuple));
         self.exits.remove(&cached.flow.observed.tuple);
         self.exits.shrink_if_sparse();
         self.flows.shrink_if_sparse();
         self.programs.remove(&cached.flow);
+
         if self.flows.is_empty() {
             self.epoch.expire();
-            (self.flows, self.exits) = Default::default();
+            self.flows = HashMap::new();
+            self.exits = HashMap::new();
         }
 
         if tuple.protocol == TCP {
@@ -361,7 +399,7 @@ impl Cache {
                     self.returned.remove(&entry.original);
                 }
                 Ok(Some(entry)) if self.returned.len() < RETURNED_MAX => {
-                    _ = self.returned.insert(entry.original)
+                    self.returned.insert(entry.original);
                 }
                 Ok(_) => {}
                 Err(error) => tracing::debug!(%error, "cannot update a connection that left the cache"),

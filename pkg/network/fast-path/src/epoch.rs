@@ -45,10 +45,10 @@ impl Epoch {
     }
 
     pub(crate) fn set_links(&self, links: &Links) {
-        let vxlan = links.vxlan.as_ref().map(|(_, vxlan)| (vxlan.vni, vxlan.port));
         self.change(|state| {
             state.underlay = links.underlay.map_or(0, |underlay| underlay.index);
-            (state.vni, state.vxlan_port) = vxlan.unwrap_or_default();
+            state.vni = links.vxlan.as_ref().map_or(0, |(_, vxlan)| vxlan.vni);
+            state.vxlan_port = links.vxlan.as_ref().map_or(0, |(_, vxlan)| vxlan.port);
         });
     }
 

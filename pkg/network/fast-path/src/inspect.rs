@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
+use svcnet_netlink::conntrack::Tuple;
 
 use crate::worker::SharedCache;
 
@@ -36,25 +37,28 @@ pub struct CachedFlow {
 #[derive(Clone)]
 pub struct Inspector(pub(crate) SharedCache);
 
+impl Query {
+    fn selects(&self, original: &Tuple) -> bool {
+        (self.clients.is_empty() || self.clients.contains(&original.source.ip()))
+            && self.to.is_none_or(|to| to == original.destination)
+            && self.protocol.is_none_or(|protocol| protocol == original.protocol)
+    }
+}
+
 impl Inspector {
     /// Blocks while the cache is being renewed.
     pub fn flows(&self, query: &Query) -> Vec<CachedFlow> {
         let flows = self.0.with(|cache| {
-            let selected = cache.flows().filter(|cached| {
-                let original = &cached.connection.original;
-                (query.clients.is_empty() || query.clients.contains(&original.source.ip()))
-                    && query.to.is_none_or(|to| to == original.destination)
-                    && query
-                        .protocol
-                        .is_none_or(|protocol| protocol == original.protocol)
-            });
-            let flows = selected.map(|cached| CachedFlow {
-                client: cached.connection.original.source,
-                to: cached.connection.original.destination,
-                is_reply: cached.flow.tuple != cached.connection.original,
-                packets: cache.usage(&cached.flow.tuple).packets,
-            });
-            flows.collect()
+            cache
+                .flows()
+                .filter(|cached| query.selects(&cached.connection.original))
+                .map(|cached| CachedFlow {
+                    client: cached.connection.original.source,
+                    to: cached.connection.original.destination,
+                    is_reply: cached.flow.tuple != cached.connection.original,
+                    packets: cache.usage(&cached.flow.tuple).packets,
+                })
+                .collect()
         });
         flows.unwrap_or_default()
     }

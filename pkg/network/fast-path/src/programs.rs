@@ -53,8 +53,8 @@ impl Program {
     }
 
     fn of(self, ebpf: &mut Ebpf) -> Result<&mut SchedClassifier> {
-        let program = ebpf.program_mut(self.name());
-        Ok(program
+        Ok(ebpf
+            .program_mut(self.name())
             .with_context(|| format!("no program {}", self.name()))?
             .try_into()?)
     }
@@ -71,19 +71,20 @@ impl Programs {
             .context("create the eBPF maps")?;
         // The loader has parsed the kernel's BTF, which takes megabytes.
         svcnet_netlink::memory::trim_heap();
+
         for program in [Program::Forward, Program::Observe] {
-            let loaded = program.of(&mut ebpf)?.load();
-            loaded.with_context(|| format!("load the eBPF program {}", program.name()))?;
+            program
+                .of(&mut ebpf)?
+                .load()
+                .with_context(|| format!("load the eBPF program {}", program.name()))?;
         }
 
-        let mut map =
-            |name: &str| -> Result<Map> { ebpf.take_map(name).with_context(|| format!("no map {name}")) };
-        let epoch = Epoch::new(map("svcnet_state")?.try_into()?, threshold);
-        let observations = Observations(map("svcnet_events")?.try_into()?);
+        let epoch = Epoch::new(take_map(&mut ebpf, "svcnet_state")?.try_into()?, threshold);
+        let observations = Observations(take_map(&mut ebpf, "svcnet_events")?.try_into()?);
         let programs = Self {
-            flows: map("svcnet_flows")?.try_into()?,
-            exits: map("svcnet_exits")?.try_into()?,
-            ports: map("svcnet_ports")?.try_into()?,
+            flows: take_map(&mut ebpf, "svcnet_flows")?.try_into()?,
+            exits: take_map(&mut ebpf, "svcnet_exits")?.try_into()?,
+            ports: take_map(&mut ebpf, "svcnet_ports")?.try_into()?,
             ebpf,
             has_tcx: KernelVersion::current().is_ok_and(|version| version >= KernelVersion::new(6, 6, 0)),
             attached: HashMap::new(),
@@ -96,9 +97,11 @@ impl Programs {
         if self.attached.contains_key(&(link, program)) {
             return Ok(());
         }
+
         let Some(Link { name, .. }) = rt.link_at(link)? else {
             return Ok(());
         };
+
         match self.attach_to(rt, program, link, &name) {
             // The pod was deleted meanwhile.
             Err(_) if rt.link_at(link)?.is_none() => Ok(()),
@@ -111,12 +114,11 @@ impl Programs {
             TcAttachOptions::TcxOrder(LinkOrder::last())
         } else {
             let qdiscs = rt.qdiscs(link)?;
-            let has = |kind| qdiscs.iter().any(|qdisc| qdisc.kind == kind);
             // It occupies the place of `clsact`, and has no egress hook. The link's flows take the normal path.
-            if has("ingress") {
+            if qdiscs.iter().any(|qdisc| qdisc.kind == "ingress") {
                 return Ok(());
             }
-            if !has("clsact") {
+            if !qdiscs.iter().any(|qdisc| qdisc.kind == "clsact") {
                 tc::qdisc_add_clsact(name).with_context(|| format!("add the qdisc clsact to {name}"))?;
             }
             TcAttachOptions::Netlink(NlOptions {
@@ -124,13 +126,16 @@ impl Programs {
                 ..NlOptions::default()
             })
         };
+
         let direction = match program {
             Program::Forward => TcAttachType::Ingress,
             Program::Observe => TcAttachType::Egress,
         };
+
         let classifier = program.of(&mut self.ebpf)?;
-        let id = classifier.attach_with_options(name, direction, options);
-        let id = id.with_context(|| format!("attach {} to {name}", program.name()))?;
+        let id = classifier
+            .attach_with_options(name, direction, options)
+            .with_context(|| format!("attach {} to {name}", program.name()))?;
         self.attached.insert((link, program), classifier.take_link(id)?);
         Ok(())
     }
@@ -149,7 +154,8 @@ impl Programs {
 
     /// Lets the next packet on the normal path verify an inserted flow.
     pub(crate) fn enable(&mut self, flow: &Flow) -> Result<(), MapError> {
-        let (leaving, arriving) = (encode_tuple(&flow.observed.tuple), encode_tuple(&flow.tuple));
+        let leaving = encode_tuple(&flow.observed.tuple);
+        let arriving = encode_tuple(&flow.tuple);
         self.exits.insert(leaving, arriving, 0)
     }
 
@@ -171,6 +177,10 @@ impl Programs {
         let bytes = self.flows.get(&encode_tuple(tuple), 0).ok()?;
         Some(Usage::decode(&bytes))
     }
+}
+
+fn take_map(ebpf: &mut Ebpf, name: &str) -> Result<Map> {
+    ebpf.take_map(name).with_context(|| format!("no map {name}"))
 }
 
 impl Drop for Programs {
@@ -201,8 +211,10 @@ pub fn links_with_filters(rt: &mut Rtnl) -> Result<Vec<Link>, rt::Error> {
     let mut found = Vec::new();
     for index in rt.links_with_clsact()? {
         let filters = rt.traffic_filters(index)?;
-        if filters.iter().any(|filter| filter.priority == FILTER_PRIORITY) {
-            found.extend(rt.link_at(index)?);
+        if filters.iter().any(|filter| filter.priority == FILTER_PRIORITY)
+            && let Some(link) = rt.link_at(index)?
+        {
+            found.push(link);
         }
     }
     Ok(found)

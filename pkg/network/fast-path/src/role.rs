@@ -19,7 +19,8 @@ use crate::worker::{SharedCache, Worker};
 use crate::{Config, ROLE, remove_filters};
 
 /// The first and the longest interval between self-tests without a result.
-const TEST_INTERVALS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(60)];
+const TEST_INTERVAL_FIRST: Duration = Duration::from_millis(250);
+const TEST_INTERVAL_MAX: Duration = Duration::from_secs(60);
 const REMEDY: &str = "remove --fast-path; it needs root, Linux 5.13 or later with eBPF, \
     and a network that passes VXLAN datagrams without a UDP checksum";
 
@@ -52,10 +53,11 @@ impl FastPath {
             let error = format!("{error:#}");
             tracing::warn!(error, "running without the fast path");
             self.report_failure(&error);
-            let remove = || Rtnl::open().and_then(|mut rt| remove_filters(&mut rt));
-            if let Ok(Err(error)) = spawn_blocking(remove).await {
+
+            if let Ok(Err(error)) = spawn_blocking(|| remove_filters(&mut Rtnl::open()?)).await {
                 tracing::debug!(%error, "cannot remove the filters of the fast path");
             }
+
             self.shutdown.cancelled().await;
         }
         Ok(())
@@ -66,9 +68,12 @@ impl FastPath {
         let (failures, failure) = watch::channel(None);
         let (result, mut ended) = oneshot::channel();
         let retest = Arc::new(Notify::new());
-        let (config, cache, notify) = (self.config.clone(), self.cache.clone(), retest.clone());
+
+        let config = self.config.clone();
+        let cache = self.cache.clone();
+        let notify = retest.clone();
         let worker = spawn_blocking(move || Worker::open(&config, cache, notify)).await??;
-        let work = move || {
+        std::thread::Builder::new().name(ROLE.into()).spawn(move || {
             _ = result.send(worker.run(&stopped, |failure| {
                 match &failure {
                     Some(error) => tracing::warn!(error, "the fast path is suspended"),
@@ -76,8 +81,7 @@ impl FastPath {
                 }
                 failures.send_replace(failure);
             }));
-        };
-        std::thread::Builder::new().name(ROLE.into()).spawn(work)?;
+        })?;
 
         let result = tokio::select! {
             result = &mut ended => return result.context("the worker panicked")?,
@@ -93,8 +97,8 @@ impl FastPath {
     /// Repeats the self-test until it has a result and whenever the underlay changes, and reports the state.
     /// Returns only if the test fails.
     async fn supervise(&self, mut failure: watch::Receiver<Option<String>>, retest: &Notify) -> Result<()> {
-        let [first, longest] = TEST_INTERVALS;
-        let (mut interval, mut outcome) = (first, Outcome::NoPeer);
+        let mut interval = TEST_INTERVAL_FIRST;
+        let mut outcome = Outcome::NoPeer;
         loop {
             match (&*failure.borrow_and_update(), &outcome) {
                 (_, Outcome::Failed(why)) => bail!("the self-test failed: {why}"),
@@ -106,13 +110,16 @@ impl FastPath {
                 Ok(()) = failure.changed() => continue,
                 () = tokio::time::sleep(interval), if !matches!(outcome, Outcome::Passed(_)) => {}
                 () = retest.notified() => {
-                    (interval, outcome) = (first, Outcome::NoPeer);
+                    interval = TEST_INTERVAL_FIRST;
+                    outcome = Outcome::NoPeer;
                     continue;
                 }
             }
-            interval = longest.min(interval * 2);
+
+            interval = TEST_INTERVAL_MAX.min(interval * 2);
             let source = self.config.probe_source.borrow().clone().unwrap_or_default();
-            let (cache, shutdown) = (self.cache.clone(), self.shutdown.clone());
+            let cache = self.cache.clone();
+            let shutdown = self.shutdown.clone();
             outcome = spawn_blocking(move || self_test::run(&cache, &source, &shutdown)).await?;
             tracing::debug!(?outcome, "ran the self-test");
         }

@@ -49,6 +49,7 @@ pub(crate) fn run(cache: &SharedCache, source: &ProbeSource, shutdown: &Cancella
         Ok(peers) => peers,
         Err(error) => return Outcome::Inconclusive(format!("{error:#}")),
     };
+
     let mut outcome = Outcome::NoPeer;
     for peer in peers.into_iter().map(|peer| SocketAddr::new(peer, PORT)) {
         for _ in 0..ATTEMPTS {
@@ -88,9 +89,10 @@ fn peers(cache: &SharedCache, source: &ProbeSource) -> Result<Vec<IpAddr>> {
         bail!("no pod address is free for the test");
     };
 
-    let peers = Rtnl::open()?.neighbours(vxlan.index)?.into_iter();
-    let peers = peers.map(|neighbour| neighbour.address);
-    Ok(peers
+    let neighbours = Rtnl::open()?.neighbours(vxlan.index)?;
+    Ok(neighbours
+        .into_iter()
+        .map(|neighbour| neighbour.address)
         .filter(|peer| peer.is_ipv4() == own.is_ipv4())
         .take(PEERS_MAX)
         .collect())
@@ -107,52 +109,57 @@ fn attempt(cache: &SharedCache, source: &ProbeSource, peer: SocketAddr) -> Resul
         destination: peer,
         protocol: TCP,
     };
-    let sent = || {
-        cache
-            .with(|cache| cache.encapsulated(&tuple).bytes)
-            .unwrap_or_default()
-    };
+
     stream.write_all(REQUEST_START)?;
     complete_request(&mut stream, PADDING).context("no response by the normal path")?;
 
     cache.with(|cache| cache.set_own_headers(OwnHeaders::Testing(tuple.source)));
     stream.write_all(REQUEST_START)?;
-    for _ in (0..BYTES_MAX).take_while(|_| sent() == 0) {
+    for _ in 0..BYTES_MAX {
+        if encapsulated_bytes(cache, &tuple) > 0 {
+            break;
+        }
         stream.write_all(b"x")?;
         std::thread::sleep(BYTE_INTERVAL);
     }
-    if sent() == 0 {
+    if encapsulated_bytes(cache, &tuple) == 0 {
         bail!("the test connection was not cached");
     }
     if complete_request(&mut stream, 0).is_err() {
         return Ok(Err("small packets from the cache do not arrive"));
     }
 
-    let (before, retransmitted) = (sent(), tcp::retransmitted_segments(&stream)?);
+    let before = encapsulated_bytes(cache, &tuple);
+    let retransmitted = tcp::retransmitted_segments(&stream)?;
     for _ in 0..REQUESTS {
-        let response = stream.write_all(REQUEST_START);
-        if response
-            .and_then(|()| complete_request(&mut stream, PADDING))
-            .is_err()
-        {
+        if stream.write_all(REQUEST_START).is_err() || complete_request(&mut stream, PADDING).is_err() {
             return Ok(Err("large packets from the cache do not arrive"));
         }
     }
+
     // TCP recovers from broken segmentation by retransmitting single segments, nearly all of them.
     let full_segments = REQUESTS * PADDING / tcp::segment_size(&stream)?.max(1) as usize;
     if (tcp::retransmitted_segments(&stream)? - retransmitted) as usize > full_segments / 2 {
         return Ok(Err("most large packets from the cache are retransmitted"));
     }
-    if sent().saturating_sub(before) < PADDING as u64 {
+    if encapsulated_bytes(cache, &tuple).saturating_sub(before) < PADDING as u64 {
         bail!("the test connection left the cache");
     }
     Ok(Ok(()))
 }
 
+fn encapsulated_bytes(cache: &SharedCache, tuple: &Tuple) -> u64 {
+    cache
+        .with(|cache| cache.encapsulated(tuple).bytes)
+        .unwrap_or_default()
+}
+
 /// Sends the rest of a request, and reads the response.
 fn complete_request(stream: &mut TcpStream, padding: usize) -> io::Result<()> {
     stream.write_all(&[&vec![b'x'; padding][..], b"\r\n\r\n"].concat())?;
-    let (mut response, mut length) = ([0; 1024], 0);
+
+    let mut response = [0; 1024];
+    let mut length = 0;
     while !response[..length].ends_with(b"\r\n\r\n") {
         match stream.read(&mut response[length..])? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),

@@ -68,9 +68,13 @@ impl Location {
 
 impl Interface {
     fn of(link: &Link) -> Option<Self> {
+        if link.loopback || link.no_arp {
+            return None;
+        }
+
         Some(Self {
             index: link.index,
-            mac: link.mac.filter(|_| !link.loopback && !link.no_arp)?,
+            mac: link.mac?,
         })
     }
 }
@@ -78,11 +82,10 @@ impl Interface {
 impl Links {
     /// The VXLAN link, if the cache can do its encapsulation.
     pub(crate) fn encapsulating(&self) -> Option<Interface> {
-        let (interface, vxlan) = self.underlay.and(self.vxlan.as_ref())?;
-        vxlan
-            .local
-            .is_some_and(|local| local.is_ipv4())
-            .then_some(*interface)
+        match &self.vxlan {
+            Some((interface, vxlan)) if self.underlay.is_some() && vxlan.local?.is_ipv4() => Some(*interface),
+            _ => None,
+        }
     }
 
     pub(crate) fn read(rt: &mut Rtnl, choice: &Choice) -> Result<Self, rt::Error> {
@@ -94,10 +97,12 @@ impl Links {
             Kind::Vxlan(settings) => Some((Interface::of(&link)?, settings.clone())),
             _ => None,
         });
+
         let filters = match underlay {
             Some(underlay) => rt.traffic_filters(underlay.index)?,
             None => Vec::new(),
         };
+
         Ok(Self {
             bridge: rt.link(BRIDGE_NAME)?.as_ref().and_then(Interface::of),
             vxlan,
@@ -132,6 +137,7 @@ impl<'a> Locator<'a> {
         if let Some(known) = self.known.get(&address) {
             return Ok(*known);
         }
+
         let location = match self.read(address) {
             Err(error) if error.is_gone() => None,
             other => other?,
@@ -154,29 +160,39 @@ impl<'a> Locator<'a> {
             underlay,
             ..
         } = self.links;
-        let is = |interface: Option<Interface>, link| interface.is_some_and(|known| known.index == link);
-        if is(*bridge, link) {
+        if bridge.is_some_and(|bridge| bridge.index == link) {
             let Some(port) = self.rt.bridge_port(link, neighbour.mac)? else {
                 return Ok(None);
             };
-            let is_cacheable = neighbour.address == address && self.is_plain_pod_link(port)?;
-            Ok(is_cacheable.then_some(Location::Pod {
+            if neighbour.address != address || !self.is_plain_pod_link(port)? {
+                return Ok(None);
+            }
+            return Ok(Some(Location::Pod {
                 link: port,
                 neighbour,
-            }))
-        } else if is(vxlan.as_ref().map(|(interface, _)| *interface), link) {
+            }));
+        }
+
+        let underlay = underlay.map(|underlay| underlay.index);
+        if vxlan.as_ref().is_some_and(|(vxlan, _)| vxlan.index == link) {
             let Some(peer) = self.rt.tunnel_endpoint(link, neighbour.mac)? else {
                 return Ok(None);
             };
-            let next_hop = self.next_hop(peer)?.filter(|(link, _)| is(*underlay, *link));
-            Ok(Some(Location::Tunnel {
+            let next_hop = match self.next_hop(peer)? {
+                Some((link, next_hop)) if underlay == Some(link) => Some(next_hop),
+                _ => None,
+            };
+            return Ok(Some(Location::Tunnel {
                 neighbour,
                 peer,
-                next_hop: next_hop.map(|(_, neighbour)| neighbour),
-            }))
-        } else {
-            Ok(is(*underlay, link).then_some(Location::Direct { neighbour }))
+                next_hop,
+            }));
         }
+
+        if underlay == Some(link) {
+            return Ok(Some(Location::Direct { neighbour }));
+        }
+        Ok(None)
     }
 
     /// The outgoing link and the resolved next hop of an address.
@@ -192,13 +208,18 @@ impl<'a> Locator<'a> {
 
     /// Whether a link leads into another namespace, without bandwidth limits or filters of other programs.
     fn is_plain_pod_link(&mut self, index: u32) -> Result<bool, rt::Error> {
-        let is_pod = |link: Link| link.kind == Kind::Veth && link.peer_netns.is_some() && link.lower_up;
-        if !self.rt.link_at(index)?.is_some_and(is_pod) {
+        let Some(link) = self.rt.link_at(index)? else {
+            return Ok(false);
+        };
+        if link.kind != Kind::Veth || link.peer_netns.is_none() || !link.lower_up {
             return Ok(false);
         }
-        let (qdiscs, filters) = (self.rt.qdiscs(index)?, self.rt.traffic_filters(index)?);
-        let mut kinds = qdiscs.iter().map(|qdisc| qdisc.kind.as_str());
-        Ok(kinds.all(|kind| ["noqueue", "clsact"].contains(&kind))
+
+        let qdiscs = self.rt.qdiscs(index)?;
+        let filters = self.rt.traffic_filters(index)?;
+        Ok(qdiscs
+            .iter()
+            .all(|qdisc| matches!(qdisc.kind.as_str(), "noqueue" | "clsact"))
             && filters.iter().all(|filter| filter.priority == FILTER_PRIORITY))
     }
 }

@@ -80,7 +80,9 @@ impl Worker {
 
     /// Runs until the other end of `stop` is closed. Calls `report` whenever a failure begins or ends.
     pub(crate) fn run(mut self, stop: &UnixStream, report: impl Fn(Option<String>)) -> Result<()> {
-        let (shared, mut has_failed) = (self.cache.clone(), false);
+        let shared = self.cache.clone();
+        let mut has_failed = false;
+
         while self.wait(stop)? {
             let now = Instant::now();
             let result = shared.with(|cache| {
@@ -88,15 +90,22 @@ impl Worker {
                 if result.is_err() {
                     // What the flows depend on is unknown.
                     cache.remove_where(|_| true);
-                    (self.timers.relocate, self.timers.admit) =
-                        (Some(now + RETRY_DELAY), Some(now + RETRY_DELAY));
+                    self.timers.relocate = Some(now + RETRY_DELAY);
+                    self.timers.admit = Some(now + RETRY_DELAY);
                 }
                 metrics::gauge!("svcnet_fast_path_flows").set(cache.flows().len() as f64);
                 result
             });
+
             match result.unwrap_or(Ok(())) {
-                Err(error) if !std::mem::replace(&mut has_failed, true) => report(Some(format!("{error:#}"))),
-                Ok(()) if self.timers.relocate.is_none() && std::mem::take(&mut has_failed) => report(None),
+                Err(error) if !has_failed => {
+                    has_failed = true;
+                    report(Some(format!("{error:#}")));
+                }
+                Ok(()) if has_failed && self.timers.relocate.is_none() => {
+                    has_failed = false;
+                    report(None);
+                }
                 _ => {}
             }
         }
@@ -112,12 +121,17 @@ impl Worker {
             admit,
         } = self.timers;
         let next = [renew, relocate, restore, admit].into_iter().flatten().min();
-        // `poll` rounds down to milliseconds.
-        let left = next.map(|next| next.saturating_duration_since(Instant::now()) + Duration::from_millis(1));
-        let timeout = left.map_or(Ok(PollTimeout::NONE), PollTimeout::try_from)?;
+        let timeout = match next {
+            Some(next) => {
+                // `poll` rounds down to milliseconds.
+                let left = next.saturating_duration_since(Instant::now()) + Duration::from_millis(1);
+                PollTimeout::try_from(left)?
+            }
+            None => PollTimeout::NONE,
+        };
 
-        let all = [stop.as_fd(), self.changes.as_fd(), self.observations.as_fd()];
-        let mut all = all.map(|descriptor| PollFd::new(descriptor, PollFlags::POLLIN));
+        let mut all = [stop.as_fd(), self.changes.as_fd(), self.observations.as_fd()]
+            .map(|descriptor| PollFd::new(descriptor, PollFlags::POLLIN));
         let count = if admit.is_some() { 2 } else { 3 };
         match poll(&mut all[..count], timeout) {
             Ok(_) | Err(Errno::EINTR) => Ok(all[0].any() != Some(true)),
@@ -126,33 +140,38 @@ impl Worker {
     }
 
     fn step(&mut self, cache: &mut Cache, now: Instant) -> Result<()> {
-        let is_due = |timer: &mut Option<Instant>| timer.take_if(|at| *at <= now).is_some();
         let timers = &mut self.timers;
         let mut has_changed = false;
         for notification in self.changes.drain()? {
             has_changed |= affects_flows(cache, &notification);
         }
+
         if has_changed {
             cache.epoch().advance();
             timers.relocate.get_or_insert(now + RELOCATION_DELAY);
         }
-        if is_due(&mut timers.relocate) {
+        if take_if_due(&mut timers.relocate, now) {
             cache.relocate()?;
         }
 
-        if is_due(&mut timers.admit) || timers.admit.is_none() {
+        if take_if_due(&mut timers.admit, now) || timers.admit.is_none() {
             let batch: Vec<_> = self.observations.by_ref().take(BATCH_MAX).collect();
-            timers.admit = (!batch.is_empty()).then_some(now + BATCH_PAUSE);
+            if !batch.is_empty() {
+                timers.admit = Some(now + BATCH_PAUSE);
+            }
             if cache.admit(&batch)? > 0 && timers.renew.is_none() {
                 timers.renew = Some(now + FIRST_RENEWAL);
             }
         }
 
-        if is_due(&mut timers.renew) {
+        if take_if_due(&mut timers.renew, now) {
             cache.renew()?;
-            timers.renew = (cache.flows().len() > 0).then_some(now + RENEWAL_INTERVAL);
+            if cache.flows().len() > 0 {
+                timers.renew = Some(now + RENEWAL_INTERVAL);
+            }
         }
-        if is_due(&mut timers.restore) {
+
+        if take_if_due(&mut timers.restore, now) {
             cache.restore_timeouts()?;
         }
         if cache.has_returned_connections() {
@@ -166,6 +185,11 @@ impl Drop for Worker {
     fn drop(&mut self) {
         self.cache.set(None);
     }
+}
+
+/// Clears a timer that has expired, and returns whether it had.
+fn take_if_due(timer: &mut Option<Instant>, now: Instant) -> bool {
+    timer.take_if(|at| *at <= now).is_some()
 }
 
 fn affects_flows(cache: &mut Cache, notification: &Notification) -> bool {

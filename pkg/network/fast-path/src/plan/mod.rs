@@ -56,9 +56,15 @@ impl Connection {
 
     /// The tuple with which an observed packet arrived. It leaves with the inverse of the other direction's.
     pub(crate) fn arriving(&self, observed: &Observation) -> Option<Tuple> {
-        let directions = [(self.original, self.reply), (self.reply, self.original)];
-        let mut directions = directions.into_iter().filter(|_| self.is_cacheable);
-        directions.find_map(|(own, other)| (other.inverse() == observed.tuple).then_some(own))
+        if !self.is_cacheable {
+            None
+        } else if self.reply.inverse() == observed.tuple {
+            Some(self.original)
+        } else if self.original.inverse() == observed.tuple {
+            Some(self.reply)
+        } else {
+            None
+        }
     }
 }
 
@@ -70,10 +76,10 @@ pub(crate) fn flow(
     links: &Links,
     encapsulation: Encapsulation,
 ) -> Option<Flow> {
-    let is_pod = |end| matches!(end, Location::Pod { .. });
-    if !is_pod(ends.from) && !is_pod(ends.to) {
+    if !matches!(ends.from, Location::Pod { .. }) && !matches!(ends.to, Location::Pod { .. }) {
         return None;
     }
+
     Some(Flow {
         tuple: connection.arriving(observed)?,
         entrance: entrance(ends.from, links)?,
@@ -87,8 +93,9 @@ pub(crate) fn flow(
 fn entrance(from: Location, links: &Links) -> Option<Entrance> {
     let (link, own, neighbour, tunnel) = match from {
         Location::Pod { link, neighbour } => (link, links.bridge?, neighbour, None),
+        Location::Direct { .. } if links.is_underlay_filtered => return None,
         Location::Direct { neighbour } => {
-            let underlay = links.underlay.filter(|_| !links.is_underlay_filtered)?;
+            let underlay = links.underlay?;
             (underlay.index, underlay, neighbour, None)
         }
         Location::Tunnel {
@@ -106,6 +113,7 @@ fn entrance(from: Location, links: &Links) -> Option<Entrance> {
             (vxlan.index, *vxlan, neighbour, tunnel)
         }
     };
+
     let macs = Macs {
         destination: own.mac,
         source: neighbour.mac,
@@ -113,12 +121,15 @@ fn entrance(from: Location, links: &Links) -> Option<Entrance> {
     Some(Entrance { link, macs, tunnel })
 }
 
-/// The observed packet must have left the way that the kernel's tables specify.
-fn exit(observed: &Observation, to: Location, links: &Links, encapsulation: Encapsulation) -> Option<Exit> {
-    let macs = |own: &Interface, neighbour: Neighbour| Macs {
+fn macs(own: &Interface, neighbour: Neighbour) -> Macs {
+    Macs {
         destination: neighbour.mac,
         source: own.mac,
-    };
+    }
+}
+
+/// The observed packet must have left the way that the kernel's tables specify.
+fn exit(observed: &Observation, to: Location, links: &Links, encapsulation: Encapsulation) -> Option<Exit> {
     let (exit, link, neighbour) = match to {
         Location::Pod { link, neighbour } => (Exit::Pod(link), links.bridge?, neighbour),
         Location::Direct { neighbour } => (Exit::Link, links.underlay?, neighbour),
@@ -129,18 +140,19 @@ fn exit(observed: &Observation, to: Location, links: &Links, encapsulation: Enca
         } => {
             let (vxlan, _) = links.vxlan.as_ref()?;
             // Over IPv6 the outer UDP header needs a checksum, which the cache cannot compute.
-            match next_hop.filter(|_| encapsulation == Encapsulation::ByCache && peer.is_ipv4()) {
-                None => (Exit::Link, *vxlan, neighbour),
-                Some(next_hop) => {
+            match next_hop {
+                Some(next_hop) if encapsulation == Encapsulation::ByCache && peer.is_ipv4() => {
                     let header = &observed.header;
                     if header.tunnel().1 != peer || header.inner_macs() != macs(vxlan, neighbour) {
                         return None;
                     }
                     (Exit::Encapsulated, links.underlay?, next_hop)
                 }
+                _ => (Exit::Link, *vxlan, neighbour),
             }
         }
     };
+
     let is_as_observed = observed.link == link.index
         && observed.header.macs() == macs(&link, neighbour)
         && observed.is_encapsulated == (exit == Exit::Encapsulated);
@@ -151,7 +163,8 @@ fn exit(observed: &Observation, to: Location, links: &Links, encapsulation: Enca
 pub(crate) fn renewal(
     flow: &Flow,
     connection: Option<&Connection>,
-    (before, now): (Usage, Usage),
+    before: Usage,
+    now: Usage,
     idle: Duration,
 ) -> Renewal {
     let arriving = connection.and_then(|connection| connection.arriving(&flow.observed));

@@ -161,7 +161,7 @@ fn a_flow_lasts_as_long_as_its_connection_is_open_unchanged_and_in_use() {
         bytes: 0,
         is_closing,
     };
-    let renew = |connection, now, idle| renewal(&flow, connection, (usage(1, false), now), idle);
+    let renew = |connection, now, idle| renewal(&flow, connection, usage(1, false), now, idle);
     assert_eq!(
         renew(Some(&same), usage(2, false), IDLE_TIMEOUT),
         Renewal::Refresh
