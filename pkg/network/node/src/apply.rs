@@ -29,7 +29,9 @@ pub(crate) async fn apply(
     op: Operation,
     now: Timestamp,
 ) -> Result<Node, kube::Error> {
-    let (name, params) = (&desired.name, PatchParams::default());
+    let name = &desired.name;
+    let params = PatchParams::default();
+
     let metadata = match op {
         Operation::Register => {
             let node = nodes
@@ -39,37 +41,53 @@ pub(crate) async fn apply(
             if node::ready(&node).is_some() {
                 return Ok(node);
             }
+
             let patch = Patch::Strategic(json!({"status": status(desired, now)}));
             return nodes.patch_status(name, &params, &patch).await;
         }
         Operation::Status(_) => {
-            let mut patch = json!({"status": status(desired, now)});
-            // Without this directive, a strategic merge keeps old addresses.
-            if let Some(addresses) = patch["status"]["addresses"].as_array_mut() {
-                addresses.push(json!({"$patch": "replace"}));
-            }
-            if !desired.machine.runs_pods {
-                patch["status"]["daemonEndpoints"] = Value::Null;
-            }
-            return nodes.patch_status(name, &params, &Patch::Strategic(patch)).await;
+            let patch = Patch::Strategic(status_patch(desired, now));
+            return nodes.patch_status(name, &params, &patch).await;
         }
         Operation::Label(labels) => json!({"labels": labels}),
         Operation::HostPorts(ports) => json!({"annotations": {ANNOTATION_HOST_PORTS: ports}}),
         Operation::KubeletCertificate(hash) => json!({"annotations": {ANNOTATION_KUBELET_CERTIFICATE: hash}}),
     };
+
     let patch = Patch::Merge(json!({"metadata": metadata}));
     nodes.patch(name, &params, &patch).await
+}
+
+/// The patch that replaces the status of an existing Node.
+fn status_patch(desired: &DesiredNode, now: Timestamp) -> Value {
+    let mut status = json!(status(desired, now));
+    if let Value::Object(fields) = &mut status {
+        // Without this directive, a strategic merge keeps old addresses.
+        if let Some(Value::Array(addresses)) = fields.get_mut("addresses") {
+            addresses.push(json!({"$patch": "replace"}));
+        }
+        if !desired.machine.runs_pods {
+            fields.insert("daemonEndpoints".to_string(), Value::Null);
+        }
+    }
+
+    json!({"status": status})
 }
 
 /// The Node as it is registered.
 pub(crate) fn object(desired: &DesiredNode, now: Timestamp) -> Node {
     let networks: Vec<String> = desired.pod_networks.iter().map(ToString::to_string).collect();
-    let request = (!networks.is_empty()).then(|| (ANNOTATION_POD_NETWORKS.to_string(), networks.join(",")));
+    let annotations = if networks.is_empty() {
+        None
+    } else {
+        Some([(ANNOTATION_POD_NETWORKS.to_string(), networks.join(","))].into())
+    };
+
     Node {
         metadata: ObjectMeta {
             name: Some(desired.name.clone()),
             labels: Some(desired.labels.clone()),
-            annotations: request.map(|annotation| [annotation].into()),
+            annotations,
             ..ObjectMeta::default()
         },
         spec: None,
@@ -81,7 +99,7 @@ pub(crate) fn object(desired: &DesiredNode, now: Timestamp) -> Node {
 pub(crate) fn status(desired: &DesiredNode, now: Timestamp) -> NodeStatus {
     let machine = &desired.machine;
     let addresses = desired.addresses.iter().map(|(type_, address)| NodeAddress {
-        type_: (*type_).to_string(),
+        type_: type_.as_str().to_string(),
         address: address.clone(),
     });
     let capacity: BTreeMap<String, Quantity> = [
@@ -92,10 +110,12 @@ pub(crate) fn status(desired: &DesiredNode, now: Timestamp) -> NodeStatus {
     .into_iter()
     .map(|(resource, amount)| (resource.to_string(), Quantity(amount)))
     .collect();
+
     let (ready, reason, message) = match &desired.fault {
         None => ("True", "KubeletReady", "svcnet agent is posting ready status"),
         Some(fault) => ("False", "PodNetworkNotReady", fault.as_str()),
     };
+
     NodeStatus {
         capacity: Some(capacity.clone()),
         allocatable: Some(capacity),

@@ -26,6 +26,7 @@ pub async fn wait_for_other_host(client: kube::Client, node: &str, host: HostId,
     let leases = Api::<Lease>::namespaced(client, NAMESPACE_NODE_LEASE);
     let mut guard = CloneGuard::new(host);
     let mut taken = None;
+
     loop {
         let answer = match timeout(FIRST_TIMEOUT, leases.get_opt(node)).await {
             Ok(Ok(Some(lease))) => Answer::Lease(Renewal::of(&lease)),
@@ -46,6 +47,7 @@ pub async fn wait_for_other_host(client: kube::Client, node: &str, host: HostId,
                 taken = Some(found);
             }
         }
+
         sleep(CHECK_INTERVAL).await;
     }
 }
@@ -94,6 +96,7 @@ impl CloneGuard {
                 Owner::Unknown
             }
         };
+
         self.has_rival = owner != Owner::ThisHost;
         owner
     }

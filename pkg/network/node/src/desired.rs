@@ -44,29 +44,48 @@ pub(crate) struct DesiredNode {
     /// The pod CIDRs to request when the Node is registered.
     pub(crate) pod_networks: Vec<IpNet>,
     /// Type and address, in order.
-    pub(crate) addresses: Vec<(&'static str, String)>,
+    pub(crate) addresses: Vec<(AddressType, String)>,
     pub(crate) machine: Machine,
     /// Why this node's pods have no network, according to the agent's probes or because another node has the
     /// same address. The node is then not ready.
     pub(crate) fault: Option<String>,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AddressType {
+    InternalIp,
+    Hostname,
+}
+
+impl AddressType {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::InternalIp => "InternalIP",
+            Self::Hostname => "Hostname",
+        }
+    }
+}
+
 impl DesiredNode {
     pub(crate) fn internal_ips(&self) -> Vec<IpAddr> {
-        let internal = self.addresses.iter().filter(|(type_, _)| *type_ == "InternalIP");
-        internal.filter_map(|(_, address)| address.parse().ok()).collect()
+        self.addresses
+            .iter()
+            .filter(|(type_, _)| *type_ == AddressType::InternalIp)
+            .filter_map(|(_, address)| address.parse().ok())
+            .collect()
     }
 }
 
 pub(crate) fn desired(name: &str, addresses: &[IpAddr], machine: &Machine) -> DesiredNode {
     let internal = addresses
         .iter()
-        .map(|address| ("InternalIP", address.to_string()));
+        .map(|address| (AddressType::InternalIp, address.to_string()));
     let labels = [
         ("kubernetes.io/hostname", name),
         ("kubernetes.io/os", "linux"),
         ("kubernetes.io/arch", &machine.architecture),
     ];
+
     DesiredNode {
         name: name.to_string(),
         labels: labels
@@ -75,7 +94,9 @@ pub(crate) fn desired(name: &str, addresses: &[IpAddr], machine: &Machine) -> De
         host_ports: None,
         kubelet_certificate: None,
         pod_networks: Vec::new(),
-        addresses: internal.chain([("Hostname", name.to_string())]).collect(),
+        addresses: internal
+            .chain([(AddressType::Hostname, name.to_string())])
+            .collect(),
         machine: machine.clone(),
         fault: None,
     }
@@ -84,7 +105,10 @@ pub(crate) fn desired(name: &str, addresses: &[IpAddr], machine: &Machine) -> De
 /// The message of the Node's condition `PodNetworkReady` while that is false.
 pub(crate) fn fault(node: &Node) -> Option<String> {
     let network = node::condition(node, CONDITION_POD_NETWORK)?;
-    (network.status == "False").then(|| network.message.clone().unwrap_or_default())
+    if network.status != "False" {
+        return None;
+    }
+    Some(network.message.clone().unwrap_or_default())
 }
 
 /// Whether a kubelet manages the Node, and not this agent.
@@ -96,20 +120,14 @@ pub(crate) fn is_managed_by_kubelet(node: &Node) -> bool {
 impl Machine {
     /// The machine that this process runs on. Unreadable fields stay empty: they are only informative.
     pub fn this() -> Self {
-        let read = |path: &str| {
-            std::fs::read_to_string(path)
-                .unwrap_or_default()
-                .trim()
-                .to_string()
-        };
         Self {
-            kernel_version: read("/proc/sys/kernel/osrelease"),
-            os_image: pretty_name(&read("/etc/os-release")).unwrap_or_else(|| "Linux".to_string()),
+            kernel_version: read_trimmed("/proc/sys/kernel/osrelease"),
+            os_image: pretty_name(&read_trimmed("/etc/os-release")).unwrap_or_else(|| "Linux".to_string()),
             architecture: go_architecture(std::env::consts::ARCH).to_string(),
-            machine_id: read("/etc/machine-id"),
-            boot_id: read("/proc/sys/kernel/random/boot_id"),
+            machine_id: read_trimmed("/etc/machine-id"),
+            boot_id: read_trimmed("/proc/sys/kernel/random/boot_id"),
             cpus: std::thread::available_parallelism().map_or(1, usize::from),
-            memory_kib: memory_kib(&read("/proc/meminfo")).unwrap_or_default(),
+            memory_kib: memory_kib(&read_trimmed("/proc/meminfo")).unwrap_or_default(),
             runs_pods: false,
         }
     }
@@ -121,6 +139,13 @@ impl Machine {
             KUBELET_VERSION
         }
     }
+}
+
+fn read_trimmed(path: &str) -> String {
+    std::fs::read_to_string(path)
+        .unwrap_or_default()
+        .trim()
+        .to_string()
 }
 
 fn memory_kib(meminfo: &str) -> Option<u64> {
@@ -171,7 +196,7 @@ mod tests {
         let addresses: Vec<String> = node
             .addresses
             .iter()
-            .map(|(kind, a)| format!("{kind} {a}"))
+            .map(|(kind, a)| format!("{} {a}", kind.as_str()))
             .collect();
         assert_eq!(
             addresses,

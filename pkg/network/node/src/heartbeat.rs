@@ -52,7 +52,8 @@ pub(crate) async fn run(
     client: kube::Client,
     node: &str,
     host: HostId,
-    (owner, kubelet): (&watch::Sender<Owner>, &watch::Receiver<bool>),
+    owner: &watch::Sender<Owner>,
+    kubelet: &watch::Receiver<bool>,
     renewals: LeaseRenewals,
     overlap: Overlap,
 ) {
@@ -66,12 +67,14 @@ pub(crate) async fn run(
     let mut failures = Backoff::default();
     let mut is_handed_over = false;
     let mut ticks = svcnet_runtime::ticks::every(RENEW_INTERVAL);
+
     loop {
         ticks.tick().await;
         let has_kubelet = *kubelet.borrow();
         if has_kubelet && is_handed_over {
             continue;
         }
+
         let beat = async {
             if has_kubelet {
                 heartbeat.hand_over().await
@@ -80,16 +83,19 @@ pub(crate) async fn run(
             }
         };
         let beat = timeout(RENEW_TIMEOUT, beat).await;
-        is_handed_over = has_kubelet && matches!(beat, Ok(Ok(_)));
-        match beat {
-            _ if has_kubelet => renewals.handed_over(),
-            Ok(Ok(_)) => renewals.renewed(),
-            _ => {}
+        let has_succeeded = matches!(beat, Ok(Ok(_)));
+        is_handed_over = has_kubelet && has_succeeded;
+
+        if has_kubelet {
+            renewals.handed_over();
+        } else if has_succeeded {
+            renewals.renewed();
         }
-        heartbeat.overlap.note_renewal(matches!(beat, Ok(Ok(_))));
+        heartbeat.overlap.note_renewal(has_succeeded);
         if has_kubelet {
             heartbeat.overlap.end();
         }
+
         let (found, failure) = match beat {
             Ok(Ok(found)) => (Some(found), None),
             // A server without Leases: other hosts cannot be detected, and the Node is registered anyway.
@@ -99,6 +105,7 @@ pub(crate) async fn run(
             Ok(Err(error)) => (None, Some(reason(&error))),
             Err(_elapsed) => (None, Some("the server did not respond in time".to_string())),
         };
+
         let result = if failure.is_none() { "ok" } else { "failed" };
         metrics::counter!("svcnet_node_lease_renewals_total", "result" => result).increment(1);
         match failure {
@@ -106,7 +113,10 @@ pub(crate) async fn run(
             None => {}
             Some(reason) => _ = failures.failed("cannot renew the node's Lease, retrying", &reason),
         }
-        if let Some(found) = found.filter(|found| *found != *owner.borrow()) {
+
+        if let Some(found) = found
+            && found != *owner.borrow()
+        {
             owner.send_replace(found);
         }
     }
@@ -127,10 +137,12 @@ impl Heartbeat<'_> {
                 Err(error) => return Err(error),
             }
         }
+
         let Some(lease) = self.leases.get_opt(self.node).await? else {
             self.create().await?;
             return Ok(Owner::ThisHost);
         };
+
         let owner = self
             .ownership
             .owner(Renewal::of(&lease), Instant::now(), LEASE_DURATION);
@@ -150,10 +162,10 @@ impl Heartbeat<'_> {
             .patch(self.node, &PatchParams::default(), &patch)
             .await
         {
-            Err(kube::Error::Api(status)) if status.code == 404 => {}
-            patched => _ = patched?,
+            Ok(_) => Ok(Owner::ThisHost),
+            Err(kube::Error::Api(status)) if status.code == 404 => Ok(Owner::ThisHost),
+            Err(error) => Err(error),
         }
-        Ok(Owner::ThisHost)
     }
 
     async fn renew(&mut self, version: &str) -> Result<(), kube::Error> {
@@ -168,6 +180,7 @@ impl Heartbeat<'_> {
                 "renewTime": MicroTime(Timestamp::now()),
             },
         }));
+
         let params = PatchParams::default();
         let lease = self.leases.patch(self.node, &params, &patch).await?;
         self.version = lease.metadata.resource_version;
@@ -190,6 +203,7 @@ impl Heartbeat<'_> {
                 ..LeaseSpec::default()
             }),
         };
+
         let lease = self.leases.create(&PostParams::default(), &lease).await?;
         self.version = lease.metadata.resource_version;
         Ok(())

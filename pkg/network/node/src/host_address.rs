@@ -12,7 +12,6 @@ use kube::api::ListParams;
 use svcnet_api::read::endpoint_slice;
 use svcnet_api::types::NodeIps;
 use svcnet_api::wellknown::{LABEL_SERVICE_NAME, OWN_LINKS};
-use svcnet_netlink::link::Link;
 use svcnet_netlink::rt::Shared;
 use svcnet_netlink::underlay::{self, Choice};
 use svcnet_netlink::{Rtnl, rt};
@@ -29,19 +28,19 @@ pub async fn node_ips(start: &Component, given: Option<NodeIps>, choice: &Choice
     if let Some(ips) = given {
         return ips;
     }
-    let find = async || {
-        let mut rt = Rtnl::shared().map_err(|error| error.to_string())?;
-        match underlay::find(&mut rt, choice, &OWN_LINKS).await {
-            Ok(Ok(underlay)) => Ok(underlay.address.into()),
-            Ok(Err(none)) => Err(none.to_string()),
-            Err(error) => Err(error.to_string()),
-        }
-    };
+
     keep_trying(
         "waiting for this node's address (--node-ip)",
         start,
         backoff(),
-        find,
+        async || {
+            let mut rt = Rtnl::shared().map_err(|error| error.to_string())?;
+            match underlay::find(&mut rt, choice, &OWN_LINKS).await {
+                Ok(Ok(underlay)) => Ok(underlay.address.into()),
+                Ok(Err(none)) => Err(none.to_string()),
+                Err(error) => Err(error.to_string()),
+            }
+        },
     )
     .await
 }
@@ -52,12 +51,19 @@ pub async fn node_ips(start: &Component, given: Option<NodeIps>, choice: &Choice
 /// Every node must reach that address, so all nodes reach its network. The link of the default route may
 /// reach only the Internet: every VirtualBox machine of Vagrant has 10.0.2.15 there.
 pub async fn server_on_another_link(client: &kube::Client, own: IpAddr) -> Option<IpAddr> {
-    let slices = Api::<EndpointSlice>::namespaced(client.clone(), "default");
-    let servers = ListParams::default().labels(&format!("{LABEL_SERVICE_NAME}=kubernetes"));
-    let slices = tokio::time::timeout(API_TIMEOUT, slices.list_leniently(&servers)).await;
-    let slices = slices.ok()?.ok()?.items;
-    let endpoints = slices.iter().flat_map(endpoint_slice::endpoints);
-    let servers: Vec<IpAddr> = endpoints.flat_map(|endpoint| endpoint.addresses()).collect();
+    let api = Api::<EndpointSlice>::namespaced(client.clone(), "default");
+    let params = ListParams::default().labels(&format!("{LABEL_SERVICE_NAME}=kubernetes"));
+    let slices = tokio::time::timeout(API_TIMEOUT, api.list_leniently(&params))
+        .await
+        .ok()?
+        .ok()?;
+    let servers: Vec<IpAddr> = slices
+        .items
+        .iter()
+        .flat_map(endpoint_slice::endpoints)
+        .flat_map(|endpoint| endpoint.addresses())
+        .collect();
+
     let mut rt = Rtnl::shared().ok()?;
     for server in servers {
         if is_on_another_link(&mut rt, server, own).await.unwrap_or(false) {
@@ -71,25 +77,32 @@ async fn is_on_another_link(rt: &mut Rtnl<Shared>, server: IpAddr, own: IpAddr) 
     let Some(route) = rt.route_to(server).await?.filter(|route| route.gateway.is_none()) else {
         return Ok(false);
     };
+
     let addresses = rt.addresses(None).await?;
     let is_elsewhere = !addresses
         .iter()
         .any(|address| address.net.addr() == own && address.link == route.link);
     let link = rt.link_at(route.link).await?;
-    let leads_out = |link: Link| !link.loopback && !OWN_LINKS.contains(&link.name.as_str());
-    Ok(is_elsewhere && link.is_some_and(leads_out))
+    let is_uplink = link.is_some_and(|link| !link.loopback && !OWN_LINKS.contains(&link.name.as_str()));
+    Ok(is_elsewhere && is_uplink)
 }
 
 /// Waits until this host has all of these addresses, so that it can listen on them.
 pub async fn has_addresses(start: &Component, addresses: &[IpAddr]) {
-    let find = async || {
-        let missing = addresses.iter().find(|address| {
-            let tried = TcpListener::bind((**address, 0));
-            tried.is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
-        });
-        missing.map_or(Ok(()), |address| Err(format!("no interface has {address}")))
-    };
-    keep_trying("waiting for an address to listen on", start, backoff(), find).await;
+    keep_trying(
+        "waiting for an address to listen on",
+        start,
+        backoff(),
+        async || match addresses.iter().find(|address| is_missing(**address)) {
+            Some(address) => Err(format!("no interface has {address}")),
+            None => Ok(()),
+        },
+    )
+    .await;
+}
+
+fn is_missing(address: IpAddr) -> bool {
+    TcpListener::bind((address, 0)).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
 }
 
 fn backoff() -> Backoff {

@@ -20,6 +20,8 @@ use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::{Change, Context, NodePart, Scope, one_node};
 use tokio::sync::{mpsc, watch};
 
+use crate::plan::annotation;
+
 /// The link on which svcnet's proxy and kube-proxy put the addresses of Services in IPVS mode.
 const IPVS_LINK: &str = "kube-ipvs0";
 /// Bounds the rate of dumps and of writes.
@@ -130,7 +132,9 @@ impl Scan {
         // Read last, so that the links of all those addresses are known.
         let mut cluster_links = Vec::new();
         for name in OWN_LINKS.into_iter().chain([IPVS_LINK]) {
-            cluster_links.extend(rtnl.link(name).await?.map(|link| link.index));
+            if let Some(link) = rtnl.link(name).await? {
+                cluster_links.push(link.index);
+            }
         }
 
         let present = all
@@ -141,6 +145,7 @@ impl Scan {
             .filter(|address| is_relevant(address, &cluster_links))
             .map(|address| address.net.addr())
             .filter(|address| !cluster_dns.contains(address));
+
         Ok(Self {
             present: present.collect(),
             own: own.collect(),
@@ -168,11 +173,11 @@ fn is_relevant(address: &Address, cluster_links: &[u32]) -> bool {
 
 impl Listed {
     fn of(node: &Node) -> Self {
-        let annotations = node.metadata.annotations.as_ref();
-        let annotation = annotations.and_then(|all| all.get(ANNOTATION_HOST_ADDRESSES));
         Self {
             in_status: node::addresses(node).collect(),
-            annotation: annotation.cloned().unwrap_or_default(),
+            annotation: annotation(node, ANNOTATION_HOST_ADDRESSES)
+                .unwrap_or_default()
+                .to_string(),
         }
     }
 }

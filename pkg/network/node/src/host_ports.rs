@@ -2,6 +2,7 @@
 //! for them. The Node lists them in an annotation, so that the node port allocator avoids them.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use svcnet_netlink::listeners::{self, Listener, Protocol};
 use svcnet_ports::{Holder, Ledger};
@@ -45,15 +46,16 @@ fn text(
     ephemeral: Option<(u16, u16)>,
     recorded: &BTreeSet<u16>,
 ) -> String {
-    let is_transient = |l: &Listener| {
-        l.protocol == Protocol::Udp && ephemeral.is_some_and(|(first, last)| (first..=last).contains(&l.port))
-    };
-    // The kernel's own sockets (VXLAN) have no inode.
-    let is_foreign = |l: &Listener| l.inode != 0 && !own.contains(&l.inode);
-    let taken = listeners
-        .iter()
-        .filter(|l| l.port >= PORT_MIN && is_foreign(l) && !is_transient(l));
-    let mut ports: BTreeSet<u16> = taken.map(|l| l.port).collect();
+    let mut ports = BTreeSet::new();
+    for listener in listeners {
+        let is_transient = listener.protocol == Protocol::Udp
+            && ephemeral.is_some_and(|(first, last)| (first..=last).contains(&listener.port));
+        // The kernel's own sockets (VXLAN) have no inode.
+        let is_foreign = listener.inode != 0 && !own.contains(&listener.inode);
+        if listener.port >= PORT_MIN && is_foreign && !is_transient {
+            ports.insert(listener.port);
+        }
+    }
 
     // Tenants can hold many ports, which must not crowd out those of programs.
     for port in recorded.range(NODE_PORTS).chain(recorded.range(PORT_MIN..)) {
@@ -61,17 +63,29 @@ fn text(
             ports.insert(*port);
         }
     }
+
     let ports: Vec<String> = ports.into_iter().take(PORTS_MAX).map(|p| p.to_string()).collect();
     ports.join(",")
 }
 
 /// The inodes of this process's sockets, since it listens for Services itself (relays, health checks).
 fn own_sockets() -> BTreeSet<u32> {
-    let files = std::fs::read_dir("/proc/self/fd").into_iter().flatten();
-    let inode = |target: &str| target.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok();
+    let Ok(files) = std::fs::read_dir("/proc/self/fd") else {
+        return BTreeSet::new();
+    };
     files
-        .filter_map(|file| inode(std::fs::read_link(file.ok()?.path()).ok()?.to_str()?))
+        .filter_map(|file| socket_inode(&file.ok()?.path()))
         .collect()
+}
+
+fn socket_inode(descriptor: &Path) -> Option<u32> {
+    let target = std::fs::read_link(descriptor).ok()?;
+    target
+        .to_str()?
+        .strip_prefix("socket:[")?
+        .strip_suffix(']')?
+        .parse()
+        .ok()
 }
 
 fn ephemeral(text: &str) -> Option<(u16, u16)> {

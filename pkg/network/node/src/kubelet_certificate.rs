@@ -30,6 +30,7 @@ impl KubeletCertificate {
         {
             return Some(hash.clone());
         }
+
         let kubelet = SocketAddr::new(address?, kubelet_port(node));
         let hash = timeout(READ_MAX, any_certificate::hash_of_server(kubelet)).await;
         match hash {
@@ -39,6 +40,7 @@ impl KubeletCertificate {
             }
             Err(_) => tracing::debug!(dst.addr = %kubelet, "the kubelet does not respond"),
         }
+
         self.read.as_ref().map(|(_, hash)| hash.clone())
     }
 }

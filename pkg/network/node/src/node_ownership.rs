@@ -31,6 +31,11 @@ impl Renewal {
             time: lease.spec.as_ref().and_then(|spec| spec.renew_time.clone()),
         }
     }
+
+    /// The host that has signed the Lease, unless that is `own`.
+    fn other_host(&self, own: &HostId) -> Option<HostId> {
+        self.host.clone().filter(|host| !host.is_same_host(own))
+    }
 }
 
 /// The host that owns the node.
@@ -78,11 +83,9 @@ impl NodeOwnership {
 
     /// Determines the owner from a Lease that this host has not just renewed.
     pub(crate) fn owner(&mut self, lease: Renewal, now: Instant, lease_duration: Duration) -> Owner {
-        let host = &self.host;
-        let other = |lease: &Renewal| lease.host.clone().filter(|other| !other.is_same_host(host));
         match &mut self.competitor {
             None => {
-                if other(&lease).is_none() && self.foreign_writes < FOREIGN_WRITES_MAX {
+                if lease.other_host(&self.host).is_none() && self.foreign_writes < FOREIGN_WRITES_MAX {
                     return Owner::ThisHost;
                 }
                 self.competitor = Some(CompetingHost {
@@ -105,8 +108,11 @@ impl NodeOwnership {
             }
             Some(_) => {}
         }
+
         match &self.competitor {
-            Some(competitor) if competitor.is_running => Owner::Other(other(&competitor.lease)),
+            Some(competitor) if competitor.is_running => {
+                Owner::Other(competitor.lease.other_host(&self.host))
+            }
             _ => Owner::Unknown,
         }
     }

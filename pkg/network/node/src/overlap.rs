@@ -15,12 +15,12 @@ pub(crate) enum Overlap {
 
 impl Overlap {
     pub(crate) fn at_start(handover: Option<&Handover>) -> Self {
-        match handover.filter(|handover| handover.has_predecessor()) {
-            Some(handover) => Self::WithPredecessor {
+        match handover {
+            Some(handover) if handover.has_predecessor() => Self::WithPredecessor {
                 handover: handover.clone(),
                 renewals: 0,
             },
-            None => Self::None,
+            _ => Self::None,
         }
     }
 

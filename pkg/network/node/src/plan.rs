@@ -8,9 +8,6 @@ use svcnet_api::wellknown::{ANNOTATION_HOST_PORTS, ANNOTATION_KUBELET_CERTIFICAT
 
 use crate::desired::{DesiredNode, is_managed_by_kubelet};
 
-/// A part of [`Operation::Status`].
-const ADDRESSES: &str = "addresses";
-
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Operation {
     Register,
@@ -21,7 +18,14 @@ pub(crate) enum Operation {
     /// Annotate the hash of the kubelet's certificate.
     KubeletCertificate(String),
     /// Write the status; the listed parts are out of date.
-    Status(Vec<&'static str>),
+    Status(Vec<StatusPart>),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StatusPart {
+    Addresses,
+    Machine,
+    Ready,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -32,8 +36,18 @@ impl Operation {
     pub(crate) fn is_essential(&self) -> bool {
         match self {
             Self::Register => true,
-            Self::Status(parts) => parts.contains(&ADDRESSES),
+            Self::Status(parts) => parts.contains(&StatusPart::Addresses),
             Self::Label(_) | Self::HostPorts(_) | Self::KubeletCertificate(_) => false,
+        }
+    }
+}
+
+impl StatusPart {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Addresses => "addresses",
+            Self::Machine => "machine",
+            Self::Ready => "ready",
         }
     }
 }
@@ -55,7 +69,10 @@ impl fmt::Display for Operation {
             }
             Self::HostPorts(ports) => write!(f, "annotate host ports {}", ports.as_deref().unwrap_or("none")),
             Self::KubeletCertificate(hash) => write!(f, "annotate the kubelet's certificate {hash}"),
-            Self::Status(parts) => write!(f, "write status {}", parts.join(",")),
+            Self::Status(parts) => {
+                let names: Vec<&str> = parts.iter().map(|part| part.as_str()).collect();
+                write!(f, "write status {}", names.join(","))
+            }
         }
     }
 }
@@ -71,58 +88,78 @@ pub(crate) fn plan(desired: &DesiredNode, observed: Option<&Node>) -> Plan {
     let Some(node) = observed else {
         return Plan(vec![Operation::Register]);
     };
+
     let mut ops = Vec::new();
-    ops.extend(host_ports(desired, node));
+    if let Some(op) = host_ports(desired, node) {
+        ops.push(op);
+    }
     if is_managed_by_kubelet(node) {
-        ops.extend(kubelet_certificate(desired, node));
+        if let Some(op) = kubelet_certificate(desired, node) {
+            ops.push(op);
+        }
         return Plan(ops);
     }
+
     let labels = node.metadata.labels.as_ref();
     let mut missing = desired.labels.clone();
     missing.retain(|label, value| labels.and_then(|labels| labels.get(label)) != Some(value));
     if !missing.is_empty() {
         ops.push(Operation::Label(missing));
     }
+
     let nothing = NodeStatus::default();
     let status = node.status.as_ref().unwrap_or(&nothing);
-    let parts = [
-        (ADDRESSES, has_addresses(desired, status)),
-        ("machine", has_machine(desired, status)),
-        ("ready", has_readiness(desired, status)),
-    ];
-    let wrong = parts.into_iter().filter(|(_, is_right)| !is_right);
-    let wrong: Vec<&str> = wrong.map(|(part, _)| part).collect();
-    if !wrong.is_empty() {
-        ops.push(Operation::Status(wrong));
+    let mut outdated = Vec::new();
+    if !has_addresses(desired, status) {
+        outdated.push(StatusPart::Addresses);
     }
+    if !has_machine(desired, status) {
+        outdated.push(StatusPart::Machine);
+    }
+    if !has_readiness(desired, status) {
+        outdated.push(StatusPart::Ready);
+    }
+    if !outdated.is_empty() {
+        ops.push(Operation::Status(outdated));
+    }
+
     Plan(ops)
 }
 
 fn host_ports(desired: &DesiredNode, node: &Node) -> Option<Operation> {
-    let annotations = node.metadata.annotations.as_ref();
-    let annotated = annotations.and_then(|all| all.get(ANNOTATION_HOST_PORTS));
-    let annotated = annotated.map_or("", String::as_str);
-    let ports = desired
-        .host_ports
-        .as_deref()
-        .filter(|ports| *ports != annotated)?;
-    Some(Operation::HostPorts(
-        (!ports.is_empty()).then(|| ports.to_string()),
-    ))
+    let ports = desired.host_ports.as_deref()?;
+    if ports == annotation(node, ANNOTATION_HOST_PORTS).unwrap_or_default() {
+        None
+    } else if ports.is_empty() {
+        Some(Operation::HostPorts(None))
+    } else {
+        Some(Operation::HostPorts(Some(ports.to_string())))
+    }
 }
 
 fn kubelet_certificate(desired: &DesiredNode, node: &Node) -> Option<Operation> {
-    let annotations = node.metadata.annotations.as_ref();
-    let annotated = annotations.and_then(|all| all.get(ANNOTATION_KUBELET_CERTIFICATE));
-    let hash = desired.kubelet_certificate.as_ref();
-    let hash = hash.filter(|hash| Some(*hash) != annotated)?;
-    Some(Operation::KubeletCertificate(hash.clone()))
+    let hash = desired.kubelet_certificate.as_deref()?;
+    if annotation(node, ANNOTATION_KUBELET_CERTIFICATE) == Some(hash) {
+        return None;
+    }
+    Some(Operation::KubeletCertificate(hash.to_string()))
+}
+
+pub(crate) fn annotation<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
+    node.metadata.annotations.as_ref()?.get(key).map(String::as_str)
 }
 
 fn has_addresses(desired: &DesiredNode, status: &NodeStatus) -> bool {
-    let addresses = status.addresses.iter().flatten();
-    let desired = desired.addresses.iter().map(|(type_, address)| (*type_, address));
-    desired.eq(addresses.map(|address| (address.type_.as_str(), &address.address)))
+    let observed = status
+        .addresses
+        .iter()
+        .flatten()
+        .map(|address| (address.type_.as_str(), &address.address));
+    desired
+        .addresses
+        .iter()
+        .map(|(type_, address)| (type_.as_str(), address))
+        .eq(observed)
 }
 
 fn has_machine(desired: &DesiredNode, status: &NodeStatus) -> bool {
@@ -139,8 +176,11 @@ fn has_machine(desired: &DesiredNode, status: &NodeStatus) -> bool {
 /// If a controller has set the condition to Unknown, it also restores the condition when the Lease is
 /// renewed. If this role wrote it too, both could keep overwriting each other while renewals fail.
 fn has_readiness(desired: &DesiredNode, status: &NodeStatus) -> bool {
-    let mut conditions = status.conditions.iter().flatten();
-    let ready = conditions.find(|condition| condition.type_ == "Ready");
+    let ready = status
+        .conditions
+        .iter()
+        .flatten()
+        .find(|condition| condition.type_ == "Ready");
     ready.is_some_and(|condition| match condition.status.as_str() {
         "True" => desired.fault.is_none(),
         "False" => desired.fault.is_some() && condition.message == desired.fault,

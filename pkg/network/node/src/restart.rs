@@ -24,14 +24,16 @@ pub(crate) fn hand_over(
     handover.offer(&[]);
 
     let renew = async move {
-        let (owner, no_kubelet) = (watch::Sender::new(Owner::ThisHost), watch::channel(false).1);
+        let owner = watch::Sender::new(Owner::ThisHost);
+        let (_, no_kubelet) = watch::channel(false);
         match connect::client(&kubeconfig).await {
             Ok(client) => {
                 heartbeat::run(
                     client,
                     &node,
                     host,
-                    (&owner, &no_kubelet),
+                    &owner,
+                    &no_kubelet,
                     LeaseRenewals::default(),
                     Overlap::WithSuccessor,
                 )
@@ -43,6 +45,7 @@ pub(crate) fn hand_over(
             ),
         }
     };
+
     let part = handover.clone();
     let until_released = async move {
         tokio::select! {

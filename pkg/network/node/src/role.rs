@@ -73,6 +73,7 @@ impl NodeRole {
         if config.node_ips.is_empty() {
             anyhow::bail!("node {name} has no address to register: set --node-ip");
         }
+
         let follow = config.follow.map(|choice| Follow::new(choice, &OWN_LINKS));
         let owner = watch::Sender::new(Owner::Unknown);
         let kubelet = watch::Sender::new(false);
@@ -82,6 +83,7 @@ impl NodeRole {
         };
         let component = context.health.component("node");
         component.tell(&facts);
+
         Ok(Self {
             context: context.clone(),
             host: HostId::this(config.node_ips.first().copied()),
@@ -140,17 +142,20 @@ impl NodeRole {
         } = self.context;
         let component = self.registration.component.clone();
         let mut owner = self.owner.subscribe();
+
         let heartbeat = async {
             heartbeat::run(
                 client,
                 &node_name,
                 self.host.clone(),
-                (&self.owner, &self.kubelet),
+                &self.owner,
+                &self.kubelet,
                 informers.lease_renewals(),
                 Overlap::at_start(self.handover.as_ref().map(|(handover, _)| handover)),
             )
             .await;
         };
+
         let work = async {
             tokio::join!(
                 shutdown.run_until_cancelled(heartbeat),
@@ -167,7 +172,8 @@ impl NodeRole {
         }
 
         // A kubelet renews the Lease by itself.
-        if let Some((handover, kubeconfig)) = self.handover.filter(|_| !*self.kubelet.borrow()) {
+        let has_kubelet = *self.kubelet.borrow();
+        if !has_kubelet && let Some((handover, kubeconfig)) = self.handover {
             restart::hand_over(&handover, kubeconfig, node_name, self.host)?;
         }
         Ok(())
@@ -231,15 +237,20 @@ impl Reconciler for Registration {
             let taken = NameTaken::new(&self.desired.name, host.as_ref());
             return Err(SyncError::Failed(taken.to_string()));
         }
+
         if self.node.is_none() {
             self.desired.pod_networks = (self.pod_networks)();
         }
+
         let address = self.desired.internal_ips().first().copied();
         self.desired.kubelet_certificate = self.certificate.hash(self.node.as_deref(), address).await;
         // A new Node must not be ready even briefly, so this does not wait for the condition.
         self.taken = self.taken_address();
-        let taken = self.taken.clone();
-        self.desired.fault = taken.or_else(|| self.node.as_deref().and_then(fault));
+        self.desired.fault = self
+            .taken
+            .clone()
+            .or_else(|| self.node.as_deref().and_then(fault));
+
         let plan = plan(&self.desired, self.node.as_deref());
         if owner == Owner::Unknown && !plan.0.is_empty() {
             // A node that starts from its cache is ready, although its boot ID or its ports have changed.
@@ -333,30 +344,33 @@ impl Registration {
     fn taken_address(&self) -> Option<String> {
         let node = &self.desired.name;
         let shared = self.holders.shared_with(node, &self.desired.internal_ips())?;
-        shared.is_taken_from(node).then(|| shared.to_string())
+        if !shared.is_taken_from(node) {
+            return None;
+        }
+        Some(shared.to_string())
+    }
+
+    fn is_own(&self, node: &Node) -> bool {
+        node.metadata.name.as_ref() == Some(&self.desired.name)
     }
 
     fn take(&mut self, change: Change<Node>) -> Trigger {
-        let is_own = |node: &Arc<Node>| node.metadata.name.as_ref() == Some(&self.desired.name);
         self.holders.take(&change);
         self.node = match change {
             Change::Reset(nodes) => {
                 self.is_listed = true;
-                nodes.into_iter().find(is_own)
+                nodes.into_iter().find(|node| self.is_own(node))
             }
-            Change::Apply(node) if is_own(&node) => Some(node),
-            Change::Delete(node) if is_own(&node) => None,
-            Change::Apply(_) | Change::Delete(_) => {
-                let taken = self.taken_address();
-                let has_changed = self.taken != taken;
-                return if has_changed {
-                    Trigger::Sync
-                } else {
-                    Trigger::Nothing
-                };
+            Change::Apply(node) if self.is_own(&node) => Some(node),
+            Change::Delete(node) if self.is_own(&node) => None,
+            Change::Apply(_) | Change::Delete(_) if self.taken != self.taken_address() => {
+                return Trigger::Sync;
             }
+            Change::Apply(_) | Change::Delete(_) => return Trigger::Nothing,
         };
+
         self.publish_facts();
+
         let kubelet = self.node.as_deref().is_some_and(is_managed_by_kubelet);
         if self
             .kubelet

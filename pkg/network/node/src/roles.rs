@@ -9,6 +9,8 @@ use svcnet_api::wellknown::ANNOTATION_ROLES;
 use svcnet_runtime::{Change, Context, NodePart, Scope, one_node};
 use tokio::sync::{mpsc, watch};
 
+use crate::plan::annotation;
+
 /// Maintains the annotation `svcnet.io/roles` on this machine's Node.
 pub struct RolesNote {
     context: Context,
@@ -52,23 +54,33 @@ impl RolesNote {
             desired,
             observed,
         };
-        let (client, node, yields) = (&self.context.client, &self.context.node_name, self.yields);
-        let keep = part.keep(client.clone(), node, |roles: &String, noted: &Option<String>| {
-            let is_missing = noted.as_ref().is_none_or(|noted| noted != roles && !yields);
-            is_missing.then(|| json!({ "metadata": { "annotations": { ANNOTATION_ROLES: roles } } }))
-        });
+
+        let node = &self.context.node_name;
+        let yields = self.yields;
+        let keep = part.keep(
+            self.context.client.clone(),
+            node,
+            |roles: &String, noted: &Option<String>| {
+                if noted.as_ref().is_some_and(|noted| noted == roles || yields) {
+                    return None;
+                }
+                Some(json!({ "metadata": { "annotations": { ANNOTATION_ROLES: roles } } }))
+            },
+        );
+
         let follow = async {
             while let Some(change) = self.changes.recv().await {
                 if let Some(node) = one_node(&change, node) {
-                    noted.send_replace(node.map(annotation));
+                    noted.send_replace(node.map(noted_roles));
                 }
             }
         };
+
         tokio::join!(keep, follow);
         std::future::pending().await
     }
 }
 
-fn annotation(node: &Node) -> Option<String> {
-    node.metadata.annotations.as_ref()?.get(ANNOTATION_ROLES).cloned()
+fn noted_roles(node: &Node) -> Option<String> {
+    annotation(node, ANNOTATION_ROLES).map(str::to_string)
 }

@@ -39,6 +39,7 @@ impl ServerLabel {
             ..
         } = &self.context;
         let (is_missing, observed) = watch::channel(false);
+
         // Run this separately from the writes, so that a hung write does not block the shared watch.
         let follow = async {
             while let Some(change) = self.changes.recv().await {

@@ -32,12 +32,17 @@ impl Certificate {
     /// `None` unless the PEM contains a certificate and a key.
     pub(super) fn parse(pair: &[u8]) -> Option<Self> {
         let blocks: Vec<Pem> = Pem::iter_from_buffer(pair).collect::<Result<_, _>>().ok()?;
-        blocks.iter().find(|block| block.label.contains("PRIVATE"))?;
+        if !blocks.iter().any(|block| block.label.contains("PRIVATE")) {
+            return None;
+        }
         let block = blocks.iter().find(|block| block.label == "CERTIFICATE")?;
         let parsed = block.parse_x509().ok()?;
 
-        let subject = parsed.subject().iter_common_name().next();
-        let subject = subject.and_then(|name| name.as_str().ok());
+        let subject = parsed
+            .subject()
+            .iter_common_name()
+            .next()
+            .and_then(|name| name.as_str().ok());
         let extension = parsed.subject_alternative_name().ok()?;
         let names = extension.iter().flat_map(|it| &it.value.general_names);
         Some(Self {
@@ -59,18 +64,20 @@ impl Certificate {
 
     /// A kubelet names its own certificates `HOST@TIME` (client-go, util/cert).
     pub(super) fn is_generated_by_kubelet(&self) -> bool {
-        let parts = self.subject.rsplit_once('@');
-        parts.is_some_and(|(_, time)| time.parse::<i64>().is_ok())
+        self.subject
+            .rsplit_once('@')
+            .is_some_and(|(_, time)| time.parse::<i64>().is_ok())
     }
 
     /// Whether the CA with this certificate in DER has issued it to the node.
     pub(super) fn is_issued_by(&self, authority: &[u8], node: &str) -> bool {
-        let (Ok((_, own)), Ok((_, authority))) = (
-            parse_x509_certificate(&self.der),
-            parse_x509_certificate(authority),
-        ) else {
+        let Ok((_, own)) = parse_x509_certificate(&self.der) else {
             return false;
         };
+        let Ok((_, authority)) = parse_x509_certificate(authority) else {
+            return false;
+        };
+
         self.subject.strip_prefix("system:node:") == Some(node)
             && own.verify_signature(Some(authority.public_key())).is_ok()
     }
@@ -81,6 +88,7 @@ impl Certificate {
         if now < self.start {
             return Duration::ZERO;
         }
+
         let due = i64::midpoint(self.start + BACKDATED, self.end);
         Duration::from_secs(u64::try_from(due - now).unwrap_or_default())
     }

@@ -28,6 +28,8 @@ use self::renewal::{Desired, Renewer};
 const DEFAULT_DIRECTORY: &str = "/var/lib/kubelet/pki";
 /// How long the start of the kubelet waits for a certificate.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
+/// The fields of a KubeletConfiguration with the paths of the certificate and of its key.
+const FILE_FIELDS: [&str; 2] = ["tlsCertFile", "tlsPrivateKeyFile"];
 
 fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("kubelet/serving.pem")
@@ -71,22 +73,22 @@ fn configure_with(mut own: Value, data_dir: &Path, node: &str, defaults: &Path) 
             Some((pair, _)) => pair,
             None => self_signed(node)?,
         };
-        let written = svcnet_files::replace(&path, pair.as_bytes(), PRIVATE);
-        written.with_context(|| format!("write {}", path.display()))?;
+        svcnet_files::replace(&path, pair.as_bytes(), PRIVATE)
+            .with_context(|| format!("write {}", path.display()))?;
     }
 
-    for field in ["tlsCertFile", "tlsPrivateKeyFile"] {
+    for field in FILE_FIELDS {
         own[field] = path.to_string_lossy().into();
     }
     Ok(own)
 }
 
 fn is_configured(own: &Value) -> bool {
-    let files = [&own["tlsCertFile"], &own["tlsPrivateKeyFile"]];
-    let has_file = files
+    let has_file = FILE_FIELDS
         .iter()
-        .any(|file| file.as_str().is_some_and(|file| !file.is_empty()));
-    has_file || own["serverTLSBootstrap"] == true
+        .filter_map(|field| own.get(field)?.as_str())
+        .any(|file| !file.is_empty());
+    has_file || own.get("serverTLSBootstrap") == Some(&Value::Bool(true))
 }
 
 /// The certificate that the kubelet would use by default, and its PEM with the key.

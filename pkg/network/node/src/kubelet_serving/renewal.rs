@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use super::certificate::Certificate;
+use crate::plan::annotation;
 
 const ENDPOINT: &str = "/svcnet/v1/kubelet-certificate";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -119,11 +120,9 @@ impl Desired {
         if !node::has_kubelet(node) {
             return None;
         }
-        let annotations = node.metadata.annotations.as_ref();
+
         Some(Self {
-            served: annotations
-                .and_then(|all| all.get(ANNOTATION_KUBELET_CERTIFICATE))
-                .cloned(),
+            served: annotation(node, ANNOTATION_KUBELET_CERTIFICATE).map(str::to_string),
             ..Self::new(node::addresses(node))
         })
     }
@@ -164,6 +163,7 @@ impl Renewer {
         if !self.path.exists() {
             return CHECK_INTERVAL;
         }
+
         match self.renew_if_due(desired).await {
             Ok(delay) => delay,
             Err(error) => {
@@ -175,9 +175,10 @@ impl Renewer {
 
     async fn renew_if_due(&mut self, desired: &Desired) -> anyhow::Result<Duration> {
         let authority = self.authority().await?;
-        let current = Certificate::read(&self.path).filter(|it| it.is_issued_by(&authority, &self.node));
-        let current = current.filter(|it| !due_in(it).is_zero());
+        let current = Certificate::read(&self.path)
+            .filter(|current| current.is_issued_by(&authority, &self.node) && !due_in(current).is_zero());
         let names = desired.names(&self.node);
+
         if let Some(current) = &current {
             let is_outdated = desired
                 .served
@@ -203,6 +204,7 @@ impl Renewer {
             }
             return Ok(RETRY_MAX);
         };
+
         let omitted = answer.omitted.join("; ");
         if !omitted.is_empty() && self.backoff.should_log(&omitted) {
             tracing::warn!(
@@ -216,8 +218,8 @@ impl Renewer {
         let kept = match current {
             Some(current) if is_as_good(&current.names, &issued.names, &names) => current,
             _ => {
-                let written = svcnet_files::replace(&self.path, pair.as_bytes(), PRIVATE);
-                written.with_context(|| format!("write {}", self.path.display()))?;
+                svcnet_files::replace(&self.path, pair.as_bytes(), PRIVATE)
+                    .with_context(|| format!("write {}", self.path.display()))?;
                 tracing::info!(names = ?issued.names, "renewed the kubelet's serving certificate");
                 issued
             }

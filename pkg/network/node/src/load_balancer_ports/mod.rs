@@ -47,6 +47,7 @@ impl LoadBalancerPorts {
             fields: Some(format!("metadata.name={}", context.node_name)),
             ..Scope::default()
         };
+
         Self {
             context: context.clone(),
             arbiter: None,
@@ -98,6 +99,7 @@ impl LoadBalancerPorts {
         let mut events = WaitingEvents::start(&self.context);
         let mut decisions = arbiter.subscribe();
         let mut due: Option<Instant> = None;
+
         loop {
             let is_changed = tokio::select! {
                 is_changed = self.observe() => is_changed,
@@ -106,11 +108,12 @@ impl LoadBalancerPorts {
                     self.sync(arbiter, desired);
                     let ledger = arbiter.ledger();
                     let waiting = self.view.waiting(&ledger);
-                    due = (!waiting.is_empty()).then(|| Instant::now() + EVENT_INTERVAL);
+                    due = if waiting.is_empty() { None } else { Some(Instant::now() + EVENT_INTERVAL) };
                     events.update(waiting);
                     false
                 }
             };
+
             if is_changed {
                 let soon = Instant::now() + DEBOUNCE;
                 due = Some(due.map_or(soon, |due| soon.min(due)));

@@ -16,6 +16,8 @@ use svcnet_runtime::events::reference;
 use svcnet_runtime::{Change, Index};
 use svcnet_sort::CompactSort as _;
 
+use crate::plan::annotation;
+
 /// The limits on ports and on Services keep the annotation within the API's limit of 256 kB.
 const PORTS_MAX: usize = 4096;
 /// The default range of node ports. LoadBalancers get only a few of them, such as Plex's 32400.
@@ -192,7 +194,9 @@ impl View {
                 Holder::Pod(name) => find(&self.pods, name).map(|(key, uid)| reference::<Pod>(&key, uid)),
                 _ => None,
             };
-            waiting.extend(object.map(|object| (object, refusal)));
+            if let Some(object) = object {
+                waiting.push((object, refusal));
+            }
         }
         waiting
     }
@@ -209,9 +213,11 @@ impl OwnNode {
                 forwarded.service.to_string(),
             ));
         }
-        let annotations = node.metadata.annotations.as_ref();
-        let text = annotations.and_then(|all| all.get(ANNOTATION_INGRESS_PORTS));
-        for entry in text.into_iter().flat_map(|text| text.split(',')) {
+
+        for entry in annotation(node, ANNOTATION_INGRESS_PORTS)
+            .unwrap_or_default()
+            .split(',')
+        {
             if let Ok(number) = entry.parse() {
                 let port = Port(number, Protocol::Tcp);
                 of_ingress.push(Claim::new(Holder::UnlistedIngress, Reach::Nothing, [port]));
@@ -277,10 +283,14 @@ fn find<'a>(objects: &'a Index<ObjectPorts>, name: &str) -> Option<(ObjectKey, &
 }
 
 fn request(service: &Service) -> Option<Request> {
+    if !node_addresses::is_in_use(service) {
+        return None;
+    }
+
     let created = service.metadata.creation_timestamp.as_ref();
     let annotations = service.metadata.annotations.as_ref();
     let all_addresses = annotations.and_then(|all| all.get(ANNOTATION_ALL_ADDRESSES));
-    node_addresses::is_in_use(service).then(|| Request {
+    Some(Request {
         created: created.map_or(0, |time| time.0.as_second()),
         ports: node_addresses::ports(service),
         is_local: service::is_external_local(service),
@@ -289,10 +299,17 @@ fn request(service: &Service) -> Option<Request> {
 }
 
 fn node_ports(service: &Service) -> Option<ObjectPorts> {
-    let ports = service::ports(service).filter_map(|port| Some(Port(port.node_port?, port.protocol)));
-    let health = service::health_check_node_port(service).map(|port| Port(port, Protocol::Tcp));
-    let ports = ports.chain(health).map(|port| (port, Reach::All));
-    object_ports(service.metadata.uid.as_deref(), ports.collect())
+    let mut ports = BTreeSet::new();
+    for port in service::ports(service) {
+        if let Some(number) = port.node_port {
+            ports.insert((Port(number, port.protocol), Reach::All));
+        }
+    }
+    if let Some(number) = service::health_check_node_port(service) {
+        ports.insert((Port(number, Protocol::Tcp), Reach::All));
+    }
+
+    object_ports(service.metadata.uid.as_deref(), ports)
 }
 
 /// A pod on the host's network is a program like any other.
@@ -315,6 +332,7 @@ fn object_ports(uid: Option<&str>, ports: BTreeSet<(Port, Reach)>) -> Option<Obj
     if ports.is_empty() {
         return None;
     }
+
     Some(ObjectPorts {
         uid: uid.unwrap_or_default().to_string(),
         ports,

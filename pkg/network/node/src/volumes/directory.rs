@@ -108,14 +108,16 @@ pub(super) fn parent_of(path: &Path) -> anyhow::Result<StoragePath> {
     }
 }
 
+/// Keeps the first origin that was recorded.
+fn record_parent(data_dir: &Path, parent: &Path, origin: Origin) -> io::Result<()> {
+    Record::update(data_dir, |record| {
+        record.parents.entry(parent.into()).or_insert(origin);
+    })
+}
+
 fn prepare_parent(data_dir: &Path, parent: &Path) -> anyhow::Result<Access> {
-    let note = |origin| {
-        Record::update(data_dir, |record| {
-            record.parents.entry(parent.into()).or_insert(origin);
-        })
-    };
     if !parent.try_exists()? {
-        note(Origin::Created)?;
+        record_parent(data_dir, parent, Origin::Created)?;
         fs::create_dir_all(parent.parent().unwrap_or(parent))?;
         create(parent, MODE_PARENT)?;
     }
@@ -127,13 +129,15 @@ fn prepare_parent(data_dir: &Path, parent: &Path) -> anyhow::Result<Access> {
     } else {
         Access::OtherUsers
     };
+
     if mode & 0o077 == 0 {
         return Ok(access_if_closed);
     }
     if !is_dedicated(parent)? {
         return Ok(Access::OtherUsers);
     }
-    note(Origin::Existed { mode })?;
+
+    record_parent(data_dir, parent, Origin::Existed { mode })?;
     fs::set_permissions(parent, Permissions::from_mode(MODE_PARENT))?;
     Ok(access_if_closed)
 }
@@ -150,6 +154,7 @@ fn is_dedicated(parent: &Path) -> io::Result<bool> {
     if has_other_writers || StoragePath::new(&resolved).is_err() {
         return Ok(false);
     }
+
     for entry in fs::read_dir(&resolved)? {
         let path = entry?.path();
         if volume_name(&path).is_none() && !path.ends_with("lost+found") {

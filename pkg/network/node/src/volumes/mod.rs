@@ -141,6 +141,7 @@ impl VolumeDirectories {
             if next.is_none() && failures.reset() {
                 tracing::info!("the directories of all claims are prepared");
             }
+
             tokio::select! {
                 biased;
                 Ok(()) = uses.changed() => queue.update(&uses.borrow_and_update()),
@@ -202,8 +203,13 @@ impl VolumeDirectories {
         loop {
             interval.tick().await;
             let shutdown = context.shutdown.clone();
-            let must_stop = move || shutdown.is_cancelled();
-            release::delete_released(&context.client, &context.node_name, &context.data_dir, must_stop).await;
+            release::delete_released(
+                &context.client,
+                &context.node_name,
+                &context.data_dir,
+                move || shutdown.is_cancelled(),
+            )
+            .await;
         }
     }
 }
@@ -237,5 +243,6 @@ fn uses_of(pod: &Pod, node: &str) -> Option<Vec<Use>> {
             claim: claim.to_string(),
         });
     }
-    (!uses.is_empty()).then_some(uses)
+
+    if uses.is_empty() { None } else { Some(uses) }
 }

@@ -62,16 +62,20 @@ impl Record {
 
     /// Lists the volume directories on this host, in the default location and in all recorded ones.
     pub fn directories(&self, data_dir: &Path) -> Vec<PathBuf> {
-        let listed = self.list(data_dir).into_iter();
-        listed.map(|path| location(data_dir, &path)).collect()
+        self.list(data_dir)
+            .into_iter()
+            .map(|path| location(data_dir, &path))
+            .collect()
     }
 
     /// Like [`Self::directories`], but returns the paths that PersistentVolumes specify.
     pub(super) fn list(&self, data_dir: &Path) -> BTreeSet<PathBuf> {
         let mut found = BTreeSet::new();
         for parent in self.all_parents() {
-            let entries = fs::read_dir(location(data_dir, parent));
-            for entry in entries.into_iter().flatten().flatten() {
+            let Ok(entries) = fs::read_dir(location(data_dir, parent)) else {
+                continue;
+            };
+            for entry in entries.flatten() {
                 let path = parent.join(entry.file_name());
                 if volume_name(&path).is_some() && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                     found.insert(path);
@@ -97,6 +101,7 @@ impl Record {
         if record == before {
             return Ok(());
         }
+
         svcnet_files::replace(
             &data_dir.join(RECORD_FILE),
             &serde_json::to_vec(&record)?,

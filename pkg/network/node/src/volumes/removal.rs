@@ -23,7 +23,10 @@ struct Level {
 pub(super) fn remove_tree(path: &Path, must_stop: impl Fn() -> bool) -> io::Result<()> {
     let root = CString::new(path.as_os_str().as_bytes())?;
     // Not recursive, because a deep tree would overflow the stack.
-    let mut levels = Vec::from_iter(unlink_or_open(CWD, &root)?);
+    let mut levels = Vec::new();
+    if let Some(level) = unlink_or_open(CWD, &root)? {
+        levels.push(level);
+    }
 
     while let Some(mut level) = levels.pop() {
         if must_stop() {
@@ -45,8 +48,11 @@ pub(super) fn remove_tree(path: &Path, must_stop: impl Fn() -> bool) -> io::Resu
                 result => result?,
             },
         };
+
         levels.push(level);
-        levels.extend(child);
+        if let Some(child) = child {
+            levels.push(child);
+        }
     }
     Ok(())
 }
