@@ -7,7 +7,7 @@ use svcnet_api::types::MacAddr;
 use svcnet_api::wellknown::{BRIDGE_NAME, OWN_LINKS, VXLAN_NAME};
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::ethtool::Ethtool;
-use svcnet_netlink::link::{Change, Kind, Link};
+use svcnet_netlink::link::{Change, Kind};
 use svcnet_netlink::listening_process::listening_processes;
 use svcnet_netlink::neigh::{FdbEntry, Neighbour};
 use svcnet_netlink::route::Route;
@@ -46,16 +46,10 @@ pub fn apply<'a, S: Socket>(
     rt.run(|mut rt| async move {
         let mut errors = Vec::new();
         for (index, op) in plan.ops.iter().enumerate() {
-            errors.extend(
-                apply_op(
-                    (op, plan.ops.get(index + 1)),
-                    (&mut rt, nft, ethtool),
-                    &mut links,
-                    sysctls,
-                )
-                .await
-                .err(),
-            );
+            let next = plan.ops.get(index + 1);
+            if let Err(error) = apply_op(op, next, &mut rt, nft, ethtool, &mut links, sysctls).await {
+                errors.push(error);
+            }
         }
         errors
     })
@@ -73,6 +67,7 @@ pub(crate) fn route(entry: &Entry, link: u32) -> Option<Route> {
     else {
         return None;
     };
+
     let route = match gateway {
         Some(gateway) => Route::via(destination, gateway, link),
         None => Route::on_link(destination, link),
@@ -96,6 +91,7 @@ impl Links {
             RouteLink::Wireguard(channel) => (&mut self.wireguard[channel as usize], channel.link()),
             RouteLink::Underlay => return Ok(Some(self.underlay)),
         };
+
         if index.is_none() {
             *index = rt.link(name).await?.map(|link| link.index);
         }
@@ -103,13 +99,19 @@ impl Links {
     }
 }
 
+fn nft_error(error: nft::Error) -> anyhow::Error {
+    anyhow!("nftables rules of the overlay: {error}")
+}
+
 async fn apply_op(
-    (op, next): (&Operation, Option<&Operation>),
-    (rt, nft, ethtool): (&mut Rtnl<Shared>, &mut nft::Socket, &mut Ethtool),
+    op: &Operation,
+    next: Option<&Operation>,
+    rt: &mut Rtnl<Shared>,
+    nft: &mut nft::Socket,
+    ethtool: &mut Ethtool,
     links: &mut Links,
     sysctls: &Sysctls,
 ) -> anyhow::Result<()> {
-    let of_tables = |error: nft::Error| anyhow!("nftables rules of the overlay: {error}");
     match op {
         Operation::DeleteLink => {
             links.vxlan = None;
@@ -143,10 +145,12 @@ async fn apply_op(
             }
         }
         Operation::Set(entry) => {
-            let (entry, over) = (*entry, entry.over());
-            let link = links.index(over, rt).await?;
-            let link = link.ok_or_else(|| anyhow!("{entry}: link {over} does not exist yet"))?;
-            set(entry, link, rt).await?;
+            let over = entry.over();
+            let link = links
+                .index(over, rt)
+                .await?
+                .ok_or_else(|| anyhow!("{entry}: link {over} does not exist yet"))?;
+            set(*entry, link, rt).await?;
         }
         // Parameters of the overlay's own links need no record: they disappear with the link.
         Operation::Sysctl { name, value } if name.split('/').any(|part| OWN_LINKS.contains(&part)) => {
@@ -165,14 +169,14 @@ async fn apply_op(
                 Some(Operation::Nodes { added, .. }) => &added[..],
                 _ => &[],
             };
-            masquerade::replace(nft, masquerade, nodes).map_err(of_tables)?;
+            masquerade::replace(nft, masquerade, nodes).map_err(nft_error)?;
         }
         Operation::Nodes { added, removed } => {
-            masquerade::change_nodes(nft, added, removed).map_err(of_tables)?;
+            masquerade::change_nodes(nft, added, removed).map_err(nft_error)?;
         }
         Operation::SharedFilter(filter) => {
             for chain in filter.chains() {
-                nft.ensure_guest(&chain).map_err(of_tables)?;
+                nft.ensure_guest(&chain).map_err(nft_error)?;
             }
         }
     }
@@ -184,15 +188,16 @@ async fn add_link(link: &VxlanLink, rt: &mut Rtnl<Shared>) -> anyhow::Result<()>
     let Err(error) = rt.add_vxlan(VXLAN_NAME, vxlan, Some(mac.octets()), *mtu).await else {
         return Ok(());
     };
-    let is_same = |other: &Link| matches!(&other.kind, Kind::Vxlan(other) if (other.vni, other.port) == (vxlan.vni, vxlan.port));
-    let links = if error.is_exists() {
-        rt.links().await?
-    } else {
-        Vec::new()
-    };
-    let other = links
-        .into_iter()
-        .find(|other| other.name != VXLAN_NAME && is_same(other));
+    if !error.is_exists() {
+        return Err(port_taken(vxlan.port, error));
+    }
+
+    let other = rt.links().await?.into_iter().find(|other| match &other.kind {
+        Kind::Vxlan(settings) => {
+            other.name != VXLAN_NAME && settings.vni == vxlan.vni && settings.port == vxlan.port
+        }
+        _ => false,
+    });
     Err(match other {
         Some(other) => anyhow!(
             "VNI {} on UDP port {} is in use by link {}: remove it ({}), or choose another --vxlan-vni on all nodes",
@@ -210,12 +215,11 @@ fn port_taken(port: u16, error: rt::Error) -> anyhow::Error {
     if !error.is_in_use() {
         return error.into();
     }
+
     let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
-    let mut listening_processes = listening_processes(any)
+    let by = listening_processes(any)
         .into_iter()
-        .filter(|holder| holder.protocol == "udp");
-    let by = listening_processes
-        .next()
+        .find(|holder| holder.protocol == "udp")
         .map_or(String::new(), |holder| format!(" by {holder}"));
     anyhow!("UDP port {port} is in use{by}: stop that program, or choose another --vxlan-port on all nodes")
 }

@@ -1,5 +1,6 @@
 //! The desired links, routes and rules, computed from the known nodes and this node's own links.
 
+mod entry;
 mod sysctls;
 mod unreachable;
 
@@ -7,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
+pub use entry::{Entry, Key, RouteLink};
 use ipnet::IpNet;
 pub use svcnet_api::flannel::vxlan_mac;
 use svcnet_api::flannel::{Announcement, FlannelEndpoint, Vtep};
@@ -21,7 +23,7 @@ pub use unreachable::Unreachable;
 pub use crate::compat::desired::*;
 pub use crate::disagreement::disagreement;
 use crate::shared_filter::SharedFilter;
-use crate::tunnels::{Channel, RANGE, Tunnels};
+use crate::tunnels::{RANGE, Tunnels};
 use crate::view::{NodeNet, View};
 use crate::{Config, Mode};
 
@@ -62,109 +64,6 @@ pub struct VxlanLink {
     pub has_checksum_offload: bool,
 }
 
-/// The output link of a route.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum RouteLink {
-    Vxlan,
-    Underlay,
-    /// The bridge of this node's pods.
-    Bridge,
-    Wireguard(Channel),
-}
-
-/// A kernel object of the overlay. Entries are set in the order of the variants and deleted in reverse, so
-/// that a route always has its next hop.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Entry {
-    /// An address of the VXLAN link.
-    Address(IpNet),
-    /// An entry of the VXLAN link's forwarding database.
-    Fdb { mac: MacAddr, destination: IpAddr },
-    /// A permanent neighbour: the addresses of a peer's VXLAN link.
-    Neighbour { address: IpAddr, mac: MacAddr },
-    Route {
-        destination: IpNet,
-        over: RouteLink,
-        /// The next hop, which is always treated as on-link, whatever its address.
-        gateway: Option<IpAddr>,
-        source: Option<IpAddr>,
-        /// The path MTU, if it is smaller than the link's.
-        mtu: Option<u32>,
-    },
-}
-
-/// Identifies an entry: the kernel has at most one for each key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Key {
-    Address(IpNet),
-    Fdb(MacAddr),
-    Neighbour(IpAddr),
-    Route(IpNet),
-}
-
-impl Entry {
-    pub fn key(&self) -> Key {
-        match *self {
-            Self::Address(net) => Key::Address(net),
-            Self::Fdb { mac, .. } => Key::Fdb(mac),
-            Self::Neighbour { address, .. } => Key::Neighbour(address),
-            Self::Route { destination, .. } => Key::Route(destination),
-        }
-    }
-
-    /// The link that the entry belongs to or routes through.
-    pub fn over(&self) -> RouteLink {
-        match self {
-            Self::Route { over, .. } => *over,
-            Self::Address(_) | Self::Fdb { .. } | Self::Neighbour { .. } => RouteLink::Vxlan,
-        }
-    }
-
-    /// Whether the kernel deletes the entry together with the VXLAN link.
-    pub fn is_over_vxlan(&self) -> bool {
-        self.over() == RouteLink::Vxlan
-    }
-}
-
-impl fmt::Display for RouteLink {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Vxlan => VXLAN_NAME,
-            Self::Underlay => "the nodes' link",
-            Self::Bridge => BRIDGE_NAME,
-            Self::Wireguard(channel) => channel.link(),
-        })
-    }
-}
-
-impl fmt::Display for Entry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Address(net) => write!(f, "address {net}")?,
-            Self::Fdb { mac, destination } => write!(f, "fdb {mac} dst {destination}")?,
-            Self::Neighbour { address, mac } => write!(f, "neigh {address} lladdr {mac}")?,
-            Self::Route {
-                destination, gateway, ..
-            } => {
-                write!(f, "route {destination}")?;
-                if let Some(gateway) = gateway {
-                    write!(f, " via {gateway} onlink")?;
-                }
-            }
-        }
-        write!(f, " dev {}", self.over())?;
-        if let Self::Route { source, mtu, .. } = self {
-            if let Some(source) = source {
-                write!(f, " src {source}")?;
-            }
-            if let Some(mtu) = mtu {
-                write!(f, " mtu {mtu}")?;
-            }
-        }
-        Ok(())
-    }
-}
-
 /// The contents of the nftables table, apart from the nodes' addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Masquerade {
@@ -185,8 +84,7 @@ pub struct Masquerade {
 impl Masquerade {
     /// Whether an address family has a table.
     pub(crate) fn has_table(&self, family: Family) -> bool {
-        let mut sources = self.sources.iter();
-        sources.any(|net| Family::of(net.addr()) == family)
+        self.sources.iter().any(|net| Family::of(net.addr()) == family)
             || self.guard.is_some_and(|guard| guard.family == family)
     }
 
@@ -252,12 +150,15 @@ pub fn peer(config: &Config, view: &View, facts: &Facts, name: &str, node: &Node
     if node.pod_cidrs.is_empty() {
         peer.unreachable = Some(Unreachable::NoPodCidr);
     }
-    let mut tunnels = view.tunnels.iter();
-    let is_unencrypted = tunnels.all(|tunnels| tunnels.unencrypted.contains(name));
+
+    let is_unencrypted = view
+        .tunnels
+        .as_ref()
+        .is_none_or(|tunnels| tunnels.unencrypted.contains(name));
     for cidr in &carried(config, facts, node) {
         let entries = match refusal(config, view, name, *cidr) {
             Some(reason) => Err(reason),
-            None if is_unencrypted => network_entries(config, view, facts, (name, node), *cidr),
+            None if is_unencrypted => network_entries(config, view, facts, name, node, *cidr),
             None => continue,
         };
         match entries {
@@ -265,6 +166,7 @@ pub fn peer(config: &Config, view: &View, facts: &Facts, name: &str, node: &Node
             Err(reason) => peer.unreachable = peer.unreachable.or(Some(reason)),
         }
     }
+
     peer
 }
 
@@ -273,7 +175,10 @@ fn refusal(config: &Config, view: &View, name: &str, cidr: PodCidr) -> Option<Un
     if view.is_range_certain && !config.cluster_cidr.covers(cidr) {
         return Some(Unreachable::Outside(cidr, config.cluster_cidr.clone()));
     }
-    (view.owner(cidr) != Some(name)).then_some(Unreachable::Claimed(cidr))
+    if view.owner(cidr) != Some(name) {
+        return Some(Unreachable::Claimed(cidr));
+    }
+    None
 }
 
 /// The pod CIDRs of a peer that this node routes to.
@@ -299,44 +204,66 @@ fn network_entries(
     config: &Config,
     view: &View,
     facts: &Facts,
-    (name, node): (&str, &NodeNet),
+    name: &str,
+    node: &NodeNet,
     cidr: PodCidr,
 ) -> Result<Vec<Entry>, Unreachable> {
-    let is_ipv6 = cidr.net().network().is_ipv6();
-    let route = |over, gateway, link_mtu: u32, overhead: u32| {
-        let path_mtu = view.path_mtu(name).map(|mtu| mtu.saturating_sub(overhead));
-        let path_mtu = path_mtu.map(|mtu| if is_ipv6 { mtu.max(IPV6_MTU_MIN) } else { mtu });
-        Entry::Route {
-            destination: cidr.net(),
-            over,
-            gateway: Some(gateway),
-            source: None,
-            mtu: path_mtu.filter(|mtu| *mtu < link_mtu),
-        }
-    };
-    let direct = || {
-        let is_on_link = |address: &IpAddr| facts.on_link.iter().any(|net| net.contains(address));
-        let mut addresses = node
-            .addresses
-            .iter()
-            .filter(|address| address.is_ipv6() == is_ipv6);
-        let gateway = addresses.find(|address| is_on_link(address))?;
-        Some(vec![route(RouteLink::Underlay, *gateway, facts.underlay.mtu, 0)])
-    };
-    let encapsulated = || {
-        let address = vxlan_address(cidr);
-        let (mac, destination) = tunnel(config, view, facts, name, node)?;
-        let (mtu, overhead) = (vxlan_mtu(config, facts), vxlan_overhead(destination));
-        Ok(vec![
-            Entry::Fdb { mac, destination },
-            Entry::Neighbour { address, mac },
-            route(RouteLink::Vxlan, address, mtu, overhead),
-        ])
-    };
-    match config.mode {
-        Mode::Vxlan | Mode::Wireguard => encapsulated(),
-        Mode::Direct => direct().ok_or(Unreachable::NotOnLink(cidr)),
-        Mode::Auto => direct().map_or_else(encapsulated, Ok),
+    let path_mtu = view.path_mtu(name);
+    if matches!(config.mode, Mode::Direct | Mode::Auto)
+        && let Some(gateway) = on_link_address(facts, node, cidr)
+    {
+        return Ok(vec![peer_route(
+            cidr,
+            RouteLink::Underlay,
+            gateway,
+            facts.underlay.mtu,
+            path_mtu,
+        )]);
+    }
+    if config.mode == Mode::Direct {
+        return Err(Unreachable::NotOnLink(cidr));
+    }
+
+    let address = vxlan_address(cidr);
+    let (mac, destination) = tunnel(config, view, facts, name, node)?;
+    let path_mtu = path_mtu.map(|mtu| mtu.saturating_sub(vxlan_overhead(destination)));
+    Ok(vec![
+        Entry::Fdb { mac, destination },
+        Entry::Neighbour { address, mac },
+        peer_route(
+            cidr,
+            RouteLink::Vxlan,
+            address,
+            vxlan_mtu(config, facts),
+            path_mtu,
+        ),
+    ])
+}
+
+/// A peer's address in a directly connected network, in the family of the pod CIDR.
+fn on_link_address(facts: &Facts, node: &NodeNet, cidr: PodCidr) -> Option<IpAddr> {
+    node.addresses
+        .iter()
+        .copied()
+        .filter(|address| address.is_ipv6() == is_ipv6(&cidr))
+        .find(|address| facts.on_link.iter().any(|net| net.contains(address)))
+}
+
+/// `path_mtu` excludes the overhead of encapsulation.
+fn peer_route(
+    cidr: PodCidr,
+    over: RouteLink,
+    gateway: IpAddr,
+    link_mtu: u32,
+    path_mtu: Option<u32>,
+) -> Entry {
+    let mtu_min = if is_ipv6(&cidr) { IPV6_MTU_MIN } else { 0 };
+    Entry::Route {
+        destination: cidr.net(),
+        over,
+        gateway: Some(gateway),
+        source: None,
+        mtu: path_mtu.map(|mtu| mtu.max(mtu_min)).filter(|mtu| *mtu < link_mtu),
     }
 }
 
@@ -353,6 +280,7 @@ pub(crate) fn tunnel(
         let address = node.addresses.iter().find(|a| a.is_ipv4() == is_ipv4);
         return Ok((vxlan_mac(name), *address.ok_or(Unreachable::NoAddress)?));
     };
+
     let end = if is_ipv4 { flannel.v4 } else { flannel.v6 };
     let FlannelEndpoint { address, vtep } = end.ok_or(Unreachable::NoAddress)?;
     let Vtep { mac, vni } = vtep.ok_or(Unreachable::NoAddress)?;
@@ -377,19 +305,31 @@ pub(crate) fn announcement(config: &Config, view: &View, facts: &Facts) -> Optio
         mac: vxlan_mac(&view.own_name),
         vni: Some(short(config.vni)),
     });
-    let end = |is_ipv6: bool| {
-        let mut pods = own.pod_cidrs.iter().map(|cidr| cidr.gateway());
-        let mut addresses = [facts.underlay.address]
-            .into_iter()
-            .chain(own.addresses.iter().copied());
-        let address = addresses.find(|address| address.is_ipv6() == is_ipv6)?;
-        pods.any(|pod| pod.is_ipv6() == is_ipv6)
-            .then_some(FlannelEndpoint { address, vtep })
-    };
+
     Some(Announcement {
-        v4: end(false),
-        v6: end(true),
+        v4: flannel_endpoint(own, facts, vtep, Family::Ip),
+        v6: flannel_endpoint(own, facts, vtep, Family::Ip6),
     })
+}
+
+fn flannel_endpoint(
+    own: &NodeNet,
+    facts: &Facts,
+    vtep: Option<Vtep>,
+    family: Family,
+) -> Option<FlannelEndpoint> {
+    if !own
+        .pod_cidrs
+        .iter()
+        .any(|cidr| Family::of(cidr.gateway()) == family)
+    {
+        return None;
+    }
+
+    let address = std::iter::once(facts.underlay.address)
+        .chain(own.addresses.iter().copied())
+        .find(|address| Family::of(*address) == family)?;
+    Some(FlannelEndpoint { address, vtep })
 }
 
 pub(crate) fn vxlan_mtu(config: &Config, facts: &Facts) -> u32 {
@@ -401,7 +341,9 @@ pub(crate) fn lacks_ipv6(config: &Config, facts: &Facts) -> Option<TooSmallForIp
     if config.mode == Mode::Wireguard {
         return facts.underlay.with_wireguard(config.mtu).1;
     }
-    let (underlay, encapsulates) = (&facts.underlay, config.mode.encapsulates());
+
+    let underlay = &facts.underlay;
+    let encapsulates = config.mode.encapsulates();
     let mtu = if encapsulates {
         vxlan_mtu(config, facts)
     } else {
@@ -459,30 +401,38 @@ pub fn desired(config: &Config, view: &View, facts: &Facts) -> Result<Desired, W
     let services = service_ranges(config, view);
     let encapsulates = has_vxlan(config, view);
     let tunnels = view.tunnels.as_ref();
-    let mut entries: Vec<Entry> = tunnels.into_iter().flat_map(tunnel_entries).collect();
     let pods = carried(config, facts, own);
+
+    let mut entries = Vec::new();
+    if let Some(tunnels) = tunnels {
+        entries.extend(tunnel_entries(tunnels));
+    }
     for cidr in &pods {
         if encapsulates {
             entries.push(Entry::Address(IpNet::from(vxlan_address(*cidr))));
         }
-        entries.extend(service_routes(&services, facts, *cidr));
+        if facts.gateways.contains(&cidr.gateway()) {
+            entries.extend(service_routes(&services, *cidr));
+        }
     }
+
     for (name, node) in view.peers() {
         entries.extend(peer(config, view, facts, name, node).entries);
     }
     let entries = entries.into_iter().map(|entry| (entry.key(), entry)).collect();
-    let guard = guard(config, own, facts).filter(|_| encapsulates);
-    let clients = tunnels
-        .into_iter()
-        .flat_map(|tunnels| tunnels.clients.iter().copied());
+
+    let guard = if encapsulates {
+        guard(config, own, facts)
+    } else {
+        None
+    };
+    let mut sources: Vec<IpNet> = own.pod_cidrs.iter().map(|cidr| cidr.net()).collect();
+    if let Some(tunnels) = tunnels {
+        sources.extend(&tunnels.clients);
+    }
     let on_underlay = own.addresses.iter().filter(|own| facts.addresses.contains(own));
     let masquerade = Masquerade {
-        sources: own
-            .pod_cidrs
-            .iter()
-            .map(|cidr| cidr.net())
-            .chain(clients)
-            .collect(),
+        sources,
         inside: config
             .cluster_cidr
             .iter()
@@ -492,6 +442,7 @@ pub fn desired(config: &Config, view: &View, facts: &Facts) -> Result<Desired, W
         clamp: has_small_path_mtu(&entries),
         guard,
     };
+
     Ok(Desired {
         link: encapsulates.then(|| VxlanLink {
             vxlan: Vxlan {
@@ -529,18 +480,31 @@ pub fn desired(config: &Config, view: &View, facts: &Facts) -> Result<Desired, W
 /// The cluster CIDRs, this node's pod CIDR if it comes from an earlier `--cluster-cidr`, and the addresses
 /// inside the tunnels.
 fn all_pods(config: &Config, own: &NodeNet, tunnels: Option<&Tunnels>) -> Vec<IpNet> {
-    let cluster: Vec<IpNet> = config.cluster_cidr.iter().collect();
-    let own = own.pod_cidrs.iter().map(|cidr| cidr.net());
-    let outside = own.filter(|own| !cluster.iter().any(|pods| pods.contains(own)));
-    let outside: Vec<IpNet> = outside.chain(tunnels.map(|_| RANGE)).collect();
-    [cluster, outside].concat()
+    let mut pods: Vec<IpNet> = config.cluster_cidr.iter().collect();
+    for cidr in &own.pod_cidrs {
+        if !config
+            .cluster_cidr
+            .iter()
+            .any(|cluster| cluster.contains(&cidr.net()))
+        {
+            pods.push(cidr.net());
+        }
+    }
+    if tunnels.is_some() {
+        pods.push(RANGE);
+    }
+    pods
 }
 
 /// The guard for the VXLAN port, if any. If a node sends VXLAN packets from an address that its Node does not
 /// list (`--iface` next to a kubelet), others may do so too. The port then stays open to all senders.
 fn guard(config: &Config, own: &NodeNet, facts: &Facts) -> Option<Guard> {
     let address = facts.underlay.address;
-    own.addresses.contains(&address).then(|| Guard {
+    if !own.addresses.contains(&address) {
+        return None;
+    }
+
+    Some(Guard {
         port: config.port,
         family: Family::of(address),
     })
@@ -548,32 +512,31 @@ fn guard(config: &Config, own: &NodeNet, facts: &Facts) -> Option<Guard> {
 
 /// The links on which packets of pods arrive.
 fn pod_links(config: &Config, view: &View, facts: &Facts) -> Vec<String> {
-    let vxlan = has_vxlan(config, view).then_some(VXLAN_NAME);
-    let is_routed = matches!(config.mode, Mode::Direct | Mode::Auto);
-    let links = [
-        Some(BRIDGE_NAME),
-        vxlan,
-        is_routed.then_some(&*facts.underlay.name),
-    ];
-    let channels = view.tunnels.iter().flat_map(|tunnels| tunnels.ports.keys());
-    let links = links
-        .into_iter()
-        .flatten()
-        .chain(channels.map(|channel| channel.link()));
-    links.map(str::to_string).collect()
+    let mut links = vec![BRIDGE_NAME.to_string()];
+    if has_vxlan(config, view) {
+        links.push(VXLAN_NAME.to_string());
+    }
+    if matches!(config.mode, Mode::Direct | Mode::Auto) {
+        links.push(facts.underlay.name.clone());
+    }
+    if let Some(tunnels) = &view.tunnels {
+        links.extend(tunnels.ports.keys().map(|channel| channel.link().to_string()));
+    }
+    links
 }
 
 /// Routes to Services with a source address that peers can reply to, for nodes without a default route, or
 /// whose default route would choose another source. They require the bridge.
-fn service_routes(services: &BTreeSet<IpNet>, facts: &Facts, cidr: PodCidr) -> impl Iterator<Item = Entry> {
+fn service_routes(services: &BTreeSet<IpNet>, cidr: PodCidr) -> impl Iterator<Item = Entry> {
     let source = cidr.gateway();
-    let has_bridge = facts.gateways.contains(&source);
-    let same_family = move |net: &&IpNet| has_bridge && net.addr().is_ipv6() == source.is_ipv6();
-    services.iter().filter(same_family).map(move |net| Entry::Route {
-        destination: *net,
-        over: RouteLink::Bridge,
-        gateway: None,
-        source: Some(source),
-        mtu: None,
-    })
+    services
+        .iter()
+        .filter(move |net| net.addr().is_ipv6() == source.is_ipv6())
+        .map(move |net| Entry::Route {
+            destination: *net,
+            over: RouteLink::Bridge,
+            gateway: None,
+            source: Some(source),
+            mtu: None,
+        })
 }

@@ -7,9 +7,10 @@ use crate::view::{NodeNet, View};
 
 /// The first setting that differs between this node's flags and the cluster.
 pub fn disagreement(config: &Config, view: &View) -> Option<String> {
-    let found = [pods_disagree(config, view), services_disagree(config, view)];
-    let texts: Vec<String> = found.into_iter().flatten().collect();
-    (!texts.is_empty()).then(|| texts.join("; "))
+    match (pods_disagree(config, view), services_disagree(config, view)) {
+        (Some(pods), Some(services)) => Some(format!("{pods}; {services}")),
+        (pods, services) => pods.or(services),
+    }
 }
 
 /// The cluster's DNS address is usually in its Service range, so that flag may be wrong too.
@@ -17,23 +18,35 @@ fn services_disagree(config: &Config, view: &View) -> Option<String> {
     let mut known = view.service_cidrs.iter().flat_map(|(_, nets)| nets).peekable();
     let first = *known.peek()?;
     let given = config.service_cidr.primary();
-    known.all(|net| !net.contains(&given)).then(|| {
-        format!(
-            "--service-cluster-ip-range {given} does not match the cluster's {first}; pods may not reach the \
-                cluster DNS either (--cluster-dns)"
-        )
-    })
+    if known.any(|net| net.contains(&given)) {
+        return None;
+    }
+
+    Some(format!(
+        "--service-cluster-ip-range {given} does not match the cluster's {first}; pods may not reach the \
+         cluster DNS either (--cluster-dns)"
+    ))
 }
 
 /// Nodes with pod CIDRs outside of `--cluster-cidr`. They are used anyway, because the flag may be wrong.
 /// This node's own pod CIDR is always used.
 fn pods_disagree(config: &Config, view: &View) -> Option<String> {
-    let own = view.own().map(|node| (view.own_name.as_str(), node));
-    let peers = view.peers().filter(|_| !view.is_range_certain);
-    let mut outside = own.into_iter().chain(peers).filter_map(|(name, node)| {
-        let mut cidrs = node.pod_cidrs.iter();
-        Some((name, cidrs.find(|cidr| !config.cluster_cidr.covers(**cidr))?))
+    let mut nodes = Vec::new();
+    if let Some(own) = view.own() {
+        nodes.push((view.own_name.as_str(), own));
+    }
+    if !view.is_range_certain {
+        nodes.extend(view.peers());
+    }
+
+    let mut outside = nodes.into_iter().filter_map(|(name, node)| {
+        let cidr = node
+            .pod_cidrs
+            .iter()
+            .find(|cidr| !config.cluster_cidr.covers(**cidr))?;
+        Some((name, cidr))
     });
+
     let (name, cidr) = outside.next()?;
     let range = &config.cluster_cidr;
     Some(match outside.count() {
@@ -47,11 +60,11 @@ fn pods_disagree(config: &Config, view: &View) -> Option<String> {
 
 /// Why some pods of a node are unreachable: another program's route to them is more specific.
 pub(crate) fn route_conflict(foreign: &[(IpNet, String)], node: &NodeNet) -> Option<String> {
-    let takes = |net: &IpNet| {
-        let mut pods = node.pod_cidrs.iter().map(|cidr| cidr.net());
-        pods.any(|pods| pods.contains(net) && pods != *net)
-    };
-    let (net, link) = foreign.iter().find(|(net, _)| takes(net))?;
+    let (net, link) = foreign.iter().find(|(net, _)| {
+        node.pod_cidrs
+            .iter()
+            .any(|pods| pods.net().contains(net) && pods.net() != *net)
+    })?;
     Some(format!(
         "a conflicting route sends packets for {net} to {link}; remedy: ip route delete {net} dev {link}"
     ))

@@ -105,9 +105,10 @@ impl FromStr for Mode {
     type Err = BadMode;
 
     fn from_str(text: &str) -> Result<Self, BadMode> {
-        let modes = [Self::Vxlan, Self::Direct, Self::Auto, Self::Wireguard];
-        let mode = modes.into_iter().find(|mode| mode.to_string() == text);
-        mode.ok_or_else(|| BadMode(text.to_string()))
+        [Self::Vxlan, Self::Direct, Self::Auto, Self::Wireguard]
+            .into_iter()
+            .find(|mode| mode.to_string() == text)
+            .ok_or_else(|| BadMode(text.to_string()))
     }
 }
 

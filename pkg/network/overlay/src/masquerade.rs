@@ -27,6 +27,7 @@ use svcnet_netlink::nft::{
 use svcnet_netlink::rt::Shared;
 
 use crate::desired::{Desired, Masquerade};
+use crate::shared_filter::of_family;
 use crate::{Kernel, KernelError};
 
 /// The set of the other nodes' addresses.
@@ -36,32 +37,55 @@ const PRIORITY_MANGLE: i32 = -150;
 
 const FAMILIES: [Family; 2] = [Family::Ip, Family::Ip6];
 
+/// The address families that have a table.
+fn families(masquerade: &Masquerade) -> impl Iterator<Item = Family> {
+    FAMILIES
+        .into_iter()
+        .filter(|family| masquerade.has_table(*family))
+}
+
 /// The table of each address family.
 pub(crate) fn rulesets(masquerade: &Masquerade) -> Vec<Ruleset> {
-    let families = FAMILIES
-        .into_iter()
-        .filter(|family| masquerade.has_table(*family));
-    families.map(|family| ruleset(family, masquerade)).collect()
+    families(masquerade)
+        .map(|family| ruleset(family, masquerade))
+        .collect()
 }
 
 fn ruleset(family: Family, masquerade: &Masquerade) -> Ruleset {
-    let of_family = |net: &&IpNet| Family::of(net.addr()) == family;
-    let pods: Vec<IpNet> = masquerade.sources.iter().filter(of_family).copied().collect();
+    let pods: Vec<IpNet> = of_family(&masquerade.sources, family).collect();
     let mut rules = guards(family, masquerade, &pods);
+
     for pods in &pods {
-        for inside in masquerade.inside.iter().filter(of_family) {
-            let rule = Rule::new("postrouting").saddr(*pods).daddr(*inside).accept();
-            rules.push(rule.comment("no masquerading within the cluster"));
+        for inside in of_family(&masquerade.inside, family) {
+            rules.push(
+                Rule::new("postrouting")
+                    .saddr(*pods)
+                    .daddr(inside)
+                    .accept()
+                    .comment("no masquerading within the cluster"),
+            );
         }
+
         let (link, sources) = &masquerade.to_nodes;
         if let Some(source) = sources.iter().find(|source| Family::of(**source) == family) {
-            let rule = Rule::new("postrouting").saddr(*pods).out_link(link);
-            let rule = rule.in_set(family, &[Field::Daddr], NODES).snat(*source);
-            rules.push(rule.comment("from pods to other nodes"));
+            rules.push(
+                Rule::new("postrouting")
+                    .saddr(*pods)
+                    .out_link(link)
+                    .in_set(family, &[Field::Daddr], NODES)
+                    .snat(*source)
+                    .comment("from pods to other nodes"),
+            );
         }
-        let rule = Rule::new("postrouting").saddr(*pods).masquerade();
-        rules.push(rule.comment("masquerade pods to the outside"));
+
+        rules.push(
+            Rule::new("postrouting")
+                .saddr(*pods)
+                .masquerade()
+                .comment("masquerade pods to the outside"),
+        );
     }
+
     let address = match family {
         Family::Ip => &[DataType::Ipv4],
         Family::Ip6 => &[DataType::Ipv6],
@@ -75,6 +99,7 @@ fn ruleset(family: Family, masquerade: &Masquerade) -> Ruleset {
             PRIORITY_SRCNAT,
         ))
         .chain(Chain::base("input", ChainKind::Nat, Hook::Input, PRIORITY_SRCNAT));
+
     if masquerade.clamp {
         ruleset = ruleset.chain(Chain::base(
             "forward",
@@ -87,13 +112,20 @@ fn ruleset(family: Family, masquerade: &Masquerade) -> Ruleset {
             rules.extend(both.map(|rule| rule.clamp_mss().comment("clamp the MSS to the path MTU")));
         }
     }
+
     if family == Family::Ip6 {
         // A pod that followed a redirect would lose its neighbour, because the bridge isolates their ports.
         // For IPv4, the kernel parameter `send_redirects` prevents redirects; IPv6 has none.
         ruleset = ruleset.chain(Chain::base("output", ChainKind::Filter, Hook::Output, 0));
-        let redirect = Rule::new("output").out_link(BRIDGE_NAME).nd_redirect().drop();
-        rules.push(redirect.comment("no redirects to pods: the node routes between them"));
+        rules.push(
+            Rule::new("output")
+                .out_link(BRIDGE_NAME)
+                .nd_redirect()
+                .drop()
+                .comment("no redirects to pods: the node routes between them"),
+        );
     }
+
     rules.into_iter().fold(ruleset, Ruleset::rule)
 }
 
@@ -103,31 +135,47 @@ fn table(family: Family) -> Table {
 
 /// Protects the ports for VXLAN and heartbeats.
 fn guards(family: Family, masquerade: &Masquerade, pods: &[IpNet]) -> Vec<Rule> {
-    let guard = masquerade.guard.filter(|guard| guard.family == family);
-    let vxlan_port = guard.map(|guard| guard.port);
+    let vxlan_port = masquerade
+        .guard
+        .filter(|guard| guard.family == family)
+        .map(|guard| guard.port);
+
     let mut rules = Vec::new();
     if let Some(port) = vxlan_port {
-        let foreign = Rule::new("input")
-            .l4proto(UDP)
-            .dport(port)
-            .not_in_set(family, &[Field::Saddr], NODES);
         rules.push(
-            foreign
+            Rule::new("input")
+                .l4proto(UDP)
+                .dport(port)
+                .not_in_set(family, &[Field::Saddr], NODES)
                 .drop()
                 .comment("VXLAN packets from hosts that are not nodes"),
         );
     }
+
     for pods in pods {
-        let from_pods = |chain, port| Rule::new(chain).saddr(*pods).l4proto(UDP).dport(port);
-        let to_nodes = |port| from_pods("postrouting", port).in_set(family, &[Field::Daddr], NODES);
         if let Some(port) = vxlan_port {
-            rules.push(to_nodes(port).drop().comment("VXLAN packets from pods"));
+            rules.push(
+                udp_to_nodes(family, *pods, port)
+                    .drop()
+                    .comment("VXLAN packets from pods"),
+            );
         }
-        for rule in [to_nodes(HEARTBEAT_PORT), from_pods("input", HEARTBEAT_PORT)] {
+        let to_this_node = Rule::new("input").saddr(*pods).l4proto(UDP).dport(HEARTBEAT_PORT);
+        for rule in [udp_to_nodes(family, *pods, HEARTBEAT_PORT), to_this_node] {
             rules.push(rule.drop().comment("heartbeats from pods"));
         }
     }
+
     rules
+}
+
+/// Matches datagrams from pods to a port of the other nodes.
+fn udp_to_nodes(family: Family, pods: IpNet, port: u16) -> Rule {
+    Rule::new("postrouting")
+        .saddr(pods)
+        .l4proto(UDP)
+        .dport(port)
+        .in_set(family, &[Field::Daddr], NODES)
 }
 
 /// Deletes connections from pods to other nodes whose source address this host no longer has. The kernel does
@@ -136,32 +184,30 @@ pub(crate) async fn delete_stale_connections(
     kernel: &mut Kernel<Shared>,
     desired: &Desired,
 ) -> Result<(), KernelError> {
-    let (own, pods) = (kernel.rt.addresses(None).await?, &desired.masquerade.sources);
-    let is_stale = |entry: &Entry| {
-        let (pod, source) = (entry.original.source.ip(), entry.reply.destination.ip());
-        source != pod
-            && pods.iter().any(|pods| pods.contains(&pod))
-            && desired.nodes.contains(&entry.reply.source.ip())
-            && own.iter().all(|own| own.net.addr() != source)
-    };
-    for family in FAMILIES
-        .into_iter()
-        .filter(|family| desired.masquerade.has_table(*family))
-    {
-        for entry in conntrack::list_of(&mut kernel.nft, family, &[TCP, UDP], is_stale)? {
+    let own = kernel.rt.addresses(None).await?;
+    let pods = &desired.masquerade.sources;
+
+    for family in families(&desired.masquerade) {
+        let stale = conntrack::list_of(&mut kernel.nft, family, &[TCP, UDP], |entry: &Entry| {
+            let pod = entry.original.source.ip();
+            let source = entry.reply.destination.ip();
+            source != pod
+                && pods.iter().any(|pods| pods.contains(&pod))
+                && desired.nodes.contains(&entry.reply.source.ip())
+                && own.iter().all(|own| own.net.addr() != source)
+        })?;
+        for entry in stale {
             conntrack::delete(&mut kernel.nft, &entry)?;
         }
     }
+
     Ok(())
 }
 
 /// Reads the addresses of the other nodes.
 pub(crate) fn read_nodes(nft: &mut Socket, masquerade: &Masquerade) -> Result<Vec<IpAddr>, nft::Error> {
     let mut nodes = Vec::new();
-    for family in FAMILIES
-        .into_iter()
-        .filter(|family| masquerade.has_table(*family))
-    {
+    for family in families(masquerade) {
         let contents = nft.contents(&table(family), &[NODES])?;
         nodes.extend(
             contents
@@ -170,6 +216,7 @@ pub(crate) fn read_nodes(nft: &mut Socket, masquerade: &Masquerade) -> Result<Ve
                 .filter_map(|(_, key)| nft::Fields(key).ip(family == Family::Ip6)),
         );
     }
+
     Ok(nodes)
 }
 
@@ -181,6 +228,7 @@ pub(crate) fn replace(nft: &mut Socket, masquerade: &Masquerade, nodes: &[IpAddr
         if ruleset.holds(nft, |_| false)? {
             continue;
         }
+
         batch.remove_table(ruleset.table());
         ruleset.create(&mut batch);
         for address in nodes
@@ -191,6 +239,7 @@ pub(crate) fn replace(nft: &mut Socket, masquerade: &Masquerade, nodes: &[IpAddr
             batch.add_element(ruleset.table(), NODES, &Element::key(key.as_bytes()));
         }
     }
+
     nft.commit(batch)
 }
 
@@ -200,9 +249,11 @@ pub(crate) fn change_nodes(nft: &mut Socket, added: &[IpAddr], removed: &[IpAddr
         let key = Concat::new().ip(*address);
         batch.delete_element(&table(Family::of(*address)), NODES, key.as_bytes(), None);
     }
+
     for address in added {
         let key = Concat::new().ip(*address);
         batch.add_element(&table(Family::of(*address)), NODES, &Element::key(key.as_bytes()));
     }
+
     nft.commit(batch)
 }

@@ -53,29 +53,39 @@ async fn read_facts(
         Ok(underlay) => underlay,
         Err(none) => return Ok(Err(none)),
     };
+
     let gateways = match rt.link(BRIDGE_NAME).await?.filter(|bridge| bridge.up) {
         Some(bridge) => rt.addresses(Some(bridge.index)).await?,
         None => Vec::new(),
     };
     let routes = routes(rt, None, None).await?;
-    let on_link = routes
-        .iter()
-        .filter(|route| matches!(config.mode, Mode::Direct | Mode::Auto) && route.link == underlay.link);
     let links = rt.links().await?;
     let addresses = rt.addresses(Some(underlay.link)).await?;
+
+    let on_link = match config.mode {
+        Mode::Direct | Mode::Auto => routes
+            .iter()
+            .filter(|route| route.link == underlay.link)
+            .filter_map(on_link_net)
+            .collect(),
+        Mode::Vxlan | Mode::Wireguard => Vec::new(),
+    };
+
+    let mut foreign = Vec::new();
+    for route in &routes {
+        if is_foreign(config, route)
+            && let Some(link) = links.iter().find(|link| link.index == route.link)
+            && !OWN_LINKS.contains(&link.name.as_str())
+        {
+            foreign.push((route.destination, link.name.clone()));
+        }
+    }
+
     Ok(Ok(Facts {
         addresses: addresses.iter().map(|address| address.net.addr()).collect(),
-        on_link: on_link.filter_map(on_link_net).collect(),
+        on_link,
         gateways: gateways.into_iter().map(|address| address.net.addr()).collect(),
-        foreign: routes
-            .iter()
-            .filter(|route| is_foreign(config, route))
-            .filter_map(|route| {
-                let link = links.iter().find(|link| link.index == route.link)?;
-                let is_own = OWN_LINKS.contains(&link.name.as_str());
-                (!is_own).then(|| (route.destination, link.name.clone()))
-            })
-            .collect(),
+        foreign,
         advertised: advertised(underlay.link, is_router, links, &routes, rt).await?,
         corrupts: false,
         underlay,
@@ -92,8 +102,11 @@ async fn routes(
 
 /// Whether another program has set a route into the pod networks.
 pub(crate) fn is_foreign(config: &Config, route: &Route) -> bool {
-    let mut pods = config.cluster_cidr.iter();
-    route.protocol != PROTOCOL_SVCNET && pods.any(|pods| pods.contains(&route.destination))
+    route.protocol != PROTOCOL_SVCNET
+        && config
+            .cluster_cidr
+            .iter()
+            .any(|pods| pods.contains(&route.destination))
 }
 
 /// The links whose router advertisements the kernel ignores once it forwards: the underlay and physical
@@ -107,19 +120,25 @@ async fn advertised(
     rt: &mut Rtnl<Shared>,
 ) -> Result<Vec<String>, rt::Error> {
     let autoconfigured = rt.autoconfigured().await?;
-    let links = links.into_iter().filter(|link| {
-        let mut routes = routes.iter().filter(|route| route.link == link.index);
+
+    let mut names = Vec::new();
+    for link in links {
         let is_physical = link.kind == Kind::Device && !link.loopback && link.master.is_none();
-        link.index == underlay
+        let needs_advertisements = link.index == underlay
             || is_physical && !is_router
             || autoconfigured.contains(&link.index)
-            || routes.any(|route| route.protocol == PROTOCOL_ADVERTISED)
-    });
-    let names = links
-        .map(|link| link.name)
-        .filter(|name| !OWN_LINKS.contains(&name.as_str()));
-    let only_as_host = |name: &String| sysctl::read(&accept_ra(name)).is_ok_and(|value| value == "1");
-    Ok(names.filter(only_as_host).collect())
+            || routes
+                .iter()
+                .any(|route| route.link == link.index && route.protocol == PROTOCOL_ADVERTISED);
+        if !needs_advertisements || OWN_LINKS.contains(&link.name.as_str()) {
+            continue;
+        }
+
+        if sysctl::read(&accept_ra(&link.name)).is_ok_and(|value| value == "1") {
+            names.push(link.name);
+        }
+    }
+    Ok(names)
 }
 
 /// The network that a route declares on-link, whether derived from an address on the link or added by the
@@ -164,6 +183,7 @@ impl Links {
             link if link == Some(self.underlay) => RouteLink::Underlay,
             link => RouteLink::Wireguard(Channel::ALL[self.wireguard.iter().position(|of| *of == link)?]),
         };
+
         let entry = Entry::Route {
             destination: route.destination,
             over,
@@ -187,9 +207,13 @@ pub fn observe<'a, S: Socket>(
         let mut observed = Observed::default();
         let links = Links::read(rt, facts).await?;
         let mut routes_found = routes(rt, Some(PROTOCOL_SVCNET), None).await?;
+
         if let Some(index) = links.vxlan {
-            let foreign = |route: &Route| ![PROTOCOL_SVCNET, PROTOCOL_KERNEL].contains(&route.protocol);
-            routes_found.extend(routes(rt, None, Some(index)).await?.into_iter().filter(foreign));
+            for route in routes(rt, None, Some(index)).await? {
+                if ![PROTOCOL_SVCNET, PROTOCOL_KERNEL].contains(&route.protocol) {
+                    routes_found.push(route);
+                }
+            }
             read_entries(rt, index, &mut observed).await?;
             observed.link = rt.link_at(index).await?.map(|link| ObservedLink {
                 mac: link.mac.map(MacAddr::new),
@@ -203,6 +227,7 @@ pub fn observe<'a, S: Socket>(
                 },
             });
         }
+
         for route in routes_found {
             match links.entry(&route) {
                 Some(entry) => _ = observed.entries.insert(entry),
@@ -212,17 +237,22 @@ pub fn observe<'a, S: Socket>(
                 }),
             }
         }
+
         if holds_masquerade(nft, desired)? {
             observed
                 .nodes
                 .extend(masquerade::read_nodes(nft, &desired.masquerade)?);
             observed.masquerade = Some(desired.masquerade.clone());
         }
-        observed.shared_filter = holds_shared_filter(nft, desired)?.then(|| desired.shared_filter.clone());
-        let sysctls = desired.sysctls.keys();
-        observed.sysctls = sysctls
+        if holds_shared_filter(nft, desired)? {
+            observed.shared_filter = Some(desired.shared_filter.clone());
+        }
+        observed.sysctls = desired
+            .sysctls
+            .keys()
             .filter_map(|name| Some((name.clone(), sysctl::read(name).ok()?)))
             .collect();
+
         Ok((observed, links))
     })
 }
@@ -249,26 +279,25 @@ pub fn holds_shared_filter(nft: &mut nft::Socket, desired: &Desired) -> Result<b
 
 /// Reads the addresses, neighbours and forwarding entries of the VXLAN link.
 async fn read_entries(rt: &mut Rtnl<Shared>, link: u32, observed: &mut Observed) -> Result<(), rt::Error> {
-    let addresses = rt
-        .addresses(Some(link))
-        .await?
-        .into_iter()
-        .map(|address| address.net);
-    let entries = &mut observed.entries;
-    entries.extend(addresses.filter(|net| !is_link_local(*net)).map(Entry::Address));
-    entries.extend(
-        rt.neighbours(link)
-            .await?
-            .into_iter()
-            .map(|neighbour| Entry::Neighbour {
-                address: neighbour.address,
-                mac: MacAddr::new(neighbour.mac),
-            }),
-    );
-    entries.extend(rt.fdb(link).await?.into_iter().map(|entry| Entry::Fdb {
-        mac: MacAddr::new(entry.mac),
-        destination: entry.destination,
-    }));
+    for address in rt.addresses(Some(link)).await? {
+        if !is_link_local(address.net) {
+            observed.entries.insert(Entry::Address(address.net));
+        }
+    }
+
+    for neighbour in rt.neighbours(link).await? {
+        observed.entries.insert(Entry::Neighbour {
+            address: neighbour.address,
+            mac: MacAddr::new(neighbour.mac),
+        });
+    }
+
+    for entry in rt.fdb(link).await? {
+        observed.entries.insert(Entry::Fdb {
+            mac: MacAddr::new(entry.mac),
+            destination: entry.destination,
+        });
+    }
     Ok(())
 }
 

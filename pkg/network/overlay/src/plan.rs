@@ -158,18 +158,24 @@ impl fmt::Display for Plan {
 pub fn plan(desired: &Desired, observed: &Observed) -> Plan {
     let mut ops = Vec::new();
     let link_action = plan_link(desired.link.as_ref(), observed.link.as_ref(), &mut ops);
+
     // Replacing a link deletes its entries and routes.
-    let remains = |entry: &&Entry| link_action != LinkAction::Replaced || !entry.is_over_vxlan();
-    let existing: BTreeSet<&Entry> = observed.entries.iter().filter(remains).collect();
+    let existing: BTreeSet<&Entry> = observed
+        .entries
+        .iter()
+        .filter(|entry| link_action != LinkAction::Replaced || !entry.is_over_vxlan())
+        .collect();
     let mut counts: BTreeMap<Key, usize> = BTreeMap::new();
     for entry in &existing {
         *counts.entry(entry.key()).or_default() += 1;
     }
-    let unexpected_routes = observed
-        .unexpected_routes
-        .iter()
-        .filter(|route| link_action == LinkAction::Kept || !route.over_vxlan);
-    ops.extend(unexpected_routes.map(|route| Operation::DeleteUnexpectedRoute(route.route)));
+
+    for unexpected in &observed.unexpected_routes {
+        if link_action == LinkAction::Kept || !unexpected.over_vxlan {
+            ops.push(Operation::DeleteUnexpectedRoute(unexpected.route));
+        }
+    }
+
     let mut obsolete = Vec::new();
     for entry in existing.iter().rev() {
         let key = entry.key();
@@ -182,6 +188,7 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Plan {
             None => obsolete.push(Operation::Delete(**entry)),
         }
     }
+
     let missing: BTreeSet<Entry> = desired
         .entries
         .values()
@@ -190,11 +197,12 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Plan {
         .collect();
     ops.extend(missing.into_iter().map(Operation::Set));
     ops.extend(obsolete);
+
     plan_sysctls(desired, observed, &mut ops);
-    if observed.masquerade.as_ref() == Some(&desired.masquerade) {
-        ops.extend(plan_nodes(&observed.nodes, &desired.nodes));
-    } else {
-        ops.extend(desired.replace_table());
+    if observed.masquerade.as_ref() != Some(&desired.masquerade) {
+        desired.replace_table(&mut ops);
+    } else if let Some(op) = plan_nodes(&observed.nodes, &desired.nodes) {
+        ops.push(op);
     }
     if observed.shared_filter.as_ref() != Some(&desired.shared_filter) {
         ops.push(Operation::SharedFilter(desired.shared_filter.clone()));
@@ -202,6 +210,7 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Plan {
     if link_action == LinkAction::Deleted {
         ops.push(Operation::DeleteLink);
     }
+
     Plan { ops }
 }
 
@@ -210,15 +219,13 @@ fn plan_sysctls(desired: &Desired, observed: &Observed, ops: &mut Vec<Operation>
         .sysctls
         .get(IPV6_FORWARD)
         .is_some_and(|value| value == "1");
-    let accept_ra_link = |name: &str| {
-        let link = name.strip_prefix("net/ipv6/conf/")?.strip_suffix("/accept_ra")?;
-        Some(link.to_string())
-    };
+
     // Forwarding comes last, because the kernel then drops the routes of links whose accept_ra is 1.
     let (accept_ra, others): (Vec<_>, Vec<_>) = desired
         .sysctls
         .iter()
         .partition(|(name, _)| accept_ra_link(name).is_some());
+
     for (name, value) in accept_ra.into_iter().chain(others) {
         // Parameters of a link that is yet to be created are missing.
         if observed
@@ -228,16 +235,20 @@ fn plan_sysctls(desired: &Desired, observed: &Observed, ops: &mut Vec<Operation>
         {
             continue;
         }
+
         ops.push(Operation::Sysctl {
             name: name.clone(),
             value,
         });
-        ops.extend(
-            accept_ra_link(name)
-                .filter(|_| forwards)
-                .map(Operation::SolicitRouters),
-        );
+        if forwards && let Some(link) = accept_ra_link(name) {
+            ops.push(Operation::SolicitRouters(link.to_string()));
+        }
     }
+}
+
+/// The link whose `accept_ra` a kernel parameter is.
+fn accept_ra_link(name: &str) -> Option<&str> {
+    name.strip_prefix("net/ipv6/conf/")?.strip_suffix("/accept_ra")
 }
 
 /// What the plan does with the existing link.
@@ -255,12 +266,18 @@ fn plan_link(
     ops: &mut Vec<Operation>,
 ) -> LinkAction {
     let Some(desired) = desired else {
-        return observed.map_or(LinkAction::Kept, |_| LinkAction::Deleted);
+        return match observed {
+            Some(_) => LinkAction::Deleted,
+            None => LinkAction::Kept,
+        };
     };
+
     let reusable = observed.filter(|link| link.vxlan.as_ref() == Some(&desired.vxlan));
     match reusable {
         None => {
-            ops.extend(observed.map(|_| Operation::DeleteLink));
+            if observed.is_some() {
+                ops.push(Operation::DeleteLink);
+            }
             ops.push(Operation::AddLink(desired.clone()));
         }
         Some(link) if link.mac != Some(desired.mac) || link.mtu != desired.mtu || !link.up => {
@@ -269,10 +286,12 @@ fn plan_link(
         }
         Some(_) => {}
     }
+
     // If offload is disabled without need, that is the operator's choice.
     if !desired.has_checksum_offload && reusable.is_none_or(|link| link.has_checksum_offload) {
         ops.push(Operation::DisableChecksumOffload);
     }
+
     if reusable.is_some() {
         LinkAction::Kept
     } else {
@@ -281,16 +300,22 @@ fn plan_link(
 }
 
 fn plan_nodes(before: &BTreeSet<IpAddr>, after: &BTreeSet<IpAddr>) -> Option<Operation> {
-    (before != after).then(|| Operation::Nodes {
+    if before == after {
+        return None;
+    }
+
+    Some(Operation::Nodes {
         added: after.difference(before).copied().collect(),
         removed: before.difference(after).copied().collect(),
     })
 }
 
 impl Desired {
-    fn replace_table(&self) -> impl Iterator<Item = Operation> + use<> {
-        let nodes = plan_nodes(&BTreeSet::new(), &self.nodes);
-        std::iter::once(Operation::Masquerade(self.masquerade.clone())).chain(nodes)
+    fn replace_table(&self, ops: &mut Vec<Operation>) {
+        ops.push(Operation::Masquerade(self.masquerade.clone()));
+        if let Some(op) = plan_nodes(&BTreeSet::new(), &self.nodes) {
+            ops.push(op);
+        }
     }
 
     /// Updates a peer in the view and in the desired state. The work and the plan depend on the peer's
@@ -330,19 +355,10 @@ impl Desired {
         affected: &BTreeSet<String>,
         update: impl FnOnce(&mut View),
     ) -> Plan {
-        let state = |view: &View| {
-            let (mut entries, mut addresses) = (BTreeMap::new(), BTreeSet::new());
-            for name in affected.iter().filter(|name| **name != view.own_name) {
-                let Some(node) = view.node(name) else { continue };
-                let peer = peer(config, view, facts, name, node);
-                entries.extend(peer.entries.into_iter().map(|entry| (entry.key(), entry)));
-                addresses.extend(self.masquerade.addresses(node));
-            }
-            (entries, addresses)
-        };
-        let (previous, former_addresses) = state(view);
+        let (previous, former_addresses) = self.peer_state(config, view, facts, affected);
         update(view);
-        let (entries, addresses) = state(view);
+        let (entries, addresses) = self.peer_state(config, view, facts, affected);
+
         let set: BTreeSet<Entry> = entries
             .values()
             .filter(|e| previous.get(&e.key()) != Some(e))
@@ -353,21 +369,44 @@ impl Desired {
             .filter(|e| !entries.contains_key(&e.key()))
             .copied()
             .collect();
+
         for key in previous.keys() {
             self.entries.remove(key);
         }
         self.entries.extend(entries);
+
         let mut ops: Vec<Operation> = set.into_iter().map(Operation::Set).collect();
         ops.extend(deleted.into_iter().rev().map(Operation::Delete));
+
         let nodes = self.update_addresses(view, &former_addresses, &addresses);
         let clamp = has_small_path_mtu(&self.entries);
-        if clamp == self.masquerade.clamp {
-            ops.extend(nodes);
-        } else {
+        if clamp != self.masquerade.clamp {
             self.masquerade.clamp = clamp;
-            ops.extend(self.replace_table());
+            self.replace_table(&mut ops);
+        } else if let Some(op) = nodes {
+            ops.push(op);
         }
         Plan { ops }
+    }
+
+    /// The entries and the node addresses of some peers.
+    fn peer_state(
+        &self,
+        config: &Config,
+        view: &View,
+        facts: &Facts,
+        names: &BTreeSet<String>,
+    ) -> (BTreeMap<Key, Entry>, BTreeSet<IpAddr>) {
+        let mut entries = BTreeMap::new();
+        let mut addresses = BTreeSet::new();
+        for name in names.iter().filter(|name| **name != view.own_name) {
+            let Some(node) = view.node(name) else { continue };
+            let peer = peer(config, view, facts, name, node);
+            entries.extend(peer.entries.into_iter().map(|entry| (entry.key(), entry)));
+            addresses.extend(self.masquerade.addresses(node));
+        }
+
+        (entries, addresses)
     }
 
     fn update_addresses(
@@ -385,6 +424,7 @@ impl Desired {
                 }
             }
         }
+
         let added = addresses - &self.nodes;
         self.nodes.retain(|address| !removed.contains(address));
         self.nodes.extend(&added);

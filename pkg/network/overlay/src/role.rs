@@ -153,24 +153,32 @@ impl Overlay {
 
     /// Runs until shutdown, and leaves the network as it is.
     pub async fn run(mut self) -> anyhow::Result<()> {
-        let (component, shutdown) = (self.component.clone(), self.shutdown.clone());
-        let (client, node) = (self.client.clone(), self.view.own_name.clone());
+        let component = self.component.clone();
+        let shutdown = self.shutdown.clone();
+        let client = self.client.clone();
+        let node = self.view.own_name.clone();
+
         let part = NodePart {
             name: "annotations for WireGuard and for nodes that run flannel",
             desired: self.announced.desired.subscribe(),
             observed: self.announced.observed.subscribe(),
         };
         let announcing = part.keep(client, &node, |desired: &Annotations, observed| {
-            let differs = desired
+            if desired
                 .iter()
-                .any(|(name, text)| observed.get(*name) != text.as_ref());
-            differs.then(|| json!({ "metadata": { "annotations": desired } }))
+                .all(|(name, text)| observed.get(*name) == text.as_ref())
+            {
+                return None;
+            }
+            Some(json!({ "metadata": { "annotations": desired } }))
         });
+
         tokio::select! {
             () = reconcile(&mut self, &component, &shutdown) => {}
             // The task exits if it is not allowed to write the Node.
             () = async { announcing.await; std::future::pending().await } => {}
         }
+
         self.monitor_error
             .map_or(Ok(()), Err)
             .context("watch links and routes")
@@ -217,12 +225,14 @@ impl Reconciler for Overlay {
             Some(mesh) => mesh.tick_if_due(&mut self.kernel.rt).await,
             None => false,
         };
+
         let plan = std::mem::take(&mut self.pending);
         if let Some(Current { facts, .. }) = &self.current
             && !self.apply(&plan, facts.underlay.link).await.is_empty()
         {
             return NOW;
         }
+
         if needs_sync {
             Trigger::Sync
         } else {
@@ -240,8 +250,9 @@ impl Reconciler for Overlay {
             observe::is_router(&self.sysctls),
             &mut self.kernel.rt,
         )
-        .await?;
-        let facts = facts.map_err(|none| SyncError::Failed(none.to_string()))?;
+        .await?
+        .map_err(|none| SyncError::Failed(none.to_string()))?;
+
         self.probes.send_from(&facts, self.config.verify_every);
         let facts = Facts {
             corrupts: self.probes.checksums == Checksums::Corrupted,
@@ -249,26 +260,32 @@ impl Reconciler for Overlay {
         };
         let previous = self.current.as_ref().map(|current| &current.facts.foreign);
         self.probes.is_stale |= previous != Some(&facts.foreign);
+
         let own = self.view.own().map_or(&[][..], |own| &own.pod_cidrs);
         let is_ipv6_only = !own.is_empty() && own.iter().all(is_ipv6);
-        if let Some(why) = lacks_ipv6(&self.config, &facts).filter(|_| is_ipv6_only) {
+        if is_ipv6_only && let Some(why) = lacks_ipv6(&self.config, &facts) {
             return Err(SyncError::Failed(why.to_string()));
         }
+
         if self.current.is_none() {
             self.warn_of_large_mtu(&facts);
             self.adopt_path_mtus(&facts).await?;
         }
+
         self.sync_wireguard(&facts).await?;
-        let desired = desired(&self.config, &self.view, &facts);
-        let desired = desired.map_err(|waiting| SyncError::Waiting(waiting.to_string()))?;
+        let desired = desired(&self.config, &self.view, &facts)
+            .map_err(|waiting| SyncError::Waiting(waiting.to_string()))?;
+
         let (observed, mut links) = observe::observe(&mut self.kernel, &facts, &desired).await?;
         let plan = plan(&desired, &observed);
         let errors = self.apply(&plan, facts.underlay.link).await;
+
         if observed.masquerade.is_none()
             && let Err(error) = masquerade::delete_stale_connections(&mut self.kernel, &desired).await
         {
             tracing::warn!(%error, "cannot clear stale connections");
         }
+
         if plan
             .ops
             .iter()
@@ -276,12 +293,14 @@ impl Reconciler for Overlay {
         {
             links = Links::read(&mut self.kernel.rt, &facts).await?;
         }
+
         self.current = Some(Current {
             facts,
             desired,
             links,
         });
         self.restore_implicit(links).await?;
+
         match errors.as_slice() {
             [] => {
                 self.announce();
@@ -296,6 +315,7 @@ impl Reconciler for Overlay {
         if let Some(mesh) = &mut self.mesh {
             mesh.request_tick();
         }
+
         self.report();
         self.check_sender();
         if self.holds_tables() {
@@ -308,7 +328,8 @@ impl Reconciler for Overlay {
 
 impl Overlay {
     fn warn_of_large_mtu(&self, facts: &Facts) {
-        let (link, mtu) = (&facts.underlay.name, vxlan_mtu(&self.config, facts));
+        let link = &facts.underlay.name;
+        let mtu = vxlan_mtu(&self.config, facts);
         if let Some(wanted) = self.config.mtu.filter(|wanted| *wanted > mtu)
             && has_vxlan(&self.config, &self.view)
         {
@@ -322,14 +343,23 @@ impl Overlay {
     }
 
     async fn sync_wireguard(&mut self, facts: &Facts) -> Result<(), SyncError> {
-        let Some(mesh) = self.mesh.as_mut().filter(|_| own_node(&self.view).is_ok()) else {
+        let Some(mesh) = &mut self.mesh else {
             return Ok(());
         };
-        let (config, view) = (&self.config, &self.view);
-        let tunnels = mesh
-            .sync(OverlayState { config, view, facts }, &mut self.kernel)
-            .await;
-        self.view.tunnels = tunnels.map_err(|error| SyncError::Failed(format!("{error:#}")))?;
+        if own_node(&self.view).is_err() {
+            return Ok(());
+        }
+
+        let state = OverlayState {
+            config: &self.config,
+            view: &self.view,
+            facts,
+        };
+        self.view.tunnels = mesh
+            .sync(state, &mut self.kernel)
+            .await
+            .map_err(|error| SyncError::Failed(format!("{error:#}")))?;
+
         if self.view.tunnels.is_none() {
             self.mesh = None;
         }
@@ -342,8 +372,10 @@ impl Overlay {
             let annotations = own.map(|own| own.metadata.annotations.clone().unwrap_or_default());
             replace(&self.announced.observed, annotations);
         }
-        let encrypts = |node: &Node| Announcement::of(node).filter(|own| !own.leaving).map(drop);
-        self.encrypting.take(change.clone(), encrypts);
+        self.encrypting.take(change.clone(), |node| {
+            Announcement::of(node).filter(|own| !own.leaving).map(drop)
+        });
+
         let mut needs_sync = self.mesh.as_mut().is_some_and(|mesh| mesh.take(change.clone()));
         for update in self.nodes.take(change, |node| Some(NodeNet::of(node))) {
             needs_sync |= self.update_node(&update.key) != Trigger::Nothing;
@@ -353,8 +385,10 @@ impl Overlay {
 
     /// Announces this node to the others. Until the link is set up, flannel may still serve this node itself.
     fn announce(&self) {
-        let current = self.current.as_ref();
-        let plain = current.and_then(|current| announcement(&self.config, &self.view, &current.facts));
+        let plain = self
+            .current
+            .as_ref()
+            .and_then(|current| announcement(&self.config, &self.view, &current.facts));
         let desired = plain.map(|plain| {
             let mut annotations = plain.annotations();
             annotations.insert(ANNOTATION, None);
@@ -369,8 +403,10 @@ impl Overlay {
     /// Handles a node's new state. A change to this node's own Node triggers a sync, as does any change when
     /// WireGuard is in use.
     fn update_node(&mut self, key: &ObjectKey) -> Trigger {
-        let (name, next) = (&key.name, self.nodes.get(key).cloned());
+        let name = &key.name;
+        let next = self.nodes.get(key).cloned();
         self.probes.is_stale = true;
+
         match &mut self.current {
             Some(Current { facts, desired, .. }) if *name != self.view.own_name && self.mesh.is_none() => {
                 let plan = desired.update_node(&self.config, &mut self.view, facts, name, next);
@@ -391,6 +427,7 @@ impl Overlay {
         if self.view.path_mtu(name) == mtu || self.view.node(name).is_none() {
             return Trigger::Nothing;
         }
+
         match mtu {
             Some(bytes) => tracing::warn!(
                 node = name,
@@ -404,6 +441,7 @@ impl Overlay {
                 "the path MTU to a node matches the MTU of this node's link again"
             ),
         }
+
         let plan = desired.update_path_mtu(&self.config, &mut self.view, facts, name, mtu);
         self.pending.ops.extend(plan.ops);
         Trigger::Nothing
@@ -415,6 +453,7 @@ impl Overlay {
             tracing::debug!(?checksums, "tested checksum offloading over VXLAN");
             return Trigger::Nothing;
         }
+
         tracing::warn!(
             link = VXLAN_NAME,
             "hardware checksum offload corrupts VXLAN packets: disabled tx-checksumming, which reduces \
@@ -427,8 +466,10 @@ impl Overlay {
         if plan.is_empty() {
             return Vec::new();
         }
+
         let start = Instant::now();
         let errors = apply::apply(plan, &mut self.kernel, underlay, &self.sysctls).await;
+
         for op in &plan.ops {
             tracing::debug!(%op, "applied");
         }
@@ -442,6 +483,7 @@ impl Overlay {
                 "overlay changed"
             );
         }
+
         errors
     }
 }

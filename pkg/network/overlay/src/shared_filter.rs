@@ -32,59 +32,69 @@ pub struct SharedFilter {
 impl SharedFilter {
     /// The chains of both address families.
     pub(crate) fn chains(&self) -> Vec<GuestChain> {
-        let chain = |family, name, from, rules| GuestChain {
-            table: Table::new(family, "filter"),
-            name,
-            from,
-            rules,
-        };
-        let families = [Family::Ip, Family::Ip6].into_iter();
-        let chains = families.flat_map(|family| {
-            [
-                chain(family, FORWARD, "FORWARD", self.forward(family)),
-                chain(family, INPUT, "INPUT", self.input(family)),
-            ]
-        });
-        chains.filter(|chain| !chain.rules.is_empty()).collect()
+        let mut chains = Vec::new();
+        for family in [Family::Ip, Family::Ip6] {
+            for (name, from, rules) in [
+                (FORWARD, "FORWARD", self.forward(family)),
+                (INPUT, "INPUT", self.input(family)),
+            ] {
+                if !rules.is_empty() {
+                    chains.push(GuestChain {
+                        table: Table::new(family, "filter"),
+                        name,
+                        from,
+                        rules,
+                    });
+                }
+            }
+        }
+        chains
     }
 
     fn forward(&self, family: Family) -> Vec<Rule> {
-        let rule = || Rule::new(FORWARD);
-        let rules = of_family(&self.pods, family).flat_map(|pods| {
-            [
-                rule().saddr(pods).counter().accept().comment("svcnet: from pods"),
-                rule().daddr(pods).counter().accept().comment("svcnet: to pods"),
-            ]
-        });
-        rules.collect()
+        let mut rules = Vec::new();
+        for pods in of_family(&self.pods, family) {
+            rules.push(accept(Rule::new(FORWARD).saddr(pods), "svcnet: from pods"));
+            rules.push(accept(Rule::new(FORWARD).daddr(pods), "svcnet: to pods"));
+        }
+        rules
     }
 
     fn input(&self, family: Family) -> Vec<Rule> {
-        let rule = || Rule::new(INPUT);
         let mut rules = Vec::new();
         for pods in of_family(&self.pods, family) {
             for link in &self.links {
-                let rule = rule().saddr(pods).in_link(link).counter().accept();
-                rules.push(rule.comment("svcnet: from pods to this node"));
+                let rule = Rule::new(INPUT).saddr(pods).in_link(link);
+                rules.push(accept(rule, "svcnet: from pods to this node"));
             }
         }
         for services in of_family(&self.services, family) {
-            let rule = rule().daddr(services).counter().accept();
-            rules.push(rule.comment("svcnet: Services and DNS"));
+            let rule = Rule::new(INPUT).daddr(services);
+            rules.push(accept(rule, "svcnet: Services and DNS"));
         }
+
         if let Some(port) = self.port {
-            let rule = rule().l4proto(UDP).dport(port).counter().accept();
-            rules.push(rule.comment("svcnet: VXLAN; table svcnet-overlay allows only nodes"));
+            let rule = Rule::new(INPUT).l4proto(UDP).dport(port);
+            rules.push(accept(
+                rule,
+                "svcnet: VXLAN; table svcnet-overlay allows only nodes",
+            ));
         }
         for port in &self.wireguard_ports {
-            let rule = rule().l4proto(UDP).dport(*port).counter().accept();
-            rules.push(rule.comment("svcnet: WireGuard"));
+            let rule = Rule::new(INPUT).l4proto(UDP).dport(*port);
+            rules.push(accept(rule, "svcnet: WireGuard"));
         }
+
         rules
     }
 }
 
-fn of_family(nets: &[IpNet], family: Family) -> impl Iterator<Item = IpNet> {
-    let nets = nets.iter().copied();
-    nets.filter(move |net| Family::of(net.addr()) == family)
+fn accept(rule: Rule, comment: &'static str) -> Rule {
+    rule.counter().accept().comment(comment)
+}
+
+pub(crate) fn of_family(nets: &[IpNet], family: Family) -> impl Iterator<Item = IpNet> {
+    nets.iter()
+        .copied()
+        .filter(move |net| Family::of(net.addr()) == family)
 }

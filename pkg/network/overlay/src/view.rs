@@ -44,8 +44,11 @@ impl NodeNet {
 
     /// The addresses that the node may send VXLAN packets from.
     pub(crate) fn senders(&self) -> impl Iterator<Item = IpAddr> {
-        let announced = self.announced.iter().flat_map(|all| [all.v4, all.v6]);
-        let announced = announced.flatten().map(|end| end.address);
+        let announced = self
+            .announced
+            .iter()
+            .flat_map(|all| all.v4.iter().chain(&all.v6))
+            .map(|end| end.address);
         self.addresses.iter().copied().chain(announced)
     }
 
@@ -104,8 +107,10 @@ impl View {
 
     /// All nodes except this one.
     pub fn peers(&self) -> impl Iterator<Item = (&str, &NodeNet)> {
-        let nodes = self.nodes.iter().map(|(name, node)| (name.as_str(), node));
-        nodes.filter(|(name, _)| *name != self.own_name)
+        self.nodes
+            .iter()
+            .map(|(name, node)| (name.as_str(), node))
+            .filter(|(name, _)| *name != self.own_name)
     }
 
     pub fn node(&self, name: &str) -> Option<&NodeNet> {
@@ -147,11 +152,15 @@ impl View {
     /// The nodes whose entries may change when this one becomes `next`: itself, and those that claim the same
     /// resources.
     pub fn affected(&self, name: &str, next: Option<&NodeNet>) -> BTreeSet<String> {
-        let states = self.nodes.get(name).into_iter().chain(next);
-        let claims = states
-            .flat_map(|node| node.claims(name))
-            .filter_map(|claim| self.claims.get(&claim));
-        claims.flatten().cloned().chain([name.to_string()]).collect()
+        let mut affected = BTreeSet::from([name.to_string()]);
+        for node in self.nodes.get(name).into_iter().chain(next) {
+            for claim in node.claims(name) {
+                if let Some(claimants) = self.claims.get(&claim) {
+                    affected.extend(claimants.iter().cloned());
+                }
+            }
+        }
+        affected
     }
 
     /// Sets a node; `None` removes it.
@@ -166,10 +175,12 @@ impl View {
                 }
             }
         }
+
         let Some(next) = next else {
             self.path_mtus.remove(name);
             return;
         };
+
         for claim in next.claims(name) {
             self.claims.entry(claim).or_default().insert(name.to_string());
         }

@@ -126,13 +126,17 @@ impl WireguardStatus {
             Implementation::Kernel => "in the kernel",
             Implementation::Userspace => "userspace (no kernel module)",
         };
+
         let mut parts = vec![place.to_string(), format!("UDP port {}", self.port)];
-        parts.extend(self.is_relay.then(|| "relay for other nodes".to_string()));
-        parts.extend(self.seen_as.map(|seen| format!("behind NAT, seen as {seen}")));
-        parts.extend(
-            self.is_leaving
-                .then(|| "kept until no node sends to this node over it".to_string()),
-        );
+        if self.is_relay {
+            parts.push("relay for other nodes".to_string());
+        }
+        if let Some(seen) = self.seen_as {
+            parts.push(format!("behind NAT, seen as {seen}"));
+        }
+        if self.is_leaving {
+            parts.push("kept until no node sends to this node over it".to_string());
+        }
         parts.join(", ")
     }
 }
@@ -147,6 +151,7 @@ impl fmt::Display for WireguardStatus {
                 "  this node had the key of {original}, as after cloning a disk, and has generated a new one"
             )?;
         }
+
         for (name, peer) in &self.peers {
             write!(f, "  {name}: {peer}")?;
             match &peer.cause {
@@ -154,6 +159,7 @@ impl fmt::Display for WireguardStatus {
                 None => writeln!(f)?,
             }
         }
+
         for (name, client) in &self.vpn_clients {
             match client.handshake_seconds_ago.zip(client.endpoint) {
                 Some((seconds, from)) => {
@@ -162,6 +168,7 @@ impl fmt::Display for WireguardStatus {
                 None => writeln!(f, "  VPN client {name}: has not connected")?,
             }
         }
+
         Ok(())
     }
 }

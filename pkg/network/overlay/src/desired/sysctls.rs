@@ -19,26 +19,31 @@ pub(super) fn sysctls(
 ) -> BTreeMap<String, &'static str> {
     let has_bridge = !facts.gateways.is_empty();
     let mut sysctls = BTreeMap::new();
+
     if let Some(tunnels) = tunnels {
         // Two nodes choose their paths to each other independently, so replies may arrive on another link.
-        let links = tunnels.ports.keys().map(|channel| channel.link());
-        for link in links.chain(encapsulates.then_some(VXLAN_NAME)) {
+        let mut links: Vec<&str> = tunnels.ports.keys().map(|channel| channel.link()).collect();
+        if encapsulates {
+            links.push(VXLAN_NAME);
+        }
+        for link in links {
             sysctls.insert(format!("net/ipv4/conf/{link}/rp_filter"), "2");
-            sysctls.insert(format!("net/ipv4/conf/{link}/send_redirects"), "0");
+            sysctls.insert(send_redirects(link), "0");
         }
     }
+
     // Relays forward IPv4 in every cluster.
     if tunnels.is_some() || pods.iter().any(|cidr| !is_ipv6(cidr)) {
         sysctls.insert("net/ipv4/ip_forward".to_string(), "1");
-        let links = [
-            ("all", true),
-            (VXLAN_NAME, encapsulates),
-            (BRIDGE_NAME, has_bridge),
-        ];
-        for (link, _) in links.into_iter().filter(|(_, exists)| *exists) {
-            sysctls.insert(format!("net/ipv4/conf/{link}/send_redirects"), "0");
+        sysctls.insert(send_redirects("all"), "0");
+        if encapsulates {
+            sysctls.insert(send_redirects(VXLAN_NAME), "0");
+        }
+        if has_bridge {
+            sysctls.insert(send_redirects(BRIDGE_NAME), "0");
         }
     }
+
     if pods.iter().any(is_ipv6) {
         sysctls.insert(IPV6_FORWARD.to_string(), "1");
         sysctls.extend(facts.advertised.iter().map(|link| (accept_ra(link), "2")));
@@ -48,5 +53,10 @@ pub(super) fn sysctls(
             sysctls.insert(format!("net/ipv6/conf/{BRIDGE_NAME}/accept_dad"), "0");
         }
     }
+
     sysctls
+}
+
+fn send_redirects(link: &str) -> String {
+    format!("net/ipv4/conf/{link}/send_redirects")
 }

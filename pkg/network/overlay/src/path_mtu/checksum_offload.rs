@@ -32,11 +32,13 @@ pub(super) async fn test(ethtool: &Ethtool, own: IpAddr, peers: &[IpAddr]) -> Ch
         Ok(false) => return Checksums::Off,
         Err(_) => return Checksums::Untested,
     }
+
     for peer in peers {
         if arrives(own, *peer).await {
             return Checksums::Right;
         }
     }
+
     for peer in peers {
         match is_corrupted(ethtool, own, *peer).await {
             Ok(true) => return Checksums::Corrupted,
@@ -47,6 +49,7 @@ pub(super) async fn test(ethtool: &Ethtool, own: IpAddr, peers: &[IpAddr]) -> Ch
             }
         }
     }
+
     Checksums::Untested
 }
 
@@ -60,31 +63,34 @@ async fn is_corrupted(ethtool: &Ethtool, own: IpAddr, peer: IpAddr) -> io::Resul
             return Ok(false);
         }
     }
+
     ethtool.set_tx_checksum(VXLAN_NAME, false)?;
     Ok(true)
 }
 
 async fn arrives(own: IpAddr, peer: IpAddr) -> bool {
-    let ask = async {
-        let socket = UdpSocket::bind(SocketAddr::new(own, 0)).await?;
-        socket.connect(SocketAddr::new(peer, PORT)).await?;
-        for _ in 0..TRIES {
-            // The kernel may report the ICMP error for the previous datagram here.
-            match socket.send(b"svcnet").await {
-                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => return Ok(true),
-                other => _ = other?,
-            }
-            match timeout(WAIT, socket.recv(&mut [0; 16])).await {
-                Err(_elapsed) => {}
-                Ok(Err(error)) if error.kind() != io::ErrorKind::ConnectionRefused => return Err(error),
-                // Refused, or the port is open after all.
-                Ok(_) => return Ok(true),
-            }
-        }
-        Ok(false)
-    };
-    ask.await.unwrap_or_else(|error: io::Error| {
+    try_datagrams(own, peer).await.unwrap_or_else(|error| {
         tracing::debug!(%peer, %error, "cannot send a datagram");
         false
     })
+}
+
+async fn try_datagrams(own: IpAddr, peer: IpAddr) -> io::Result<bool> {
+    let socket = UdpSocket::bind(SocketAddr::new(own, 0)).await?;
+    socket.connect(SocketAddr::new(peer, PORT)).await?;
+
+    for _ in 0..TRIES {
+        // The kernel may report the ICMP error for the previous datagram here.
+        match socket.send(b"svcnet").await {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => return Ok(true),
+            other => _ = other?,
+        }
+        match timeout(WAIT, socket.recv(&mut [0; 16])).await {
+            Err(_elapsed) => {}
+            Ok(Err(error)) if error.kind() != io::ErrorKind::ConnectionRefused => return Err(error),
+            // Refused, or the port is open after all.
+            Ok(_) => return Ok(true),
+        }
+    }
+    Ok(false)
 }

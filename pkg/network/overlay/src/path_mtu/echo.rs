@@ -58,6 +58,7 @@ impl Encapsulated {
         } else {
             [0x86, 0xdd]
         };
+
         let mut datagram = vec![HAS_VNI, 0, 0, 0, a, b, c, 0];
         datagram.extend(self.macs.1.octets());
         datagram.extend(self.macs.0.octets());

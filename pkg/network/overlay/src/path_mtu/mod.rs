@@ -36,7 +36,8 @@ use crate::status::Checksums;
 /// The time to wait for replies.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Initial and maximum backoff for a peer that does not reply.
-const NO_REPLY_BACKOFF: [Duration; 2] = [Duration::from_secs(15), Duration::from_secs(600)];
+const NO_REPLY_BACKOFF_FIRST: Duration = Duration::from_secs(15);
+const NO_REPLY_BACKOFF_MAX: Duration = Duration::from_secs(600);
 /// The number of peers probed at once, and the pause before the next ones.
 const BURST: usize = 16;
 const PAUSE: Duration = Duration::from_millis(20);
@@ -88,9 +89,11 @@ impl Probes {
         if self.prober.as_ref().is_some_and(|prober| prober.from == from) {
             return;
         }
+
         if self.prober.take().is_some() {
             self.checksums = Checksums::Untested;
         }
+
         match Prober::start(from, interval) {
             Ok(prober) => self.prober = Some(prober),
             Err(error) => {
@@ -135,6 +138,7 @@ impl Prober {
             checksum_tests_left: CHECKSUM_TESTS_MAX,
             findings: sender,
         };
+
         Ok(Self {
             from,
             targets,
@@ -200,6 +204,7 @@ impl Task {
             self.witnesses.remove(&name);
             self.due.remove(&(peer.due, name));
         }
+
         let now = Instant::now();
         for (name, target) in targets {
             self.peers.entry(name).or_insert_with_key(|name| {
@@ -209,10 +214,11 @@ impl Task {
                     due: now,
                     search: None,
                     reported: None,
-                    silence: NO_REPLY_BACKOFF[0],
+                    silence: NO_REPLY_BACKOFF_FIRST,
                 }
             });
         }
+
         self.rounds.retain(|_, name| self.peers.contains_key(name));
         self.rounds.shrink_if_sparse();
     }
@@ -222,20 +228,23 @@ impl Task {
             Ok(token) => u64::from_be_bytes(token),
             Err(error) => return tracing::debug!(%error, "cannot receive echo replies"),
         };
-        let (number, size) = ((token >> 32) as u32, token as u32);
+        let number = (token >> 32) as u32;
+        let size = token as u32;
+
         // A late reply to an earlier search.
-        let Some((name, peer)) = self
-            .rounds
-            .get(&number)
-            .and_then(|name| Some((name, self.peers.get_mut(name)?)))
-        else {
+        let Some(name) = self.rounds.get(&number) else {
             return;
         };
+        let Some(peer) = self.peers.get_mut(name) else {
+            return;
+        };
+
         if let ProbePath::Encapsulated(path) = &peer.target.path
             && self.witnesses.len() < WITNESSES_MAX
         {
             self.witnesses.insert(name.clone(), path.ends);
         }
+
         if let Some((current, search)) = &mut peer.search
             && *current == number
         {
@@ -261,6 +270,7 @@ impl Task {
             let Some(peer) = self.peers.get_mut(&name) else {
                 continue;
             };
+
             let step = match peer.search.take() {
                 None => SearchProgress::Round(Search::new(peer.target.size, peer.target.path.floor())),
                 Some((number, search)) => {
@@ -275,6 +285,7 @@ impl Task {
                 }
                 SearchProgress::Done(outcome) => self.report(&name, outcome).await,
             };
+
             if let Some(peer) = self.peers.get_mut(&name) {
                 peer.due = now + pause;
                 self.due.insert((peer.due, name));
@@ -286,6 +297,7 @@ impl Task {
         let Some(peer) = self.peers.get_mut(name) else {
             return;
         };
+
         let number: u32 = rand::random();
         let path = &peer.target.path;
         for size in search.sizes() {
@@ -296,17 +308,19 @@ impl Task {
                     let to = SocketAddr::new(path.nodes.1, path.port);
                     self.udp.send_to(&path.datagram(&request), &to.into()).map(drop)
                 }
+                ProbePath::Direct { to, .. } if to.is_ipv4() => self.v4.send(&request, *to),
                 ProbePath::Direct { to, .. } => match &self.v6 {
-                    _ if to.is_ipv4() => self.v4.send(&request, *to),
                     Some(v6) => v6.send(&request, *to),
                     None => Ok(()),
                 },
             };
+
             // There is no route, or the packet exceeds the MTU of this node's own link. Counts as no reply.
             if let Err(error) = sent {
                 tracing::debug!(peer = name, size, %error, "cannot send a probe");
             }
         }
+
         self.rounds.insert(number, name.to_string());
         peer.search = Some((number, search));
     }
@@ -316,25 +330,29 @@ impl Task {
         let Some(peer) = self.peers.get_mut(name) else {
             return self.interval;
         };
+
         let mtu = match outcome {
             // Keep the last known path MTU.
             Outcome::Silent => {
                 let pause = peer.silence;
-                peer.silence = NO_REPLY_BACKOFF[1].min(pause * 2);
+                peer.silence = NO_REPLY_BACKOFF_MAX.min(pause * 2);
                 return pause;
             }
             Outcome::Whole => None,
             Outcome::Limited(mtu) => Some(mtu),
         };
-        peer.silence = NO_REPLY_BACKOFF[0];
+
+        peer.silence = NO_REPLY_BACKOFF_FIRST;
         if peer.reported.replace(outcome) != Some(outcome) {
             let name = name.to_string();
             // Fails if the role has stopped.
             _ = self.findings.send(Finding::PathMtu { name, mtu }).await;
         }
+
         if self.checksum_tests_left > 0 {
             self.test_checksums().await;
         }
+
         self.interval
     }
 
@@ -343,9 +361,14 @@ impl Task {
         let Some((own, _)) = self.witnesses.values().next().copied() else {
             return;
         };
-        let same_family = self.witnesses.values().filter(|(from, _)| *from == own);
-        let peers: Vec<IpAddr> = same_family.map(|(_, peer)| *peer).collect();
+        let peers: Vec<IpAddr> = self
+            .witnesses
+            .values()
+            .filter(|(from, _)| *from == own)
+            .map(|(_, peer)| *peer)
+            .collect();
         let result = checksum_offload::test(&self.ethtool, own, &peers).await;
+
         self.checksum_tests_left -= 1;
         if result != Checksums::Untested {
             self.checksum_tests_left = 0;

@@ -63,10 +63,10 @@ impl Search {
             SearchStage::Whole { .. } => vec![self.whole],
             SearchStage::Smallest { .. } => vec![self.floor],
             // Retry the full size: the peer may have started after the first rounds.
-            SearchStage::Between { low, high } => {
-                let sizes = sizes_between(low, high).chain([self.whole]);
-                sizes.flat_map(|size| [size, size]).collect()
-            }
+            SearchStage::Between { low, high } => sizes_between(low, high)
+                .chain([self.whole])
+                .flat_map(|size| [size, size])
+                .collect(),
         }
     }
 
@@ -109,6 +109,7 @@ impl Search {
                 SearchStage::Between { low: passes, high }
             }
         };
+
         match self.stage {
             SearchStage::Between { low, high } if high <= low + 1 => {
                 SearchProgress::Done(Outcome::Limited(low))

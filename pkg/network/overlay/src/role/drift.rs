@@ -8,7 +8,7 @@ use svcnet_netlink::route::{PROTOCOL_KERNEL, PROTOCOL_SVCNET};
 use svcnet_netlink::rt;
 
 use super::{Current, Overlay};
-use crate::desired::{Entry, Key};
+use crate::desired::{Desired, Entry, Key};
 use crate::observe::{Links, is_foreign, on_link_net};
 use crate::wireguard::ROUTING_TABLE;
 use crate::{Mode, observe};
@@ -19,9 +19,11 @@ impl Overlay {
         match notification {
             Notification::Event(event) => self.concerns_event(event),
             Notification::Route(ChangeKind::Deleted, route) => {
-                let mut own = self.current.iter().flat_map(|current| own_links(current.links));
-                route.table == ROUTING_TABLE
-                    || route.protocol == PROTOCOL_KERNEL && own.any(|link| link == route.link)
+                let is_on_own_link = self
+                    .current
+                    .as_ref()
+                    .is_some_and(|current| own_links(current.links).any(|link| link == route.link));
+                route.table == ROUTING_TABLE || route.protocol == PROTOCOL_KERNEL && is_on_own_link
             }
             Notification::Rule(ChangeKind::Deleted, table) => *table == ROUTING_TABLE,
             _ => false,
@@ -51,10 +53,7 @@ impl Overlay {
             // Only links and addresses can make the first sync succeed.
             return matches!(event, Event::Link(..) | Event::Address(..) | Event::Lost);
         };
-        let contradicts = |happened: ChangeKind, entry: Entry| {
-            let is_desired = desired.entries.get(&entry.key()) == Some(&entry);
-            is_desired != (happened == ChangeKind::Set)
-        };
+
         match event {
             Event::Lost | Event::Address(..) => true,
             Event::LocalDeleted(_) => false,
@@ -63,31 +62,39 @@ impl Overlay {
             }
             Event::Neighbour(_, link, _, _) if Some(*link) != links.vxlan => false,
             Event::Neighbour(ChangeKind::Set, _, address, Some(mac)) => {
-                let (address, mac) = (*address, MacAddr::new(*mac));
-                contradicts(ChangeKind::Set, Entry::Neighbour { address, mac })
+                let entry = Entry::Neighbour {
+                    address: *address,
+                    mac: MacAddr::new(*mac),
+                };
+                contradicts(desired, ChangeKind::Set, entry)
             }
             Event::Neighbour(_, _, address, _) => desired.entries.contains_key(&Key::Neighbour(*address)),
             Event::Fdb(happened, fdb) => {
-                let (mac, destination) = (MacAddr::new(fdb.mac), fdb.destination);
-                Some(fdb.link) == links.vxlan && contradicts(*happened, Entry::Fdb { mac, destination })
+                let entry = Entry::Fdb {
+                    mac: MacAddr::new(fdb.mac),
+                    destination: fdb.destination,
+                };
+                Some(fdb.link) == links.vxlan && contradicts(desired, *happened, entry)
             }
             Event::Route(happened, route) => {
                 let is_set = *happened == ChangeKind::Set;
-                let on_link = on_link_net(route).filter(|_| route.link == links.underlay);
                 let moves_peers = matches!(self.config.mode, Mode::Direct | Mode::Auto)
-                    && on_link.is_some_and(|net| facts.on_link.contains(&net) != is_set);
+                    && route.link == links.underlay
+                    && on_link_net(route).is_some_and(|net| facts.on_link.contains(&net) != is_set);
+
                 let is_ours = route.protocol == PROTOCOL_SVCNET
                     || desired.entries.contains_key(&Key::Route(route.destination));
                 // A route in a different form may have replaced ours.
-                let contradicts = || {
-                    links
+                let has_drifted = is_ours
+                    && links
                         .entry(route)
-                        .map_or(is_set, |entry| contradicts(*happened, entry))
-                };
+                        .map_or(is_set, |entry| contradicts(desired, *happened, entry));
+
                 let is_known = facts.foreign.iter().any(|(net, _)| *net == route.destination);
                 let is_elsewhere = ![links.vxlan, links.bridge].contains(&Some(route.link));
                 let is_diverted = is_elsewhere && is_known != is_set && is_foreign(&self.config, route);
-                moves_peers || is_diverted || is_ours && contradicts()
+
+                moves_peers || is_diverted || has_drifted
             }
         }
     }
@@ -97,18 +104,26 @@ impl Overlay {
         let Some(Current { desired, .. }) = &self.current else {
             return true;
         };
+
         let nft = &mut self.kernel.nft;
         let generation = nft.generation().ok();
         if generation.is_some() && generation == self.checked_generation {
             return true;
         }
+
         let holds = observe::holds_masquerade(nft, desired)
             .and_then(|holds| Ok(holds && observe::holds_shared_filter(nft, desired)?))
             .unwrap_or(true);
         let holds = holds && self.mesh.as_ref().is_none_or(|mesh| mesh.holds_rules(nft));
-        self.checked_generation = generation.filter(|_| holds);
+        self.checked_generation = if holds { generation } else { None };
         holds
     }
+}
+
+/// Whether a change has set an entry that is not desired, or deleted one that is.
+fn contradicts(desired: &Desired, happened: ChangeKind, entry: Entry) -> bool {
+    let is_desired = desired.entries.get(&entry.key()) == Some(&entry);
+    is_desired != (happened == ChangeKind::Set)
 }
 
 fn own_links(links: Links) -> impl Iterator<Item = u32> {

@@ -31,6 +31,7 @@ impl Overlay {
         } else {
             self.unlisted_checks.saturating_add(1)
         };
+
         if self.unlisted_checks == UNLISTED_CHECKS {
             tracing::warn!(
                 address = %facts.underlay.address,
@@ -45,6 +46,7 @@ impl Overlay {
         let Some(Current { facts, .. }) = &self.current else {
             return;
         };
+
         let mut status = OverlayStatus {
             mode: self.config.mode.to_string(),
             link: facts.underlay.name.clone(),
@@ -57,22 +59,25 @@ impl Overlay {
             wireguard: self.mesh.as_deref().and_then(Mesh::status),
             ..self.status.clone()
         };
-        if let Some(reason) = status
-            .lacks_ipv6
-            .as_ref()
-            .filter(|_| self.status.lacks_ipv6.is_none())
+
+        if self.status.lacks_ipv6.is_none()
+            && let Some(reason) = &status.lacks_ipv6
         {
             tracing::warn!(reason, "the pod network is IPv4 only");
         }
-        if let (None, Some(reason)) = (&self.status.lacks_wireguard, &status.lacks_wireguard) {
+        if self.status.lacks_wireguard.is_none()
+            && let Some(reason) = &status.lacks_wireguard
+        {
             tracing::warn!(reason, "this node does not encrypt");
         }
+
         if std::mem::take(&mut self.probes.is_stale) {
             self.report_peers(facts, &mut status);
         }
         if let Some(now) = &status.wireguard {
             Mesh::log_changes(self.status.wireguard.as_ref(), now);
         }
+
         if status != self.status {
             self.component.tell(&status);
             self.status = status;
@@ -81,13 +86,22 @@ impl Overlay {
 
     /// Why pods have no IPv6 although this node has an IPv6 pod CIDR.
     fn lacks_ipv6(&self, facts: &Facts) -> Option<String> {
-        self.view.own()?.pod_cidrs.iter().find(|cidr| is_ipv6(cidr))?;
+        if !self.view.own()?.pod_cidrs.iter().any(is_ipv6) {
+            return None;
+        }
         Some(lacks_ipv6(&self.config, facts)?.to_string())
     }
 
     fn lacks_wireguard(&self) -> Option<String> {
-        let mut others = self.encrypting.iter().map(|(key, ())| &key.name);
-        let other = others.find(|name| self.mesh.is_none() && **name != self.view.own_name)?;
+        if self.mesh.is_some() {
+            return None;
+        }
+
+        let other = self
+            .encrypting
+            .iter()
+            .map(|(key, ())| &key.name)
+            .find(|name| **name != self.view.own_name)?;
         Some(format!(
             "{other} uses WireGuard, and this node does not: start it with --overlay wireguard, which \
              also works behind NAT"
@@ -97,6 +111,7 @@ impl Overlay {
     fn report_peers(&self, facts: &Facts, status: &mut OverlayStatus) {
         let previous = std::mem::take(&mut status.unreachable);
         let mut targets = BTreeMap::new();
+
         for (name, node) in self.view.peers() {
             let peer = peer(&self.config, &self.view, facts, name, node);
             if let Some(reason) = peer.unreachable {
@@ -117,15 +132,22 @@ impl Overlay {
                 }
                 status.unreachable.insert(name.to_string(), text);
             }
+
             if let Some(target) = self.target(facts, name, node, &peer.entries) {
                 targets.insert(name.to_string(), target);
             }
         }
-        let is_direct = |target: &&Target| matches!(target.path, ProbePath::Direct { .. });
-        status.direct = targets.values().filter(is_direct).count();
+
+        status.direct = targets
+            .values()
+            .filter(|target| matches!(target.path, ProbePath::Direct { .. }))
+            .count();
         status.encapsulated = targets.len() - status.direct;
+
         let previous = std::mem::replace(&mut status.disagreement, disagreement(&self.config, &self.view));
-        if let (None, Some(reason)) = (previous, &status.disagreement) {
+        if previous.is_none()
+            && let Some(reason) = &status.disagreement
+        {
             tracing::warn!(reason, "this node's address ranges do not match the cluster's");
         }
         #[expect(clippy::cast_precision_loss, reason = "no cluster has 2^52 nodes")]
@@ -135,7 +157,8 @@ impl Overlay {
 
     /// The probe target for a peer. Probes take the same path as packets for its pods.
     fn target(&self, facts: &Facts, name: &str, node: &NodeNet, entries: &[Entry]) -> Option<Target> {
-        let (own_address, mut neighbour) = (facts.underlay.address, None);
+        let own_address = facts.underlay.address;
+        let mut neighbour = None;
         for entry in entries {
             match entry {
                 Entry::Route {
@@ -155,16 +178,24 @@ impl Overlay {
                 _ => {}
             }
         }
+
         let to = neighbour?;
         let (mac, peer) = tunnel(&self.config, &self.view, facts, name, node).ok()?;
-        let mut own = self.view.own()?.pod_cidrs.iter().map(|cidr| vxlan_address(*cidr));
+        let from = self
+            .view
+            .own()?
+            .pod_cidrs
+            .iter()
+            .map(|cidr| vxlan_address(*cidr))
+            .find(|from| from.is_ipv4() == to.is_ipv4())?;
+
         Some(Target {
             path: ProbePath::Encapsulated(Encapsulated {
                 nodes: (own_address, peer),
                 port: self.config.port,
                 vni: self.config.vni,
                 macs: (vxlan_mac(&self.view.own_name), mac),
-                ends: (own.find(|from| from.is_ipv4() == to.is_ipv4())?, to),
+                ends: (from, to),
             }),
             size: vxlan_mtu(&self.config, facts) + vxlan_overhead(peer),
         })

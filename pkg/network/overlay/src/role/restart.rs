@@ -80,14 +80,14 @@ impl Overlay {
                 _ => continue,
             };
 
-            let mut peers = self.view.peers();
-            let peer =
-                peers.find(|(_, node)| node.pod_cidrs.iter().any(|pods| pods.net() == route.destination));
-            let name = peer.map(|(name, _)| name.to_string());
-            drop(peers);
+            let name = self
+                .view
+                .peers()
+                .find(|(_, node)| node.pod_cidrs.iter().any(|pods| pods.net() == route.destination))
+                .map(|(name, _)| name.to_string());
             // The MTU of an IPv6 route may be larger than the path MTU.
-            if let Some(name) =
-                name.filter(|name| self.view.path_mtu(name).is_none_or(|known| path_mtu < known))
+            if let Some(name) = name
+                && self.view.path_mtu(&name).is_none_or(|known| path_mtu < known)
             {
                 self.view.set_path_mtu(&name, Some(path_mtu));
             }

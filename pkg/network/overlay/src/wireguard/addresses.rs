@@ -27,6 +27,7 @@ impl AddressKind {
             IpAddr::V4(address) => u128::from(u32::from(address)),
             IpAddr::V6(address) => u128::from(address),
         };
+
         let subnet = bits.checked_shr((net.max_prefix_len() - net.prefix_len()).into());
         // Avoid the first and the last address of the network.
         let node = (subnet.unwrap_or(0) as u32 % (1 << NODE_BITS)) % ((1 << NODE_BITS) - 2) + 1;

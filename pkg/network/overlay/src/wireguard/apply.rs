@@ -26,12 +26,14 @@ pub(super) async fn addresses(
     link: u32,
     desired: &BTreeSet<IpNet>,
 ) -> Result<(), rt::Error> {
-    let observed = rt
+    let observed: BTreeSet<IpNet> = rt
         .addresses(Some(link))
         .await?
         .into_iter()
-        .map(|address| address.net);
-    let observed: BTreeSet<IpNet> = observed.filter(|net| !is_link_local(*net)).collect();
+        .map(|address| address.net)
+        .filter(|net| !is_link_local(*net))
+        .collect();
+
     for net in observed.difference(desired).copied() {
         rt.delete_address(Address { link, net }).await?;
     }
@@ -42,6 +44,7 @@ pub(super) async fn addresses(
             rt.replace_address(Address { link, net }).await?;
         }
     }
+
     Ok(())
 }
 
@@ -52,30 +55,38 @@ pub(super) async fn pod_routes(
     routes: &BTreeMap<IpNet, TunnelRoute>,
     devices: &BTreeMap<Channel, Handle>,
 ) -> Result<(), rt::Error> {
-    let desired = routes.iter().filter_map(|(to, route)| {
-        Some(Route {
-            mtu: route.mtu,
-            ..Route::on_link(*to, devices.get(&route.channel)?.index)
+    let desired: BTreeSet<Route> = routes
+        .iter()
+        .filter_map(|(to, route)| {
+            Some(Route {
+                mtu: route.mtu,
+                ..Route::on_link(*to, devices.get(&route.channel)?.index)
+            })
         })
-    });
-    let desired: BTreeSet<Route> = desired.collect();
+        .collect();
     let observed: BTreeSet<Route> = rt.routes_in(ROUTING_TABLE).await?.into_iter().collect();
+
     for route in desired.difference(&observed) {
         rt.replace_route_in(ROUTING_TABLE, *route).await?;
     }
+
     let obsolete = observed
         .iter()
         .filter(|route| !routes.contains_key(&route.destination));
     for route in obsolete {
         rt.delete_route_in(ROUTING_TABLE, *route).await?;
     }
-    let rule = |source: &IpNet| NetworkRule {
-        priority: RULE_PRIORITY,
-        source: *source,
-        table: ROUTING_TABLE,
-    };
-    let desired: BTreeSet<NetworkRule> = sources.iter().map(rule).collect();
+
+    let desired: BTreeSet<NetworkRule> = sources
+        .iter()
+        .map(|source| NetworkRule {
+            priority: RULE_PRIORITY,
+            source: *source,
+            table: ROUTING_TABLE,
+        })
+        .collect();
     let observed: BTreeSet<NetworkRule> = rt.network_rules(ROUTING_TABLE).await?.into_iter().collect();
+
     for rule in desired.difference(&observed) {
         rt.add_network_rule(*rule).await?;
     }
@@ -91,6 +102,7 @@ pub(super) async fn remove_all(kernel: &mut Kernel<Shared>) -> Result<(), Kernel
     for family in [Family::Ip, Family::Ip6] {
         kernel.nft.remove(&Table::new(family, TABLE))?;
     }
+
     // Remove the direct device last: if the next agent finds it, it resumes this cleanup.
     for channel in Channel::ALL.into_iter().rev() {
         kernel.rt.delete_link_named(channel.link()).await?;

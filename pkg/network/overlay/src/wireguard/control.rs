@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{anyhow, bail};
+use anyhow::anyhow;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::rt::Shared;
 use svcnet_netlink::wireguard::{Change, Device};
@@ -40,7 +40,9 @@ impl Control {
 
     /// See [`Devices::ensure`].
     pub(super) async fn ensure(&mut self, rt: &Rtnl<Shared>, port: u16, mtu: u32) -> anyhow::Result<Handle> {
-        let (mut rt, name, runtime) = (rt.clone(), self.name, tokio::runtime::Handle::current());
+        let mut rt = rt.clone();
+        let name = self.name;
+        let runtime = tokio::runtime::Handle::current();
         self.call(move |devices| runtime.block_on(devices.ensure(&mut rt, name, port, mtu)))
             .await
     }
@@ -69,6 +71,7 @@ impl Control {
         {
             return work(&mut devices);
         }
+
         self.call(work).await
     }
 
@@ -76,11 +79,8 @@ impl Control {
         &mut self,
         work: impl FnOnce(&mut Devices) -> anyhow::Result<T> + Send + 'static,
     ) -> anyhow::Result<T> {
-        let name = self.name;
-        let unresponsive =
-            || anyhow!("the process of {name} (svcnet wireguard-device) does not respond: resume or kill it");
         let Ok(mut devices) = Arc::clone(&self.devices).try_lock_owned() else {
-            bail!(unresponsive());
+            return Err(self.unresponsive());
         };
 
         let limit = if self.is_stalled { STALLED_TIMEOUT } else { TIMEOUT };
@@ -90,7 +90,14 @@ impl Control {
         )
         .await;
         self.is_stalled = finished.is_err();
-        finished.map_err(|_| unresponsive())??
+        finished.map_err(|_| self.unresponsive())??
+    }
+
+    fn unresponsive(&self) -> anyhow::Error {
+        anyhow!(
+            "the process of {} (svcnet wireguard-device) does not respond: resume or kill it",
+            self.name
+        )
     }
 }
 

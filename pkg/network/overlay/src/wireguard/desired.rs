@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use svcnet_api::wireguard::{PublicKey, Relay, VpnClient};
+use svcnet_netlink::nft::Family;
 use svcnet_netlink::underlay::IPV6_MTU_MIN;
 
 use super::addresses::AddressKind;
@@ -13,6 +14,7 @@ use super::peer_state::{Carrier, Health, PeerState};
 use super::view::{Cluster, Member};
 use super::{Channel, TunnelRoute, Tunnels};
 use crate::desired::vxlan_address;
+use crate::shared_filter::of_family;
 
 /// Keeps NAT mappings open while the agent is stopped; `wg(8)` recommends this interval.
 const KEEPALIVE_SECONDS: u16 = 25;
@@ -55,9 +57,13 @@ pub(super) fn desired(cluster: &Cluster, states: &States) -> Desired {
     let mut desired = Desired::default();
     let clients = clients(cluster);
     desired.add_devices(cluster, &clients);
+
     // Endpoint addresses of any tunnel must not be routed into a tunnel.
-    let endpoints = states.values().flat_map(|state| state.direct.endpoint);
-    let endpoints: BTreeSet<IpAddr> = endpoints.map(|endpoint| endpoint.ip()).collect();
+    let endpoints: BTreeSet<IpAddr> = states
+        .values()
+        .filter_map(|state| state.direct.endpoint)
+        .map(|endpoint| endpoint.ip())
+        .collect();
     for (name, member) in &cluster.peers {
         let Some(state) = states.get(name) else { continue };
         let peer = Peer {
@@ -66,27 +72,30 @@ pub(super) fn desired(cluster: &Cluster, states: &States) -> Desired {
             member,
             state,
         };
-        let clients = clients.get(name.as_str()).into_iter().flatten();
-        let clients = clients.flat_map(|client| client.addresses.iter().copied().map(IpNet::from));
-        let pods = member.pod_cidrs.iter().map(|cidr| cidr.net());
-        let networks: Vec<IpNet> = pods.chain(clients).collect();
+
+        let mut networks: Vec<IpNet> = member.pod_cidrs.iter().map(|cidr| cidr.net()).collect();
+        for client in clients.get(name.as_str()).into_iter().flatten() {
+            networks.extend(client.addresses.iter().copied().map(IpNet::from));
+        }
         desired.add_peer(&peer, &networks);
-        let carrier = peer.carrier();
-        desired
-            .carriers
-            .extend(carrier.map(|carrier| (name.clone(), carrier)));
+
+        let Some(carrier) = peer.carrier() else { continue };
+        desired.carriers.insert(name.clone(), carrier);
         match carrier {
-            Some(Carrier::Through(channel)) => desired.add_routes(&peer, channel, &networks, &endpoints),
-            Some(Carrier::Unencrypted) => _ = desired.tunnels.unencrypted.insert(name.clone()),
-            None => {}
+            Carrier::Through(channel) => desired.add_routes(&peer, channel, &networks, &endpoints),
+            Carrier::Unencrypted => _ = desired.tunnels.unencrypted.insert(name.clone()),
         }
     }
+
     for (name, member) in &cluster.peers {
         desired.add_transit(cluster, name, member);
     }
-    let mut peers = cluster.peers.values();
+
     desired.tunnels.needs_vxlan = !desired.tunnels.unencrypted.is_empty()
-        || peers.any(|member| member.is_alive && sends_unencrypted(cluster, member));
+        || cluster
+            .peers
+            .values()
+            .any(|member| member.is_alive && sends_unencrypted(cluster, member));
     desired
 }
 
@@ -116,19 +125,21 @@ pub(super) fn ambiguous_addresses(cluster: &Cluster, states: &States) -> BTreeSe
 
 /// Whether a peer with WireGuard still sends to this node without it.
 fn sends_unencrypted(cluster: &Cluster, member: &Member) -> bool {
-    let mut announced = member.announced.iter();
-    announced.any(|announced| announced.vxlan_to.contains(&cluster.host.name))
+    member
+        .announced
+        .as_ref()
+        .is_some_and(|announced| announced.vxlan_to.contains(&cluster.host.name))
 }
 
 /// Whether a node that has switched to another mode can remove WireGuard.
 pub(super) fn may_leave(cluster: &Cluster, desired: &Desired) -> bool {
-    let mut with_key = cluster
+    cluster
         .peers
         .iter()
-        .filter(|(_, member)| member.is_alive && member.key().is_some());
-    with_key.all(|(name, member)| {
-        desired.tunnels.unencrypted.contains(name) && sends_unencrypted(cluster, member)
-    })
+        .filter(|(_, member)| member.is_alive && member.key().is_some())
+        .all(|(name, member)| {
+            desired.tunnels.unencrypted.contains(name) && sends_unencrypted(cluster, member)
+        })
 }
 
 /// The VPN clients of each node. An address must be in the cluster's range, and belong to no pod CIDR and no
@@ -140,26 +151,31 @@ pub(super) fn clients(cluster: &Cluster) -> BTreeMap<&str, Vec<&VpnClient>> {
         .map(|(name, member)| (&**name, member))
         .collect();
     members.insert(&cluster.host.name, &cluster.own);
+
     let mut taken = BTreeSet::new();
-    let mut is_free = |address: &IpAddr| {
-        let mut pods = members.values().flat_map(|member| &member.pod_cidrs);
-        cluster.host.cluster_cidr.contains(*address)
-            && !pods.any(|pods| pods.contains(*address))
-            && taken.insert(*address)
-    };
-    let gateways = members
-        .iter()
-        .filter(|(_, member)| !member.vpn_clients.is_empty());
-    let valid = gateways.map(|(name, member)| {
-        let clients = member.vpn_clients.iter();
-        (
-            *name,
-            clients
-                .filter(|client| client.addresses.iter().all(&mut is_free))
-                .collect(),
-        )
-    });
-    valid.collect()
+    let mut valid = BTreeMap::new();
+    for (name, member) in &members {
+        if member.vpn_clients.is_empty() {
+            continue;
+        }
+
+        let mut clients = Vec::new();
+        for client in &member.vpn_clients {
+            let is_valid = client.addresses.iter().all(|&address| {
+                cluster.host.cluster_cidr.contains(address)
+                    && !members
+                        .values()
+                        .flat_map(|member| &member.pod_cidrs)
+                        .any(|pods| pods.contains(address))
+                    && taken.insert(address)
+            });
+            if is_valid {
+                clients.push(client);
+            }
+        }
+        valid.insert(*name, clients);
+    }
+    valid
 }
 
 /// The MTU of a channel, unless the path MTU is smaller.
@@ -178,6 +194,7 @@ pub(super) fn observations(cluster: &Cluster, states: &States) -> Relay {
         network: cluster.host.settings.network.clone(),
         ..Relay::default()
     };
+
     for (name, member) in cluster
         .peers
         .iter()
@@ -186,19 +203,27 @@ pub(super) fn observations(cluster: &Cluster, states: &States) -> Relay {
         let Some(direct) = states.get(name).map(|state| &state.direct) else {
             continue;
         };
-        let (seen, is_silent) = match direct.health() {
-            Health::Answers => (
-                direct
-                    .endpoint
-                    .filter(|endpoint| !member.has_address(endpoint.ip())),
-                false,
-            ),
-            Health::Silent => (published.seen.get(name).copied(), true),
-            Health::Unknown => (published.seen.get(name).copied(), published.silent.contains(name)),
+
+        let seen = match direct.health() {
+            Health::Answers => direct
+                .endpoint
+                .filter(|endpoint| !member.has_address(endpoint.ip())),
+            Health::Silent | Health::Unknown => published.seen.get(name).copied(),
         };
-        relay.seen.extend(seen.map(|seen| (name.clone(), seen)));
-        relay.silent.extend(is_silent.then(|| name.clone()));
+        if let Some(seen) = seen {
+            relay.seen.insert(name.clone(), seen);
+        }
+
+        let is_silent = match direct.health() {
+            Health::Answers => false,
+            Health::Silent => true,
+            Health::Unknown => published.silent.contains(name),
+        };
+        if is_silent {
+            relay.silent.insert(name.clone());
+        }
     }
+
     relay
 }
 
@@ -221,6 +246,7 @@ impl Peer<'_> {
         if member.key().is_none() {
             return (member.has_vxlan || is_leaving).then_some(Carrier::Unencrypted);
         }
+
         let peer_is_leaving = member
             .announced
             .as_ref()
@@ -230,9 +256,13 @@ impl Peer<'_> {
         {
             return Some(Carrier::Unencrypted);
         }
+
         cluster.key(self.name)?;
+        if cluster.relay_to(self.name).is_none() {
+            return Some(Carrier::Through(Channel::Direct));
+        }
+
         let channel = match (state.direct.health(), state.carrier) {
-            _ if cluster.relay_to(self.name).is_none() => Channel::Direct,
             (Health::Answers, _) => Channel::Direct,
             (Health::Silent, _) => Channel::Relayed,
             (Health::Unknown, Some(Carrier::Through(channel))) => channel,
@@ -241,6 +271,32 @@ impl Peer<'_> {
             (Health::Unknown, _) => Channel::Relayed,
         };
         Some(Carrier::Through(channel))
+    }
+
+    /// The route to a network of the peer, while `channel` carries its packets.
+    fn route(&self, to: IpNet, channel: Channel) -> Option<(IpNet, TunnelRoute)> {
+        let mtu = self
+            .state
+            .channel(channel)
+            .path_mtu
+            .unwrap_or(channel_mtu(self.cluster, channel));
+        let is_flannels_ipv6 = self.member.flannel.is_some() && to.addr().is_ipv6();
+        let channel = if is_flannels_ipv6 {
+            Channel::Relayed
+        } else {
+            channel
+        };
+        route(self.cluster, to, channel, Some(mtu))
+    }
+
+    /// The peer's allowed IPs: `networks`, its own addresses, and its address of this kind in the tunnels.
+    fn allowed_ips(&self, networks: &[IpNet], kind: AddressKind) -> BTreeSet<IpNet> {
+        let mut allowed: BTreeSet<IpNet> = networks.iter().copied().collect();
+        allowed.extend(self.cluster.unique_addresses(self.member).map(IpNet::from));
+        if let Some(address) = self.member.tunnel_address(kind) {
+            allowed.insert(address.into());
+        }
+        allowed
     }
 
     /// Whether an address of the peer belongs to another machine on this host's link, or may do so.
@@ -270,33 +326,31 @@ impl Peer<'_> {
 
 impl Desired {
     fn add_devices(&mut self, cluster: &Cluster, clients: &BTreeMap<&str, Vec<&VpnClient>>) {
-        let pods = &cluster.own.pod_cidrs;
-        let mut add = |channel: Channel, purposes: &[AddressKind]| {
-            let shared = pods.iter().map(|cidr| IpNet::from(vxlan_address(*cidr)));
-            let own = purposes
-                .iter()
-                .filter_map(|purpose| Some(purpose.on_link(*pods.first()?)));
-            self.devices.entry(channel).or_default().addresses = shared.chain(own).collect();
-            self.tunnels
-                .ports
-                .insert(channel, channel.port(cluster.host.settings.port));
-        };
-        add(Channel::Direct, &[AddressKind::Direct, AddressKind::Transit]);
-        let has_flannel = |member: &Member| member.flannel.is_some_and(|flannel| flannel.v6.is_some());
-        if !cluster.host.settings.is_relay && cluster.has_relay() || cluster.peers.values().any(has_flannel) {
-            add(Channel::Relayed, &[AddressKind::Relayed]);
+        self.add_device(
+            cluster,
+            Channel::Direct,
+            &[AddressKind::Direct, AddressKind::Transit],
+        );
+
+        let has_flannel_ipv6 = cluster
+            .peers
+            .values()
+            .any(|member| member.flannel.is_some_and(|flannel| flannel.v6.is_some()));
+        if !cluster.host.settings.is_relay && cluster.has_relay() || has_flannel_ipv6 {
+            self.add_device(cluster, Channel::Relayed, &[AddressKind::Relayed]);
         }
+
         let Some(clients) = clients.get(cluster.host.name.as_str()) else {
             return;
         };
-        add(Channel::Vpn, &[]);
+        self.add_device(cluster, Channel::Vpn, &[]);
         for client in clients {
             let networks: Vec<IpNet> = client.addresses.iter().copied().map(IpNet::from).collect();
             self.insert(
                 Channel::Vpn,
                 client.key,
                 Endpoint::Initial(None),
-                networks.iter().copied(),
+                networks.iter().copied().collect(),
             );
             let routes = networks
                 .iter()
@@ -306,13 +360,23 @@ impl Desired {
         }
     }
 
-    fn insert(
-        &mut self,
-        channel: Channel,
-        key: PublicKey,
-        endpoint: Endpoint,
-        allowed: impl Iterator<Item = IpNet>,
-    ) {
+    fn add_device(&mut self, cluster: &Cluster, channel: Channel, kinds: &[AddressKind]) {
+        let pods = &cluster.own.pod_cidrs;
+        let mut addresses: BTreeSet<IpNet> = pods
+            .iter()
+            .map(|cidr| IpNet::from(vxlan_address(*cidr)))
+            .collect();
+        if let Some(first) = pods.first() {
+            addresses.extend(kinds.iter().map(|kind| kind.on_link(*first)));
+        }
+
+        self.devices.entry(channel).or_default().addresses = addresses;
+        self.tunnels
+            .ports
+            .insert(channel, channel.port(cluster.host.settings.port));
+    }
+
+    fn insert(&mut self, channel: Channel, key: PublicKey, endpoint: Endpoint, allowed: BTreeSet<IpNet>) {
         // Only direct channels need keepalives: the relayed one runs inside them, and clients keep their own
         // NAT mappings open.
         let keepalive_seconds = if channel == Channel::Direct {
@@ -323,7 +387,7 @@ impl Desired {
         let peer = DesiredPeer {
             endpoint,
             keepalive_seconds,
-            allowed: allowed.collect(),
+            allowed,
         };
         self.devices.entry(channel).or_default().peers.insert(key, peer);
     }
@@ -336,6 +400,7 @@ impl Desired {
             state,
         } = *peer;
         let Some(key) = cluster.key(name) else { return };
+
         // A new key starts with the endpoint of the previous one.
         let initial = Endpoint::Initial(
             state
@@ -343,35 +408,36 @@ impl Desired {
                 .endpoint
                 .or(state.direct.candidates().first().copied()),
         );
+
         let Some(announced) = &member.announced else {
-            let of_family = |is_v6| {
-                networks
-                    .iter()
-                    .copied()
-                    .filter(move |net| net.addr().is_ipv6() == is_v6)
-            };
             if member.flannel.is_some_and(|flannel| flannel.v4.is_some()) {
-                self.insert(Channel::Direct, key, initial, of_family(false));
+                self.insert(
+                    Channel::Direct,
+                    key,
+                    initial,
+                    of_family(networks, Family::Ip).collect(),
+                );
             }
             if let Some(address) = member.flannel.and_then(|flannel| flannel.v6) {
                 let endpoint = (address, Channel::Relayed.port(cluster.host.settings.port)).into();
-                self.insert(Channel::Relayed, key, Endpoint::Fixed(endpoint), of_family(true));
+                let allowed = of_family(networks, Family::Ip6).collect();
+                self.insert(Channel::Relayed, key, Endpoint::Fixed(endpoint), allowed);
             }
             return;
         };
-        let allowed = |purpose| {
-            let hosts = cluster
-                .unique_addresses(member)
-                .chain(member.tunnel_address(purpose));
-            networks.iter().copied().chain(hosts.map(IpNet::from))
-        };
-        self.insert(Channel::Direct, key, initial, allowed(AddressKind::Direct));
-        if let Some(transit) = cluster
-            .relay_to(name)
-            .and(member.tunnel_address(AddressKind::Transit))
+
+        self.insert(
+            Channel::Direct,
+            key,
+            initial,
+            peer.allowed_ips(networks, AddressKind::Direct),
+        );
+        if cluster.relay_to(name).is_some()
+            && let Some(transit) = member.tunnel_address(AddressKind::Transit)
         {
             let endpoint = Endpoint::Fixed((transit, announced.relayed_port()).into());
-            self.insert(Channel::Relayed, key, endpoint, allowed(AddressKind::Relayed));
+            let allowed = peer.allowed_ips(networks, AddressKind::Relayed);
+            self.insert(Channel::Relayed, key, endpoint, allowed);
         }
     }
 
@@ -384,9 +450,10 @@ impl Desired {
         };
         let key = next.and_then(|next| cluster.key(next));
         let direct = self.devices.entry(Channel::Direct).or_default();
-        if let Some(next) = key.and_then(|key| direct.peers.get_mut(&key)) {
-            next.allowed
-                .extend(member.tunnel_address(AddressKind::Transit).map(IpNet::from));
+        if let Some(next) = key.and_then(|key| direct.peers.get_mut(&key))
+            && let Some(transit) = member.tunnel_address(AddressKind::Transit)
+        {
+            next.allowed.insert(transit.into());
         }
     }
 
@@ -397,41 +464,26 @@ impl Desired {
         networks: &[IpNet],
         endpoints: &BTreeSet<IpAddr>,
     ) {
-        let Peer {
-            cluster,
-            member,
-            state,
-            ..
-        } = *peer;
-        let mtu = state
-            .channel(channel)
-            .path_mtu
-            .unwrap_or(channel_mtu(cluster, channel));
-        let to = |net: IpNet| {
-            let is_flannels_ipv6 = member.flannel.is_some() && net.addr().is_ipv6();
-            route(
-                cluster,
-                net,
-                if is_flannels_ipv6 {
-                    Channel::Relayed
-                } else {
-                    channel
-                },
-                Some(mtu),
-            )
-        };
-        let routes = networks.iter().filter_map(|net| to(*net));
-        let routes = routes.filter(|(_, route)| self.devices.contains_key(&route.channel));
-        self.tunnels.routes.extend(routes);
-        for address in cluster
-            .unique_addresses(member)
-            .filter(|_| member.announced.is_some())
-        {
+        for net in networks {
+            if let Some((to, route)) = peer.route(*net, channel)
+                && self.devices.contains_key(&route.channel)
+            {
+                self.tunnels.routes.insert(to, route);
+            }
+        }
+        if peer.member.announced.is_none() {
+            return;
+        }
+
+        for address in peer.cluster.unique_addresses(peer.member) {
+            let Some((to, route)) = peer.route(address.into(), channel) else {
+                continue;
+            };
             if !peer.is_shadowed(address) {
-                self.pod_routes.extend(to(address.into()));
+                self.pod_routes.insert(to, route);
             }
             if peer.is_out_of_reach(address) && !endpoints.contains(&address) {
-                self.tunnels.routes.extend(to(address.into()));
+                self.tunnels.routes.insert(to, route);
             }
         }
     }
@@ -440,11 +492,17 @@ impl Desired {
 /// Returns `None` if this node has no pod CIDR of the family, which provides the source address.
 fn route(cluster: &Cluster, to: IpNet, channel: Channel, mtu: Option<u32>) -> Option<(IpNet, TunnelRoute)> {
     let is_ipv6 = to.addr().is_ipv6();
-    let mut sources = cluster.own.pod_cidrs.iter().map(|cidr| vxlan_address(*cidr));
+    let source = cluster
+        .own
+        .pod_cidrs
+        .iter()
+        .map(|cidr| vxlan_address(*cidr))
+        .find(|source| source.is_ipv6() == is_ipv6)?;
     let mtu = mtu.map(|mtu| if is_ipv6 { mtu.max(IPV6_MTU_MIN) } else { mtu });
+
     let route = TunnelRoute {
         channel,
-        source: sources.find(|source| source.is_ipv6() == is_ipv6)?,
+        source,
         mtu: mtu.filter(|mtu| *mtu < cluster.host.mtu),
     };
     Some((to, route))

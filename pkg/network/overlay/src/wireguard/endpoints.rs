@@ -24,6 +24,7 @@ pub(super) fn own_port(cluster: &Cluster, current: Option<u16>) -> u16 {
     if host.settings.is_relay || host.settings.endpoint.is_some() || has_flannel {
         return configured;
     }
+
     let ports = (0..=PORT_STEPS).map_while(|step| {
         configured
             .checked_add(step * PORT_STEP)
@@ -34,66 +35,98 @@ pub(super) fn own_port(cluster: &Cluster, current: Option<u16>) -> u16 {
         .clone()
         .find(|port| Some(*port) == current)
         .unwrap_or(configured);
+
     if cluster.site(&host.name).is_none() {
         return current;
     }
-    let (mut older, mut taken, mut must_move) = (0, BTreeSet::new(), false);
+
+    let mut older = 0;
+    let mut taken = BTreeSet::new();
+    let mut must_move = false;
     for (name, member) in peers.iter().filter(|(name, _)| cluster.is_at_same_site(name)) {
         let port = member.announced.as_ref().map(|announced| announced.port);
-        let is_older = (member.created, name) < (own.created, &host.name);
-        older += usize::from(is_older);
-        must_move |= is_older && port == Some(current);
-        taken.extend(port);
+        if (member.created, name) < (own.created, &host.name) {
+            older += 1;
+            must_move |= port == Some(current);
+        }
+        if let Some(port) = port {
+            taken.insert(port);
+        }
     }
-    let mut seen = cluster.seen(&host.name);
-    must_move |= current == configured && !taken.is_empty() && seen.any(|seen| seen.port() != current);
+    must_move |= current == configured
+        && !taken.is_empty()
+        && cluster.seen(&host.name).any(|seen| seen.port() != current);
+    if !must_move {
+        return current;
+    }
+
     // Nodes that move at the same time begin their search at different ports.
-    let free = ports.skip(older + 1).find(|port| !taken.contains(port));
-    free.filter(|_| must_move).unwrap_or(current)
+    ports
+        .skip(older + 1)
+        .find(|port| !taken.contains(port))
+        .unwrap_or(current)
 }
 
 /// The endpoints to try, shortest path first.
 pub(super) fn candidates(cluster: &Cluster, name: &str, member: &Member) -> Vec<SocketAddr> {
     let host = &cluster.host;
     let Some(announced) = &member.announced else {
-        let address = member.flannel.and_then(|flannel| flannel.v4);
-        return Vec::from_iter(address.map(|address| (address, host.settings.port).into()));
+        return match member.flannel.and_then(|flannel| flannel.v4) {
+            Some(address) => vec![SocketAddr::new(address, host.settings.port)],
+            None => Vec::new(),
+        };
     };
-    let at = |address: &IpAddr| SocketAddr::new(*address, announced.port);
-    let own = std::iter::once(&announced.address).chain(&member.addresses);
-    let is_on_link = |address: &&IpAddr| host.is_on_link(**address);
-    let mut all: Vec<SocketAddr> = own.clone().filter(is_on_link).map(at).collect();
-    let (is_at_same_site, site) = (cluster.is_at_same_site(name), cluster.site(name));
+
+    let own = std::iter::once(&announced.address)
+        .chain(&member.addresses)
+        .map(|address| SocketAddr::new(*address, announced.port));
+    let mut all: Vec<SocketAddr> = own
+        .clone()
+        .filter(|endpoint| host.is_on_link(endpoint.ip()))
+        .collect();
+
+    let is_at_same_site = cluster.is_at_same_site(name);
     // Nodes at the same site could otherwise settle on hairpinning through their NAT.
     let are_neighbours = is_at_same_site && !all.is_empty();
-    all.extend(announced.endpoint.filter(|_| !are_neighbours || site.is_none()));
+    if let Some(endpoint) = announced.endpoint
+        && (!are_neighbours || cluster.site(name).is_none())
+    {
+        all.push(endpoint);
+    }
     if is_at_same_site {
-        all.extend(own.clone().map(at));
+        all.extend(own.clone());
     }
-    all.extend(cluster.seen(name).filter(|_| !are_neighbours));
+    if !are_neighbours {
+        all.extend(cluster.seen(name));
+    }
+
     if member.is_server && !member.addresses.iter().any(|address| host.api.contains(address)) {
-        all.extend(host.api.iter().map(at));
+        all.extend(
+            host.api
+                .iter()
+                .map(|address| SocketAddr::new(*address, announced.port)),
+        );
     }
-    all.extend(
-        own.filter(|address| !is_behind_nat(cluster, name, **address))
-            .map(at),
-    );
+    all.extend(own.filter(|endpoint| !is_behind_nat(cluster, name, endpoint.ip())));
+
     let mut candidates = Vec::new();
     for endpoint in all {
         if is_usable(cluster, endpoint.ip()) && !candidates.contains(&endpoint) {
             candidates.push(endpoint);
         }
     }
+
     candidates
 }
 
 fn is_usable(cluster: &Cluster, address: IpAddr) -> bool {
     let host = &cluster.host;
-    let mut own = std::iter::once(&host.address).chain(&cluster.own.addresses);
+    let has_family = std::iter::once(&host.address)
+        .chain(&cluster.own.addresses)
+        .any(|own| own.is_ipv4() == address.is_ipv4());
     let is_special = address.is_loopback() || address.is_unspecified() || address.is_multicast();
     let enters_tunnel = host.cluster_cidr.contains(address) || RANGE.contains(&address);
-    own.any(|own| own.is_ipv4() == address.is_ipv4())
-        && !(is_special || enters_tunnel || host.addresses.contains(&address))
+    has_family && !(is_special || enters_tunnel || host.addresses.contains(&address))
 }
 
 /// Whether an address of a peer is in the private network of another site, to which this host has no route.

@@ -49,8 +49,12 @@ impl LocalHosts {
             }
         }
 
-        let absent = self.addresses.iter().filter(|(_, probe)| probe.is_absent);
-        Ok(absent.map(|(address, _)| *address).collect())
+        Ok(self
+            .addresses
+            .iter()
+            .filter(|(_, probe)| probe.is_absent)
+            .map(|(address, _)| *address)
+            .collect())
     }
 
     /// Call once a second. Returns whether a machine has appeared or disappeared.
@@ -63,6 +67,7 @@ impl LocalHosts {
             }
             has_changed |= probe.is_absent != was_absent;
         }
+
         has_changed
     }
 }

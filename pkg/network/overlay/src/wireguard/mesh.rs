@@ -97,8 +97,11 @@ enum PreviousTransport {
 
 impl PreviousTransport {
     fn next(self, is_needed: bool) -> Self {
+        if is_needed {
+            return Self::Needed;
+        }
+
         match self {
-            _ if is_needed => Self::Needed,
             Self::Needed => Self::UnusedSince(Instant::now()),
             Self::UnusedSince(since) if since.elapsed() < GRACE => self,
             Self::UnusedSince(_) | Self::Gone => Self::Gone,
@@ -134,6 +137,7 @@ impl Mesh {
         if is_leaving && rt.link(Channel::Direct.link())?.is_none() {
             return Ok(None);
         }
+
         Ok(Some(Self {
             settings: Settings::default(),
             name: ctx.node_name.clone(),
@@ -184,17 +188,18 @@ impl Mesh {
         let is_replaced = self.replace_key_if_due(&cluster).await?;
         self.observe_devices().await;
         let renewed = self.update_states(&cluster).await;
-        let (link, ambiguous) = (
-            overlay.facts.underlay.link,
-            ambiguous_addresses(&cluster, &self.states),
-        );
+
+        let link = overlay.facts.underlay.link;
+        let ambiguous = ambiguous_addresses(&cluster, &self.states);
         cluster.absent_here = self.local_hosts.follow(&mut kernel.rt, link, ambiguous).await?;
         let mut desired = desired(&cluster, &self.states);
+
         let is_needed = if cluster.host.is_leaving {
             !may_leave(&cluster, &desired)
         } else {
             desired.tunnels.needs_vxlan
         };
+
         self.previous_transport = self.previous_transport.next(is_needed);
         if cluster.host.is_leaving && self.previous_transport == PreviousTransport::Gone {
             apply::remove_all(kernel).await?;
@@ -203,8 +208,9 @@ impl Mesh {
             );
             return Ok(None);
         }
+
         desired.tunnels.needs_vxlan = self.previous_transport != PreviousTransport::Gone;
-        let has_vpn = desired.devices.contains_key(&Channel::Vpn);
+
         let services: Vec<IpNet> = service_ranges(overlay.config, overlay.view).into_iter().collect();
         let rulesets = rules::rulesets(
             &cluster.own.pod_cidrs,
@@ -213,22 +219,29 @@ impl Mesh {
             &services,
             !desired.tunnels.needs_vxlan,
         );
+
         self.apply_rules(&cluster, &desired, &rulesets, &mut kernel.nft)
             .context("nftables rules of WireGuard")?;
         self.apply(&cluster, &desired, &mut kernel.rt).await?;
+
         for (name, state) in &mut self.states {
             state.carrier = desired.carriers.get(name).copied();
         }
         let tunnels = desired.tunnels.clone();
-        let vpn_key = has_vpn.then(|| self.keys.of(Channel::Vpn).map(|key| key.public()));
+        let vpn_key = if desired.devices.contains_key(&Channel::Vpn) {
+            Some(self.keys.of(Channel::Vpn)?.public())
+        } else {
+            None
+        };
         self.current = Some(Current {
-            vpn_key: vpn_key.transpose()?,
+            vpn_key,
             key: self.keys.of(Channel::Direct)?.public(),
             vpn: self.current.take().map(|current| current.vpn).unwrap_or_default(),
             cluster,
             desired,
             rulesets,
         });
+
         self.probe_now(|name| is_replaced || renewed.iter().any(|renewed| renewed == name));
         self.path_mtu
             .send_from(overlay.facts, overlay.config.verify_every);
@@ -262,6 +275,7 @@ impl Mesh {
                 access.add_elements(&mut batch, ruleset, Family::of(pods.gateway()));
             }
         }
+
         if !batch.is_empty() {
             nft.commit(batch)?;
             self.vpn_access = access;
@@ -273,13 +287,17 @@ impl Mesh {
     async fn cluster(&mut self, overlay: OverlayState<'_>, rt: &mut Rtnl<Shared>) -> anyhow::Result<Cluster> {
         let OverlayState { config, view, facts } = overlay;
         let routes = rt.routes(RouteFilter::default()).await?;
-        let links = rt.links().await?.into_iter();
-        let links: BTreeMap<u32, String> = links.map(|link| (link.index, link.name)).collect();
+        let links: BTreeMap<u32, String> = rt
+            .links()
+            .await?
+            .into_iter()
+            .map(|link| (link.index, link.name))
+            .collect();
         let addresses = rt.addresses(None).await?;
         let (ours, others): (Vec<_>, Vec<_>) = routes
             .into_iter()
             .partition(|route| route.protocol == PROTOCOL_SVCNET);
-        let is_underlay = |link: u32| link == facts.underlay.link;
+
         let host = Host {
             name: self.name.clone(),
             settings: self.settings.clone(),
@@ -288,7 +306,7 @@ impl Mesh {
             addresses: addresses.iter().map(|address| address.net.addr()).collect(),
             on_link: others
                 .iter()
-                .filter(|route| is_underlay(route.link))
+                .filter(|route| route.link == facts.underlay.link)
                 .filter_map(on_link_net)
                 .collect(),
             // VPN clients on the host override the default route with two /1 routes.
@@ -301,18 +319,17 @@ impl Mesh {
             cluster_cidr: config.cluster_cidr.clone(),
             mtu: facts.underlay.with_wireguard(config.mtu).0,
         };
-        let members = self.members.iter().map(|(key, member)| {
-            let pod_cidrs = routable(config, view, facts, &key.name);
-            (
-                key.name.clone(),
-                Member {
-                    pod_cidrs,
-                    ..member.clone()
-                },
-            )
-        });
-        let mut peers: BTreeMap<String, Member> = members.collect();
+
+        let mut peers = BTreeMap::new();
+        for (key, member) in self.members.iter() {
+            let member = Member {
+                pod_cidrs: routable(config, view, facts, &key.name),
+                ..member.clone()
+            };
+            peers.insert(key.name.clone(), member);
+        }
         let own = peers.remove(&self.name).unwrap_or_default();
+
         self.states.retain(|name, _| peers.contains_key(name));
         let routed: BTreeMap<IpNet, &Route> = ours.iter().map(|route| (route.destination, route)).collect();
         for (name, member) in &peers {
@@ -324,6 +341,7 @@ impl Mesh {
                 )
             });
         }
+
         let mut cluster = Cluster::new(host, own, peers);
         let current = self
             .current
@@ -338,21 +356,21 @@ impl Mesh {
         let (addresses, _) = self.api.get_or_insert_with(|| {
             let (sender, receiver) =
                 watch::channel(hosts.iter().filter_map(|host| host.parse().ok()).collect());
-            (
-                receiver,
-                AbortOnDropHandle::new(svcnet_runtime::task::spawn(resolve_all(hosts.clone(), sender))),
-            )
+            let task = svcnet_runtime::task::spawn(resolve_all(hosts.clone(), sender));
+            (receiver, AbortOnDropHandle::new(task))
         });
         addresses.borrow_and_update().clone()
     }
 
     /// Records the peers' announcements, and returns the peers with a new key.
     async fn update_states(&mut self, cluster: &Cluster) -> Vec<String> {
-        let (mut renewed, mut attempts) = (Vec::new(), Vec::new());
+        let mut renewed = Vec::new();
+        let mut attempts = Vec::new();
         for (name, member) in &cluster.peers {
             let Some(state) = self.states.get_mut(name) else {
                 continue;
             };
+
             let key = cluster.key(name);
             if key.is_none() {
                 state.direct.clear_results();
@@ -361,17 +379,21 @@ impl Mesh {
             if std::mem::replace(&mut state.key, key) != key {
                 renewed.push(name.clone());
             }
+
             if let Some(announced) = &member.announced {
                 state.set_time(announced.time);
             }
+
             let attempt = state
                 .direct
                 .set_candidates(endpoints::candidates(cluster, name, member));
-            attempts.extend(
-                key.zip(attempt)
-                    .map(|(key, attempt)| (Channel::Direct, key, attempt)),
-            );
+            if let Some(key) = key
+                && let Some(attempt) = attempt
+            {
+                attempts.push((Channel::Direct, key, attempt));
+            }
         }
+
         self.make_attempts(&attempts).await;
         renewed
     }
@@ -388,28 +410,35 @@ impl Mesh {
                 rt.delete_link_named(channel.link()).await?;
                 continue;
             };
+
             let port = channel.port(cluster.host.settings.port);
             let control = &mut self.devices[channel as usize];
             let handle = control.ensure(rt, port, cluster.host.mtu).await?;
             if self.handles.insert(channel, handle) != Some(handle) {
                 tracing::info!(link = handle.name, port, implementation = ?handle.implementation, "WireGuard is up");
             }
+
             apply::addresses(rt, handle.index, &device.addresses).await?;
             let observed = control.read(handle).await?;
             let key = self.keys.of(channel)?;
-            let mut changes =
-                Vec::from_iter((observed.public_key != Some(key.public().0)).then(|| key.change()));
+            let mut changes = Vec::new();
+            if observed.public_key != Some(key.public().0) {
+                changes.push(key.change());
+            }
             changes.extend(plan::plan(device, &observed));
             control.change(handle, changes).await?;
         }
+
         let pods = cluster.own.pod_cidrs.iter().map(|cidr| cidr.net());
         let sources: Vec<IpNet> = pods.chain(desired.tunnels.clients.iter().copied()).collect();
         Ok(apply::pod_routes(rt, &sources, &desired.pod_routes, &self.handles).await?)
     }
 
     pub(crate) fn holds_rules(&self, nft: &mut nft::Socket) -> bool {
-        let mut rulesets = self.current.iter().flat_map(|current| &current.rulesets);
-        rulesets.all(|ruleset| ruleset.holds(nft, |_| false).unwrap_or(true))
+        self.current
+            .iter()
+            .flat_map(|current| &current.rulesets)
+            .all(|ruleset| ruleset.holds(nft, |_| false).unwrap_or(true))
     }
 
     /// Adds WireGuard's annotations to those of this node. `plain` is what it would announce to flannel
@@ -429,13 +458,8 @@ impl Mesh {
         else {
             return;
         };
+
         let host = &cluster.host;
-        let has_wireguard = |name: &&String| {
-            cluster
-                .peers
-                .get(*name)
-                .is_some_and(|member| member.announced.is_some())
-        };
         let announcement = Announcement {
             key: *key,
             port: host.settings.port,
@@ -450,25 +474,30 @@ impl Mesh {
                 .tunnels
                 .unencrypted
                 .iter()
-                .filter(has_wireguard)
+                .filter(|name| {
+                    cluster
+                        .peers
+                        .get(*name)
+                        .is_some_and(|member| member.announced.is_some())
+                })
                 .cloned()
                 .collect(),
             leaving: host.is_leaving,
             vpn_key: *vpn_key,
         };
+
         annotations.insert(ANNOTATION, Some(announcement.text()));
         if self.has_replaced_key {
             annotations.insert(ANNOTATION_REPLACE_KEY, None);
         }
+
         if !host.is_leaving && !desired.tunnels.needs_vxlan {
             let [v4, v6] = [plain.v4, plain.v6].map(|end| {
                 let address = end?.address;
-                let outer = host.settings.endpoint.map(|endpoint| endpoint.ip());
-                Some(
-                    outer
-                        .filter(|outer| outer.is_ipv4() == address.is_ipv4())
-                        .unwrap_or(address),
-                )
+                match host.settings.endpoint {
+                    Some(outer) if outer.is_ipv4() == address.is_ipv4() => Some(outer.ip()),
+                    _ => Some(address),
+                }
             });
             annotations.extend(WireguardAnnouncement { key: *key, v4, v6 }.annotations());
         }
@@ -482,6 +511,7 @@ impl Mesh {
         let expected = SystemTime::from(wall) + read.elapsed();
         let step = expected.elapsed().unwrap_or_else(|ahead| ahead.duration());
         let was_set = step.as_secs() > STEP_SECONDS;
+
         if was_set {
             self.clock = (Timestamp::now(), Instant::now());
         }
@@ -519,6 +549,7 @@ async fn resolve_all(hosts: Vec<String>, addresses: watch::Sender<Vec<IpAddr>>) 
                 known.insert(host, found.map(|found| found.ip()).collect::<Vec<_>>());
             }
         }
+
         let mut all: Vec<IpAddr> = known.values().flatten().copied().collect();
         all.compact_sort();
         addresses.send_if_modified(|former| std::mem::replace(former, all.clone()) != all);

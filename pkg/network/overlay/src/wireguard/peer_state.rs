@@ -73,10 +73,12 @@ pub(super) struct ChannelState {
 
 impl ChannelState {
     pub(super) fn health(&self) -> Health {
-        match (self.misses >= MISSES_MAX, self.has_answered) {
-            (true, _) => Health::Silent,
-            (false, true) => Health::Answers,
-            (false, false) => Health::Unknown,
+        if self.misses >= MISSES_MAX {
+            Health::Silent
+        } else if self.has_answered {
+            Health::Answers
+        } else {
+            Health::Unknown
         }
     }
 
@@ -108,13 +110,17 @@ impl ChannelState {
     pub(super) fn answered(&mut self, round_trip: Duration) {
         // Do not count an outage towards the loss rate of the path that follows it.
         if self.health() != Health::Answers {
-            (self.history, self.probes) = (0, 0);
+            self.history = 0;
+            self.probes = 0;
         }
         if std::mem::take(&mut self.is_waiting) {
             self.record(0);
         }
+
         self.misses_at_handshake = 0;
-        (self.misses, self.has_answered, self.round_trip) = (0, true, Some(round_trip));
+        self.misses = 0;
+        self.has_answered = true;
+        self.round_trip = Some(round_trip);
     }
 
     fn record(&mut self, bit: u64) {
@@ -125,7 +131,9 @@ impl ChannelState {
     /// Clears the results of a channel that is no longer probed.
     pub(super) fn clear_results(&mut self) {
         self.misses_at_handshake = 0;
-        (self.misses, self.has_answered, self.is_waiting) = (0, false, false);
+        self.misses = 0;
+        self.has_answered = false;
+        self.is_waiting = false;
     }
 
     pub(super) fn loss_percent(&self) -> Option<u32> {
@@ -160,10 +168,12 @@ impl ChannelState {
             .position(|endpoint| !former.contains(endpoint))?;
         let is_failing = self.misses > 0 && (self.received_bytes == 0 || self.health() == Health::Silent);
         let endpoint = self.candidates.get(new).copied();
-        (is_failing && endpoint != self.endpoint).then(|| {
-            self.tried = new;
-            self.attempt(endpoint, self.received_bytes == 0)
-        })
+        if !is_failing || endpoint == self.endpoint {
+            return None;
+        }
+
+        self.tried = new;
+        Some(self.attempt(endpoint, self.received_bytes == 0))
     }
 
     /// The next attempt after a lost probe, if any.
@@ -172,6 +182,7 @@ impl ChannelState {
             self.received_bytes == 0 && !self.has_answered && EARLY_RESTARTS.contains(&self.misses);
         let is_silent = self.health() == Health::Silent;
         let has_received = std::mem::take(&mut self.has_received);
+
         // Prefer the endpoint that packets arrive from over any candidate.
         if has_received && !is_early {
             return None;
@@ -179,11 +190,13 @@ impl ChannelState {
         if is_silent && std::mem::take(&mut self.may_reject_peer) {
             return Some(self.attempt(self.endpoint, true));
         }
+
         let is_due =
             self.misses == MISSES_MAX || self.misses % MISSES_PER_ENDPOINT == MISSES_PER_ENDPOINT - 1;
         if !(is_early || is_silent && is_due) {
             return None;
         }
+
         let current = self
             .candidates
             .iter()
@@ -250,9 +263,7 @@ impl PeerState {
 
     /// Whether any channel is responding.
     pub(super) fn answers(&self) -> bool {
-        [&self.direct, &self.relayed]
-            .iter()
-            .any(|state| state.health() == Health::Answers)
+        self.direct.health() == Health::Answers || self.relayed.health() == Health::Answers
     }
 
     /// Records the time in the peer's announcement, which changes when its agent starts or its clock is
@@ -261,7 +272,12 @@ impl PeerState {
         let Some(former) = self.time.replace(time).filter(|former| *former != time) else {
             return;
         };
-        self.clock_set_back = Some(former.saturating_sub(time)).filter(|seconds| *seconds > 0);
+
+        self.clock_set_back = if former > time {
+            Some(former.saturating_sub(time))
+        } else {
+            None
+        };
         self.direct.may_reject_peer = true;
         self.relayed.may_reject_peer = true;
     }

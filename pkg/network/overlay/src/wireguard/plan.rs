@@ -20,17 +20,21 @@ pub(super) fn plan(desired: &DesiredDevice, observed: &Device) -> Vec<Change> {
         .iter()
         .map(|peer| (PublicKey(peer.key), peer))
         .collect();
-    let changed = desired
+    let mut changes: Vec<Change> = desired
         .peers
         .iter()
-        .filter_map(|(key, peer)| update(*key, peer, existing.get(key).copied()));
-    let mut changes: Vec<Change> = changed.map(Change::Peer).collect();
+        .filter_map(|(key, peer)| update(*key, peer, existing.get(key).copied()))
+        .map(Change::Peer)
+        .collect();
+
     let all: BTreeSet<&IpNet> = desired.peers.values().flat_map(|peer| &peer.allowed).collect();
-    let kept = existing.iter().filter(|(key, _)| desired.peers.contains_key(key));
-    let obsolete = kept
+    let obsolete: Vec<IpNet> = existing
+        .iter()
+        .filter(|(key, _)| desired.peers.contains_key(key))
         .flat_map(|(_, peer)| &peer.allowed)
-        .filter(|net| !all.contains(net));
-    let obsolete: Vec<IpNet> = obsolete.copied().collect();
+        .filter(|net| !all.contains(net))
+        .copied()
+        .collect();
     if !obsolete.is_empty() {
         changes.push(Change::Peer(PeerChange {
             key: DISCARD,
@@ -40,6 +44,7 @@ pub(super) fn plan(desired: &DesiredDevice, observed: &Device) -> Vec<Change> {
         }));
         changes.push(Change::RemovePeer(DISCARD));
     }
+
     // Remove peers last, after their networks have moved to other peers.
     let removed = existing.keys().filter(|key| !desired.peers.contains_key(key));
     changes.extend(removed.map(|key| Change::RemovePeer(key.0)));
@@ -52,14 +57,19 @@ fn update(key: PublicKey, desired: &DesiredPeer, observed: Option<&Peer>) -> Opt
     let change = PeerChange {
         key: key.0,
         endpoint: match desired.endpoint {
-            Endpoint::Initial(endpoint) => endpoint.filter(|_| current.is_none()),
-            Endpoint::Fixed(endpoint) => Some(endpoint).filter(|endpoint| Some(*endpoint) != current),
+            Endpoint::Initial(endpoint) if current.is_none() => endpoint,
+            Endpoint::Fixed(endpoint) if current != Some(endpoint) => Some(endpoint),
+            Endpoint::Initial(_) | Endpoint::Fixed(_) => None,
         },
         keepalive_seconds: desired.keepalive_seconds,
         allowed: desired.allowed.difference(&present).copied().collect(),
     };
+
     let has_keepalive = observed.is_some_and(|peer| peer.keepalive_seconds == desired.keepalive_seconds);
-    (!has_keepalive || change.endpoint.is_some() || !change.allowed.is_empty()).then_some(change)
+    if has_keepalive && change.endpoint.is_none() && change.allowed.is_empty() {
+        return None;
+    }
+    Some(change)
 }
 
 /// The changes for another attempt at a handshake.
@@ -73,6 +83,10 @@ pub(super) fn attempt(key: PublicKey, desired: &DesiredPeer, attempt: Attempt) -
         keepalive_seconds: desired.keepalive_seconds,
         allowed: desired.allowed.iter().copied().collect(),
     };
-    let removal = attempt.restarts.then_some(Change::RemovePeer(key.0));
-    removal.into_iter().chain([Change::Peer(change)]).collect()
+
+    if attempt.restarts {
+        vec![Change::RemovePeer(key.0), Change::Peer(change)]
+    } else {
+        vec![Change::Peer(change)]
+    }
 }

@@ -50,13 +50,16 @@ impl Prober {
         let subject = peer | u32::from(channel == Channel::Relayed);
         let token = u64::from(subject) << 32 | u64::from(self.microseconds());
         let request = echo::request(self.id, token.to_be_bytes(), 0, ends);
+
         let socket = if ends.1.is_ipv4() {
             Some(&self.v4)
         } else {
             self.v6.as_ref()
         };
         // A probe that cannot be sent counts as lost.
-        if let Some(Err(error)) = socket.map(|socket| socket.send(&request, ends.1)) {
+        if let Some(socket) = socket
+            && let Err(error) = socket.send(&request, ends.1)
+        {
             tracing::debug!(dst.addr = %ends.1, %error, "cannot send a probe");
         }
     }
@@ -66,6 +69,7 @@ impl Prober {
             token = self.v4.receive() => token,
             token = if_any(self.v6.as_ref().map(EchoSocket::receive)) => token,
         };
+
         let token = u64::from_be_bytes(token?);
         let subject = (token >> 32) as u32;
         Ok(Reply {

@@ -137,7 +137,8 @@ pub(super) fn seconds_since(time: Option<SystemTime>, now: SystemTime) -> Option
 pub(super) fn peer(
     cluster: &Cluster,
     key: PublicKey,
-    (name, member): (&str, &Member),
+    name: &str,
+    member: &Member,
     state: &PeerState,
     now: SystemTime,
 ) -> PeerStatus {
@@ -146,6 +147,7 @@ pub(super) fn peer(
         _ => Channel::Direct,
     };
     let used = state.channel(channel);
+
     let path = match (state.carrier, used.health(), cluster.relay_to(name)) {
         (Some(Carrier::Unencrypted), ..) => Path::Unencrypted,
         // Every new node briefly has no key.
@@ -161,11 +163,13 @@ pub(super) fn peer(
             endpoint: used.endpoint,
         },
     };
+
     let cause = match path {
         Path::Direct { .. } | Path::Connecting => None,
-        Path::Relayed { .. } => {
-            (state.direct.health() == Health::Silent).then(|| blocked(cluster, name, &state.direct))
+        Path::Relayed { .. } if state.direct.health() == Health::Silent => {
+            Some(blocked(cluster, name, &state.direct))
         }
+        Path::Relayed { .. } => None,
         Path::Unencrypted if cluster.host.is_leaving => Some(Cause::Leaving),
         Path::Unencrypted
             if member
@@ -176,22 +180,27 @@ pub(super) fn peer(
             Some(Cause::OtherMode)
         }
         Path::Unencrypted if used.health() != Health::Silent => None,
-        Path::Unencrypted | Path::None => Some(cause(cluster, key, (name, member), state)),
+        Path::Unencrypted | Path::None => Some(cause(cluster, key, name, member, state)),
     };
-    let has_path = matches!(path, Path::Direct { .. } | Path::Relayed { .. });
-    let round_trip = used.round_trip.filter(|_| has_path);
-    PeerStatus {
+
+    let mut status = PeerStatus {
         path,
         is_alive: member.is_alive,
         handshake_seconds_ago: seconds_since(used.last_handshake, now),
-        mtu: has_path.then(|| used.path_mtu.unwrap_or(channel_mtu(cluster, channel))),
-        loss_percent: used.loss_percent().filter(|_| has_path),
-        round_trip_microseconds: round_trip.and_then(|time| time.as_micros().try_into().ok()),
+        mtu: None,
+        loss_percent: None,
+        round_trip_microseconds: None,
         cause: cause.map(|cause| cause.to_string()),
+    };
+    if matches!(status.path, Path::Direct { .. } | Path::Relayed { .. }) {
+        status.mtu = Some(used.path_mtu.unwrap_or(channel_mtu(cluster, channel)));
+        status.loss_percent = used.loss_percent();
+        status.round_trip_microseconds = used.round_trip.and_then(|time| time.as_micros().try_into().ok());
     }
+    status
 }
 
-fn cause(cluster: &Cluster, key: PublicKey, (name, member): (&str, &Member), state: &PeerState) -> Cause {
+fn cause(cluster: &Cluster, key: PublicKey, name: &str, member: &Member, state: &PeerState) -> Cause {
     if let Some(holder) = cluster.key_holder(name) {
         return Cause::SharedKey(holder.to_string());
     }
@@ -210,26 +219,28 @@ fn cause(cluster: &Cluster, key: PublicKey, (name, member): (&str, &Member), sta
     if let Some(seconds) = state.clock_set_back {
         return Cause::ClockSetBack { seconds };
     }
-    let relay = cluster
-        .relay_to(name)
-        .and_then(|relay| Some((relay, cluster.peers.get(relay)?.relay()?)));
-    let missed = relay.and_then(|(relay, observed)| {
-        let node = [&cluster.host.name, name]
+
+    if let Some(relay) = cluster.relay_to(name)
+        && let Some(observed) = cluster.peers.get(relay).and_then(Member::relay)
+    {
+        let relay = relay.to_string();
+        let missed = [&cluster.host.name, name]
             .into_iter()
-            .find(|node| observed.silent.contains(*node))?;
-        Some((relay.to_string(), node.to_string()))
-    });
-    match missed {
-        Some((relay, node)) => Cause::RelayMisses { relay, node },
-        None => match relay {
-            Some((relay, _)) => Cause::RelaySilent(relay.to_string()),
-            None if state.direct.is_in_first_attempts() && !state.direct.candidates().is_empty() => {
-                let tried = state.direct.candidates().to_vec();
-                Cause::FirstAttempts { tried }
-            }
-            None => blocked(cluster, name, &state.direct),
-        },
+            .find(|node| observed.silent.contains(*node));
+        return match missed {
+            Some(node) => Cause::RelayMisses {
+                relay,
+                node: node.to_string(),
+            },
+            None => Cause::RelaySilent(relay),
+        };
     }
+
+    if state.direct.is_in_first_attempts() && !state.direct.candidates().is_empty() {
+        let tried = state.direct.candidates().to_vec();
+        return Cause::FirstAttempts { tried };
+    }
+    blocked(cluster, name, &state.direct)
 }
 
 fn blocked(cluster: &Cluster, name: &str, direct: &ChannelState) -> Cause {
@@ -239,8 +250,8 @@ fn blocked(cluster: &Cluster, name: &str, direct: &ChannelState) -> Cause {
         .get(name)
         .is_some_and(|member| member.relay().is_some());
     let host = &cluster.host;
-    let is_on_link = |endpoint: &SocketAddr| host.is_on_link(endpoint.ip());
-    if host.settings.is_relay && !is_relay && !tried.iter().any(is_on_link) {
+
+    if host.settings.is_relay && !is_relay && !tried.iter().any(|endpoint| host.is_on_link(endpoint.ip())) {
         return Cause::OwnPortBlocked {
             port: host.settings.port,
         };

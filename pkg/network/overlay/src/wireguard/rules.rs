@@ -20,8 +20,10 @@ use svcnet_netlink::nft::{Chain, ChainKind, Family, Hook, PRIORITY_SRCNAT, Rule,
 
 use super::vpn_access::restrict_clients;
 use crate::desired::vxlan_address;
+use crate::shared_filter::of_family;
 
 pub const TABLE: &str = "svcnet-wireguard";
+const POSTROUTING: &str = "postrouting";
 const TUNNEL: &str = "tunnel";
 
 /// The table for the family of each pod CIDR. VPN clients may reach the `services`. `is_exclusive`: no node
@@ -33,92 +35,124 @@ pub(super) fn rulesets(
     services: &[IpNet],
     is_exclusive: bool,
 ) -> Vec<Ruleset> {
-    let of = |pods: &PodCidr| {
-        let source = vxlan_address(*pods);
-        let all = cluster
-            .of_family(source.is_ipv6())
-            .filter(|all| all.contains(&source));
-        let all = all.unwrap_or(pods.net());
-        // Run before the masquerading of the proxy and the overlay.
-        let postrouting = Chain::base(
-            "postrouting",
-            ChainKind::Nat,
-            Hook::Postrouting,
-            PRIORITY_SRCNAT - 1,
-        );
-        let ruleset = Ruleset::new(Table::new(Family::of(source), TABLE), "svcnet overlay")
-            .chain(postrouting)
-            .chain(Chain::regular(TUNNEL));
-        let own = clients
-            .iter()
-            .filter(|net| net.addr().is_ipv6() == source.is_ipv6());
-        let own = [pods.net()].into_iter().chain(own.copied());
-        let mut ruleset = translations(own, all, source)
-            .into_iter()
-            .fold(ruleset, Ruleset::rule);
-        if is_exclusive {
-            ruleset = require_encryption(ruleset, pods.net(), all);
-        }
-        if clients.is_empty() {
-            ruleset
-        } else {
-            restrict_clients(ruleset, all, services)
-        }
-    };
-    pods.iter().map(of).collect()
+    pods.iter()
+        .map(|pods| ruleset(*pods, cluster, clients, services, is_exclusive))
+        .collect()
+}
+
+fn ruleset(
+    pods: PodCidr,
+    cluster: &CidrList,
+    clients: &[IpNet],
+    services: &[IpNet],
+    is_exclusive: bool,
+) -> Ruleset {
+    let source = vxlan_address(pods);
+    let family = Family::of(source);
+    let all = cluster
+        .of_family(source.is_ipv6())
+        .filter(|all| all.contains(&source))
+        .unwrap_or(pods.net());
+    let mut own = vec![pods.net()];
+    own.extend(of_family(clients, family));
+
+    // Run before the masquerading of the proxy and the overlay.
+    let postrouting = Chain::base(
+        POSTROUTING,
+        ChainKind::Nat,
+        Hook::Postrouting,
+        PRIORITY_SRCNAT - 1,
+    );
+    let mut ruleset = Ruleset::new(Table::new(family, TABLE), "svcnet overlay")
+        .chain(postrouting)
+        .chain(Chain::regular(TUNNEL));
+    for rule in translations(&own, all, source) {
+        ruleset = ruleset.rule(rule);
+    }
+
+    if is_exclusive {
+        ruleset = require_encryption(ruleset, pods.net(), all);
+    }
+    if !clients.is_empty() {
+        ruleset = restrict_clients(ruleset, all, services);
+    }
+    ruleset
 }
 
 /// The SNAT rules. `own` are the pods and VPN clients of this node. A rule that translates skips the proxy's
 /// chain, which would clear its scratch value.
-fn translations(own: impl Iterator<Item = IpNet> + Clone, all: IpNet, source: IpAddr) -> Vec<Rule> {
-    let (rule, tunnel) = (|| Rule::new("postrouting"), || Rule::new(TUNNEL));
-    let inside = own.clone().map(|own| {
-        rule()
-            .saddr(own)
-            .daddr(all)
-            .accept()
-            .comment("within the cluster")
-    });
-    let links = [WIREGUARD_NAME, RELAYED_NAME, VXLAN_NAME];
-    let jumps = links.map(|link| rule().out_link(link).goto(TUNNEL).comment("to another node"));
-    let local = own.flat_map(|own| [rule().saddr(own), rule().daddr(own)]);
-    let local = local.map(|rule| rule.accept().comment("from or to this node's pods"));
-    let translations = [
-        rule()
+fn translations(own: &[IpNet], all: IpNet, source: IpAddr) -> Vec<Rule> {
+    let mut rules = Vec::new();
+    for &net in own {
+        rules.push(
+            Rule::new(POSTROUTING)
+                .saddr(net)
+                .daddr(all)
+                .accept()
+                .comment("within the cluster"),
+        );
+    }
+    for link in [WIREGUARD_NAME, RELAYED_NAME, VXLAN_NAME] {
+        rules.push(
+            Rule::new(POSTROUTING)
+                .out_link(link)
+                .goto(TUNNEL)
+                .comment("to another node"),
+        );
+    }
+    for &net in own {
+        for rule in [
+            Rule::new(POSTROUTING).saddr(net),
+            Rule::new(POSTROUTING).daddr(net),
+        ] {
+            rules.push(rule.accept().comment("from or to this node's pods"));
+        }
+    }
+
+    rules.extend([
+        Rule::new(POSTROUTING)
             .saddr(all)
             .clear_priority()
             .masquerade()
             .comment("from another node through a node port"),
-        tunnel()
+        Rule::new(TUNNEL)
             .ct_dnat()
             .clear_priority()
             .snat(source)
             .comment("to an endpoint of a Service"),
-        tunnel()
+        Rule::new(TUNNEL)
             .saddr(all)
             .clear_priority()
             .snat(source)
             .comment("from pods to a node, or through a node port"),
-    ];
-    inside.chain(jumps).chain(local).chain(translations).collect()
+    ]);
+    rules
 }
 
 fn require_encryption(ruleset: Ruleset, own: IpNet, all: IpNet) -> Ruleset {
     const LEAVING: &str = "leaving";
     const TO_PODS: &str = "to-pods";
-    let rule = || Rule::new(TO_PODS);
-    let tunnel = |link| rule().out_link(link).accept().comment("encrypted");
-    let rules = [
-        Rule::new(LEAVING).daddr(all).goto(TO_PODS).comment("to pods"),
-        rule().daddr(own).accept().comment("on this node"),
-        tunnel(WIREGUARD_NAME),
-        tunnel(RELAYED_NAME),
-        tunnel(VPN_NAME),
-        rule().out_link("lo").accept().comment("to the node itself"),
-        rule().counter().drop().comment("would leave unencrypted"),
-    ];
-    let ruleset = ruleset
+
+    let mut ruleset = ruleset
         .chain(Chain::base(LEAVING, ChainKind::Filter, Hook::Postrouting, 0))
-        .chain(Chain::regular(TO_PODS));
-    rules.into_iter().fold(ruleset, Ruleset::rule)
+        .chain(Chain::regular(TO_PODS))
+        .rule(Rule::new(LEAVING).daddr(all).goto(TO_PODS).comment("to pods"))
+        .rule(Rule::new(TO_PODS).daddr(own).accept().comment("on this node"));
+    for link in [WIREGUARD_NAME, RELAYED_NAME, VPN_NAME] {
+        ruleset = ruleset.rule(Rule::new(TO_PODS).out_link(link).accept().comment("encrypted"));
+    }
+
+    ruleset
+        .rule(
+            Rule::new(TO_PODS)
+                .out_link("lo")
+                .accept()
+                .comment("to the node itself"),
+        )
+        .rule(
+            Rule::new(TO_PODS)
+                .counter()
+                .drop()
+                .comment("would leave unencrypted"),
+        )
 }

@@ -280,7 +280,8 @@ fn the_cause_of_a_missing_path_is_named() {
         let status = report::peer(
             &cluster,
             PublicKey([2; 32]),
-            (to, &members[to]),
+            to,
+            &members[to],
             &state,
             SystemTime::now(),
         );

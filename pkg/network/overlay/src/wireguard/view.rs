@@ -38,13 +38,18 @@ pub(super) struct Member {
 impl Member {
     pub(super) fn of(node: &Node) -> Self {
         let announced = Announcement::of(node);
+        let flannel = match announced {
+            Some(_) => None,
+            None => WireguardAnnouncement::of(node),
+        };
         let roles = annotation(node, ANNOTATION_ROLES).unwrap_or_default();
         let created = node.metadata.creation_timestamp.as_ref();
+
         Self {
             pod_cidrs: node::pod_cidrs(node),
             internal_ips: node::internal_ips(node).collect(),
             addresses: node::addresses(node).collect(),
-            flannel: WireguardAnnouncement::of(node).filter(|_| announced.is_none()),
+            flannel,
             announced,
             has_vxlan: flannel::Announcement::of(node).is_some_and(|plain| plain.vteps().next().is_some()),
             is_alive: node::ready(node).is_none_or(|ready| ready.status != "Unknown"),
@@ -72,9 +77,8 @@ impl Member {
 
     /// Whether packets from this address come from the node without NAT.
     pub(super) fn has_address(&self, address: IpAddr) -> bool {
-        let mut announced = self.announced.iter();
         self.addresses.contains(&address)
-            || announced.any(|announced| {
+            || self.announced.as_ref().is_some_and(|announced| {
                 announced.address == address || announced.endpoint.is_some_and(|end| end.ip() == address)
             })
     }
@@ -127,21 +131,27 @@ impl Cluster {
     pub(super) fn new(host: Host, own: Member, peers: BTreeMap<String, Member>) -> Self {
         let mut all: Vec<(&String, &Member)> = peers.iter().chain([(&host.name, &own)]).collect();
         all.compact_sort_by_key(|(name, member)| (member.created, *name));
-        let (mut key_holders, mut seen, mut shared) = (HashMap::new(), BTreeSet::new(), BTreeSet::new());
+
+        let mut key_holders = HashMap::new();
+        let mut seen = BTreeSet::new();
+        let mut shared = BTreeSet::new();
         for (name, member) in all {
             if let Some(key) = member.key() {
                 key_holders.entry(key).or_insert_with(|| name.clone());
             }
-            shared.extend(
-                member
-                    .internal_ips
-                    .iter()
-                    .filter(|address| !seen.insert(**address)),
-            );
+            for &address in &member.internal_ips {
+                if !seen.insert(address) {
+                    shared.insert(address);
+                }
+            }
         }
-        let relays = peers.iter().filter(|(_, member)| member.relay().is_some());
+
         Self {
-            relays: relays.map(|(name, _)| name.clone()).collect(),
+            relays: peers
+                .iter()
+                .filter(|(_, member)| member.relay().is_some())
+                .map(|(name, _)| name.clone())
+                .collect(),
             host,
             own,
             peers,
@@ -154,22 +164,26 @@ impl Cluster {
     /// The older node that has the same key as this peer, if any.
     pub(super) fn key_holder(&self, name: &str) -> Option<&str> {
         let holder = self.key_holders.get(&self.peers.get(name)?.key()?)?;
-        Some(holder.as_str()).filter(|holder| *holder != name)
+        if holder == name { None } else { Some(holder) }
     }
 
     /// Another node that has this host's key and takes precedence.
     pub(super) fn competitor(&self, key: PublicKey) -> Option<&str> {
         let holder = self.key_holders.get(&key)?;
-        Some(holder.as_str()).filter(|holder| *holder != self.host.name)
+        if *holder == self.host.name {
+            None
+        } else {
+            Some(holder)
+        }
     }
 
     /// A peer's key, if the peer is entitled to it.
     pub(super) fn key(&self, name: &str) -> Option<PublicKey> {
-        let member = self
-            .peers
-            .get(name)
-            .filter(|member| !member.pod_cidrs.is_empty())?;
-        member.key().filter(|_| self.key_holder(name).is_none())
+        let member = self.peers.get(name)?;
+        if member.pod_cidrs.is_empty() || self.key_holder(name).is_some() {
+            return None;
+        }
+        member.key()
     }
 
     fn relays(&self) -> impl Iterator<Item = (&str, &Member, &Relay)> {
@@ -189,22 +203,23 @@ impl Cluster {
         if self.host.settings.is_relay || announced.relay.is_some() {
             return None;
         }
-        let usable = self.relays().filter(|(relay, ..)| self.key(relay).is_some());
-        let best = usable.min_by_key(|(_, member, relay)| {
-            let misses_one = relay.silent.contains(name) || relay.silent.contains(&self.host.name);
-            (!member.is_alive, misses_one)
-        });
-        best.map(|(relay, ..)| relay)
+
+        self.relays()
+            .filter(|(relay, ..)| self.key(relay).is_some())
+            .min_by_key(|(_, member, relay)| {
+                let misses_one = relay.silent.contains(name) || relay.silent.contains(&self.host.name);
+                (!member.is_alive, misses_one)
+            })
+            .map(|(relay, ..)| relay)
     }
 
     /// The source addresses at which relays see a node that is behind NAT.
     pub(super) fn seen(&self, name: &str) -> impl Iterator<Item = SocketAddr> {
-        let relays = self
-            .own
+        self.own
             .relay()
             .into_iter()
-            .chain(self.relays().map(|(.., relay)| relay));
-        relays.filter_map(move |relay| relay.seen.get(name).copied())
+            .chain(self.relays().map(|(.., relay)| relay))
+            .filter_map(move |relay| relay.seen.get(name).copied())
     }
 
     /// The public address of a node's NAT.
@@ -218,8 +233,7 @@ impl Cluster {
 
     /// The InternalIPs that identify a peer uniquely.
     pub(super) fn unique_addresses<'a>(&'a self, member: &'a Member) -> impl Iterator<Item = IpAddr> + 'a {
-        let addresses = member.internal_ips.iter().copied();
-        addresses.filter(|address| {
+        member.internal_ips.iter().copied().filter(|address| {
             !self.shared.contains(address)
                 && !self.host.addresses.contains(address)
                 && !self.host.cluster_cidr.contains(*address)

@@ -39,8 +39,13 @@ pub(super) struct VpnAccess {
 
 /// The ports of a Service at its ClusterIPs.
 pub(super) fn frontends(object: &Service) -> Vec<Frontend> {
-    let at = |ip| service::ports(object).map(move |port| (SocketAddr::new(ip, port.number), port.protocol));
-    service::cluster_ips(object).flat_map(at).collect()
+    let mut frontends = Vec::new();
+    for ip in service::cluster_ips(object) {
+        for port in service::ports(object) {
+            frontends.push((SocketAddr::new(ip, port.number), port.protocol));
+        }
+    }
+    frontends
 }
 
 impl VpnAccess {
@@ -59,8 +64,11 @@ impl VpnAccess {
 
         for cidr in cluster.peers.values().flat_map(|member| &member.pod_cidrs) {
             access.nodes.extend([vxlan_address(*cidr), cidr.gateway()]);
-            access.nodes.extend(cidr.relay());
+            if let Some(relay) = cidr.relay() {
+                access.nodes.insert(relay);
+            }
         }
+
         for client in clients(cluster).values().flatten() {
             access.clients.extend(&client.addresses);
         }
@@ -70,6 +78,7 @@ impl VpnAccess {
     /// Adds the elements of one family to the table that [`restrict_clients`] has extended.
     pub(super) fn add_elements(&self, batch: &mut Batch, ruleset: &Ruleset, family: Family) {
         let table = ruleset.table();
+
         for (to, protocol) in self
             .service_ports
             .iter()
@@ -78,12 +87,17 @@ impl VpnAccess {
             let key = Concat::new().ip(to.ip()).proto(protocol.number()).port(to.port());
             batch.add_element(table, SERVICE_PORTS, &Element::key(key.as_bytes()));
         }
+
         for (set, addresses) in [(NODES, &self.nodes), (CLIENTS, &self.clients)] {
             for address in addresses.iter().filter(|address| Family::of(**address) == family) {
                 batch.add_element(table, set, &Element::key(Concat::new().ip(*address).as_bytes()));
             }
         }
     }
+}
+
+fn from_client(chain: &'static str) -> Rule {
+    Rule::new(chain).in_link(VPN_NAME)
 }
 
 /// Adds the sets, chains and rules that filter the packets of VPN clients.
@@ -106,8 +120,6 @@ pub(super) fn restrict_clients(ruleset: Ruleset, pods: IpNet, services: &[IpNet]
         .chain(Chain::regular(TO_PODS))
         .chain(Chain::regular(TO_SERVICES));
 
-    let from_client = |chain| Rule::new(chain).in_link(VPN_NAME);
-    let (to_pods, to_services) = (|| Rule::new(TO_PODS), || Rule::new(TO_SERVICES));
     let mut rules = vec![
         from_client("forward")
             .out_link(VPN_NAME)
@@ -121,44 +133,47 @@ pub(super) fn restrict_clients(ruleset: Ruleset, pods: IpNet, services: &[IpNet]
             .goto(TO_SERVICES)
             .comment("from VPN clients"),
         from_client("input").goto(TO_SERVICES).comment("from VPN clients"),
-        to_pods()
+        Rule::new(TO_PODS)
             .in_set(family, &[Field::Daddr], CLIENTS)
             .drop()
             .comment("clients of other relays"),
-        to_pods()
+        Rule::new(TO_PODS)
             .not_in_set(family, &[Field::Daddr], NODES)
             .accept()
             .comment("pods"),
-        to_pods()
+        Rule::new(TO_PODS)
             .echo_request(family)
             .accept()
             .comment("pings, which test the path to a node"),
-        to_services().ct_reply().accept().comment("replies"),
+        Rule::new(TO_SERVICES).ct_reply().accept().comment("replies"),
     ];
 
     // This rule does not depend on the set, so in nftables mode a new Service works as soon as the proxy has
     // it.
     for net in services.iter().filter(|net| Family::of(net.addr()) == family) {
         rules.push(
-            to_services()
+            Rule::new(TO_SERVICES)
                 .ct_dnat()
                 .original_daddr(*net)
                 .accept()
                 .comment("translated Services"),
         );
     }
+
     // The connection's tuple also matches ICMP errors about it.
     let key = [Field::OriginalDaddr, Field::CtProtocol, Field::OriginalDport];
     for protocol in Protocol::ALL {
-        let rule = to_services().ct_protocol(protocol.number());
         rules.push(
-            rule.in_set(family, &key, SERVICE_PORTS)
+            Rule::new(TO_SERVICES)
+                .ct_protocol(protocol.number())
+                .in_set(family, &key, SERVICE_PORTS)
                 .accept()
                 .comment("Services and DNS"),
         );
     }
+
     rules.push(
-        to_services()
+        Rule::new(TO_SERVICES)
             .counter()
             .drop()
             .comment("neither a pod nor a Service port"),

@@ -1,7 +1,7 @@
 //! Probes the channels, tries other endpoints for unresponsive ones, and reports the result.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::SystemTime;
 
 use svcnet_api::wireguard::PublicKey;
@@ -36,6 +36,7 @@ impl Mesh {
             self.tick = Tick::Due;
             return false;
         }
+
         let api = self.api.as_mut().map(|(addresses, _)| addresses.changed());
         tokio::select! {
             reply = self.prober.receive() => reply.is_ok_and(|reply| self.take_reply(&reply)),
@@ -52,6 +53,7 @@ impl Mesh {
         let Some(state) = self.states.values_mut().find(|state| state.id == reply.peer) else {
             return false;
         };
+
         let was_failing = state.channel(reply.channel).health() != Health::Answers;
         state.channel_mut(reply.channel).answered(reply.round_trip);
         state.clock_set_back = None;
@@ -68,8 +70,9 @@ impl Mesh {
         let Some(Carrier::Through(channel)) = state.carrier else {
             return false;
         };
+
         let has_changed = std::mem::replace(&mut state.channel_mut(channel).path_mtu, mtu) != mtu;
-        if let Some(bytes) = mtu.filter(|_| has_changed) {
+        if has_changed && let Some(bytes) = mtu {
             tracing::warn!(
                 node = name,
                 bytes,
@@ -89,24 +92,23 @@ impl Mesh {
         if std::mem::replace(&mut self.tick, Tick::Done) == Tick::Done {
             return false;
         }
+
         self.ticks += 1;
-        let summary = |state: &PeerState| {
-            (
-                state.direct.health(),
-                state.relayed.health(),
-                state.direct.endpoint,
-            )
-        };
-        let before: Vec<_> = self.states.values().map(summary).collect();
+        let before: Vec<_> = self.states.values().map(path_summary).collect();
         for state in self.states.values_mut() {
             state.direct.expire_probe();
             state.relayed.expire_probe();
-            state.keyless_seconds = state.key.map_or(state.keyless_seconds.saturating_add(1), |_| 0);
+            state.keyless_seconds = match state.key {
+                Some(_) => 0,
+                None => state.keyless_seconds.saturating_add(1),
+            };
         }
+
         self.observe_devices().await;
-        let has_changed = !self.states.values().map(summary).eq(before);
+        let has_changed = !self.states.values().map(path_summary).eq(before);
         self.probe_due().await;
         let has_changed = self.local_hosts.tick(rt).await || has_changed;
+
         let is_grace_over = self
             .previous_transport
             .next(self.previous_transport == PreviousTransport::Needed)
@@ -121,10 +123,13 @@ impl Mesh {
             let Ok(device) = self.devices[*channel as usize].read(*handle).await else {
                 continue;
             };
-            if let (Channel::Vpn, Some(current)) = (channel, &mut self.current) {
+            if *channel == Channel::Vpn
+                && let Some(current) = &mut self.current
+            {
                 current.vpn = device;
                 continue;
             }
+
             let peers: BTreeMap<PublicKey, &Peer> = device
                 .peers
                 .iter()
@@ -143,26 +148,36 @@ impl Mesh {
             return;
         };
         let interval = INTERVAL_SECONDS.max(self.states.len() as u64 / PROBES_PER_SECOND);
-        let (mut attempts, mut probes) = (Vec::new(), Vec::new());
+
+        let mut attempts = Vec::new();
+        let mut probes = Vec::new();
         for (name, state) in &mut self.states {
             let is_turn = (self.ticks + u64::from(state.id >> 1)).is_multiple_of(interval);
             let needs_relay = state.direct.health() != Health::Answers;
             for channel in [Channel::Direct, Channel::Relayed] {
-                let ends = ends(cluster, name, channel).filter(|_| channel == Channel::Direct || needs_relay);
-                let (id, key, probed) = (state.id, state.key, state.channel_mut(channel));
-                let Some((key, ends)) = key.zip(ends) else {
-                    probed.clear_results();
-                    continue;
-                };
-                if !probed.is_settled() {
-                    attempts.extend(probed.next_attempt().map(|attempt| (channel, key, attempt)));
-                } else if !is_turn {
-                    continue;
+                let is_probed = channel == Channel::Direct || needs_relay;
+                if is_probed
+                    && let Some(key) = state.key
+                    && let Some(ends) = ends(cluster, name, channel)
+                {
+                    let probed = state.channel_mut(channel);
+                    if probed.is_settled() && !is_turn {
+                        continue;
+                    }
+                    if !probed.is_settled()
+                        && let Some(attempt) = probed.next_attempt()
+                    {
+                        attempts.push((channel, key, attempt));
+                    }
+
+                    probed.sent();
+                    probes.push((state.id, channel, ends));
+                } else {
+                    state.channel_mut(channel).clear_results();
                 }
-                probed.sent();
-                probes.push((id, channel, ends));
             }
         }
+
         self.make_attempts(&attempts).await;
         for (id, channel, ends) in probes {
             self.prober.send(id, channel, ends);
@@ -191,16 +206,19 @@ impl Mesh {
         let Some(Current { desired, .. }) = &self.current else {
             return;
         };
+
         for (channel, handle) in &self.handles {
-            let of_channel = attempts.iter().filter(|(of, ..)| of == channel);
-            let changes = of_channel.filter_map(|(_, key, attempt)| {
-                Some(plan::attempt(
-                    *key,
-                    desired.devices.get(channel)?.peers.get(key)?,
-                    *attempt,
-                ))
-            });
-            let changes: Vec<_> = changes.flatten().collect();
+            let mut changes = Vec::new();
+            for (_, key, attempt) in attempts.iter().filter(|(of, ..)| of == channel) {
+                if let Some(peer) = desired
+                    .devices
+                    .get(channel)
+                    .and_then(|device| device.peers.get(key))
+                {
+                    changes.extend(plan::attempt(*key, peer, *attempt));
+                }
+            }
+
             if let Err(error) = self.devices[*channel as usize].change(*handle, changes).await {
                 tracing::debug!(error = format!("{error:#}"), "cannot try another endpoint");
             }
@@ -208,46 +226,56 @@ impl Mesh {
     }
 
     pub(super) fn path_mtu_targets(&self) -> BTreeMap<String, Target> {
-        let target = |(name, state): (&String, &PeerState)| {
-            let cluster = &self.current.as_ref()?.cluster;
-            let Carrier::Through(channel) = state.carrier? else {
-                return None;
-            };
-            let (from, to) = ends(cluster, name, channel)?;
-            let target = Target {
-                path: ProbePath::Direct { from, to },
-                size: channel_mtu(cluster, channel),
-            };
-            (state.channel(channel).health() == Health::Answers).then(|| (name.clone(), target))
+        let Some(Current { cluster, .. }) = &self.current else {
+            return BTreeMap::new();
         };
-        self.states.iter().filter_map(target).collect()
+
+        let mut targets = BTreeMap::new();
+        for (name, state) in &self.states {
+            if let Some(Carrier::Through(channel)) = state.carrier
+                && state.channel(channel).health() == Health::Answers
+                && let Some((from, to)) = ends(cluster, name, channel)
+            {
+                let target = Target {
+                    path: ProbePath::Direct { from, to },
+                    size: channel_mtu(cluster, channel),
+                };
+                targets.insert(name.clone(), target);
+            }
+        }
+        targets
     }
 
     pub(crate) fn status(&self) -> Option<WireguardStatus> {
         let Current {
             cluster, key, vpn, ..
         } = self.current.as_ref()?;
+
         let now = SystemTime::now();
-        let peers = cluster
-            .peers
-            .iter()
-            .filter(|(_, member)| !member.pod_cidrs.is_empty());
-        let peers = peers.filter_map(|(name, member)| {
-            Some((
-                name.clone(),
-                report::peer(cluster, *key, (name, member), self.states.get(name)?, now),
-            ))
-        });
-        let clients = clients(cluster).remove(self.name.as_str()).unwrap_or_default();
-        let clients = clients.into_iter().map(|client| {
+
+        let mut peers = BTreeMap::new();
+        for (name, member) in &cluster.peers {
+            if !member.pod_cidrs.is_empty()
+                && let Some(state) = self.states.get(name)
+            {
+                peers.insert(
+                    name.clone(),
+                    report::peer(cluster, *key, name, member, state, now),
+                );
+            }
+        }
+
+        let mut vpn_clients = BTreeMap::new();
+        for client in clients(cluster).remove(self.name.as_str()).unwrap_or_default() {
             let peer = vpn.peers.iter().find(|peer| peer.key == client.key.0);
             let status = ClientStatus {
                 addresses: client.addresses.clone(),
                 endpoint: peer.and_then(|peer| peer.endpoint),
                 handshake_seconds_ago: seconds_since(peer.and_then(|peer| peer.last_handshake), now),
             };
-            (client.name.clone(), status)
-        });
+            vpn_clients.insert(client.name.clone(), status);
+        }
+
         Some(WireguardStatus {
             implementation: self.handles.get(&Channel::Direct)?.implementation,
             port: cluster.host.settings.port,
@@ -256,8 +284,8 @@ impl Mesh {
             seen_as: cluster.seen(&self.name).next(),
             is_leaving: cluster.host.is_leaving,
             cloned_from: self.cloned_from.clone(),
-            peers: peers.collect(),
-            vpn_clients: clients.collect(),
+            peers,
+            vpn_clients,
         })
     }
 
@@ -273,6 +301,7 @@ impl Mesh {
                 Path::Connecting | Path::None => "none",
             };
             *counts.entry(kind).or_default() += 1;
+
             let former = before.and_then(|before| before.peers.get(node));
             match &peer.path {
                 Path::None
@@ -286,27 +315,41 @@ impl Mesh {
                 path => tracing::info!(node, %path, "the path to a node changed"),
             }
         }
+
         for (path, count) in counts {
             metrics::gauge!("svcnet_overlay_wireguard_peers", "path" => path).set(count);
         }
     }
 }
 
+/// The part of a peer's state whose change requires a sync.
+fn path_summary(state: &PeerState) -> (Health, Health, Option<SocketAddr>) {
+    (
+        state.direct.health(),
+        state.relayed.health(),
+        state.direct.endpoint,
+    )
+}
+
 /// The source and destination of probes of a channel, if the peer has it.
 fn ends(cluster: &Cluster, name: &str, channel: Channel) -> Option<(IpAddr, IpAddr)> {
-    let (member, own) = (cluster.peers.get(name)?, &cluster.own.pod_cidrs);
+    let member = cluster.peers.get(name)?;
+    let own = &cluster.own.pod_cidrs;
     let purpose = match channel {
-        Channel::Relayed => cluster.relay_to(name).map(|_| AddressKind::Relayed)?,
+        Channel::Relayed if cluster.relay_to(name).is_none() => return None,
+        Channel::Relayed => AddressKind::Relayed,
         Channel::Direct | Channel::Vpn => AddressKind::Direct,
     };
+
     if member.flannel.is_none() {
         return Some((purpose.address(*own.first()?), member.tunnel_address(purpose)?));
     }
+
     // flannel gives its device the first address of the pod network, like svcnet.
     let to = vxlan_address(*member.pod_cidrs.first()?);
     let from = own
         .iter()
         .map(|cidr| vxlan_address(*cidr))
-        .find(|from| from.is_ipv4() == to.is_ipv4());
-    Some((from?, to))
+        .find(|from| from.is_ipv4() == to.is_ipv4())?;
+    Some((from, to))
 }

@@ -32,11 +32,14 @@ impl Mesh {
             self.cloned_from = Some(original.to_string());
             return Ok(true);
         }
+
         if !self.is_key_due() || !self.api_confirms_request().await {
             return Ok(false);
         }
+
         self.keys.replace()?;
         self.has_replaced_key = true;
+
         // A handshake that this node starts now is ignored, and stops it from starting one later, when it
         // could collide with a peer's. On the relayed channel, it must be sent before the direct channel
         // starts queueing its packets.
@@ -48,6 +51,7 @@ impl Mesh {
             self.probe_now(|_| true);
             sleep(HANDSHAKE_PAUSE).await;
         }
+
         tracing::info!(key = %self.keys.of(Channel::Direct)?.public(), "replaced the WireGuard key");
         Ok(true)
     }
