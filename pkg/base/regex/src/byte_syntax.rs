@@ -37,12 +37,15 @@ impl ByteSyntax {
     }
 
     fn translate(source: &str, keeps_groups: bool) -> Result<Self, String> {
-        let tree = parse(source).0?;
+        let (parsed, _) = parse(source);
+        let tree = parsed.map_err(|error| error.to_string())?;
+
         let mut writer = Writer {
             tree: &tree,
             keeps_groups,
             text: String::new(),
         };
+
         writer.node(&tree.root);
         Ok(Self {
             text: writer.text,
@@ -78,7 +81,11 @@ impl Writer<'_> {
                 let lazy = if repetition.is_lazy { "?" } else { "" };
                 _ = write!(self.text, "{{{},{max}}}{lazy}", repetition.min);
             }
-            Node::Sequence(nodes) => nodes.iter().for_each(|node| self.node(node)),
+            Node::Sequence(nodes) => {
+                for node in nodes {
+                    self.node(node);
+                }
+            }
             Node::Alternatives(nodes) => {
                 for (index, node) in nodes.iter().enumerate() {
                     self.text.push_str(if index == 0 { "(?:" } else { "|" });

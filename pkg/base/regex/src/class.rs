@@ -38,11 +38,13 @@ impl Class {
         if character.is_ascii() {
             return self.ascii >> u32::from(character) & 1 == 1;
         }
+
         let is_listed = is_in(&self.ranges, character)
             || self
                 .tables
                 .iter()
                 .any(|(table, is_negated)| is_in(table, character) != *is_negated);
+
         is_listed != self.is_negated
     }
 
@@ -96,6 +98,7 @@ impl ClassBuilder {
             .iter()
             .map(|[low, high]| ClassUnicodeRange::new((*low).into(), (*high).into()));
         let mut class = ClassUnicode::new(ranges);
+
         if self.ignores_case {
             self.folded += 128;
             class.case_fold_simple();
@@ -103,6 +106,7 @@ impl ClassBuilder {
         if is_negated {
             class.negate();
         }
+
         self.ranges.extend(class.ranges());
     }
 
@@ -111,10 +115,15 @@ impl ClassBuilder {
         let Some(table) = shared_table(name, self.ignores_case) else {
             return false;
         };
-        let mut known = self.tables.iter();
-        if !known.any(|(other, negated)| Arc::ptr_eq(other, &table) && *negated == is_negated) {
+
+        let is_known = self
+            .tables
+            .iter()
+            .any(|(other, negated)| Arc::ptr_eq(other, &table) && *negated == is_negated);
+        if !is_known {
             self.tables.push((table, is_negated));
         }
+
         true
     }
 
@@ -125,6 +134,7 @@ impl ClassBuilder {
             let bits = ascii_bits(table);
             ascii |= if *is_negated { !bits } else { bits };
         }
+
         Class {
             ascii: if is_negated { !ascii } else { ascii },
             ranges: own
@@ -169,6 +179,7 @@ fn shared_table(name: &str, ignores_case: bool) -> Option<Table> {
     if ignores_case {
         class.case_fold_simple();
     }
+
     let table = Table::from(class.ranges());
     tables.insert(key, table.clone());
     Some(table)
@@ -183,6 +194,7 @@ fn unicode_class(name: &str) -> Option<ClassUnicode> {
     let parsed = regex_syntax::parse(&format!(r"\p{{gc={name}}}"))
         .ok()
         .or_else(|| regex_syntax::parse(&format!(r"\p{{sc={name}}}")).ok())?;
+
     match parsed.into_kind() {
         HirKind::Class(hir::Class::Unicode(class)) => Some(class),
         // A category with one member.

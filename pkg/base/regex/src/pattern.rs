@@ -40,9 +40,10 @@ impl Pattern {
         source: &str,
         allowance: &'static Allowance,
     ) -> (Result<Self, String>, usize) {
-        let (program, work) = match parse(source) {
-            (Ok(tree), work) => (Program::compile(tree), work),
-            (Err(error), work) => return (Err(error), work),
+        let (parsed, work) = parse(source);
+        let program = match parsed {
+            Ok(tree) => Program::compile(tree),
+            Err(error) => return (Err(error.to_string()), work),
         };
 
         let bytes = program.bytes();
@@ -99,6 +100,7 @@ impl Pattern {
                     None => break,
                 };
             }
+
             Ok(())
         })
     }

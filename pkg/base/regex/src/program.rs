@@ -37,6 +37,7 @@ impl Program {
         };
         compiler.node(&tree.root);
         compiler.push(Instruction::Match);
+
         Self {
             instructions: compiler.instructions,
             classes: tree.classes.into(),
@@ -64,7 +65,11 @@ impl Compiler {
                 self.push(Instruction::Save(2 * group + 1));
             }
             Node::Repeat(repetition, inner) => self.repeat(*repetition, inner),
-            Node::Sequence(nodes) => nodes.iter().for_each(|node| self.node(node)),
+            Node::Sequence(nodes) => {
+                for node in nodes {
+                    self.node(node);
+                }
+            }
             Node::Alternatives(nodes) => self.alternatives(nodes),
         }
     }
@@ -108,6 +113,7 @@ impl Compiler {
             last_copy = self.here();
             self.node(node);
         }
+
         if repetition.max.is_none() {
             self.push(split(last_copy, self.here() + 1, repetition));
         }

@@ -22,7 +22,9 @@ pub struct Captures<'a> {
 impl Regex {
     /// The error is Go's, such as ``error parsing regexp: missing closing ): `(a` ``.
     pub fn new(source: &str) -> Result<Self, String> {
-        let mut tree = parse(source).0?;
+        let (parsed, _) = parse(source);
+        let mut tree = parsed.map_err(|error| error.to_string())?;
+
         Ok(Self {
             source: source.into(),
             group_names: std::mem::take(&mut tree.group_names).into(),
@@ -56,6 +58,7 @@ impl Regex {
             [Some(start), Some(end)] => &text[*start..*end],
             _ => "",
         });
+
         Some(Captures {
             groups: groups.collect(),
             names: &self.group_names,

@@ -111,6 +111,7 @@ pub(crate) fn search(
         saves: Vec::new(),
         steps: 0,
     };
+
     let best = search.run(from, steps)?;
     Ok(best.map(|(thread, end)| search.found(thread, end)))
 }
@@ -140,6 +141,7 @@ impl Search<'_> {
 
             let is_settled = self.waiting.is_empty() && (best.is_some() || self.program.is_anchored);
             let is_enough = best.is_some() && self.goal == Goal::Existence;
+
             match character {
                 Some(character) if !is_settled && !is_enough => position += character.len_utf8(),
                 _ => return Ok(best),
@@ -162,16 +164,14 @@ impl Search<'_> {
                 _ => false,
             };
             if accepts {
-                let instruction = thread.instruction + 1;
-                self.follow(
-                    Thread {
-                        instruction,
-                        ..*thread
-                    },
-                    after,
-                );
+                let next = Thread {
+                    instruction: thread.instruction + 1,
+                    ..*thread
+                };
+                self.follow(next, after);
             }
         }
+
         None
     }
 
@@ -220,6 +220,7 @@ impl Search<'_> {
             }
             Instruction::Jump(target) => thread.instruction = target,
         }
+
         Some(thread)
     }
 
@@ -231,6 +232,7 @@ impl Search<'_> {
             saved.push((save.slot, save.position));
             next = save.previous;
         }
+
         Found {
             range: thread.start..end,
             saved,

@@ -53,7 +53,8 @@ impl Repetition {
     pub(crate) fn branches(self) -> usize {
         match self.max {
             Some(max) => (max - self.min) as usize,
-            None => 1 + usize::from(self.min == 0),
+            None if self.min == 0 => 2,
+            None => 1,
         }
     }
 }
@@ -99,6 +100,7 @@ impl Node {
                 longest = text;
             }
         }
+
         longest
     }
 

@@ -1,6 +1,6 @@
 //! Parses what matches one character: literals, escapes and classes.
 
-use super::{Parser, problem};
+use super::{Parser, SyntaxError, problem};
 use crate::class::ClassBuilder;
 use crate::tree::Node;
 
@@ -28,8 +28,8 @@ const POSIX_CLASSES: [(&str, &[u8]); 14] = [
     ("xdigit", b"09AFaf"),
 ];
 
-impl Parser<'_> {
-    pub(super) fn character_or_class(&mut self) -> Result<Node, String> {
+impl<'s> Parser<'s> {
+    pub(super) fn character_or_class(&mut self) -> Result<Node, SyntaxError<'s>> {
         if self.rest.starts_with('[') {
             return self.bracketed_class();
         }
@@ -45,11 +45,12 @@ impl Parser<'_> {
         if self.named_class(&mut class)? {
             return self.add_class(class, false);
         }
+
         let code = self.character()?;
         self.literal(code)
     }
 
-    pub(super) fn literal(&mut self, code: u32) -> Result<Node, String> {
+    pub(super) fn literal(&mut self, code: u32) -> Result<Node, SyntaxError<'s>> {
         let is_ascii = code < 0x80;
         self.uses_unicode |= !is_ascii;
         if !self.flags.ignores_case || is_ascii && !(code as u8).is_ascii_alphabetic() {
@@ -61,7 +62,7 @@ impl Parser<'_> {
         self.add_class(class, false)
     }
 
-    fn bracketed_class(&mut self) -> Result<Node, String> {
+    fn bracketed_class(&mut self) -> Result<Node, SyntaxError<'s>> {
         let start = self.rest;
         self.next();
         let is_negated = self.accept("^");
@@ -69,7 +70,8 @@ impl Parser<'_> {
         let mut class = ClassBuilder::new(self.flags.ignores_case);
         // The first member may be a closing bracket.
         let mut is_first = true;
-        while std::mem::take(&mut is_first) || !self.accept("]") {
+        while is_first || !self.accept("]") {
+            is_first = false;
             if self.rest.is_empty() {
                 return problem("missing closing ]", start);
             }
@@ -88,11 +90,12 @@ impl Parser<'_> {
             self.uses_unicode |= high >= 0x80;
             class.add_range(low, high);
         }
+
         self.add_class(class, is_negated)
     }
 
     /// Reads a class such as `[:alpha:]`, if one follows.
-    fn posix_class(&mut self, class: &mut ClassBuilder) -> Result<bool, String> {
+    fn posix_class(&mut self, class: &mut ClassBuilder) -> Result<bool, SyntaxError<'s>> {
         let start = self.rest;
         let Some(after) = start.strip_prefix("[:") else {
             return Ok(false);
@@ -109,12 +112,13 @@ impl Parser<'_> {
         let Some((_, bounds)) = POSIX_CLASSES.iter().find(|(known, _)| *known == name) else {
             return problem(INVALID_RANGE, self.since(start));
         };
+
         class.add_ascii(bounds, is_negated);
         Ok(true)
     }
 
     /// Reads a class such as `\d` or `\pL`, if one follows.
-    fn named_class(&mut self, class: &mut ClassBuilder) -> Result<bool, String> {
+    fn named_class(&mut self, class: &mut ClassBuilder) -> Result<bool, SyntaxError<'s>> {
         let [b'\\', letter, ..] = self.rest.as_bytes() else {
             return Ok(false);
         };
@@ -123,15 +127,19 @@ impl Parser<'_> {
             b'd' => DIGIT,
             b'w' => WORD,
             b's' => PERL_SPACE,
-            b'p' => return self.unicode_class(class, is_negated).map(|()| true),
+            b'p' => {
+                self.unicode_class(class, is_negated)?;
+                return Ok(true);
+            }
             _ => return Ok(false),
         };
+
         self.rest = &self.rest[2..];
         class.add_ascii(bounds, is_negated);
         Ok(true)
     }
 
-    fn unicode_class(&mut self, class: &mut ClassBuilder, is_negated: bool) -> Result<(), String> {
+    fn unicode_class(&mut self, class: &mut ClassBuilder, is_negated: bool) -> Result<(), SyntaxError<'s>> {
         let start = self.rest;
         self.rest = &start[2..];
         let name = if self.accept("{") {
@@ -149,12 +157,13 @@ impl Parser<'_> {
         if !class.add_unicode(name.strip_prefix('^').unwrap_or(name), is_negated) {
             return problem(INVALID_RANGE, self.since(start));
         }
+
         self.uses_unicode = true;
         Ok(())
     }
 
     /// Reads a literal or escaped character, and returns its code.
-    fn character(&mut self) -> Result<u32, String> {
+    fn character(&mut self) -> Result<u32, SyntaxError<'s>> {
         let start = self.rest;
         if !self.accept("\\") {
             return Ok(self.next().map_or(0, u32::from));
@@ -165,11 +174,19 @@ impl Parser<'_> {
             Some(first @ '0'..='7') => self.octal(first),
             Some('x') => self.hexadecimal(),
             Some(symbol) if symbol.is_ascii() && !symbol.is_ascii_alphanumeric() => Some(symbol.into()),
-            Some(letter) => "afnrtv"
-                .find(letter)
-                .map(|index| b"\x07\x0c\n\r\t\x0b"[index].into()),
+            Some('a') => Some(0x07),
+            Some('f') => Some(0x0c),
+            Some('n') => Some(0x0a),
+            Some('r') => Some(0x0d),
+            Some('t') => Some(0x09),
+            Some('v') => Some(0x0b),
+            Some(_) => None,
         };
-        code.map_or_else(|| problem("invalid escape sequence", self.since(start)), Ok)
+
+        match code {
+            Some(code) => Ok(code),
+            None => problem("invalid escape sequence", self.since(start)),
+        }
     }
 
     fn octal(&mut self, first: char) -> Option<u32> {
@@ -183,6 +200,7 @@ impl Parser<'_> {
             }
             self.next();
         }
+
         Some(code)
     }
 
@@ -200,6 +218,7 @@ impl Parser<'_> {
                 return None;
             }
         }
+
         Some(code)
     }
 }

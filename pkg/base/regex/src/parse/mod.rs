@@ -2,6 +2,8 @@
 
 mod characters;
 
+use std::fmt;
+
 use crate::class::{Class, ClassBuilder};
 use crate::tree::{Assertion, Node, Repetition, Tree};
 
@@ -17,6 +19,13 @@ const INSTRUCTIONS_MAX: usize = 400_000;
 const WORK_PER_BYTE: usize = 64;
 /// Case folding can exceed this: it visits each character of a range.
 const WORK_MAX: usize = 16 << 20;
+
+#[derive(Debug)]
+pub(crate) struct SyntaxError<'s> {
+    what: &'static str,
+    /// The part of the pattern that the message quotes.
+    text: &'s str,
+}
 
 /// A parser of what remains of the pattern.
 struct Parser<'s> {
@@ -48,7 +57,7 @@ struct Part {
 
 /// Also returns the work, as the number of bytes that take as long to allocate, whether or not the pattern is
 /// valid.
-pub(crate) fn parse(source: &str) -> (Result<Tree, String>, usize) {
+pub(crate) fn parse(source: &str) -> (Result<Tree, SyntaxError<'_>>, usize) {
     if source.len() > SOURCE_BYTES_MAX {
         return (problem("expression too large", source), source.len());
     }
@@ -70,15 +79,22 @@ pub(crate) fn parse(source: &str) -> (Result<Tree, String>, usize) {
         instructions: root.instructions + 1,
         uses_unicode: parser.uses_unicode,
     });
+
     (tree, parser.work)
 }
 
-fn problem<T>(what: &str, text: &str) -> Result<T, String> {
-    Err(format!("error parsing regexp: {what}: `{text}`"))
+fn problem<'s, T>(what: &'static str, text: &'s str) -> Result<T, SyntaxError<'s>> {
+    Err(SyntaxError { what, text })
+}
+
+impl fmt::Display for SyntaxError<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "error parsing regexp: {}: `{}`", self.what, self.text)
+    }
 }
 
 impl<'s> Parser<'s> {
-    fn whole(&mut self) -> Result<Part, String> {
+    fn whole(&mut self) -> Result<Part, SyntaxError<'s>> {
         let root = self.alternatives(0)?;
         if !self.rest.is_empty() {
             return problem("unexpected )", self.source);
@@ -86,11 +102,12 @@ impl<'s> Parser<'s> {
         if root.instructions > INSTRUCTIONS_MAX {
             return problem("expression too large", self.source);
         }
+
         Ok(root)
     }
 
     /// Stops before a closing parenthesis.
-    fn alternatives(&mut self, depth: usize) -> Result<Part, String> {
+    fn alternatives(&mut self, depth: usize) -> Result<Part, SyntaxError<'s>> {
         if depth > GROUP_DEPTH_MAX {
             return problem("expression nests too deeply", self.source);
         }
@@ -99,6 +116,7 @@ impl<'s> Parser<'s> {
         while self.accept("|") {
             branches.push(self.sequence(depth)?);
         }
+
         // Each branch but the last has a split before it, and a jump after it.
         let jumps = 2 * (branches.len() - 1);
         let mut part = Part::join(branches, Node::Alternatives);
@@ -106,7 +124,7 @@ impl<'s> Parser<'s> {
         Ok(part)
     }
 
-    fn sequence(&mut self, depth: usize) -> Result<Part, String> {
+    fn sequence(&mut self, depth: usize) -> Result<Part, SyntaxError<'s>> {
         let mut parts = Vec::new();
         let mut previous_operator = None;
         while !self.rest.is_empty() && !self.rest.starts_with(['|', ')']) {
@@ -123,6 +141,7 @@ impl<'s> Parser<'s> {
             let Some(operand) = parts.pop() else {
                 return problem("missing argument to repetition operator", self.since(start));
             };
+
             let repeated = operand.repeat(repetition);
             if repeated.repeats > REPEAT_MAX {
                 return problem("invalid repeat count", self.since(start));
@@ -130,13 +149,15 @@ impl<'s> Parser<'s> {
             if repeated.height > HEIGHT_MAX {
                 return problem("expression nests too deeply", self.source);
             }
+
             parts.push(repeated);
         }
+
         Ok(Part::join(parts, Node::Sequence))
     }
 
     /// Reads a repetition operator, if one follows.
-    fn repetition(&mut self) -> Result<Option<Repetition>, String> {
+    fn repetition(&mut self) -> Result<Option<Repetition>, SyntaxError<'s>> {
         let start = self.rest;
         let (min, max) = if self.accept("*") {
             (0, None)
@@ -155,14 +176,17 @@ impl<'s> Parser<'s> {
         if min > largest || largest as usize > REPEAT_MAX {
             return problem("invalid repeat count", self.since(start));
         }
+
         let is_lazy = self.accept("?") != self.flags.swaps_greed;
         Ok(Some(Repetition { min, max, is_lazy }))
     }
 
     /// Adds one part, none for flags, or several for quoted text.
-    fn atom(&mut self, parts: &mut Vec<Part>, depth: usize) -> Result<(), String> {
+    fn atom(&mut self, parts: &mut Vec<Part>, depth: usize) -> Result<(), SyntaxError<'s>> {
         if self.rest.starts_with('(') {
-            parts.extend(self.group(depth)?);
+            if let Some(group) = self.group(depth)? {
+                parts.push(group);
+            }
         } else if self.accept(r"\Q") {
             let (quoted, rest) = self.rest.split_once(r"\E").unwrap_or((self.rest, ""));
             self.rest = rest;
@@ -174,6 +198,7 @@ impl<'s> Parser<'s> {
         } else {
             parts.push(Part::leaf(self.character_or_class()?));
         }
+
         Ok(())
     }
 
@@ -190,12 +215,13 @@ impl<'s> Parser<'s> {
             [b'\\', b'B', ..] => (2, Assertion::NoWordBoundary),
             _ => return None,
         };
+
         self.rest = &self.rest[length..];
         Some(assertion)
     }
 
     /// `None` for `(?flags)`, which applies to the rest of the enclosing group.
-    fn group(&mut self, depth: usize) -> Result<Option<Part>, String> {
+    fn group(&mut self, depth: usize) -> Result<Option<Part>, SyntaxError<'s>> {
         let start = self.rest;
         let outer_flags = self.flags;
         let is_truncated = matches!(start, "(?P<" | "(?<");
@@ -211,7 +237,10 @@ impl<'s> Parser<'s> {
             self.next();
             Some("")
         };
-        self.group_names.extend(name.map(Box::from));
+
+        if let Some(name) = name {
+            self.group_names.push(name.into());
+        }
         let number = self.group_names.len() as u32;
 
         let mut part = self.alternatives(depth + 1)?;
@@ -228,23 +257,24 @@ impl<'s> Parser<'s> {
         Ok(Some(part))
     }
 
-    fn group_name(&mut self, start: &'s str) -> Result<&'s str, String> {
+    fn group_name(&mut self, start: &'s str) -> Result<&'s str, SyntaxError<'s>> {
         let Some((name, rest)) = self.rest.split_once('>') else {
             return problem("invalid named capture", start);
         };
         self.rest = rest;
-        if name.is_empty()
-            || !name
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
-        {
+
+        let is_word = name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+        if name.is_empty() || !is_word {
             return problem("invalid named capture", self.since(start));
         }
+
         Ok(name)
     }
 
     /// Reads up to and including `:` or `)`.
-    fn read_flags(&mut self, start: &'s str) -> Result<(), String> {
+    fn read_flags(&mut self, start: &'s str) -> Result<(), SyntaxError<'s>> {
         let mut value = true;
         loop {
             let follows_minus = self.since(start).ends_with('-');
@@ -260,14 +290,14 @@ impl<'s> Parser<'s> {
         }
     }
 
-    fn check_work(&self, class: &ClassBuilder) -> Result<(), String> {
+    fn check_work(&self, class: &ClassBuilder) -> Result<(), SyntaxError<'s>> {
         if self.work + class.folded > WORK_MAX {
             return problem("expression too large", self.source);
         }
         Ok(())
     }
 
-    fn add_class(&mut self, builder: ClassBuilder, is_negated: bool) -> Result<Node, String> {
+    fn add_class(&mut self, builder: ClassBuilder, is_negated: bool) -> Result<Node, SyntaxError<'s>> {
         self.check_work(&builder)?;
         self.work += builder.folded;
         self.classes.push(builder.build(is_negated));
@@ -281,9 +311,11 @@ impl<'s> Parser<'s> {
     }
 
     fn accept(&mut self, prefix: &str) -> bool {
-        let rest = self.rest.strip_prefix(prefix);
-        self.rest = rest.unwrap_or(self.rest);
-        rest.is_some()
+        let Some(rest) = self.rest.strip_prefix(prefix) else {
+            return false;
+        };
+        self.rest = rest;
+        true
     }
 
     /// What has been read since `rest` was `start`.
@@ -306,6 +338,7 @@ impl Part {
         if parts.len() == 1 {
             return parts.remove(0);
         }
+
         Self {
             // An empty sequence counts too, so that the size limits the time to compile its repetitions.
             instructions: parts.iter().map(|part| part.instructions).sum::<usize>().max(1),
@@ -335,6 +368,7 @@ fn counts(text: &str) -> Option<(u32, Option<u32>, &str)> {
     if let Some(rest) = rest.strip_prefix(",}") {
         return Some((min, None, rest));
     }
+
     let (max, rest) = number(rest.strip_prefix(',')?)?;
     Some((min, Some(max), rest.strip_prefix('}')?))
 }
