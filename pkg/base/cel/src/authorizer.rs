@@ -32,19 +32,17 @@ pub struct Decision {
 
 impl AccessRequest {
     pub(crate) fn bytes(&self) -> usize {
-        let resource = [
+        let fields = [
             &self.group,
             &self.resource,
             &self.subresource,
             &self.namespace,
             &self.name,
+            &self.field_selector,
+            &self.label_selector,
         ];
-        let selectors = [&self.field_selector, &self.label_selector];
-        resource
-            .into_iter()
-            .chain(selectors)
-            .chain(&self.path)
-            .map(String::len)
-            .sum()
+        let path_bytes = self.path.as_ref().map_or(0, String::len);
+
+        fields.into_iter().map(String::len).sum::<usize>() + path_bytes
     }
 }

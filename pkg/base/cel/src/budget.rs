@@ -92,9 +92,13 @@ impl Budget {
 
     /// Deducts a cost, such as that of variables that were evaluated with another budget.
     pub fn charge(&mut self, cost: u64) -> Result<()> {
-        let remaining = self.remaining.checked_sub(cost);
-        self.remaining = remaining.unwrap_or(0);
-        remaining.map(drop).ok_or(EvalError::OutOfBudget)
+        if cost > self.remaining {
+            self.remaining = 0;
+            return Err(EvalError::OutOfBudget);
+        }
+
+        self.remaining -= cost;
+        Ok(())
     }
 }
 

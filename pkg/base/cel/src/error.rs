@@ -38,6 +38,8 @@ pub(crate) const ISSUES_MAX: usize = 100;
 const QUOTED_BYTES_MAX: usize = 16384;
 /// The message of an evaluation is cut off here. It may quote a value of any size, and callers collect many.
 const MESSAGE_BYTES_MAX: usize = 4096;
+/// How cel-go begins the message for operands that fit no overload of a function.
+pub(crate) const NO_OVERLOAD: &str = "no such overload";
 
 /// A writer that fails when it is full.
 struct Message(String);
@@ -47,6 +49,7 @@ impl fmt::Write for Message {
         let room = MESSAGE_BYTES_MAX - self.0.len();
         let end = (0..=room.min(text.len())).rfind(|end| text.is_char_boundary(*end));
         self.0.push_str(&text[..end.unwrap_or(0)]);
+
         if text.len() > room {
             Err(fmt::Error)
         } else {
@@ -64,7 +67,9 @@ impl CompileError {
             let (before, after) = source.split_at_checked(offset as usize).unwrap_or((source, ""));
             let left = before.rsplit('\n').next().unwrap_or_default();
             let right = after.split('\n').next().unwrap_or_default();
-            let (line, column) = (before.matches('\n').count() + 1, left.chars().count() + 1);
+            let line = before.matches('\n').count() + 1;
+            let column = left.chars().count() + 1;
+
             let separator = if text.is_empty() { "" } else { "\n" };
             let _ = write!(text, "{separator}ERROR: <input>:{line}:{column}: {message}");
 
@@ -75,13 +80,11 @@ impl CompileError {
                     .map(|c| if c.is_ascii() { '.' } else { '．' })
                     .collect();
                 let is_wide = right.starts_with(|c: char| !c.is_ascii());
-                let _ = write!(
-                    text,
-                    "\n | {quoted}\n | {dots}{}",
-                    if is_wide { '＾' } else { '^' }
-                );
+                let caret = if is_wide { '＾' } else { '^' };
+                let _ = write!(text, "\n | {quoted}\n | {dots}{caret}");
             }
         }
+
         Self {
             text,
             variables: Vec::new(),
@@ -128,7 +131,13 @@ impl EvalError {
     }
 
     pub(crate) fn no_overload() -> Self {
-        Self::new("no such overload")
+        Self::new(NO_OVERLOAD)
+    }
+
+    /// Whether a function or operator was applied to operands of the wrong types. The message may go on to
+    /// name the function and the types.
+    pub fn is_no_overload(&self) -> bool {
+        matches!(self, Self::Failed(message) if message.starts_with(NO_OVERLOAD))
     }
 
     /// Whether the evaluation must stop, whatever operator encloses the failure.

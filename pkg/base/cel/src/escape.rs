@@ -18,8 +18,7 @@ pub(crate) fn is_reserved(word: &str) -> bool {
 
 /// The identifier that selects a property, or `None` if expressions cannot access it.
 pub fn escape(property: &str) -> Option<Cow<'_, str>> {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-/".contains(&byte);
-    if property.bytes().next()?.is_ascii_digit() || !property.bytes().all(is_allowed) {
+    if property.bytes().next()?.is_ascii_digit() || !property.bytes().all(is_escapable) {
         return None;
     }
     if is_reserved(property) {
@@ -32,7 +31,23 @@ pub fn escape(property: &str) -> Option<Cow<'_, str>> {
             escaped = escaped.replace(plain, sequence).into();
         }
     }
+
     Some(escaped)
+}
+
+fn is_escapable(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"_.-/".contains(&byte)
+}
+
+/// The word of an escape sequence at the start of the text, such as `dot` in `__dot__`.
+fn sequence_word(text: &str) -> Option<&str> {
+    let after = text.strip_prefix("__")?;
+    let (word, rest) = after.split_at(after.find('_')?);
+    if word.is_empty() || !rest.starts_with("__") {
+        return None;
+    }
+
+    Some(word)
 }
 
 /// The property that an identifier selects, or `None` if it has an unknown escape sequence.
@@ -44,11 +59,7 @@ pub fn unescape(identifier: &str) -> Option<Cow<'_, str>> {
     let mut property = String::new();
     let mut rest = identifier;
     while let Some(first) = rest.chars().next() {
-        let word = rest.strip_prefix("__").and_then(|after| {
-            let end = after.find('_').filter(|end| *end > 0)?;
-            after[end..].starts_with("__").then(|| &after[..end])
-        });
-        let Some(word) = word else {
+        let Some(word) = sequence_word(rest) else {
             property.push(first);
             rest = &rest[first.len_utf8()..];
             continue;
@@ -62,6 +73,7 @@ pub fn unescape(identifier: &str) -> Option<Cow<'_, str>> {
         }
         rest = after;
     }
+
     Some(property.into())
 }
 

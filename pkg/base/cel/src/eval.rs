@@ -56,6 +56,7 @@ pub(crate) fn run<'a>(
     let nesting = Nesting(STACK_BASE.get());
     let here = std::ptr::from_ref(&nesting).addr();
     let base = nesting.0.unwrap_or(here);
+
     if base.abs_diff(here) > NESTED_STACK_BYTES_MAX {
         fail!("variables are nested too deeply");
     }
@@ -67,6 +68,7 @@ pub(crate) fn run<'a>(
         locals: Vec::new(),
         context,
     };
+
     let result = evaluator.eval(root);
     budget.settle(&evaluator.context.meter)?;
     result
@@ -83,11 +85,13 @@ impl<'a> Evaluator<'_, 'a> {
     fn eval(&mut self, expr: &Expr) -> Result<Value<'a>> {
         self.context.meter.step()?;
         let memory = self.context.meter.memory();
+
         let result = self.node(expr);
         // Values are immutable, so only the result can refer to what its computation has allocated.
         if !result.as_ref().is_ok_and(Value::may_own_memory) {
             self.context.meter.release_to(memory);
         }
+
         result
     }
 
@@ -131,17 +135,9 @@ impl<'a> Evaluator<'_, 'a> {
             (Function::Conditional, _) => self.conditional(operands),
             (Function::Or | Function::OrValue, _) => self.alternative(call.declaration.function, operands),
             (Function::NotFalse, _) => self.is_not_false(&operands[0]),
-            (
-                Function::In,
-                [
-                    item,
-                    list @ Expr {
-                        kind: Kind::List(_),
-                        is_constant: true,
-                        ..
-                    },
-                ],
-            ) => self.is_in_constants(item, list),
+            (Function::In, [item, list]) if list.is_constant && matches!(list.kind, Kind::List(_)) => {
+                self.is_in_constants(item, list)
+            }
             (
                 Function::Add | Function::MapInsert,
                 [
@@ -176,8 +172,10 @@ impl<'a> Evaluator<'_, 'a> {
             .eval(&operands[0])?
             .as_bool()
             .ok_or_else(EvalError::no_overload)?;
+        let branch = if condition { &operands[1] } else { &operands[2] };
+
         // cel-go does not charge for a branch that is a variable.
-        self.name(&operands[if condition { 1 } else { 2 }], 0)
+        self.name(branch, 0)
     }
 
     fn alternative(&mut self, function: Function, operands: &[Expr]) -> Result<Value<'a>> {
@@ -205,17 +203,17 @@ impl<'a> Evaluator<'_, 'a> {
                 return Ok(Value::Bool(true));
             }
         }
+
         Ok(Value::Bool(false))
     }
 
     /// Takes the accumulator out of its variable, so that it is extended in place.
     fn accumulate(&mut self, position: usize, function: Function, operands: &[Expr]) -> Result<Value<'a>> {
         let (operands, cost) = match operands {
-            [
-                list @ Expr {
-                    kind: Kind::List(_), ..
-                },
-            ] if function == Function::Add => (&list.operands[..], if list.is_constant { 2 } else { 12 }),
+            [list] if function == Function::Add && matches!(list.kind, Kind::List(_)) => {
+                let cost = if list.is_constant { 2 } else { 12 };
+                (&list.operands[..], cost)
+            }
             _ => (operands, 2),
         };
         self.context.meter.cost(cost)?;
@@ -235,13 +233,18 @@ impl<'a> Evaluator<'_, 'a> {
                 Ok(_) => EvalError::no_overload(),
                 Err(error) => error,
             };
+
             match &error {
                 EvalError::Failed(message) => self.context.meter.work(message.len())?,
                 _ => return Err(error),
             }
             failure.get_or_insert(error);
         }
-        failure.map_or(Ok(Value::Bool(!decisive)), Err)
+
+        match failure {
+            Some(error) => Err(error),
+            None => Ok(Value::Bool(!decisive)),
+        }
     }
 
     fn list(&mut self, expr: &Expr, optional: &[bool]) -> Result<Value<'a>> {
@@ -269,6 +272,7 @@ impl<'a> Evaluator<'_, 'a> {
 
         let outer = self.locals.len();
         self.locals.push(initial);
+
         let result = self
             .repeat(&range, operands, variables)
             .and_then(|()| self.eval(&operands[4]));
@@ -317,6 +321,7 @@ impl<'a> Evaluator<'_, 'a> {
         self.locals.push(Ok(value));
         let result = self.eval(&expr.operands[1]);
         self.locals.pop();
+
         match expr.kind {
             Kind::MapOptional(_, false) => {
                 let value = Value::present(result?)?;
@@ -360,13 +365,12 @@ impl<'a> Range<'a> {
             Self::Map(keys, map) => {
                 locals.push(Ok(keys[index].clone()));
                 if variables == 2 {
-                    locals.push(
-                        map.entry(&keys[index], meter)
-                            .map(|value| value.unwrap_or(Value::Null)),
-                    );
+                    let entry = map.entry(&keys[index], meter);
+                    locals.push(entry.map(|value| value.unwrap_or(Value::Null)));
                 }
             }
         }
+
         meter.step()
     }
 }

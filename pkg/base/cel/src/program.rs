@@ -67,8 +67,13 @@ impl Env {
         let mut root = syntax::parse(source)?;
         let checked = check::check(&mut root, &self.variables, self.has_patch_types);
         if let Some(issue) = checked.map_err(|issues| CompileError::new(source, issues))? {
-            let declared = self.variables.iter().map(|(name, _)| name);
-            let used = declared.filter(|name| uses(&root, name)).cloned().collect();
+            let used = self
+                .variables
+                .iter()
+                .map(|(name, _)| name)
+                .filter(|name| uses(&root, name))
+                .cloned()
+                .collect();
             return Err(CompileError::new(source, vec![issue]).with_variables(used));
         }
 
@@ -91,6 +96,7 @@ fn uses(root: &Expr, variable: &str) -> bool {
         }
         pending.extend(&expr.operands);
     }
+
     false
 }
 
@@ -115,6 +121,7 @@ impl Program {
             }
             pending.extend(&expr.operands);
         }
+
         bytes
     }
 

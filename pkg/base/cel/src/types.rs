@@ -150,6 +150,7 @@ impl Type {
         for (name, field) in fields {
             object.fields.insert(name, field);
         }
+
         Self::Object(Arc::new(object))
     }
 
@@ -191,6 +192,7 @@ impl Type {
             Self::Map(keys, values) => (Some(&**keys), Some(&**values)),
             _ => (None, None),
         };
+
         first.into_iter().chain(second)
     }
 

@@ -22,9 +22,11 @@ pub(super) fn validate(root: &mut Expr) -> Result<Option<Issue>, Vec<Issue>> {
         pattern_bytes: 0,
     };
     validator.visit(root, false);
+
     if validator.issues.is_empty() {
         return Ok(validator.late_issue);
     }
+
     validator.issues.truncate(ISSUES_MAX);
     Err(validator.issues)
 }
@@ -67,6 +69,7 @@ impl Validator {
     /// cel-go converts constants and prepares constant keys in advance, and rejects the expression if that fails.
     fn constant_operand(&mut self, call: &Call, operands: &[Expr]) {
         let Some(operand) = operands.last() else { return };
+
         let error = match call.declaration.function {
             Function::Index | Function::OptionalIndex => {
                 constant(operand).and_then(|key| library::check_key(&key).err())
@@ -76,6 +79,7 @@ impl Validator {
             }
             _ => None,
         };
+
         if let Some(error) = error {
             self.report_late(operand, error.to_string());
         }
@@ -88,6 +92,7 @@ impl Validator {
                 Type::Optional(inner) if optional.get(index) == Some(&true) => inner,
                 other => other,
             };
+
             let expected = *expected.get_or_insert(found);
             if expected != found {
                 return self.report(item, format!("expected type '{expected}' but found '{found}'"));
@@ -96,15 +101,13 @@ impl Validator {
     }
 
     fn conversion(&mut self, function: Function, expr: &Expr) {
-        let Some(
-            argument @ Expr {
-                kind: Kind::Literal(literal),
-                ..
-            },
-        ) = expr.operands.first()
-        else {
+        let Some(argument) = expr.operands.first() else {
             return;
         };
+        let Kind::Literal(literal) = &argument.kind else {
+            return;
+        };
+
         let name = match (function, literal) {
             (Function::ToDuration, Literal::String(text)) if scalar::parse_duration(text).is_none() => {
                 "duration"
@@ -115,26 +118,32 @@ impl Validator {
             }
             _ => return,
         };
+
         self.report(argument, format!("invalid {name} argument"));
     }
 
     fn pattern(&mut self, expr: &mut Expr) {
-        let (Kind::Call(call), Some(argument)) = (&mut expr.kind, expr.operands.get(1)) else {
+        let Kind::Call(call) = &mut expr.kind else {
             return;
         };
-        let Some(source) = argument
-            .string()
-            .filter(|_| self.pattern_bytes <= PATTERN_BYTES_MAX)
-        else {
+        let Some(argument) = expr.operands.get(1) else {
             return;
         };
+        let Some(source) = argument.string() else {
+            return;
+        };
+        if self.pattern_bytes > PATTERN_BYTES_MAX {
+            return;
+        }
 
         let (compiled, bytes) = Pattern::compile(source);
         self.pattern_bytes += bytes;
+
+        if self.pattern_bytes > PATTERN_BYTES_MAX {
+            return self.report(argument, "the regular expressions are too large".into());
+        }
+
         match compiled {
-            _ if self.pattern_bytes > PATTERN_BYTES_MAX => {
-                self.report(argument, "the regular expressions are too large".into());
-            }
             Ok(pattern) => call.pattern = Some(pattern),
             Err(_) if call.declaration.function == Function::Matches && call.is_member => {
                 self.report(argument, "invalid matches argument".into());
@@ -144,15 +153,12 @@ impl Validator {
     }
 
     fn format(&mut self, expr: &Expr) {
-        let [
-            template,
-            list @ Expr {
-                kind: Kind::List(_), ..
-            },
-        ] = &expr.operands[..]
-        else {
+        let [template, list] = &expr.operands[..] else {
             return;
         };
+        if !matches!(list.kind, Kind::List(_)) {
+            return;
+        }
         let Some(mut rest) = template.string() else { return };
 
         let mut used = 0;
@@ -160,16 +166,19 @@ impl Validator {
             let verb = match scalar::next_piece(&mut rest) {
                 Ok(Piece::Text(_)) => continue,
                 Ok(Piece::Clause(verb, _)) => verb,
-                Err(message) => return self.report(expr, message),
+                Err(error) => return self.report(expr, error.to_string()),
             };
+
             let Some(argument) = list.operands.get(used) else {
                 return self.report(expr, format!("index {used} out of range"));
             };
+
             if let Some(name) = argument.checked.runtime_name()
-                && let Err(message) = scalar::check_clause(verb, name)
+                && let Err(error) = scalar::check_clause(verb, name)
             {
-                return self.report(argument, message);
+                return self.report(argument, error.to_string());
             }
+
             used += 1;
         }
 
@@ -202,6 +211,7 @@ fn constant<'a>(expr: &Expr) -> Option<Value<'a>> {
     if !expr.is_constant {
         return None;
     }
+
     match &expr.kind {
         Kind::Literal(literal) => Some(literal_value(literal)),
         Kind::List(_) => List::value(Vec::new()).ok(),

@@ -25,10 +25,14 @@ impl Checker<'_> {
         if !self.has_patch_types {
             return None;
         }
+
         if name == JSON_PATCH {
-            return Some(Type::json_patch());
+            Some(Type::json_patch())
+        } else if name.split('.').next() == Some(OBJECT) {
+            Some(Type::open_object(name))
+        } else {
+            None
         }
-        (name.split('.').next() == Some(OBJECT)).then(|| Type::open_object(name))
     }
 
     fn initializer(&mut self, declared: &ObjectType, field: &Initializer, value: &Expr) {
@@ -49,6 +53,7 @@ impl Checker<'_> {
             }
             None => format!("undefined field '{name}'"),
         };
+
         self.report(field.offset, problem);
     }
 }

@@ -41,6 +41,7 @@ pub(crate) fn check(
     if !checker.issues.is_empty() {
         return Err(checker.issues);
     }
+
     literals::validate(root)
 }
 
@@ -109,9 +110,11 @@ impl Checker<'_> {
         if let Some(position) = self.locals.iter().rposition(|(local, _)| **local == *name) {
             return Some((Kind::Local(position), self.locals[position].1.clone()));
         }
+
         if let Some((_, declared)) = self.variables.iter().find(|(variable, _)| variable == name) {
             return Some((Kind::Variable(name.into()), declared.plain()));
         }
+
         let (name, named) = named_type(name)?;
         Some((Kind::Literal(Literal::Type(name)), Type::Type(Arc::new(named))))
     }
@@ -139,6 +142,7 @@ impl Checker<'_> {
                 Some(Type::Dyn)
             }
         };
+
         let selected =
             declared.unwrap_or_else(|| self.report(expr.offset, format!("undefined field '{field}'")));
 
@@ -153,15 +157,14 @@ impl Checker<'_> {
         let Kind::Apply(name, is_member) = &expr.kind else {
             return Type::Error;
         };
-        let (name, mut is_member) = (name.clone(), *is_member);
+        let name = name.clone();
+        let mut is_member = *is_member;
 
         // `sets.contains(a, b)` was parsed as a call with the receiver `sets`.
-        let namespace = expr
-            .operands
-            .first()
-            .filter(|_| is_member)
-            .and_then(qualified_name);
-        let qualified = namespace.and_then(|namespace| self.function(&format!("{namespace}.{name}")));
+        let mut qualified = None;
+        if is_member && let Some(namespace) = expr.operands.first().and_then(qualified_name) {
+            qualified = self.function(&format!("{namespace}.{name}"));
+        }
         if qualified.is_some() {
             expr.operands.remove(0);
             is_member = false;
@@ -220,6 +223,7 @@ impl Checker<'_> {
             overloads,
             pattern: None,
         }));
+
         result.unwrap_or_else(|| self.no_overload(expr.offset, declaration.name, is_member, &arguments))
     }
 
@@ -228,11 +232,13 @@ impl Checker<'_> {
             .iter()
             .map(|argument| self.types.resolve(argument, true).to_string())
             .collect();
+
         let receiver = if is_member {
             shown.remove(0) + "."
         } else {
             String::new()
         };
+
         let arguments = shown.join(", ");
         self.report(
             offset,
@@ -275,6 +281,7 @@ impl Checker<'_> {
                     _ => self.mismatch(item, &Type::optional(current.clone())),
                 }
             }
+
             joined = Some(match joined {
                 None => current.clone(),
                 Some(previous) if self.types.assign(&previous, current) => {
@@ -283,15 +290,18 @@ impl Checker<'_> {
                 Some(_) => Type::Dyn,
             });
         }
+
         joined.unwrap_or_else(|| self.types.fresh())
     }
 
     fn iteration(&mut self, expr: &mut Expr) -> Type {
-        let (Kind::Loop(names), [range, initial, condition, step, result]) =
-            (&expr.kind, &mut expr.operands[..])
-        else {
+        let Kind::Loop(names) = &expr.kind else {
             return Type::Error;
         };
+        let [range, initial, condition, step, result] = &mut expr.operands[..] else {
+            return Type::Error;
+        };
+
         self.check(range);
         self.check(initial);
 
@@ -319,12 +329,11 @@ impl Checker<'_> {
             }
             other => {
                 let problem = "cannot be range of a comprehension (must be list, map, or dynamic)";
-                [
-                    self.report(range.offset, format!("expression of type '{other}' {problem}")),
-                    Type::Error,
-                ]
+                self.report(range.offset, format!("expression of type '{other}' {problem}"));
+                [Type::Error, Type::Error]
             }
         };
+
         self.locals.extend(names.iter().cloned().zip(types));
     }
 
@@ -332,7 +341,9 @@ impl Checker<'_> {
         let [value, body] = &mut expr.operands[..] else {
             return Type::Error;
         };
+
         self.check(value);
+
         let local = match &expr.kind {
             Kind::MapOptional(name, _) => (name.clone(), self.unwrap_optional(value, expr.offset)),
             Kind::Bind(name) => (name.clone(), value.checked.clone()),
@@ -346,13 +357,10 @@ impl Checker<'_> {
         let result = self.types.resolve(&body.checked, false);
         match expr.kind {
             Kind::MapOptional(_, false) => Type::optional(result),
-            Kind::MapOptional(_, true) if !self.types.assign(&result, &Type::optional(Type::Dyn)) => self
-                .no_overload(
-                    expr.offset,
-                    "_?_:_",
-                    false,
-                    &[Type::Bool, result, Type::optional(Type::Dyn)],
-                ),
+            Kind::MapOptional(_, true) if !self.types.assign(&result, &Type::optional(Type::Dyn)) => {
+                let arguments = [Type::Bool, result, Type::optional(Type::Dyn)];
+                self.no_overload(expr.offset, "_?_:_", false, &arguments)
+            }
             _ => result,
         }
     }

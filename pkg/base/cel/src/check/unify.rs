@@ -45,6 +45,7 @@ impl Unifier {
         if from.len() == to.len() && from.iter().zip(to).all(|(from, to)| self.assignable(from, to)) {
             return true;
         }
+
         while let Some((variable, previous)) = self.trail.pop() {
             self.bindings[variable as usize] = previous;
         }
@@ -60,6 +61,7 @@ impl Unifier {
         if !self.enter() {
             return Type::Error;
         }
+
         let resolved = match checked {
             Type::Param(variable) => match self.bindings[*variable as usize].clone() {
                 Some(bound) => self.resolve(&bound, is_final),
@@ -68,6 +70,7 @@ impl Unifier {
             },
             _ => checked.map_parameters(&mut |parameter| self.resolve(parameter, is_final)),
         };
+
         self.depth -= 1;
         resolved
     }
@@ -78,6 +81,7 @@ impl Unifier {
             self.steps_left -= 1;
             self.depth += 1;
         }
+
         !self.is_exhausted
     }
 
@@ -85,6 +89,7 @@ impl Unifier {
         if !self.enter() {
             return true;
         }
+
         let is_assignable = match (from, to) {
             (_, Type::Param(variable)) if self.bindings[*variable as usize].is_some() => {
                 self.bind(*variable, from)
@@ -110,6 +115,7 @@ impl Unifier {
                 .all(|(from, to)| self.assignable(from, to)),
             _ => from == to,
         };
+
         self.depth -= 1;
         is_assignable
     }
@@ -118,12 +124,14 @@ impl Unifier {
         if *checked == Type::Param(variable) {
             return true;
         }
+
         let previous = self.bindings[variable as usize].clone();
         let general = match &previous {
             Some(bound) if !self.assignable(checked, bound) => return false,
             Some(bound) => most_general(checked, bound),
             None => checked,
         };
+
         if self.occurs(variable, general) {
             return previous.is_some();
         }
@@ -137,6 +145,7 @@ impl Unifier {
         if !self.enter() {
             return true;
         }
+
         let occurs = match within {
             Type::Param(other) if *other == variable => true,
             Type::Param(other) => self.bindings[*other as usize]
@@ -146,6 +155,7 @@ impl Unifier {
                 .parameters()
                 .any(|parameter| self.occurs(variable, parameter)),
         };
+
         self.depth -= 1;
         occurs
     }

@@ -26,31 +26,38 @@ impl<'e> Estimate<'_, 'e> {
                 Library::List => self.list(),
                 _ => self.kubernetes(*overload),
             };
+
             facts.cost = facts.cost.max(cost);
-            facts.size = facts.size.into_iter().chain(size).reduce(Size::union);
+            if let Some(size) = size {
+                facts.size = Some(facts.size.map_or(size, |known| known.union(size)));
+            }
         }
         facts.cost = facts.cost.saturating_add(operands_cost);
 
-        let is_container = |overload: &Overload| matches!(overload.0, Shape::List | Shape::Map);
         match (self.call.declaration.function, self.operands) {
             (F::Conditional, [condition, left, right]) => {
                 facts.cost = condition.cost.saturating_add(left.cost.max(right.cost));
                 facts.size = Some(left.size().union(right.size()));
                 facts.entries = Entries::union(left.entries, right.entries);
             }
-            (F::ToDyn, [inner]) => (facts.size, facts.entries) = (inner.size, inner.entries),
+            (F::ToDyn, [inner]) => {
+                facts.size = inner.size;
+                facts.entries = inner.entries;
+            }
             (F::Add, [left, right]) => facts.entries = Entries::union(left.entries, right.entries),
-            (F::Index, [container, _]) if self.call.overloads.iter().any(is_container) => {
+            (F::Index, [container, _]) if self.call.overloads.iter().any(takes_container) => {
                 facts.size = container.entries.map(|entries| entries.values);
                 facts.path = container.path.items(self.origin);
             }
             _ => {}
         }
+
         facts
     }
 
     fn standard(&self, overload: Overload) -> Outcome {
-        let (first, second) = (self.size(0), self.size(1));
+        let first = self.size(0);
+        let second = self.size(1);
         let is_text = matches!(overload.0, Shape::String | Shape::Bytes);
         let comparison = (traversal(first.max.min(second.max)), None);
 
@@ -69,26 +76,28 @@ impl<'e> Estimate<'_, 'e> {
             F::Add if is_text => (traversal(first.plus(second).max), Some(first.plus(second))),
             F::Add if overload.0 == Shape::List => (1, Some(first.plus(second))),
             F::In if overload.1 == Shape::List => (second.max, None),
-            F::ToBytes if overload.0 == Shape::String => (
-                traversal(first.max),
-                Some(Size {
+            F::ToBytes if overload.0 == Shape::String => {
+                let size = Size {
                     max: first.max.wrapping_mul(4),
                     ..first
-                }),
-            ),
-            F::ToString if overload.0 == Shape::Bytes => (
-                traversal(first.max),
-                Some(Size {
+                };
+                (traversal(first.max), Some(size))
+            }
+            F::ToString if overload.0 == Shape::Bytes => {
+                let size = Size {
                     min: first.min / 4,
                     ..first
-                }),
-            ),
+                };
+                (traversal(first.max), Some(size))
+            }
             _ => (1, None),
         }
     }
 
     fn string(&self) -> Outcome {
-        let (text, argument) = (self.size(0), self.size(1));
+        let text = self.size(0);
+        let argument = self.size(1);
+
         match self.call.declaration.function {
             F::Contains => (traversal(text.max).saturating_mul(traversal(argument.max)), None),
             F::StartsWith | F::EndsWith => (traversal(argument.max), None),
@@ -115,6 +124,7 @@ impl<'e> Estimate<'_, 'e> {
                     };
                     size = size.plus(argument.times(gaps));
                 }
+
                 (traversal(size.max), Some(size))
             }
             F::Format => (traversal(text.max), None),
@@ -130,42 +140,48 @@ impl<'e> Estimate<'_, 'e> {
     }
 
     fn list(&self) -> Outcome {
-        let (first, second) = (self.size(0), self.size(1));
-        let allocating = |factor, size: Size| (scaled(size.max, factor).saturating_add(11), Some(size));
-        let count = |index, unknown| self.integer(index).map_or(unknown, |value| value.max(0) as u64);
-        let sorting = |index: usize| {
-            let is_text = matches!(
-                self.item_type(index),
-                None | Some(Type::String | Type::Bytes | Type::Dyn)
-            );
-            allocating(
-                if is_text { 2.1 } else { 2.0 },
-                self.size(index).times(self.size(index)),
-            )
-        };
+        let first = self.size(0);
+        let second = self.size(1);
 
         match self.call.declaration.function {
-            F::Slice => allocating(1.0, Size::exactly(count(2, first.max).wrapping_sub(count(1, 0)))),
-            F::Range => allocating(1.0, Size::exactly(count(0, u64::MAX))),
+            F::Slice => {
+                let start = self.count(1).unwrap_or(0);
+                let end = self.count(2).unwrap_or(first.max);
+                allocating(1.0, Size::exactly(end.wrapping_sub(start)))
+            }
+            F::Range => allocating(1.0, Size::exactly(self.count(0).unwrap_or(u64::MAX))),
             F::Reverse => allocating(1.0, first),
             F::Flatten if self.operands.len() == 1 => allocating(1.0, first),
-            F::Flatten => allocating(count(1, u64::MAX) as f64, first),
+            F::Flatten => allocating(self.count(1).unwrap_or(u64::MAX) as f64, first),
             F::Distinct => allocating(2.0, first.times(first)),
-            F::Sort => sorting(0),
-            F::SortByKeys => sorting(1),
+            F::Sort => self.sorting(0),
+            F::SortByKeys => self.sorting(1),
             F::SetContains | F::SetIntersects => (first.times(second).max.saturating_add(1), None),
             F::SetEquivalent => (scaled(first.times(second).max, 2.0).saturating_add(1), None),
             _ => self.list_traversal(),
         }
     }
 
+    /// `index` is the operand that has the sort keys.
+    fn sorting(&self, index: usize) -> Outcome {
+        let factor = match self.item_type(index) {
+            None | Some(Type::String | Type::Bytes | Type::Dyn) => 2.1,
+            Some(_) => 2.0,
+        };
+
+        let size = self.size(index);
+        allocating(factor, size.times(size))
+    }
+
     fn kubernetes(&self, overload: Overload) -> Outcome {
-        let (first, second) = (self.size(0), self.size(1));
+        let first = self.size(0);
+        let second = self.size(1);
         let parsing = if overload.1 == Shape::String {
             traversal(second.max)
         } else {
             0
         };
+
         let cost = match self.call.declaration.function {
             F::Check => 350_000,
             F::FieldSelector | F::LabelSelector => selector_cost(second.max),
@@ -185,6 +201,7 @@ impl<'e> Estimate<'_, 'e> {
             F::Validate => scaled(traversal(second.max), 32.0),
             _ => 1,
         };
+
         (cost, None)
     }
 
@@ -195,6 +212,7 @@ impl<'e> Estimate<'_, 'e> {
             (Some(_), _) => size,
             (None, _) => traversal(size),
         };
+
         (cost, None)
     }
 
@@ -222,16 +240,35 @@ impl<'e> Estimate<'_, 'e> {
             _ => None,
         }
     }
+
+    /// An integer literal as a number of items.
+    fn count(&self, index: usize) -> Option<u64> {
+        self.integer(index).map(|value| value.max(0) as u64)
+    }
+}
+
+fn takes_container(overload: &Overload) -> bool {
+    matches!(overload.0, Shape::List | Shape::Map)
+}
+
+/// The outcome of a function that builds a list.
+fn allocating(factor: f64, size: Size) -> Outcome {
+    (scaled(size.max, factor).saturating_add(11), Some(size))
 }
 
 fn replaced_size(text: Size, old: Size, new: Size) -> Size {
-    let extreme = |text: u64, old: u64, new: u64, is_unchanged: bool| match old {
-        0 => text.saturating_add(1).saturating_mul(new).saturating_add(text),
-        _ if is_unchanged => text,
-        _ => text.div_ceil(old).saturating_mul(new),
-    };
     Size {
-        min: extreme(text.min, old.max, new.min, old.max <= new.min),
-        max: extreme(text.max, old.min, new.max, new.max <= old.min),
+        min: replaced_bound(text.min, old.max, new.min, old.max <= new.min),
+        max: replaced_bound(text.max, old.min, new.max, new.max <= old.min),
+    }
+}
+
+fn replaced_bound(text: u64, old: u64, new: u64, is_unchanged: bool) -> u64 {
+    if old == 0 {
+        text.saturating_add(1).saturating_mul(new).saturating_add(text)
+    } else if is_unchanged {
+        text
+    } else {
+        text.div_ceil(old).saturating_mul(new)
     }
 }

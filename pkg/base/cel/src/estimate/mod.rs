@@ -50,6 +50,7 @@ impl<'e> Estimator<'e> {
                 self.combine(expr, &operands)
             }
         };
+
         facts.complete(&expr.checked);
         facts
     }
@@ -58,23 +59,18 @@ impl<'e> Estimator<'e> {
         let inner = operands
             .iter()
             .fold(0, |sum: u64, operand| sum.saturating_add(operand.cost));
-        let costing = |cost: u64| Facts::costing(inner.saturating_add(cost));
-        let sized = |cost, size: usize| Facts {
-            size: Some(Size::exactly(size as u64)),
-            ..costing(cost)
-        };
 
         Box::new(match &expr.kind {
-            Kind::Literal(Literal::String(text)) => sized(0, text.chars().count()),
-            Kind::Literal(Literal::Bytes(bytes)) => sized(0, bytes.len()),
+            Kind::Literal(Literal::String(text)) => Facts::sized(inner, text.chars().count()),
+            Kind::Literal(Literal::Bytes(bytes)) => Facts::sized(inner, bytes.len()),
             Kind::Literal(Literal::Type(_)) => Facts {
                 path: Path::To(self.origin),
-                ..costing(1)
+                ..Facts::costing(inner.saturating_add(1))
             },
-            Kind::Literal(_) => sized(0, 1),
+            Kind::Literal(_) => Facts::sized(inner, 1),
             Kind::Variable(name) => Facts {
                 path: Path::To(self.declared(name)),
-                ..costing(1)
+                ..Facts::costing(inner.saturating_add(1))
             },
             Kind::Local(position) => {
                 let local = self.locals[*position];
@@ -84,15 +80,15 @@ impl<'e> Estimator<'e> {
                     ..local
                 }
             }
-            Kind::Select(_, Selection::Optional) => costing(1),
+            Kind::Select(_, Selection::Optional) => Facts::costing(inner.saturating_add(1)),
             Kind::Select(field, Selection::Required) => {
-                let is_charged = match &expr.operands[0].checked {
+                let cost = match &expr.operands[0].checked {
                     Type::Map(..) | Type::Object(_) => 1,
                     _ => 0,
                 };
                 Facts {
                     path: operands[0].path.field(field, self.origin),
-                    ..costing(is_charged)
+                    ..Facts::costing(inner.saturating_add(cost))
                 }
             }
             Kind::List(_) => {
@@ -103,7 +99,7 @@ impl<'e> Estimator<'e> {
                 };
                 Facts {
                     entries: Some(entries),
-                    ..sized(10, operands.len())
+                    ..Facts::sized(inner.saturating_add(10), operands.len())
                 }
             }
             Kind::Map(_) => {
@@ -115,12 +111,12 @@ impl<'e> Estimator<'e> {
                 };
                 Facts {
                     entries: Some(entries),
-                    ..sized(30, operands.len() / 2)
+                    ..Facts::sized(inner.saturating_add(30), operands.len() / 2)
                 }
             }
-            Kind::Message(_) => costing(40),
+            Kind::Message(_) => Facts::costing(inner.saturating_add(40)),
             Kind::Call(call) => self.call(call, expr, operands).facts(inner),
-            _ => costing(0),
+            _ => Facts::costing(inner),
         })
     }
 
@@ -136,6 +132,7 @@ impl<'e> Estimator<'e> {
     fn iteration(&mut self, expr: &Expr, variables: usize) -> Box<Facts<'e>> {
         let range = self.visit(&expr.operands[0]);
         let initial = self.visit(&expr.operands[1]);
+
         let outer = self.locals.len();
         self.locals.push(*initial);
         self.declare_loop_variables(&range, &expr.operands[0].checked, variables);
@@ -150,12 +147,17 @@ impl<'e> Estimator<'e> {
             .size()
             .max
             .saturating_mul(condition.cost.saturating_add(step.cost));
-        result.cost = [range.cost, initial.cost, repeated]
-            .into_iter()
-            .fold(result.cost, u64::saturating_add);
+        result.cost = result
+            .cost
+            .saturating_add(range.cost)
+            .saturating_add(initial.cost)
+            .saturating_add(repeated);
+
         if initial.entries.is_some() {
-            (result.size, result.entries) = (Some(range.size()), step.entries);
+            result.size = Some(range.size());
+            result.entries = step.entries;
         }
+
         result
     }
 
@@ -163,19 +165,16 @@ impl<'e> Estimator<'e> {
         let is_list = range
             .entries
             .map_or(matches!(checked, Type::List(..)), |entries| entries.is_list);
-        let local = |path, size| Facts {
-            path,
-            size,
+        let key = Facts {
+            path: range.path.keys(self.origin),
+            size: range.entries.map(|entries| entries.keys),
             ..Facts::costing(0)
         };
-        let key = local(
-            range.path.keys(self.origin),
-            range.entries.map(|entries| entries.keys),
-        );
-        let value = local(
-            range.path.items(self.origin),
-            range.entries.map(|entries| entries.values),
-        );
+        let value = Facts {
+            path: range.path.items(self.origin),
+            size: range.entries.map(|entries| entries.values),
+            ..Facts::costing(0)
+        };
 
         match variables {
             1 if is_list => self.locals.push(value),
@@ -186,20 +185,27 @@ impl<'e> Estimator<'e> {
 
     fn binding(&mut self, expr: &Expr) -> Box<Facts<'e>> {
         let value = self.visit(&expr.operands[0]);
-        let is_optional = matches!(expr.kind, Kind::MapOptional(..));
-        self.locals
-            .push(if is_optional { Facts::costing(0) } else { *value });
+        let local = match expr.kind {
+            Kind::MapOptional(..) => Facts::costing(0),
+            _ => *value,
+        };
+
+        self.locals.push(local);
         let mut body = self.visit(&expr.operands[1]);
         self.locals.pop();
 
         // cel-go binds a variable with a loop over an empty list, and `optMap` evaluates its receiver twice.
         body.cost = body.cost.saturating_add(value.cost).saturating_add(10);
         body.path = Path::None;
+
         if let Kind::MapOptional(_, is_flat) = expr.kind {
             let calls = if is_flat { 2 } else { 3 };
             *body = Facts::costing(body.cost.saturating_add(value.cost).saturating_add(calls));
-            body.size = Some(Size::UNKNOWN).filter(|_| !size::is_scalar(&expr.checked));
+            if !size::is_scalar(&expr.checked) {
+                body.size = Some(Size::UNKNOWN);
+            }
         }
+
         body
     }
 }

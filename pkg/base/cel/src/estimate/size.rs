@@ -41,14 +41,23 @@ impl Facts<'_> {
         }
     }
 
+    pub(super) fn sized(cost: u64, size: usize) -> Self {
+        Self {
+            size: Some(Size::exactly(size as u64)),
+            ..Self::costing(cost)
+        }
+    }
+
     pub(super) fn size(&self) -> Size {
         self.size.unwrap_or(Size::UNKNOWN)
     }
 
     /// Derives a missing size from the path or the type.
     pub(super) fn complete(&mut self, checked: &Type) {
-        let of_type = is_scalar(checked).then_some(Size::exactly(1));
-        self.size = self.size.or(self.path.size()).or(of_type);
+        self.size = self.size.or(self.path.size());
+        if self.size.is_none() && is_scalar(checked) {
+            self.size = Some(Size::exactly(1));
+        }
     }
 }
 
@@ -107,7 +116,9 @@ impl Size {
 
 impl Entries {
     pub(super) fn union(left: Option<Self>, right: Option<Self>) -> Option<Self> {
-        let (left, right) = (left?, right?);
+        let left = left?;
+        let right = right?;
+
         Some(Self {
             keys: left.keys.union(right.keys),
             values: left.values.union(right.values),

@@ -52,11 +52,11 @@ impl Declaration {
     /// The type variables of the n-th signature are numbered from `first_variable + n * VARIABLES`.
     pub(crate) fn signatures(&self, is_member: bool, first_variable: u32) -> Vec<Signature> {
         let mut signatures = Vec::new();
-        for text in self
-            .signatures
-            .split(' ')
-            .filter(|text| text.starts_with('.') == is_member)
-        {
+        for text in self.signatures.split(' ') {
+            if text.starts_with('.') != is_member {
+                continue;
+            }
+
             let repetitions = if text.contains('C') { ORDERED.len() } else { 1 };
             for ordered in ORDERED.into_iter().take(repetitions) {
                 let variable = first_variable + signatures.len() as u32 * VARIABLES;
@@ -65,30 +65,41 @@ impl Declaration {
                     ordered,
                     variable,
                 };
+
                 let mut parameters = Vec::new();
                 while !reader.rest.trim_start_matches(')').starts_with('>') {
                     parameters.push(reader.read());
                 }
+
                 signatures.push(Signature {
                     parameters,
                     result: reader.read(),
                 });
             }
         }
+
         signatures
     }
 }
 
 impl Signature {
     pub(crate) fn overload(&self) -> Overload {
-        let shape = |parameter: Option<&Type>| match parameter {
-            Some(Type::String) => Shape::String,
-            Some(Type::Bytes) => Shape::Bytes,
-            Some(Type::List(..)) => Shape::List,
-            Some(Type::Map(..)) => Shape::Map,
-            _ => Shape::Other,
-        };
-        Overload(shape(self.parameters.first()), shape(self.parameters.last()))
+        Overload(
+            Shape::of(self.parameters.first()),
+            Shape::of(self.parameters.last()),
+        )
+    }
+}
+
+impl Shape {
+    fn of(parameter: Option<&Type>) -> Self {
+        match parameter {
+            Some(Type::String) => Self::String,
+            Some(Type::Bytes) => Self::Bytes,
+            Some(Type::List(..)) => Self::List,
+            Some(Type::Map(..)) => Self::Map,
+            _ => Self::Other,
+        }
     }
 }
 

@@ -17,6 +17,7 @@ pub(crate) fn select<'a>(
         Value::Optional(inner) => (inner.as_deref(), true),
         other => (Some(other), selection == Selection::Optional),
     };
+
     let found = match target {
         Some(Value::Map(map)) => map.field(field, meter)?,
         Some(Value::List(_)) => fail!("unsupported index type 'string' in list"),
@@ -26,6 +27,7 @@ pub(crate) fn select<'a>(
     if selection == Selection::Presence {
         return Ok(Value::Bool(found.is_some()));
     }
+
     meter.cost(u64::from(found.is_some() || !is_optional))?;
     match found {
         _ if is_optional => Ok(Value::optional(found)),
@@ -49,6 +51,7 @@ pub(super) fn index<'a>(
     meter: &mut Meter,
 ) -> Result<Value<'a>> {
     check_key(key)?;
+
     let found = match container {
         Value::Optional(None) => return Ok(Value::Optional(None)),
         Value::Optional(Some(inner)) => return index(inner, key, true, meter),
@@ -61,6 +64,7 @@ pub(super) fn index<'a>(
                 Value::Double(_) => fail!("unsupported index value {key:?} in list"),
                 _ => fail!("unsupported index type '{}' in list", key.type_name()),
             };
+
             match usize::try_from(position) {
                 Ok(position) if position < list.len() => Some(list.get(position, meter)?),
                 _ if is_optional => None,
@@ -89,8 +93,11 @@ fn contribution(value: Value<'_>, is_marked: bool) -> Result<Option<Value<'_>>> 
 pub(crate) fn build_list<'a>(values: Vec<Value<'a>>, optional: &[bool]) -> Result<Value<'a>> {
     let mut items = Vec::with_capacity(values.len());
     for (value, is_marked) in values.into_iter().zip(optional) {
-        items.extend(contribution(value, *is_marked)?);
+        if let Some(item) = contribution(value, *is_marked)? {
+            items.push(item);
+        }
     }
+
     List::value(items)
 }
 
@@ -107,6 +114,7 @@ pub(crate) fn build_map<'a>(
             map.insert(entry[0].clone(), value, meter)?;
         }
     }
+
     Ok(Value::Map(map))
 }
 
@@ -133,6 +141,7 @@ pub(crate) fn build_message<'a>(
         }
         map.insert(Value::String(Text::Shared(name.clone())), value, meter)?;
     }
+
     Ok(Value::Map(map))
 }
 
@@ -142,31 +151,26 @@ pub(crate) fn accumulate<'a>(
     added: Vec<Value<'a>>,
     meter: &mut Meter,
 ) -> Result<Value<'a>> {
-    let insert = |map: &mut Map<'a>, key: &Value<'a>, value, meter: &mut Meter| match map.insert(
-        key.clone(),
-        value,
-        meter,
-    )? {
-        true => Ok(()),
-        false => fail!("insert failed: key {key:?} already exists"),
-    };
-
     match (&mut accumulator, &added[..]) {
         (Value::List(list), [item]) => list.push(item.clone(), meter)?,
-        (Value::Map(map), [key, value]) => insert(map, key, value.clone(), meter)?,
+        (Value::Map(map), [key, value]) => insert_new(map, key, value.clone(), meter)?,
         (Value::Map(map), [Value::Map(entries)]) => {
             for key in entries.keys(meter)? {
-                insert(
-                    map,
-                    &key,
-                    entries.entry(&key, meter)?.unwrap_or(Value::Null),
-                    meter,
-                )?;
+                let value = entries.entry(&key, meter)?.unwrap_or(Value::Null);
+                insert_new(map, &key, value, meter)?;
             }
         }
         _ => return Err(EvalError::no_overload()),
     }
+
     Ok(accumulator)
+}
+
+fn insert_new<'a>(map: &mut Map<'a>, key: &Value<'a>, value: Value<'a>, meter: &mut Meter) -> Result<()> {
+    if !map.insert(key.clone(), value, meter)? {
+        fail!("insert failed: key {key:?} already exists");
+    }
+    Ok(())
 }
 
 pub(super) fn optional<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) -> Result<Value<'a>> {
@@ -190,11 +194,13 @@ fn unwrap_all(items: Vec<Value<'_>>) -> Result<Value<'_>> {
     let mut present = Vec::with_capacity(items.len());
     for (index, item) in items.into_iter().enumerate() {
         match item {
-            Value::Optional(inner) => present.extend(inner.as_deref().cloned()),
+            Value::Optional(Some(value)) => present.push((*value).clone()),
+            Value::Optional(None) => {}
             _ if index == 0 => return Err(EvalError::no_overload()),
             _ => fail!("value {item:?} is not optional"),
         }
     }
+
     List::value(present)
 }
 

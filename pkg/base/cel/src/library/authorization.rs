@@ -17,29 +17,26 @@ pub(super) fn call<'a>(function: F, arguments: &[Value<'a>]) -> Result<Value<'a>
         (_, Some(Extension::Check(stage, authorizer, request))) => (*stage, *authorizer, request),
         _ => return Err(EvalError::no_overload()),
     };
-    let text = |index: usize| {
-        arguments
-            .get(index)
-            .and_then(Value::as_str)
-            .ok_or_else(EvalError::no_overload)
-    };
-    let (mut request, value) = (request.clone(), text(1)?);
+
+    let mut request = request.clone();
+    let value = string_argument(arguments, 1)?;
 
     let (next, attribute) = match (function, stage) {
         (F::Path, Authorizer) if value.trim().is_empty() => fail!("path must not be empty"),
         (F::Path, Authorizer) => (PathCheck, request.path.get_or_insert_default()),
         (F::Group, Authorizer) => (GroupCheck, &mut request.group),
-        (F::ServiceAccount, Authorizer) if !is_dns_subdomain(text(2)?) => {
-            fail!("Invalid service account name")
+        (F::ServiceAccount, Authorizer) => {
+            let name = string_argument(arguments, 2)?;
+            if !is_dns_subdomain(name) {
+                fail!("Invalid service account name");
+            }
+            if !is_dns_label(value) {
+                fail!("Invalid service account namespace");
+            }
+
+            let (namespace, _) = request.service_account.insert((String::new(), name.to_owned()));
+            (Authorizer, namespace)
         }
-        (F::ServiceAccount, Authorizer) if !is_dns_label(value) => fail!("Invalid service account namespace"),
-        (F::ServiceAccount, Authorizer) => (
-            Authorizer,
-            &mut request
-                .service_account
-                .insert((String::new(), text(2)?.to_owned()))
-                .0,
-        ),
         (F::Resource, GroupCheck) if value.trim().is_empty() => fail!("resource must not be empty"),
         (F::Resource, GroupCheck) => (ResourceCheck, &mut request.resource),
         (F::Subresource, ResourceCheck) => (stage, &mut request.subresource),
@@ -53,6 +50,14 @@ pub(super) fn call<'a>(function: F, arguments: &[Value<'a>]) -> Result<Value<'a>
         }
         _ => return Err(EvalError::no_overload()),
     };
+
     *attribute = value.to_owned();
     Ok(Extension::Check(next, authorizer, request).into())
+}
+
+fn string_argument<'v>(arguments: &'v [Value<'_>], index: usize) -> Result<&'v str> {
+    arguments
+        .get(index)
+        .and_then(Value::as_str)
+        .ok_or_else(EvalError::no_overload)
 }

@@ -41,10 +41,15 @@ impl Context {
         }
 
         self.meter.work(TIME_ZONE_WORK)?;
-        let local = (name == "Local").then(TimeZone::system);
-        let Some(zone) = local.or_else(|| (self.find_zone)(name)) else {
+        let found = if name == "Local" {
+            Some(TimeZone::system())
+        } else {
+            (self.find_zone)(name)
+        };
+        let Some(zone) = found else {
             fail!("unknown time zone {name}")
         };
+
         self.zones.truncate(CACHED_MAX - 1);
         self.zones.push((name.to_owned(), zone.clone()));
         Ok(zone)
@@ -59,6 +64,7 @@ impl Context {
         let (compiled, bytes) = Pattern::compile(source);
         self.meter.work(bytes + PATTERN_WORK)?;
         let pattern = compiled.map_err(|message| EvalError::new(format!("{prefix}{message}")))?;
+
         self.patterns.truncate(CACHED_MAX - 1);
         self.patterns.push(pattern.clone());
         Ok(pattern)

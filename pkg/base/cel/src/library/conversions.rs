@@ -11,9 +11,6 @@ const CALENDAR_CYCLE_SECONDS: i64 = 146_097 * 86_400;
 pub(super) fn convert<'a>(function: F, value: &Value<'a>) -> Result<Value<'a>> {
     use Value::{Bool, Bytes, Double, Duration, Int, String, Uint};
 
-    let in_range = |converted: Option<Value<'a>>, name: &str| {
-        converted.ok_or_else(|| EvalError::new(format!("{name} overflow")))
-    };
     match (function, value) {
         (F::ToDyn, _)
         | (F::ToBool, Bool(_))
@@ -29,26 +26,25 @@ pub(super) fn convert<'a>(function: F, value: &Value<'a>) -> Result<Value<'a>> {
         (_, String(text)) => parse(function, text),
         (F::ToDouble, Int(value)) => Ok(Double(*value as f64)),
         (F::ToDouble, Uint(value)) => Ok(Double(*value as f64)),
-        (F::ToInt, Uint(value)) => in_range((*value).try_into().ok().map(Int), "integer"),
-        (F::ToInt, Double(value)) => in_range(
-            (value.abs() < i64::MAX as f64).then_some(Int(*value as i64)),
-            "integer",
-        ),
+        (F::ToInt, Uint(value)) => i64::try_from(*value).map(Int).map_err(|_| overflow("integer")),
+        (F::ToInt, Double(value)) if value.abs() < i64::MAX as f64 => Ok(Int(*value as i64)),
+        (F::ToInt, Double(_)) => Err(overflow("integer")),
         (F::ToInt, Duration(nanoseconds)) => Ok(Int(*nanoseconds)),
         (F::ToInt, Value::Timestamp(timestamp)) => Ok(Int(timestamp.seconds())),
-        (F::ToUint, Int(value)) => in_range((*value).try_into().ok().map(Uint), "unsigned integer"),
-        (F::ToUint, Double(value)) => in_range(
-            (0.0..u64::MAX as f64)
-                .contains(value)
-                .then_some(Uint(*value as u64)),
-            "unsigned integer",
-        ),
-        (F::ToTimestamp, Int(seconds)) => in_range(
-            Timestamp::from_seconds(*seconds).map(Value::Timestamp),
-            "timestamp",
-        ),
+        (F::ToUint, Int(value)) => u64::try_from(*value)
+            .map(Uint)
+            .map_err(|_| overflow("unsigned integer")),
+        (F::ToUint, Double(value)) if (0.0..u64::MAX as f64).contains(value) => Ok(Uint(*value as u64)),
+        (F::ToUint, Double(_)) => Err(overflow("unsigned integer")),
+        (F::ToTimestamp, Int(seconds)) => Timestamp::from_seconds(*seconds)
+            .map(Value::Timestamp)
+            .ok_or_else(|| overflow("timestamp")),
         _ => Err(EvalError::no_overload()),
     }
+}
+
+pub(super) fn overflow(type_name: &str) -> EvalError {
+    EvalError::new(format!("{type_name} overflow"))
 }
 
 fn parse<'a>(function: F, text: &str) -> Result<Value<'a>> {
@@ -58,13 +54,8 @@ fn parse<'a>(function: F, text: &str) -> Result<Value<'a>> {
         (F::ToBool, "0" | "f" | "F" | "false" | "FALSE" | "False") => return Ok(Value::Bool(false)),
         (F::ToBool, _) => (None, "bool"),
         (F::ToInt, _) => (text.parse().ok().map(Value::Int), "int"),
-        (F::ToUint, _) => (
-            text.parse()
-                .ok()
-                .filter(|_| !text.starts_with('+'))
-                .map(Value::Uint),
-            "uint",
-        ),
+        (F::ToUint, _) if text.starts_with('+') => (None, "uint"),
+        (F::ToUint, _) => (text.parse().ok().map(Value::Uint), "uint"),
         (F::ToDouble, _) => (scalar::parse_double(text).map(Value::Double), "double"),
         (F::ToDuration, _) => (
             scalar::parse_duration(text).map(Value::Duration),
@@ -75,6 +66,7 @@ fn parse<'a>(function: F, text: &str) -> Result<Value<'a>> {
             "google.protobuf.Timestamp",
         ),
     };
+
     parsed.ok_or_else(|| EvalError::new(format!("type conversion error from 'string' to '{name}'")))
 }
 
@@ -140,10 +132,13 @@ fn offset_seconds(timestamp: Timestamp, zone: &str, context: &mut Context) -> Re
         return Ok(context.time_zone(zone)?.to_offset(instant).seconds().into());
     };
 
-    let number = |text: &str| match text.parse::<i32>() {
+    let sign = if zone.starts_with('-') { -1 } else { 1 };
+    Ok(parse_offset_part(hours)? * 3600 + sign * parse_offset_part(minutes)? * 60)
+}
+
+fn parse_offset_part(text: &str) -> Result<i64> {
+    match text.parse::<i32>() {
         Ok(number) => Ok(i64::from(number)),
         Err(_) => fail!("strconv.Atoi: parsing {}: invalid syntax", scalar::quote(text)),
-    };
-    let sign = if zone.starts_with('-') { -1 } else { 1 };
-    Ok(number(hours)? * 3600 + sign * number(minutes)? * 60)
+    }
 }

@@ -46,55 +46,71 @@ pub(super) fn charge(call: &Call, arguments: &[Value<'_>], meter: &mut Meter) ->
 }
 
 fn cost_by_size(call: &Call, arguments: &[Value<'_>]) -> u64 {
-    let size = |index: usize| arguments.get(index).map_or(0, Value::size);
-    let pairs = |left, right, factor: f64| (size(left) as f64 * size(right) as f64 * factor) as u64;
-
+    // Counting the characters of a string takes linear time, so each arm reads only the sizes that it needs.
     match (call.declaration.function, arguments) {
-        (F::Add, [Value::String(_) | Value::Bytes(_), _]) => traversal(size(0) + size(1)),
-        (F::In, [_, Value::List(_)]) => size(1),
+        (F::Add, [Value::String(_) | Value::Bytes(_), _]) => {
+            traversal(size(arguments, 0) + size(arguments, 1))
+        }
+        (F::In, [_, Value::List(_)]) => size(arguments, 1),
         (F::ToString, [Value::Bytes(_)])
         | (F::ToBytes | F::ToIp, [Value::String(_)])
         | (F::StartsWith | F::EndsWith | F::Quote | F::Format | F::LowerAscii | F::UpperAscii, _)
         | (F::Substring | F::Trim | F::EscapeKey | F::ToUrl | F::ToCidr | F::IsIp | F::IsCidr, _)
-        | (F::ToQuantity | F::IsQuantity | F::ToSemver | F::IsSemver, _) => traversal(size(0)),
-        (F::Replace | F::Split | F::IsCanonical, _) => scaled(size(0), 0.2),
-        (F::Contains, _) => traversal(size(0)).saturating_mul(traversal(size(1))),
+        | (F::ToQuantity | F::IsQuantity | F::ToSemver | F::IsSemver, _) => traversal(size(arguments, 0)),
+        (F::Replace | F::Split | F::IsCanonical, _) => scaled(size(arguments, 0), 0.2),
+        (F::Contains, _) => traversal(size(arguments, 0)).saturating_mul(traversal(size(arguments, 1))),
         (F::Matches, _) if !call.is_member => 1,
-        (F::Matches | F::Find | F::FindAll, _) => regex_cost(size(0), size(1)),
+        (F::Matches | F::Find | F::FindAll, _) => regex_cost(size(arguments, 0), size(arguments, 1)),
         (F::Join | F::Validate, _) => 0,
         (F::Slice | F::Range | F::Reverse, _) => 11,
-        (F::Flatten, [_, Value::Int(depth)]) => ((size(0) as f64 * *depth as f64) as u64).saturating_add(11),
-        (F::Flatten, _) => size(0) + 11,
-        (F::Distinct | F::Sort | F::SortByKeys, _) => pairs(0, 0, 2.0).saturating_add(11),
-        (F::SetContains | F::SetIntersects, _) => pairs(0, 1, 1.0).saturating_add(1),
-        (F::SetEquivalent, _) => pairs(0, 1, 2.0).saturating_add(1),
-        (F::ContainsIp, [_, Value::String(_)]) => 1 + traversal(size(1)),
-        (F::ContainsCidr, [_, Value::String(_)]) => 3 + traversal(size(1)),
+        (F::Flatten, [list, Value::Int(depth)]) => {
+            ((list.size() as f64 * *depth as f64) as u64).saturating_add(11)
+        }
+        (F::Flatten, _) => size(arguments, 0) + 11,
+        (F::Distinct | F::Sort | F::SortByKeys, _) => pairwise_cost(arguments, 0, 2.0).saturating_add(11),
+        (F::SetContains | F::SetIntersects, _) => pairwise_cost(arguments, 1, 1.0).saturating_add(1),
+        (F::SetEquivalent, _) => pairwise_cost(arguments, 1, 2.0).saturating_add(1),
+        (F::ContainsIp, [_, Value::String(_)]) => 1 + traversal(size(arguments, 1)),
+        (F::ContainsCidr, [_, Value::String(_)]) => 3 + traversal(size(arguments, 1)),
         (F::ContainsCidr, _) => 3,
-        (F::FieldSelector | F::LabelSelector, _) => selector_cost(size(1)),
+        (F::FieldSelector | F::LabelSelector, _) => selector_cost(size(arguments, 1)),
         (F::Check, _) => 350_000,
         _ => 1,
     }
 }
 
+fn size(arguments: &[Value<'_>], index: usize) -> u64 {
+    arguments.get(index).map_or(0, Value::size)
+}
+
+/// The cost of comparing each item of the first argument with each item of the argument at `other`.
+fn pairwise_cost(arguments: &[Value<'_>], other: usize, factor: f64) -> u64 {
+    (size(arguments, 0) as f64 * size(arguments, other) as f64 * factor) as u64
+}
+
 fn comparison_cost<'a>(left: &Value<'a>, right: &Value<'a>, meter: &mut Meter) -> Result<u64> {
-    // A string has at least a quarter as many characters as bytes, so a much longer operand need not be counted.
-    let bound = |value: &Value<'a>| match value.innermost() {
-        Value::String(text) => text.len() as u64,
-        other => other.size(),
-    };
-    let (smaller, larger) = if bound(left) <= bound(right) {
+    let (smaller, larger) = if size_bound(left) <= size_bound(right) {
         (left, right)
     } else {
         (right, left)
     };
-    meter.scan(bound(smaller) as usize)?;
-    let size = smaller.size();
-    Ok(traversal(if bound(larger) / 4 >= size {
-        size
-    } else {
-        size.min(larger.size())
-    }))
+    meter.scan(size_bound(smaller) as usize)?;
+
+    // A string has at least a quarter as many characters as bytes, so a much longer one need not be counted.
+    let mut size = smaller.size();
+    if size_bound(larger) / 4 < size {
+        size = size.min(larger.size());
+    }
+
+    Ok(traversal(size))
+}
+
+/// An upper bound of [`Value::size`] that does not count the characters of a string.
+fn size_bound(value: &Value<'_>) -> u64 {
+    match value.innermost() {
+        Value::String(text) => text.len() as u64,
+        other => other.size(),
+    }
 }
 
 fn traversal_cost(value: &Value<'_>, meter: &mut Meter) -> Result<u64> {
@@ -115,5 +131,6 @@ fn traversal_cost(value: &Value<'_>, meter: &mut Meter) -> Result<u64> {
         }
         _ => cost = 1,
     }
+
     Ok(cost)
 }

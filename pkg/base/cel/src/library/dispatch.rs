@@ -1,8 +1,8 @@
 //! The error for `dyn` operands that fit no overload of a function, with the details that cel-go reports.
 
 use crate::budget::Meter;
-use crate::error::{EvalError, Result};
-use crate::functions::{Function as F, Library};
+use crate::error::{EvalError, NO_OVERLOAD, Result};
+use crate::functions::{Function as F, Library, Signature};
 use crate::syntax::Call;
 use crate::types::Type;
 use crate::value::Value;
@@ -21,20 +21,17 @@ pub(super) fn no_overload(call: &Call, arguments: &[Value<'_>], meter: &mut Mete
     if declaration.library == Library::Operator || declaration.function == F::Matches {
         return Ok(match arguments.first() {
             Some(first) if !handles(first, declaration.function) => {
-                EvalError::new(format!("no such overload: {name}"))
+                EvalError::new(format!("{NO_OVERLOAD}: {name}"))
             }
             _ => EvalError::no_overload(),
         });
     }
 
     meter.work(SIGNATURES_WORK)?;
+
     for signature in declaration.signatures(call.is_member, 0) {
-        let mut pairs = signature.parameters.iter().zip(arguments);
-        // `fits` ignores the items of a list, by which `unwrapOpt` is selected.
-        if declaration.function != F::Unwrap
-            && signature.parameters.len() == arguments.len()
-            && pairs.all(|(expected, value)| fits(expected, value))
-        {
+        // `accepts` ignores the items of a list, by which `unwrapOpt` is selected.
+        if declaration.function != F::Unwrap && accepts(&signature, arguments) {
             // The function itself has failed, for example on an item of a list.
             return Ok(EvalError::no_overload());
         }
@@ -42,7 +39,7 @@ pub(super) fn no_overload(call: &Call, arguments: &[Value<'_>], meter: &mut Mete
 
     let types: Vec<_> = arguments.iter().map(Value::type_name).collect();
     Ok(EvalError::new(format!(
-        "no such overload: {name}({})",
+        "{NO_OVERLOAD}: {name}({})",
         types.join(", ")
     )))
 }
@@ -55,6 +52,7 @@ fn handles(first: &Value<'_>, function: F) -> bool {
     if matches!(first, String(_) | Duration(_) | Timestamp(_)) {
         return true;
     }
+
     match function {
         F::Add => matches!(first, Int(_) | Uint(_) | Double(_) | Bytes(_) | List(_)),
         F::Subtract | F::Multiply | F::Divide => matches!(first, Int(_) | Uint(_) | Double(_)),
@@ -66,6 +64,15 @@ fn handles(first: &Value<'_>, function: F) -> bool {
         F::Matches | F::Size => false,
         _ => true,
     }
+}
+
+fn accepts(signature: &Signature, arguments: &[Value<'_>]) -> bool {
+    signature.parameters.len() == arguments.len()
+        && signature
+            .parameters
+            .iter()
+            .zip(arguments)
+            .all(|(expected, value)| fits(expected, value))
 }
 
 fn fits(expected: &Type, value: &Value<'_>) -> bool {

@@ -15,8 +15,9 @@ pub(super) fn format<'a>(mut template: &str, values: &List<'a>, meter: &mut Mete
         meter,
     };
     let mut used = 0;
+
     while !template.is_empty() {
-        match scalar::next_piece(&mut template).map_err(EvalError::new)? {
+        match scalar::next_piece(&mut template)? {
             Piece::Text(text) => output.push(text)?,
             Piece::Clause(..) if used == values.len() => fail!("index {used} out of range"),
             Piece::Clause(verb, precision) => {
@@ -26,6 +27,7 @@ pub(super) fn format<'a>(mut template: &str, values: &List<'a>, meter: &mut Mete
             }
         }
     }
+
     Ok(output.text.into())
 }
 
@@ -42,7 +44,8 @@ impl Output<'_> {
     }
 
     fn clause(&mut self, verb: char, precision: usize, value: &Value<'_>) -> Result<()> {
-        scalar::check_clause(verb, value.type_name()).map_err(EvalError::new)?;
+        scalar::check_clause(verb, value.type_name())?;
+
         let text = match (verb, value) {
             ('s', Value::List(_) | Value::Map(_) | Value::Null) => return self.item(value),
             ('s', Value::Type(name)) => (*name).to_owned(),
@@ -71,6 +74,7 @@ impl Output<'_> {
             (_, Value::Bytes(bytes)) => return self.hexadecimal(verb, bytes),
             _ => return Err(EvalError::no_overload()),
         };
+
         self.push(&text)
     }
 
@@ -81,10 +85,12 @@ impl Output<'_> {
         } else {
             b"0123456789abcdef"
         };
+
         for byte in bytes {
-            self.text
-                .extend([byte >> 4, byte & 15].map(|digit| char::from(digits[usize::from(digit)])));
+            self.text.push(char::from(digits[usize::from(byte >> 4)]));
+            self.text.push(char::from(digits[usize::from(byte & 15)]));
         }
+
         Ok(())
     }
 
@@ -107,6 +113,7 @@ impl Output<'_> {
                 value.type_name()
             ),
         };
+
         self.push(&text)
     }
 
@@ -120,10 +127,12 @@ impl Output<'_> {
     fn list(&mut self, list: &List<'_>) -> Result<()> {
         self.push("[")?;
         for index in 0..list.len() {
-            self.push(if index == 0 { "" } else { ", " })?;
+            let separator = if index == 0 { "" } else { ", " };
+            self.push(separator)?;
             let item = list.get(index, self.meter)?;
             self.item(&item)?;
         }
+
         self.push("]")
     }
 
@@ -138,10 +147,12 @@ impl Output<'_> {
 
         self.push("{")?;
         for (index, (text, key)) in keys.iter().enumerate() {
-            self.push(&format!("{}{text}:", if index == 0 { "" } else { ", " }))?;
+            let separator = if index == 0 { "" } else { ", " };
+            self.push(&format!("{separator}{text}:"))?;
             let value = map.entry(key, self.meter)?.unwrap_or(Value::Null);
             self.item(&value)?;
         }
+
         self.push("}")
     }
 }
@@ -158,14 +169,15 @@ fn integer(verb: char, is_negative: bool, magnitude: u64) -> String {
 }
 
 fn decimal(verb: char, precision: usize, value: f64) -> String {
-    let sign = if value < 0.0 { "-" } else { "" };
-    if !value.is_finite() {
-        return if value.is_nan() {
-            "NaN".into()
-        } else {
-            format!("{sign}∞")
-        };
+    if value.is_nan() {
+        return "NaN".into();
     }
+
+    let sign = if value < 0.0 { "-" } else { "" };
+    if value.is_infinite() {
+        return format!("{sign}∞");
+    }
+
     if verb == 'e' {
         // cel-go passes the precision as the width.
         let plain = format!("{:.6e}", value.abs());
@@ -185,5 +197,6 @@ fn decimal(verb: char, precision: usize, value: f64) -> String {
         position -= 3;
         text.insert(position, ',');
     }
+
     format!("{sign}{text}")
 }

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use crate::budget::{Meter, regex_cost};
 use crate::error::{EvalError, Result, fail};
 use crate::functions::{Declaration, Function as F};
-use crate::scalar::{Format, Quantity, Semver, Url};
+use crate::scalar::{Format, Quantity, ScalarError, Semver, Url};
 use crate::value::{Extension, List, Map, Value};
 
 pub(super) fn url<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) -> Result<Value<'a>> {
@@ -41,6 +41,7 @@ fn query<'a>(url: &Url, meter: &mut Meter) -> Result<Value<'a>> {
     for (name, values) in parameters {
         map.insert(name.into(), List::value(values)?, meter)?;
     }
+
     Ok(Value::Map(map))
 }
 
@@ -76,12 +77,13 @@ pub(super) fn measure<'a>(function: F, arguments: &[Value<'a>], meter: &mut Mete
             comparison(function, left.compare(right))
         }
         (Some(Extension::Semver(version)), _, None) => {
-            let index = [F::Major, F::Minor, F::Patch]
-                .iter()
-                .position(|part| *part == function);
-            index
-                .map(|index| Value::Int(version.numbers[index] as i64))
-                .ok_or_else(EvalError::no_overload)
+            let [major, minor, patch] = version.numbers;
+            match function {
+                F::Major => Ok(Value::Int(major as i64)),
+                F::Minor => Ok(Value::Int(minor as i64)),
+                F::Patch => Ok(Value::Int(patch as i64)),
+                _ => Err(EvalError::no_overload()),
+            }
         }
         _ => Err(EvalError::no_overload()),
     }
@@ -91,19 +93,20 @@ fn parse_measure<'a>(function: F, text: &str, rest: &[Value<'a>], meter: &mut Me
     let parsed = match (function, rest) {
         (F::ToQuantity | F::IsQuantity, []) => Quantity::parse(text)
             .map(Extension::Quantity)
-            .map_err(String::from),
+            .map_err(ScalarError::from),
         (F::ToSemver | F::IsSemver, [] | [Value::Bool(false)]) => Semver::parse(text).map(Extension::Semver),
         (F::ToSemver | F::IsSemver, [Value::Bool(true)]) => {
             Semver::parse_normalized(text).map(Extension::Semver)
         }
         _ => return Err(EvalError::no_overload()),
     };
+
     // An exponent makes a quantity much longer than its text.
     meter.work(parsed.as_ref().map_or(0, Extension::bytes))?;
 
     match function {
         F::IsQuantity | F::IsSemver => Ok(parsed.is_ok().into()),
-        _ => parsed.map(Value::from).map_err(EvalError::new),
+        _ => Ok(parsed?.into()),
     }
 }
 
@@ -112,9 +115,10 @@ fn is_arithmetic(function: F) -> bool {
 }
 
 fn quantities<'a>(function: F, left: &Quantity, right: &Quantity) -> Result<Value<'a>> {
-    match is_arithmetic(function) {
-        true => Ok(Extension::Quantity(left.plus(right, function == F::SubtractQuantity)).into()),
-        false => comparison(function, left.compare(right)),
+    if is_arithmetic(function) {
+        Ok(Extension::Quantity(left.plus(right, function == F::SubtractQuantity)).into())
+    } else {
+        comparison(function, left.compare(right))
     }
 }
 
@@ -132,19 +136,24 @@ pub(super) fn format<'a>(
     arguments: &[Value<'a>],
     meter: &mut Meter,
 ) -> Result<Value<'a>> {
-    let named = |name: &str| Format::named(name).map(|format| Value::from(Extension::Format(format)));
     match (arguments, arguments.first().and_then(Value::extension)) {
-        ([], _) => named(declaration.name.trim_start_matches("format.")).ok_or_else(EvalError::no_overload),
-        ([Value::String(name)], _) => Ok(Value::optional(named(name))),
+        ([], _) => {
+            named_format(declaration.name.trim_start_matches("format.")).ok_or_else(EvalError::no_overload)
+        }
+        ([Value::String(name)], _) => Ok(Value::optional(named_format(name))),
         ([_, value @ Value::String(text)], Some(Extension::Format(format))) => {
             meter.cost(regex_cost(value.size(), format.pattern_size()))?;
             let problems: Vec<_> = format.validate(text).into_iter().map(Value::from).collect();
-            Ok(Value::optional(if problems.is_empty() {
-                None
-            } else {
-                Some(List::value(problems)?)
-            }))
+            if problems.is_empty() {
+                return Ok(Value::optional(None));
+            }
+
+            Ok(Value::optional(Some(List::value(problems)?)))
         }
         _ => Err(EvalError::no_overload()),
     }
+}
+
+fn named_format<'a>(name: &str) -> Option<Value<'a>> {
+    Format::named(name).map(|format| Extension::Format(format).into())
 }

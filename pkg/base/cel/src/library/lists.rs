@@ -31,13 +31,9 @@ pub(super) fn call<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) 
         (F::Slice, [Value::Int(start), Value::Int(end)]) => slice(list, *start, *end, meter),
         (F::Flatten, [Value::Int(..0)]) => fail!("level must be non-negative"),
         (F::Flatten, [] | [Value::Int(_)]) => {
+            let depth = if let [Value::Int(depth)] = rest { *depth } else { 1 };
             let mut items = Vec::new();
-            flatten(
-                list,
-                if let [Value::Int(depth)] = rest { *depth } else { 1 },
-                &mut items,
-                meter,
-            )?;
+            flatten(list, depth, &mut items, meter)?;
             List::value(items)
         }
         (F::Sort, []) => sort(list, list, meter),
@@ -53,6 +49,7 @@ pub(super) fn call<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) 
                     distinct.push(item, meter)?;
                 }
             }
+
             Ok(Value::List(distinct))
         }
         (F::SetContains, [Value::List(other)]) => Ok((!has_item(other, list, false, meter)?).into()),
@@ -81,6 +78,7 @@ fn has_item<'a>(list: &List<'a>, other: &List<'a>, is_in_other: bool, meter: &mu
             return Ok(true);
         }
     }
+
     Ok(false)
 }
 
@@ -91,6 +89,7 @@ fn index_of<'a>(list: &List<'a>, item: &Value<'a>, is_last: bool, meter: &mut Me
             return Ok(Value::Int(index as i64));
         }
     }
+
     Ok(Value::Int(-1))
 }
 
@@ -101,10 +100,16 @@ fn join<'a>(list: &List<'a>, separator: &str, meter: &mut Meter) -> Result<Value
         let Some(text) = item.as_str() else {
             fail!("join: invalid input: {item:?}")
         };
+
         meter.work(2 * (text.len() + separator.len()))?;
-        joined.extend([if index == 0 { "" } else { separator }, text]);
+        if index > 0 {
+            joined.push_str(separator);
+        }
+        joined.push_str(text);
     }
+
     meter.cost(scaled(joined.chars().count() as u64, 0.2))?;
+
     Ok(joined.into())
 }
 
@@ -112,39 +117,38 @@ fn reduce<'a>(function: F, list: &List<'a>, meter: &mut Meter) -> Result<Value<'
     if list.is_empty() {
         return match function {
             F::IsSorted => Ok(true.into()),
-            _ => fail!(
-                "{} called on empty list",
-                if function == F::Min { "min" } else { "max" }
-            ),
+            F::Min => fail!("min called on empty list"),
+            _ => fail!("max called on empty list"),
         };
     }
 
     let mut result = list.get(0, meter)?;
-    if function == F::Sum
-        && !matches!(
-            result,
-            Value::Int(_) | Value::Uint(_) | Value::Double(_) | Value::Duration(_)
-        )
-    {
+    let is_summable = matches!(
+        result,
+        Value::Int(_) | Value::Uint(_) | Value::Double(_) | Value::Duration(_)
+    );
+    if function == F::Sum && !is_summable {
         return Err(EvalError::no_overload());
     }
+
     for index in 1..list.len() {
         let item = list.get(index, meter)?;
         if function == F::Sum {
             result = arithmetic(F::Add, &result, &item)?;
             continue;
         }
+
         match (function, order(&result, &item, meter)?) {
             (F::IsSorted, Ordering::Greater) => return Ok(false.into()),
             (F::IsSorted, _) | (F::Min, Ordering::Greater) | (F::Max, Ordering::Less) => result = item,
             _ => {}
         }
     }
-    Ok(if function == F::IsSorted {
-        true.into()
-    } else {
-        result
-    })
+
+    match function {
+        F::IsSorted => Ok(true.into()),
+        _ => Ok(result),
+    }
 }
 
 fn slice<'a>(list: &List<'a>, start: i64, end: i64, meter: &mut Meter) -> Result<Value<'a>> {
@@ -158,11 +162,11 @@ fn slice<'a>(list: &List<'a>, start: i64, end: i64, meter: &mut Meter) -> Result
 
     meter.cost((end - start) as u64)?;
     meter.items((end - start) as usize)?;
-    List::value(
-        (start..end)
-            .map(|index| list.get(index as usize, meter))
-            .collect::<Result<_>>()?,
-    )
+
+    let items = (start..end)
+        .map(|index| list.get(index as usize, meter))
+        .collect::<Result<_>>()?;
+    List::value(items)
 }
 
 fn flatten<'a>(list: &List<'a>, depth: i64, items: &mut Vec<Value<'a>>, meter: &mut Meter) -> Result<()> {
@@ -172,6 +176,7 @@ fn flatten<'a>(list: &List<'a>, depth: i64, items: &mut Vec<Value<'a>>, meter: &
             other => items.push(other),
         }
     }
+
     Ok(())
 }
 
@@ -185,18 +190,18 @@ fn sort<'a>(list: &List<'a>, keys: &List<'a>, meter: &mut Meter) -> Result<Value
         if key.type_name() != pairs[0].0.type_name() {
             fail!("list elements must have the same type");
         }
-        if let Err(error) = order(key, key, meter) {
-            return Err(if error.is_fatal() {
-                error
-            } else {
-                EvalError::new("list elements must be comparable")
-            });
+        match order(key, key, meter) {
+            Ok(_) => {}
+            Err(error) if error.is_fatal() => return Err(error),
+            Err(_) => fail!("list elements must be comparable"),
         }
     }
 
     // The sort may panic unless the order is total, so the comparisons must not run out of budget.
-    let compare = |left, right| order(left, right, &mut Meter::new(u64::MAX)).unwrap_or(Ordering::Equal);
     let mut sorted: Vec<_> = pairs.iter().collect();
-    sorted.compact_sort_by(|left, right| compare(&left.0, &right.0));
+    sorted.compact_sort_by(|left, right| {
+        order(&left.0, &right.0, &mut Meter::new(u64::MAX)).unwrap_or(Ordering::Equal)
+    });
+
     List::value(sorted.into_iter().map(|(_, item)| item.clone()).collect())
 }

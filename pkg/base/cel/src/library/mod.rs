@@ -46,6 +46,7 @@ pub(crate) fn convert_constant<'a>(call: &Call, value: Value<'a>) -> Result<Valu
 fn apply<'a>(call: &Call, arguments: &[Value<'a>], context: &mut Context) -> Result<Value<'a>> {
     let function = call.declaration.function;
     let meter = &mut context.meter;
+
     match (call.declaration.library, arguments) {
         (Library::Operator, _) => operators::call(function, arguments, meter),
         (Library::Conversion, _) => conversions::convert(function, &arguments[0]),

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 
 use crate::error::{EvalError, Result, fail};
 use crate::functions::Function as F;
-use crate::scalar::quote;
+use crate::scalar::{ScalarError, quote};
 use crate::value::{Extension, Value};
 
 pub(super) fn call<'a>(function: F, arguments: &[Value<'a>]) -> Result<Value<'a>> {
@@ -23,29 +23,35 @@ pub(super) fn call<'a>(function: F, arguments: &[Value<'a>]) -> Result<Value<'a>
 }
 
 fn of_address<'a>(function: F, address: IpAddr) -> Result<Value<'a>> {
-    let (is_link_local, is_link_local_multicast, is_broadcast) = match address {
-        IpAddr::V4(v4) => (
-            v4.is_link_local(),
-            v4.octets()[..3] == [224, 0, 0],
-            v4.is_broadcast(),
-        ),
-        IpAddr::V6(v6) => (
-            v6.is_unicast_link_local(),
-            v6.segments()[0] & 0xff0f == 0xff02,
-            false,
-        ),
-    };
-    let is_special = address.is_unspecified() || address.is_loopback() || address.is_multicast();
-
     Ok(match function {
         F::IpFamily => Value::Int(if address.is_ipv4() { 4 } else { 6 }),
         F::IsUnspecified => address.is_unspecified().into(),
         F::IsLoopback => address.is_loopback().into(),
-        F::IsLinkLocalMulticast => is_link_local_multicast.into(),
-        F::IsLinkLocalUnicast => is_link_local.into(),
-        F::IsGlobalUnicast => (!(is_special || is_link_local || is_broadcast)).into(),
+        F::IsLinkLocalMulticast => is_link_local_multicast(address).into(),
+        F::IsLinkLocalUnicast => is_link_local_unicast(address).into(),
+        F::IsGlobalUnicast => is_global_unicast(address).into(),
         _ => return Err(EvalError::no_overload()),
     })
+}
+
+fn is_link_local_multicast(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(v4) => v4.octets()[..3] == [224, 0, 0],
+        IpAddr::V6(v6) => v6.segments()[0] & 0xff0f == 0xff02,
+    }
+}
+
+fn is_link_local_unicast(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(v4) => v4.is_link_local(),
+        IpAddr::V6(v6) => v6.is_unicast_link_local(),
+    }
+}
+
+fn is_global_unicast(address: IpAddr) -> bool {
+    let is_broadcast = matches!(address, IpAddr::V4(v4) if v4.is_broadcast());
+    let is_special = address.is_unspecified() || address.is_loopback() || address.is_multicast();
+    !(is_special || is_broadcast || is_link_local_unicast(address))
 }
 
 fn of_network<'a>(function: F, network: IpNet, argument: Option<&Value<'a>>) -> Result<Value<'a>> {
@@ -83,6 +89,7 @@ fn address_error(text: &str) -> String {
         Some('%') => "missing IPv6 address".to_owned(),
         _ => "unable to parse IP".to_owned(),
     };
+
     format!("ParseAddr({}): {problem}", quote(text))
 }
 
@@ -110,34 +117,34 @@ fn ipv4_problem(text: &str) -> String {
             field = None;
         }
     }
+
     "IPv4 address too short".to_owned()
 }
 
 fn parse_cidr(text: &str) -> Result<IpNet> {
     const PREFIX: &str = "network address parse error during conversion from string";
 
-    let problem = match text.rsplit_once('/') {
-        None => "no '/'".to_owned(),
-        Some((address, bits)) => match (address.parse(), bits.parse::<u32>()) {
-            (Err(_), _) => address_error(address),
-            (Ok(address), Ok(length)) if length.to_string() == bits => {
-                match IpNet::new(address, length.try_into().unwrap_or(u8::MAX)) {
-                    Ok(network) => {
-                        return match unmapped(address, text) {
-                            Ok(_) => Ok(network),
-                            Err(error) => fail!("{PREFIX}: {error}"),
-                        };
-                    }
-                    Err(_) => "prefix length out of range".to_owned(),
-                }
-            }
-            _ => format!("bad bits after slash: {}", quote(bits)),
-        },
+    let network = match parse_prefix(text) {
+        Ok(network) => network,
+        Err(error) => fail!("{PREFIX}: {PREFIX}: netip.ParsePrefix({}): {error}", quote(text)),
     };
-    fail!(
-        "{PREFIX}: {PREFIX}: netip.ParsePrefix({}): {problem}",
-        quote(text)
-    )
+
+    match unmapped(network.addr(), text) {
+        Ok(_) => Ok(network),
+        Err(error) => fail!("{PREFIX}: {error}"),
+    }
+}
+
+/// Like Go's `netip.ParsePrefix`.
+fn parse_prefix(text: &str) -> Result<IpNet, ScalarError> {
+    let (address, bits) = text.rsplit_once('/').ok_or("no '/'")?;
+    let address: IpAddr = address.parse().map_err(|_| address_error(address))?;
+    let length = match bits.parse::<u32>() {
+        Ok(length) if length.to_string() == bits => length.try_into().unwrap_or(u8::MAX),
+        _ => return Err(format!("bad bits after slash: {}", quote(bits)).into()),
+    };
+
+    IpNet::new(address, length).map_err(|_| "prefix length out of range".into())
 }
 
 fn unmapped(address: IpAddr, text: &str) -> Result<IpAddr> {

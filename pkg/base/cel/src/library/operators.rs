@@ -1,6 +1,7 @@
 //! Operators, and `size`.
 
 use super::access;
+use super::conversions::overflow;
 use crate::budget::Meter;
 use crate::error::{EvalError, Result, fail};
 use crate::functions::Function as F;
@@ -40,6 +41,7 @@ pub(super) fn contains<'a>(list: &List<'a>, item: &Value<'a>, meter: &mut Meter)
             return Ok(true);
         }
     }
+
     Ok(false)
 }
 
@@ -64,46 +66,35 @@ pub(super) fn arithmetic<'a>(function: F, left: &Value<'a>, right: &Value<'a>) -
     let sign = if function == F::Subtract { -1 } else { 1 };
     let (result, overflowing) = match (left, function, right) {
         (Int(i64::MIN), F::Remainder, Int(-1)) => (None, "integer"),
-        (Int(left), _, Int(right)) => (
-            integers(function, (*left).into(), (*right).into())?
-                .try_into()
-                .ok()
-                .map(Int),
-            "integer",
-        ),
-        (Uint(left), _, Uint(right)) => (
-            integers(function, (*left).into(), (*right).into())?
-                .try_into()
-                .ok()
-                .map(Uint),
-            "unsigned integer",
-        ),
+        (Int(left), _, Int(right)) => {
+            let result = integers(function, (*left).into(), (*right).into())?;
+            (i64::try_from(result).ok().map(Int), "integer")
+        }
+        (Uint(left), _, Uint(right)) => {
+            let result = integers(function, (*left).into(), (*right).into())?;
+            (u64::try_from(result).ok().map(Uint), "unsigned integer")
+        }
         (Double(left), F::Add, Double(right)) => return Ok(Double(left + right)),
         (Double(left), F::Subtract, Double(right)) => return Ok(Double(left - right)),
         (Double(left), F::Multiply, Double(right)) => return Ok(Double(left * right)),
         (Double(left), F::Divide, Double(right)) => return Ok(Double(left / right)),
-        (Duration(left), F::Add | F::Subtract, Duration(right)) => (
-            integers(function, (*left).into(), (*right).into())?
-                .try_into()
-                .ok()
-                .map(Duration),
-            "integer",
-        ),
+        (Duration(left), F::Add | F::Subtract, Duration(right)) => {
+            let result = integers(function, (*left).into(), (*right).into())?;
+            (i64::try_from(result).ok().map(Duration), "integer")
+        }
         (Timestamp(time), F::Add | F::Subtract, Duration(duration))
         | (Duration(duration), F::Add, Timestamp(time)) => (
             time.plus(sign * i128::from(*duration)).map(Timestamp),
             "timestamp",
         ),
-        (Timestamp(left), F::Subtract, Timestamp(right)) => (
-            (left.nanoseconds() - right.nanoseconds())
-                .try_into()
-                .ok()
-                .map(Duration),
-            "integer",
-        ),
+        (Timestamp(left), F::Subtract, Timestamp(right)) => {
+            let difference = left.nanoseconds() - right.nanoseconds();
+            (i64::try_from(difference).ok().map(Duration), "integer")
+        }
         _ => return Err(EvalError::no_overload()),
     };
-    result.ok_or_else(|| EvalError::new(format!("{overflowing} overflow")))
+
+    result.ok_or_else(|| overflow(overflowing))
 }
 
 fn integers(function: F, left: i128, right: i128) -> Result<i128> {

@@ -6,6 +6,7 @@ use super::context::Context;
 use crate::budget::Meter;
 use crate::error::{EvalError, Result, fail};
 use crate::functions::Function as F;
+use crate::scalar::escape_letter;
 use crate::syntax::Call;
 use crate::value::{List, Value};
 
@@ -20,7 +21,7 @@ pub(super) fn call<'a>(
     if !matches!(function, F::Contains | F::StartsWith | F::EndsWith) {
         meter.work(text.len())?;
     }
-    let limit = |count: &i64| usize::try_from(*count).unwrap_or(usize::MAX);
+
     Ok(match (function, arguments) {
         (F::Contains, [Str(part)]) => text.contains(&**part).into(),
         (F::StartsWith, [Str(part)]) => text.starts_with(&**part).into(),
@@ -45,9 +46,11 @@ pub(super) fn call<'a>(
             .to_owned()
             .into(),
         (F::Replace, [Str(old), Str(new)]) => replace(text, old, new, usize::MAX, meter)?,
-        (F::Replace, [Str(old), Str(new), Int(count)]) => replace(text, old, new, limit(count), meter)?,
+        (F::Replace, [Str(old), Str(new), Int(count)]) => {
+            replace(text, old, new, count_limit(*count), meter)?
+        }
         (F::Split, [Str(separator)]) => split(text, separator, usize::MAX, meter)?,
-        (F::Split, [Str(separator), Int(count)]) => split(text, separator, limit(count), meter)?,
+        (F::Split, [Str(separator), Int(count)]) => split(text, separator, count_limit(*count), meter)?,
         (F::Quote, []) => {
             meter.allocate(text.len())?;
             quote(text).into()
@@ -60,12 +63,18 @@ pub(super) fn call<'a>(
     })
 }
 
+/// A negative count means no limit.
+fn count_limit(count: i64) -> usize {
+    usize::try_from(count).unwrap_or(usize::MAX)
+}
+
 /// The byte at which a code point begins. The index after the last one is valid.
 fn position(text: &str, index: i64) -> Result<usize> {
     let mut positions = text
         .char_indices()
         .map(|(position, _)| position)
         .chain([text.len()]);
+
     match usize::try_from(index).ok().and_then(|index| positions.nth(index)) {
         Some(position) => Ok(position),
         None => fail!("index out of range: {index}"),
@@ -85,9 +94,11 @@ fn index_of(function: F, text: &str, part: &str, start: Option<i64>) -> Result<i
         }
         (_, Some(start)) => {
             position(text, start)?;
-            text[..position(text, length.min(start + part.chars().count() as i64))?].rfind(part)
+            let end = length.min(start + part.chars().count() as i64);
+            text[..position(text, end)?].rfind(part)
         }
     };
+
     Ok(found.map_or(-1, |found| text[..found].chars().count() as i64))
 }
 
@@ -115,6 +126,7 @@ fn split<'a>(text: &str, separator: &str, limit: usize, meter: &mut Meter) -> Re
         };
         push_copy(&mut parts, &text[start..end], meter)?;
     }
+
     List::value(parts)
 }
 
@@ -128,11 +140,12 @@ fn push_copy(items: &mut Vec<Value<'_>>, text: &str, meter: &mut Meter) -> Resul
 fn quote(text: &str) -> String {
     let mut quoted = String::from('"');
     for c in text.chars() {
-        match "\x07\x08\x0c\n\r\t\x0b\\\"".find(c) {
-            Some(index) => quoted.extend(['\\', b"abfnrtv\\\""[index].into()]),
+        match escape_letter(c) {
+            Some(letter) => quoted.extend(['\\', letter]),
             None => quoted.push(c),
         }
     }
+
     quoted + "\""
 }
 
@@ -141,23 +154,22 @@ pub(super) fn search<'a>(call: &Call, arguments: &[Value<'a>], context: &mut Con
     let (text, source, limit) = match arguments {
         [Value::String(text), Value::String(source)] => (text, source, usize::MAX),
         [Value::String(text), Value::String(source), Value::Int(limit)] => {
-            (text, source, usize::try_from(*limit).unwrap_or(usize::MAX))
+            (text, source, count_limit(*limit))
         }
         _ => return Err(EvalError::no_overload()),
     };
+
     let function = call.declaration.function;
     let compiled;
     let pattern = match &call.pattern {
         Some(pattern) => pattern,
         None => {
-            compiled = context.pattern(
-                source,
-                if function == F::Matches {
-                    ""
-                } else {
-                    "Illegal regex: "
-                },
-            )?;
+            let prefix = if function == F::Matches {
+                ""
+            } else {
+                "Illegal regex: "
+            };
+            compiled = context.pattern(source, prefix)?;
             &compiled
         }
     };
@@ -189,6 +201,8 @@ fn matches<'a>(pattern: &Pattern, text: &str, limit: usize, meter: &mut Meter) -
         copied = push_copy(&mut items, &text[range], meter);
         copied.is_ok() && items.len() < limit
     });
+
     meter.searched(&steps, searched)?;
-    copied.map(|()| items)
+    copied?;
+    Ok(items)
 }

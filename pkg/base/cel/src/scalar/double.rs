@@ -8,6 +8,7 @@ pub(crate) fn parse_double(text: &str) -> Option<f64> {
         "inf" | "infinity" => f64::INFINITY,
         _ => finite(&unsigned)?,
     };
+
     Some(if text.starts_with('-') {
         -magnitude
     } else {
@@ -21,14 +22,15 @@ fn finite(text: &str) -> Option<f64> {
     }
 
     let value = match text.strip_prefix("0x") {
-        // An underscore may follow the prefix.
-        Some(digits) => hexadecimal(&without_underscores(
-            digits.strip_prefix('_').unwrap_or(digits),
-            16,
-        )?)?,
+        Some(digits) => {
+            // An underscore may follow the prefix.
+            let digits = digits.strip_prefix('_').unwrap_or(digits);
+            hexadecimal(&without_underscores(digits, 16)?)?
+        }
         None => without_underscores(text, 10)?.parse().ok()?,
     };
-    Some(value).filter(|value| value.is_finite())
+
+    if value.is_finite() { Some(value) } else { None }
 }
 
 /// Each underscore must separate two digits.
@@ -40,6 +42,7 @@ fn without_underscores(text: &str, radix: u32) -> Option<String> {
             return None;
         }
     }
+
     Some(text.replace('_', ""))
 }
 

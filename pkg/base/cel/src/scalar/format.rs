@@ -55,6 +55,7 @@ impl Format {
             "datetime" => Syntax::DateTime,
             _ => return None,
         };
+
         Some(Self {
             syntax,
             is_prefix: name.ends_with("Prefix"),
@@ -95,7 +96,12 @@ impl Format {
             ),
             Syntax::LabelValue => (63, text.is_empty() || has_name_syntax(text), LABEL_VALUE),
             Syntax::QualifiedName => return qualified_name(text),
-            Syntax::Uri => return Url::check(text).err().into_iter().collect(),
+            Syntax::Uri => {
+                return match Url::check(text) {
+                    Ok(()) => Vec::new(),
+                    Err(error) => vec![error.to_string()],
+                };
+            }
             Syntax::Uuid => (usize::MAX, is_uuid(text), "does not match the UUID format"),
             Syntax::Byte => (usize::MAX, is_base64(text), "invalid base64"),
             Syntax::Date => (usize::MAX, parse_date(text).is_some(), "invalid date"),
@@ -105,6 +111,7 @@ impl Format {
                 "invalid datetime",
             ),
         };
+
         problems(text, length_max, is_valid, message)
     }
 }
@@ -118,47 +125,54 @@ pub(crate) fn is_dns_subdomain(text: &str) -> bool {
 }
 
 fn problems(text: &str, length_max: usize, is_valid: bool, message: &str) -> Vec<String> {
-    let too_long = (text.len() > length_max).then(|| format!("must be no more than {length_max} characters"));
-    too_long
-        .into_iter()
-        .chain((!is_valid).then(|| message.to_owned()))
-        .collect()
+    let mut problems = Vec::new();
+    if text.len() > length_max {
+        problems.push(format!("must be no more than {length_max} characters"));
+    }
+    if !is_valid {
+        problems.push(message.to_owned());
+    }
+
+    problems
 }
 
 fn qualified_name(text: &str) -> Vec<String> {
-    let (prefix, name) = text
-        .split_once('/')
-        .map_or((None, text), |(prefix, name)| (Some(prefix), name));
+    let (prefix, name) = match text.split_once('/') {
+        Some((prefix, name)) => (Some(prefix), name),
+        None => (None, text),
+    };
     if name.contains('/') {
         let rest = "with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')";
         return vec![format!("a qualified name {NAME} {rest}")];
     }
 
-    let of_prefix = match prefix {
-        None => Vec::new(),
-        Some("") => vec!["must be non-empty".to_owned()],
-        Some(prefix) => problems(prefix, 253, has_subdomain_syntax(prefix), SUBDOMAIN),
-    };
-    let mut all: Vec<String> = of_prefix
-        .iter()
-        .map(|problem| format!("prefix part {problem}"))
-        .collect();
+    let mut all = Vec::new();
+    match prefix {
+        None => {}
+        Some("") => all.push("prefix part must be non-empty".to_owned()),
+        Some(prefix) => {
+            for problem in problems(prefix, 253, has_subdomain_syntax(prefix), SUBDOMAIN) {
+                all.push(format!("prefix part {problem}"));
+            }
+        }
+    }
+
     if name.is_empty() {
         all.push("name part must be non-empty".into());
     }
-    all.extend(
-        problems(name, 63, has_name_syntax(name), NAME)
-            .iter()
-            .map(|problem| format!("name part {problem}")),
-    );
+    for problem in problems(name, 63, has_name_syntax(name), NAME) {
+        all.push(format!("name part {problem}"));
+    }
+
     all
 }
 
 fn has_name_syntax(text: &str) -> bool {
-    let is_alphanumeric = |c: char| c.is_ascii_alphanumeric();
-    text.starts_with(is_alphanumeric)
-        && text.ends_with(is_alphanumeric)
-        && text.chars().all(|c| is_alphanumeric(c) || "-_.".contains(c))
+    text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.ends_with(|c: char| c.is_ascii_alphanumeric())
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
 }
 
 fn has_label_syntax(text: &str) -> bool {
@@ -181,6 +195,7 @@ fn is_uuid(text: &str) -> bool {
             _ => return false,
         }
     }
+
     rest.is_empty()
 }
 

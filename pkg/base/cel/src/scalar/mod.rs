@@ -1,6 +1,7 @@
 //! Parsing and printing the scalars of CEL and of Kubernetes' libraries, with the rules of their Go packages.
 
 mod double;
+mod error;
 mod format;
 mod quantity;
 mod semver;
@@ -9,9 +10,10 @@ mod time;
 mod url;
 
 pub(crate) use double::parse_double;
+pub(crate) use error::ScalarError;
 pub(crate) use format::{Format, is_dns_label, is_dns_subdomain};
 pub(crate) use quantity::Quantity;
 pub(crate) use semver::Semver;
-pub(crate) use text::{Piece, check_clause, decode_base64, format_double, next_piece, quote};
+pub(crate) use text::{Piece, check_clause, decode_base64, escape_letter, format_double, next_piece, quote};
 pub(crate) use time::{SECOND, Timestamp, format_duration, parse_duration, parse_schema_duration};
 pub(crate) use url::Url;

@@ -31,11 +31,8 @@ impl Quantity {
         let (whole, rest) = split_digits(unsigned);
         let (fraction, suffix) = rest.strip_prefix('.').map_or(("", rest), split_digits);
         let exponent = suffix.trim_start_matches(|c| "eEinumkKMGTP".contains(c));
-        if text.is_empty()
-            || !split_digits(exponent.strip_prefix(['-', '+']).unwrap_or(exponent))
-                .1
-                .is_empty()
-        {
+        let (_, trailing) = split_digits(exponent.strip_prefix(['-', '+']).unwrap_or(exponent));
+        if text.is_empty() || !trailing.is_empty() {
             return Err(NOT_A_QUANTITY);
         }
 
@@ -51,10 +48,13 @@ impl Quantity {
             0 => length <= 18 && scale >= -(PLACES as i64),
             _ => fraction.is_empty() && length + 3 * kibis <= 14,
         };
+
+        let compact_scale = if is_compact { Some(scale as i32) } else { None };
+
         let mut quantity = Self::new(
             text.starts_with('-'),
             &format!("{whole}{fraction}"),
-            is_compact.then_some(scale as i32),
+            compact_scale,
         );
         for _ in 0..kibis * 10 {
             quantity.digits = add(&quantity.digits, &quantity.digits, 1);
@@ -65,6 +65,7 @@ impl Quantity {
         if kibis > 0 && compare(&quantity.digits, &binary_max).is_gt() {
             quantity.digits = binary_max;
         }
+
         Ok(quantity)
     }
 
@@ -99,20 +100,21 @@ impl Quantity {
     }
 
     pub(crate) fn sign(&self) -> i64 {
-        match (self.digits.is_empty(), self.is_negative) {
-            (true, _) => 0,
-            (_, true) => -1,
-            _ => 1,
+        if self.digits.is_empty() {
+            0
+        } else if self.is_negative {
+            -1
+        } else {
+            1
         }
     }
 
     pub(crate) fn compare(&self, other: &Self) -> Ordering {
-        let magnitudes = compare(&self.digits, &other.digits);
-        self.sign().cmp(&other.sign()).then(if self.is_negative {
-            magnitudes.reverse()
-        } else {
-            magnitudes
-        })
+        match self.sign().cmp(&other.sign()) {
+            Ordering::Equal if self.is_negative => compare(&other.digits, &self.digits),
+            Ordering::Equal => compare(&self.digits, &other.digits),
+            unequal => unequal,
+        }
     }
 
     pub(crate) fn plus(&self, other: &Self, is_subtracted: bool) -> Self {
@@ -122,54 +124,61 @@ impl Quantity {
         } else {
             -1
         };
+
         let (is_negative, digits) = match compare(&self.digits, &other.digits) {
             Ordering::Less => (other_is_negative, add(&other.digits, &self.digits, direction)),
             _ => (self.is_negative, add(&self.digits, &other.digits, direction)),
         };
 
-        let scale = self
-            .scale
-            .zip(other.scale)
-            .map(|(left, right)| match (self.sign(), other.sign()) {
-                (_, 0) => left,
-                (0, _) => right,
-                _ => left.min(right),
-            });
         let mut sum = Self {
             is_negative,
             digits,
-            scale,
+            scale: None,
         };
-        sum.scale = scale.filter(|scale| {
-            sum.decimal((scale + PLACES as i32) as usize)
-                .parse::<i64>()
-                .is_ok()
-        });
+        if let Some(scale) = self.common_scale(other)
+            && sum.mantissa(scale).parse::<i64>().is_ok()
+        {
+            sum.scale = Some(scale);
+        }
+
         sum
     }
 
+    /// The scale in which Kubernetes adds two quantities, if it holds both as integers.
+    fn common_scale(&self, other: &Self) -> Option<i32> {
+        let left = self.scale?;
+        let right = other.scale?;
+
+        Some(match (self.sign(), other.sign()) {
+            (_, 0) => left,
+            (0, _) => right,
+            _ => left.min(right),
+        })
+    }
+
     pub(crate) fn as_integer(&self) -> Option<i64> {
-        self.scale.filter(|scale| *scale >= 0)?;
-        self.decimal(PLACES).parse().ok()
+        if self.scale? < 0 {
+            return None;
+        }
+        self.mantissa(0).parse().ok()
     }
 
     pub(crate) fn as_float(&self) -> f64 {
         // Kubernetes multiplies in floating point, so that 0.3 becomes 0.30000000000000004.
         let scale = self.scale.unwrap_or(-(PLACES as i32));
-        let number = |text: String| text.parse().unwrap_or(f64::NAN);
-        number(self.decimal((scale + PLACES as i32) as usize)) * number(format!("1e{scale}"))
+        let mantissa: f64 = self.mantissa(scale).parse().unwrap_or(f64::NAN);
+        let power: f64 = format!("1e{scale}").parse().unwrap_or(f64::NAN);
+        mantissa * power
     }
 
-    /// The signed digits, without the `dropped` least significant ones.
-    fn decimal(&self, dropped: usize) -> String {
+    /// The signed digits of the value divided by ten to the power of `scale`, without a fraction.
+    fn mantissa(&self, scale: i32) -> String {
+        let dropped = (scale + PLACES as i32) as usize;
         let mut text = String::from(if self.sign() < 0 { "-0" } else { "0" });
-        text.extend(
-            self.digits
-                .iter()
-                .skip(dropped)
-                .rev()
-                .map(|digit| char::from(b'0' + digit)),
-        );
+        for digit in self.digits.iter().skip(dropped).rev() {
+            text.push(char::from(b'0' + digit));
+        }
+
         text
     }
 }
@@ -180,19 +189,18 @@ fn split_digits(text: &str) -> (&str, &str) {
 
 /// The powers of 10 and of 1024.
 fn parse_suffix(suffix: &str) -> Option<(i32, usize)> {
-    if let Some(index) = ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"]
-        .iter()
-        .position(|known| *known == suffix)
-    {
+    const DECIMAL: [&str; 10] = ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"];
+    const BINARY: [&str; 6] = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
+
+    if let Some(index) = DECIMAL.iter().position(|known| *known == suffix) {
         return Some((index as i32 * 3 - 9, 0));
     }
-    if let Some(index) = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]
-        .iter()
-        .position(|known| *known == suffix)
-    {
+    if let Some(index) = BINARY.iter().position(|known| *known == suffix) {
         return Some((0, index + 1));
     }
-    Some((suffix.strip_prefix(['e', 'E'])?.parse().ok()?, 0))
+
+    let exponent = suffix.strip_prefix(['e', 'E'])?.parse().ok()?;
+    Some((exponent, 0))
 }
 
 fn compare(left: &[u8], right: &[u8]) -> Ordering {
@@ -203,16 +211,19 @@ fn compare(left: &[u8], right: &[u8]) -> Ordering {
 
 /// `left + direction * right`, which must not be negative.
 fn add(left: &[u8], right: &[u8], direction: i8) -> Vec<u8> {
-    let digit = |digits: &[u8], index: usize| digits.get(index).map_or(0, |digit| *digit as i8);
     let mut sum = Vec::new();
     let mut carry = 0;
     for index in 0..=left.len().max(right.len()) {
-        let column = digit(left, index) + direction * digit(right, index) + carry;
+        let left_digit = left.get(index).copied().unwrap_or(0) as i8;
+        let right_digit = right.get(index).copied().unwrap_or(0) as i8;
+        let column = left_digit + direction * right_digit + carry;
         sum.push(column.rem_euclid(10) as u8);
         carry = column.div_euclid(10);
     }
+
     while sum.last() == Some(&0) {
         sum.pop();
     }
+
     sum
 }

@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use super::error::ScalarError;
 use super::text::quote;
 use super::time::is_digits;
 
@@ -14,56 +15,30 @@ pub struct Semver {
 }
 
 impl Semver {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, ScalarError> {
         if text.is_empty() {
             return Err("Version string empty".into());
         }
+
         let [major, minor, rest] = text.splitn(3, '.').collect::<Vec<_>>()[..] else {
             return Err("No Major.Minor.Patch elements found".into());
         };
-        let (rest, build) = rest
-            .split_once('+')
-            .map_or((rest, None), |(rest, build)| (rest, Some(build)));
-        let (patch, prerelease) = rest
-            .split_once('-')
-            .map_or((rest, None), |(patch, pre)| (patch, Some(pre)));
+        let (rest, build) = split_suffix(rest, '+');
+        let (patch, prerelease) = split_suffix(rest, '-');
+
         let numbers = [
             number(major, "Major")?,
             number(minor, "Minor")?,
             number(patch, "Patch")?,
         ];
 
-        let is_identifier = |part: &str| {
-            part.bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-        };
-        for part in prerelease.iter().flat_map(|parts| parts.split('.')) {
-            if part.is_empty() {
-                return Err("Prerelease is empty".into());
-            } else if is_digits(part) && part.len() > 1 && part.starts_with('0') {
-                return Err(format!(
-                    "Numeric PreRelease version must not contain leading zeroes {}",
-                    quote(part)
-                ));
-            } else if is_digits(part) {
-                number(part, "Prerelease")?;
-            } else if !is_identifier(part) {
-                return Err(format!(
-                    "Invalid character(s) found in prerelease {}",
-                    quote(part)
-                ));
-            }
+        if let Some(prerelease) = prerelease {
+            check_prerelease(prerelease)?;
         }
-        for part in build.iter().flat_map(|parts| parts.split('.')) {
-            if part.is_empty() {
-                return Err("Build meta data is empty".into());
-            } else if !is_identifier(part) {
-                return Err(format!(
-                    "Invalid character(s) found in build meta data {}",
-                    quote(part)
-                ));
-            }
+        if let Some(build) = build {
+            check_build(build)?;
         }
+
         Ok(Self {
             numbers,
             prerelease: prerelease.unwrap_or_default().to_owned(),
@@ -71,7 +46,7 @@ impl Semver {
     }
 
     /// Also accepts a leading `v`, leading zeros, and a missing minor or patch number.
-    pub(crate) fn parse_normalized(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse_normalized(text: &str) -> Result<Self, ScalarError> {
         let mut parts = Vec::new();
         for part in text.strip_prefix('v').unwrap_or(text).splitn(3, '.') {
             let trimmed = part.trim_start_matches('0');
@@ -85,6 +60,7 @@ impl Semver {
         if parts.len() < 3 && parts.last().is_some_and(|last| last.contains(['+', '-'])) {
             return Err("short version cannot contain PreRelease/Build meta data".into());
         }
+
         parts.resize(3, "0".into());
         Self::parse(&parts.join("."))
     }
@@ -94,40 +70,83 @@ impl Semver {
     }
 
     pub(crate) fn compare(&self, other: &Self) -> Ordering {
-        // Numeric identifiers (`Ok`) precede the others.
-        fn identifiers(version: &Semver) -> impl Iterator<Item = Result<u64, &str>> {
-            version
-                .prerelease
-                .split('.')
-                .map(|part| part.parse().map_err(|_| part))
-        }
-        let release = |version: &Self| (version.numbers, version.prerelease.is_empty());
-        release(self)
-            .cmp(&release(other))
-            .then_with(|| identifiers(self).cmp(identifiers(other)))
+        // A release follows its prereleases.
+        self.numbers
+            .cmp(&other.numbers)
+            .then_with(|| self.prerelease.is_empty().cmp(&other.prerelease.is_empty()))
+            .then_with(|| self.identifiers().cmp(other.identifiers()))
+    }
+
+    /// The parts of the prerelease. Numeric ones are `Ok`, so that they precede the others.
+    fn identifiers(&self) -> impl Iterator<Item = Result<u64, &str>> {
+        self.prerelease
+            .split('.')
+            .map(|part| part.parse().map_err(|_| part))
     }
 }
 
-fn number(text: &str, name: &str) -> Result<u64, String> {
-    let quoted = || quote(text);
+fn split_suffix(text: &str, separator: char) -> (&str, Option<&str>) {
+    match text.split_once(separator) {
+        Some((rest, suffix)) => (rest, Some(suffix)),
+        None => (text, None),
+    }
+}
+
+fn check_prerelease(prerelease: &str) -> Result<(), ScalarError> {
+    for part in prerelease.split('.') {
+        if part.is_empty() {
+            return Err("Prerelease is empty".into());
+        }
+        if !is_identifier(part) {
+            return Err(format!("Invalid character(s) found in prerelease {}", quote(part)).into());
+        }
+
+        if is_digits(part) {
+            if part.len() > 1 && part.starts_with('0') {
+                let part = quote(part);
+                return Err(
+                    format!("Numeric PreRelease version must not contain leading zeroes {part}").into(),
+                );
+            }
+            number(part, "Prerelease")?;
+        }
+    }
+
+    Ok(())
+}
+
+fn check_build(build: &str) -> Result<(), ScalarError> {
+    for part in build.split('.') {
+        if part.is_empty() {
+            return Err("Build meta data is empty".into());
+        }
+        if !is_identifier(part) {
+            return Err(format!("Invalid character(s) found in build meta data {}", quote(part)).into());
+        }
+    }
+
+    Ok(())
+}
+
+fn is_identifier(part: &str) -> bool {
+    part.bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+}
+
+fn number(text: &str, name: &str) -> Result<u64, ScalarError> {
     if !text.is_empty() && !is_digits(text) {
-        return Err(format!(
-            "Invalid character(s) found in {} number {}",
-            name.to_ascii_lowercase(),
-            quoted()
-        ));
+        let name = name.to_ascii_lowercase();
+        return Err(format!("Invalid character(s) found in {name} number {}", quote(text)).into());
     }
     if text.len() > 1 && text.starts_with('0') {
-        return Err(format!(
-            "{name} number must not contain leading zeroes {}",
-            quoted()
-        ));
+        return Err(format!("{name} number must not contain leading zeroes {}", quote(text)).into());
     }
+
     let problem = if text.is_empty() {
         "invalid syntax"
     } else {
         "value out of range"
     };
     text.parse()
-        .map_err(|_| format!("strconv.ParseUint: parsing {}: {problem}", quoted()))
+        .map_err(|_| format!("strconv.ParseUint: parsing {}: {problem}", quote(text)).into())
 }

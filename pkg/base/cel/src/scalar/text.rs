@@ -5,11 +5,14 @@ use std::fmt::Write as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 
+use super::error::ScalarError;
+
 /// Like Go's `%g`.
 pub(crate) fn format_double(value: f64) -> String {
     if value.is_infinite() {
         return if value > 0.0 { "+Inf" } else { "-Inf" }.into();
     }
+
     let scientific = format!("{value:e}");
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
     match exponent.parse::<i32>() {
@@ -22,14 +25,30 @@ pub(crate) fn format_double(value: f64) -> String {
 pub(crate) fn quote(text: &str) -> String {
     let mut quoted = String::from('"');
     for c in text.chars() {
-        let _ = match ("\x07\x08\x0c\n\r\t\x0b\\\"".find(c), u32::from(c)) {
-            (Some(index), _) => write!(quoted, "\\{}", &"abfnrtv\\\""[index..=index]),
+        let _ = match (escape_letter(c), u32::from(c)) {
+            (Some(letter), _) => write!(quoted, "\\{letter}"),
             (_, code @ (..0x20 | 0x7f)) => write!(quoted, "\\x{code:02x}"),
             (_, code) if c.is_control() || (c.is_whitespace() && c != ' ') => write!(quoted, "\\u{code:04x}"),
             _ => quoted.write_char(c),
         };
     }
+
     quoted + "\""
+}
+
+/// What follows the backslash, if Go has a short escape sequence for the character.
+pub(crate) fn escape_letter(c: char) -> Option<char> {
+    Some(match c {
+        '\x07' => 'a',
+        '\x08' => 'b',
+        '\x0c' => 'f',
+        '\n' => 'n',
+        '\r' => 'r',
+        '\t' => 't',
+        '\x0b' => 'v',
+        '\\' | '"' => c,
+        _ => return None,
+    })
 }
 
 /// Kubernetes validates the format `byte` with the standard alphabet, and decodes it with the one for URLs.
@@ -45,12 +64,12 @@ pub(crate) enum Piece<'t> {
 }
 
 /// Consumes the first piece of a template that is not empty.
-pub(crate) fn next_piece<'t>(rest: &mut &'t str) -> Result<Piece<'t>, String> {
+pub(crate) fn next_piece<'t>(rest: &mut &'t str) -> Result<Piece<'t>, ScalarError> {
     const PREFIX: &str = "could not parse formatting clause";
 
     let Some(mut clause) = rest.strip_prefix('%') else {
-        let text;
-        (text, *rest) = rest.split_at(rest.find('%').unwrap_or(rest.len()));
+        let (text, after) = rest.split_at(rest.find('%').unwrap_or(rest.len()));
+        *rest = after;
         return Ok(Piece::Text(text));
     };
     if let Some(after) = clause.strip_prefix('%') {
@@ -60,14 +79,8 @@ pub(crate) fn next_piece<'t>(rest: &mut &'t str) -> Result<Piece<'t>, String> {
 
     let mut precision = 6;
     if let Some(after) = clause.strip_prefix('.') {
-        let problem = |detail: &str| format!("{PREFIX}: error while parsing precision: {detail}");
-        let end = after.find(|c: char| !c.is_ascii_digit());
-        let digits;
-        (digits, clause) =
-            after.split_at(end.ok_or_else(|| problem("could not find end of precision specifier"))?);
-        precision = digits
-            .parse()
-            .map_err(|_| problem("error while converting precision to integer"))?;
+        (precision, clause) = parse_precision(after)
+            .map_err(|detail| format!("{PREFIX}: error while parsing precision: {detail}"))?;
     }
 
     match clause.chars().next() {
@@ -76,12 +89,25 @@ pub(crate) fn next_piece<'t>(rest: &mut &'t str) -> Result<Piece<'t>, String> {
             *rest = &clause[1..];
             Ok(Piece::Clause(verb, precision))
         }
-        Some(other) => Err(format!("{PREFIX}: unrecognized formatting clause \"{other}\"")),
+        Some(other) => Err(format!("{PREFIX}: unrecognized formatting clause \"{other}\"").into()),
     }
 }
 
+/// Also returns the text after the digits.
+fn parse_precision(text: &str) -> Result<(usize, &str), &'static str> {
+    let end = text
+        .find(|c: char| !c.is_ascii_digit())
+        .ok_or("could not find end of precision specifier")?;
+    let (digits, rest) = text.split_at(end);
+    let precision = digits
+        .parse()
+        .map_err(|_| "error while converting precision to integer")?;
+
+    Ok((precision, rest))
+}
+
 /// Checks that a verb applies to the type with this run-time name.
-pub(crate) fn check_clause(verb: char, type_name: &str) -> Result<(), String> {
+pub(crate) fn check_clause(verb: char, type_name: &str) -> Result<(), ScalarError> {
     let (accepted, rule) = match verb {
         'd' => ("int uint", "decimal clause can only be used on integers"),
         'o' => ("int uint", "octal clause can only be used on integers"),
@@ -102,8 +128,9 @@ pub(crate) fn check_clause(verb: char, type_name: &str) -> Result<(), String> {
              and timestamps",
         ),
     };
-    match accepted.split(' ').any(|name| name == type_name) {
-        true => Ok(()),
-        false => Err(format!("error during formatting: {rule}, was given {type_name}")),
+
+    if !accepted.split(' ').any(|name| name == type_name) {
+        return Err(format!("error during formatting: {rule}, was given {type_name}").into());
     }
+    Ok(())
 }

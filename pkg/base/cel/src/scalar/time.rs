@@ -3,7 +3,7 @@
 use std::fmt;
 
 use jiff::SignedDuration;
-use jiff::civil::{Date, DateTime};
+use jiff::civil::{Date, DateTime, Time};
 
 /// In nanoseconds.
 pub(crate) const SECOND: i64 = 1_000_000_000;
@@ -21,7 +21,11 @@ pub struct Timestamp {
 
 impl Timestamp {
     pub(crate) fn from_seconds(seconds: i64) -> Option<Self> {
-        SECONDS.contains(&seconds).then_some(Self {
+        if !SECONDS.contains(&seconds) {
+            return None;
+        }
+
+        Some(Self {
             seconds,
             subsecond: 0,
             offset_seconds: 0,
@@ -33,8 +37,8 @@ impl Timestamp {
         let (date, time) = text.split_once('T')?;
         let (clock, rest) = time.split_at_checked(8)?;
         let [hour, minute, second] = numbers(clock, ':', [2, 2, 2])?;
-        let local = parse_date(date)?
-            .to_datetime(jiff::civil::Time::new(hour as i8, minute as i8, second as i8, 0).ok()?);
+        let clock = Time::new(hour as i8, minute as i8, second as i8, 0).ok()?;
+        let local = parse_date(date)?.to_datetime(clock);
 
         let (fraction, zone) = rest.split_at(rest.find(['Z', '+', '-'])?);
         let subsecond = match fraction.strip_prefix(['.', ',']) {
@@ -42,14 +46,7 @@ impl Timestamp {
             None if fraction.is_empty() => 0,
             _ => return None,
         };
-        let offset_seconds = match zone.split_at(1) {
-            ("Z", "") => 0,
-            ("Z", _) => return None,
-            (sign, offset) => {
-                let [hours, minutes] = numbers(offset, ':', [2, 2]).filter(|[h, m]| *h <= 24 && *m <= 60)?;
-                (hours * 3600 + minutes * 60) * if sign == "-" { -1 } else { 1 }
-            }
-        };
+        let offset_seconds = parse_offset(zone)?;
 
         let instant = Self::from_seconds(local.duration_since(EPOCH).as_secs() - i64::from(offset_seconds))?;
         Some(Self {
@@ -97,18 +94,31 @@ impl Timestamp {
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.civil(self.offset_seconds.into()))?;
-        let minutes = self.offset_seconds.abs() / 60;
-        match self.offset_seconds {
-            0 => f.write_str("Z"),
-            offset => write!(
-                f,
-                "{}{:02}:{:02}",
-                if offset < 0 { '-' } else { '+' },
-                minutes / 60,
-                minutes % 60
-            ),
+        if self.offset_seconds == 0 {
+            return f.write_str("Z");
         }
+
+        let sign = if self.offset_seconds < 0 { '-' } else { '+' };
+        let minutes = self.offset_seconds.abs() / 60;
+        write!(f, "{sign}{:02}:{:02}", minutes / 60, minutes % 60)
     }
+}
+
+/// `Z`, or an offset such as `-08:00`. The result is in seconds.
+fn parse_offset(zone: &str) -> Option<i32> {
+    let (sign, offset) = match zone.split_at(1) {
+        ("Z", "") => return Some(0),
+        ("+", offset) => (1, offset),
+        ("-", offset) => (-1, offset),
+        _ => return None,
+    };
+
+    let [hours, minutes] = numbers(offset, ':', [2, 2])?;
+    if hours > 24 || minutes > 60 {
+        return None;
+    }
+
+    Some(sign * (hours * 3600 + minutes * 60))
 }
 
 pub(super) fn parse_date(text: &str) -> Option<Date> {
@@ -125,12 +135,13 @@ fn numbers<const N: usize>(text: &str, separator: char, widths: [usize; N]) -> O
     let mut parts = text.splitn(N, separator);
     let mut numbers = [0; N];
     for (number, width) in numbers.iter_mut().zip(widths) {
-        *number = parts
-            .next()
-            .filter(|part| part.len() == width && is_digits(part))?
-            .parse()
-            .ok()?;
+        let part = parts.next()?;
+        if part.len() != width || !is_digits(part) {
+            return None;
+        }
+        *number = part.parse().ok()?;
     }
+
     Some(numbers)
 }
 
@@ -141,7 +152,6 @@ pub(crate) fn parse_duration(text: &str) -> Option<i64> {
         return Some(0);
     }
 
-    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let mut total: i128 = 0;
     loop {
         let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
@@ -161,16 +171,21 @@ pub(crate) fn parse_duration(text: &str) -> Option<i64> {
         if !is_digits(&format!("{whole}{fraction}")) {
             return None;
         }
+
         let whole: u64 = format!("0{whole}").parse().ok()?;
         let fraction: u64 = format!("{fraction:0<18.18}").parse().ok()?;
         total =
             total.checked_add(i128::from(whole) * unit + i128::from(fraction) * unit / 10_i128.pow(18))?;
+
         if rest.is_empty() {
-            return (if text.starts_with('-') { -total } else { total })
-                .try_into()
-                .ok();
+            let signed = if text.starts_with('-') { -total } else { total };
+            return signed.try_into().ok();
         }
     }
+}
+
+fn is_numeric(c: char) -> bool {
+    c.is_ascii_digit() || c == '.'
 }
 
 /// The format `duration` of a schema, which also allows `3 days` and `1w`.
@@ -186,6 +201,7 @@ pub(crate) fn parse_schema_duration(text: &str) -> Option<i64> {
         ("d", "day", 86_400 * SECOND),
         ("w wk", "week", 604_800 * SECOND),
     ];
+
     if let Some(nanoseconds) = parse_duration(text) {
         return Some(nanoseconds);
     }
@@ -205,6 +221,7 @@ pub(crate) fn parse_schema_duration(text: &str) -> Option<i64> {
             }
         }
     }
+
     total
 }
 

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use super::error::ScalarError;
 use super::text::quote;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,60 +20,57 @@ pub struct Url {
 
 impl Url {
     /// An absolute URL or an absolute path.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, ScalarError> {
         Self::check(text)?;
+
         let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
-        let url = unescape(fragment).and_then(|_| Self::parse_parts(rest, false));
-        Ok(Self {
-            fragment: fragment.into(),
-            ..url.map_err(|problem| format!("parse {}: {problem}", quote(text)))?
-        })
+        unescape(fragment).map_err(|error| parse_error(text, &error))?;
+        let mut url = Self::parse_parts(rest, false).map_err(|error| parse_error(text, &error))?;
+        url.fragment = fragment.into();
+
+        Ok(url)
     }
 
     /// Like `ParseRequestURI`, for which `#` is an ordinary character.
-    pub(crate) fn check(text: &str) -> Result<(), String> {
-        Self::parse_parts(text, true)
-            .map(drop)
-            .map_err(|problem| format!("parse {}: {problem}", quote(text)))
+    pub(crate) fn check(text: &str) -> Result<(), ScalarError> {
+        match Self::parse_parts(text, true) {
+            Ok(_) => Ok(()),
+            Err(error) => Err(parse_error(text, &error)),
+        }
     }
 
-    fn parse_parts(text: &str, is_request: bool) -> Result<Self, String> {
+    fn parse_parts(text: &str, is_request: bool) -> Result<Self, ScalarError> {
         if text.bytes().any(|byte| byte.is_ascii_control()) {
             return Err("net/url: invalid control character in URL".into());
         }
-        match text {
-            "" => return Err("empty url".into()),
-            "*" => {
-                return Ok(Self {
-                    path: text.into(),
-                    ..Self::default()
-                });
-            }
-            _ if text.starts_with(':') => return Err("missing protocol scheme".into()),
-            _ => {}
+        if text.is_empty() {
+            return Err("empty url".into());
+        }
+        if text == "*" {
+            return Ok(Self {
+                path: text.into(),
+                ..Self::default()
+            });
         }
 
-        let is_scheme = |scheme: &str| {
-            scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-                && scheme.bytes().all(|byte| is_among(byte, "+-."))
+        let (scheme, rest) = match text.split_once(':') {
+            Some(("", _)) => return Err("missing protocol scheme".into()),
+            Some((scheme, rest)) if is_scheme(scheme) => (scheme, rest),
+            _ => ("", text),
         };
-        let (scheme, rest) = text
-            .split_once(':')
-            .filter(|(scheme, _)| is_scheme(scheme))
-            .unwrap_or(("", text));
         let (mut path, query) = rest.split_once('?').unwrap_or((rest, ""));
         let mut url = Self {
             scheme: scheme.to_ascii_lowercase(),
             query: query.into(),
             ..Self::default()
         };
+
         if !path.starts_with('/') {
+            if scheme.is_empty() {
+                return Err("invalid URI for request".into());
+            }
             url.opaque = path.into();
-            return if scheme.is_empty() {
-                Err("invalid URI for request".into())
-            } else {
-                Ok(url)
-            };
+            return Ok(url);
         }
 
         if let Some(rest) = path.strip_prefix("//")
@@ -87,6 +85,7 @@ impl Url {
             }
             url.user = lossy(&unescape(user)?);
         }
+
         unescape(path)?;
         url.path = path.into();
         Ok(url)
@@ -106,17 +105,13 @@ impl Url {
     }
 
     pub(crate) fn hostname_and_port(&self) -> (&str, &str) {
-        let split = self
-            .host
-            .rsplit_once(':')
-            .filter(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()));
-        let (name, port) = split.unwrap_or((&self.host, ""));
-        (
-            name.strip_prefix('[')
-                .and_then(|name| name.strip_suffix(']'))
-                .unwrap_or(name),
-            port,
-        )
+        let (name, port) = match self.host.rsplit_once(':') {
+            Some((name, port)) if is_port(port) => (name, port),
+            _ => (self.host.as_str(), ""),
+        };
+
+        let unbracketed = name.strip_prefix('[').and_then(|name| name.strip_suffix(']'));
+        (unbracketed.unwrap_or(name), port)
     }
 
     pub(crate) fn escaped_path(&self) -> String {
@@ -127,67 +122,79 @@ impl Url {
         {
             return self.path.clone();
         }
+
         let mut escaped = String::new();
         for byte in unescape(&self.path).unwrap_or_default() {
-            let _ = match is_among(byte, "-_.~$&+,/:;=@") {
-                true => escaped.write_char(byte.into()),
-                false => write!(escaped, "%{byte:02X}"),
-            };
+            if is_among(byte, "-_.~$&+,/:;=@") {
+                escaped.push(byte.into());
+            } else {
+                let _ = write!(escaped, "%{byte:02X}");
+            }
         }
+
         escaped
     }
 
     /// The parameters in their order, without the malformed ones.
     pub(crate) fn query(&self) -> impl Iterator<Item = (String, String)> {
-        let decode = |text: &str| unescape(&text.replace('+', " ")).ok().map(|bytes| lossy(&bytes));
         self.query
             .split('&')
             .filter(|pair| !pair.is_empty() && !pair.contains(';'))
-            .filter_map(move |pair| {
+            .filter_map(|pair| {
                 let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-                Some((decode(name)?, decode(value)?))
+                Some((unescape_query(name)?, unescape_query(value)?))
             })
     }
 }
 
-fn parse_host(host: &str) -> Result<String, String> {
-    let port = match host.starts_with('[') {
-        true => &host[host.rfind(']').ok_or("missing ']' in host")? + 1..],
-        false => host.rfind(':').map_or("", |colon| &host[colon..]),
+fn parse_error(url: &str, cause: &ScalarError) -> ScalarError {
+    format!("parse {}: {cause}", quote(url)).into()
+}
+
+fn is_scheme(text: &str) -> bool {
+    text.starts_with(|c: char| c.is_ascii_alphabetic()) && text.bytes().all(|byte| is_among(byte, "+-."))
+}
+
+/// An empty port is valid.
+fn is_port(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+fn parse_host(host: &str) -> Result<String, ScalarError> {
+    let port = if host.starts_with('[') {
+        let bracket = host.rfind(']').ok_or("missing ']' in host")?;
+        &host[bracket + 1..]
+    } else {
+        host.rfind(':').map_or("", |colon| &host[colon..])
     };
-    let is_valid = |digits: &str| digits.bytes().all(|byte| byte.is_ascii_digit());
-    if !port.is_empty() && !port.strip_prefix(':').is_some_and(is_valid) {
-        return Err(format!("invalid port {} after host", quote(port)));
+    if !port.is_empty() && !port.strip_prefix(':').is_some_and(is_port) {
+        return Err(format!("invalid port {} after host", quote(port)).into());
     }
 
     let decoded = lossy(&unescape(host)?);
     for (index, byte) in host.bytes().enumerate() {
         // Only `%` itself and bytes beyond ASCII may be escaped.
-        if let (b'%', Some(escape)) = (byte, host.get(index..index + 3))
+        if byte == b'%'
+            && let Some(escape) = host.get(index..index + 3)
             && escape < "%8"
             && escape != "%25"
         {
-            return Err(format!("invalid URL escape {}", quote(escape)));
+            return Err(format!("invalid URL escape {}", quote(escape)).into());
         }
         if byte.is_ascii() && !is_among(byte, "-_.~!$&'()*+,;=:[]<>\"%") {
-            return Err(format!(
-                "invalid character {} in host name",
-                quote(&host[index..=index])
-            ));
+            return Err(format!("invalid character {} in host name", quote(&host[index..=index])).into());
         }
     }
 
-    if let Some((address, _)) = decoded.strip_prefix('[').and_then(|rest| rest.rsplit_once(']'))
-        && address
-            .split('%')
-            .next()
-            .is_none_or(|address| address.parse::<std::net::Ipv6Addr>().is_err())
+    if let Some(rest) = decoded.strip_prefix('[')
+        && let Some((literal, _)) = rest.rsplit_once(']')
     {
-        return Err(format!(
-            "invalid host: ParseAddr({}): unable to parse IP",
-            quote(address)
-        ));
+        let (address, _zone) = literal.split_once('%').unwrap_or((literal, ""));
+        if address.parse::<std::net::Ipv6Addr>().is_err() {
+            return Err(format!("invalid host: ParseAddr({}): unable to parse IP", quote(literal)).into());
+        }
     }
+
     Ok(decoded)
 }
 
@@ -200,7 +207,12 @@ fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn unescape(text: &str) -> Result<Vec<u8>, String> {
+fn unescape_query(text: &str) -> Option<String> {
+    let bytes = unescape(&text.replace('+', " ")).ok()?;
+    Some(lossy(&bytes))
+}
+
+fn unescape(text: &str) -> Result<Vec<u8>, ScalarError> {
     let mut decoded = Vec::new();
     let mut rest = text.as_bytes();
     while let [first, after @ ..] = rest {
@@ -210,15 +222,20 @@ fn unescape(text: &str) -> Result<Vec<u8>, String> {
             continue;
         }
 
-        let digit = |index: usize| char::from(*after.get(index)?).to_digit(16);
-        let (Some(high), Some(low)) = (digit(0), digit(1)) else {
-            return Err(format!(
-                "invalid URL escape {}",
-                quote(&lossy(&rest[..rest.len().min(3)]))
-            ));
+        let Some(byte) = hex_byte(after) else {
+            let escape = lossy(&rest[..rest.len().min(3)]);
+            return Err(format!("invalid URL escape {}", quote(&escape)).into());
         };
-        decoded.push((high * 16 + low) as u8);
+        decoded.push(byte);
         rest = &after[2..];
     }
+
     Ok(decoded)
+}
+
+/// Decodes the first two bytes as hexadecimal digits.
+fn hex_byte(digits: &[u8]) -> Option<u8> {
+    let high = char::from(*digits.first()?).to_digit(16)?;
+    let low = char::from(*digits.get(1)?).to_digit(16)?;
+    Some((high * 16 + low) as u8)
 }

@@ -1,5 +1,7 @@
 //! Tokens, according to CEL's grammar.
 
+use std::fmt;
+
 use super::tree::Literal;
 use crate::error::Issue;
 
@@ -21,8 +23,27 @@ pub(super) struct Token<'s> {
     pub(super) offset: u32,
 }
 
-/// A class with the length of the token, or the message of an error.
-type Scanned = Result<(Class, usize), String>;
+enum TokenError<'s> {
+    /// With the text at which no token begins.
+    Unrecognized(&'s str),
+    /// A number that is out of range for the type with this name.
+    InvalidLiteral(&'static str),
+}
+
+impl fmt::Display for TokenError<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unrecognized(text) => {
+                let text = text.replace('\n', "\\n");
+                write!(f, "Syntax error: token recognition error at: '{text}'")
+            }
+            Self::InvalidLiteral(type_name) => write!(f, "invalid {type_name} literal"),
+        }
+    }
+}
+
+/// A class with the length of the token.
+type Scanned<'s> = Result<(Class, usize), TokenError<'s>>;
 
 /// The last token is [`Class::End`].
 pub(super) fn tokenize(source: &str) -> Result<Vec<Token<'_>>, Issue> {
@@ -35,6 +56,7 @@ pub(super) fn tokenize(source: &str) -> Result<Vec<Token<'_>>, Issue> {
             rest = &rest[rest.find('\n').unwrap_or(rest.len())..];
             continue;
         }
+
         if rest.is_empty() {
             tokens.push(Token {
                 class: Class::End,
@@ -44,7 +66,10 @@ pub(super) fn tokenize(source: &str) -> Result<Vec<Token<'_>>, Issue> {
             return Ok(tokens);
         }
 
-        let (class, length) = token(rest).map_err(|message| Issue { offset, message })?;
+        let (class, length) = token(rest).map_err(|error| Issue {
+            offset,
+            message: error.to_string(),
+        })?;
         tokens.push(Token {
             class,
             text: &rest[..length],
@@ -54,12 +79,9 @@ pub(super) fn tokenize(source: &str) -> Result<Vec<Token<'_>>, Issue> {
     }
 }
 
-fn token(rest: &str) -> Scanned {
-    if rest
-        .strip_prefix('.')
-        .unwrap_or(rest)
-        .starts_with(|c: char| c.is_ascii_digit())
-    {
+fn token(rest: &str) -> Scanned<'_> {
+    let after_point = rest.strip_prefix('.').unwrap_or(rest);
+    if after_point.starts_with(|c: char| c.is_ascii_digit()) {
         return number(rest);
     }
 
@@ -71,6 +93,7 @@ fn token(rest: &str) -> Scanned {
     {
         return quoted(rest, word);
     }
+
     let class = match word {
         "" => return symbol(rest),
         "true" | "false" => Class::Literal(Literal::Bool(word == "true")),
@@ -78,10 +101,11 @@ fn token(rest: &str) -> Scanned {
         "in" => Class::Symbol,
         _ => Class::Identifier,
     };
+
     Ok((class, word.len()))
 }
 
-fn symbol(rest: &str) -> Scanned {
+fn symbol(rest: &str) -> Scanned<'_> {
     if ["==", "!=", "<=", ">=", "&&", "||"]
         .iter()
         .any(|symbol| rest.starts_with(symbol))
@@ -93,14 +117,13 @@ fn symbol(rest: &str) -> Scanned {
     }
 
     let shown = if rest.starts_with(['=', '&', '|']) { 2 } else { 1 };
-    Err(unrecognized(&rest.chars().take(shown).collect::<String>()))
+    let end = rest.chars().take(shown).map(char::len_utf8).sum();
+    Err(TokenError::Unrecognized(&rest[..end]))
 }
 
-fn unrecognized(text: &str) -> String {
-    format!(
-        "Syntax error: token recognition error at: '{}'",
-        text.replace('\n', "\\n")
-    )
+/// 0 beyond the end.
+fn byte_at(text: &str, index: usize) -> u8 {
+    text.as_bytes().get(index).copied().unwrap_or(0)
 }
 
 /// The end of the run of accepted bytes that begins at `start`.
@@ -108,42 +131,47 @@ fn span(text: &str, start: usize, accept: fn(&u8) -> bool) -> usize {
     start + text.bytes().skip(start).take_while(accept).count()
 }
 
-fn number(rest: &str) -> Scanned {
-    let byte = |index: usize| rest.as_bytes().get(index).copied().unwrap_or(0);
-    let is_hex = rest.starts_with("0x") && byte(2).is_ascii_hexdigit();
-    let (digits, radix) = match is_hex {
-        true => (2..span(rest, 2, u8::is_ascii_hexdigit), 16),
-        false => (0..span(rest, 0, u8::is_ascii_digit), 10),
+fn number(rest: &str) -> Scanned<'_> {
+    let is_hex = rest.starts_with("0x") && byte_at(rest, 2).is_ascii_hexdigit();
+    let (digits, radix) = if is_hex {
+        (2..span(rest, 2, u8::is_ascii_hexdigit), 16)
+    } else {
+        (0..span(rest, 0, u8::is_ascii_digit), 10)
     };
 
     let mut end = digits.end;
-    if !is_hex && byte(end) == b'.' && byte(end + 1).is_ascii_digit() {
+    if !is_hex && byte_at(rest, end) == b'.' && byte_at(rest, end + 1).is_ascii_digit() {
         end = span(rest, end + 1, u8::is_ascii_digit);
     }
-    let exponent = end + 1 + usize::from(matches!(byte(end + 1), b'+' | b'-'));
-    if matches!(byte(end), b'e' | b'E') && byte(exponent).is_ascii_digit() {
+
+    let exponent = match byte_at(rest, end + 1) {
+        b'+' | b'-' => end + 2,
+        _ => end + 1,
+    };
+    if matches!(byte_at(rest, end), b'e' | b'E') && byte_at(rest, exponent).is_ascii_digit() {
         end = span(rest, exponent, u8::is_ascii_digit);
     }
+
     if end > digits.end {
-        let value = rest[..end].parse().ok().filter(|value: &f64| value.is_finite());
-        return Ok((
-            Class::Literal(Literal::Double(value.ok_or("invalid double literal")?)),
-            end,
-        ));
+        return match rest[..end].parse::<f64>() {
+            Ok(value) if value.is_finite() => Ok((Class::Literal(Literal::Double(value)), end)),
+            _ => Err(TokenError::InvalidLiteral("double")),
+        };
     }
 
-    let value = u64::from_str_radix(&rest[digits], radix).ok();
-    Ok(match byte(end) {
-        b'u' | b'U' => (
-            Class::Literal(Literal::Uint(value.ok_or("invalid uint literal")?)),
-            end + 1,
-        ),
-        _ => (Class::Integer(value.ok_or("invalid int literal")?), end),
-    })
+    let value = u64::from_str_radix(&rest[digits], radix);
+    if matches!(byte_at(rest, end), b'u' | b'U') {
+        let value = value.map_err(|_| TokenError::InvalidLiteral("uint"))?;
+        Ok((Class::Literal(Literal::Uint(value)), end + 1))
+    } else {
+        let value = value.map_err(|_| TokenError::InvalidLiteral("int"))?;
+        Ok((Class::Integer(value), end))
+    }
 }
 
-fn quoted(source: &str, prefix: &str) -> Scanned {
-    let (is_raw, is_bytes) = (prefix.contains(['r', 'R']), prefix.contains(['b', 'B']));
+fn quoted<'s>(source: &'s str, prefix: &str) -> Scanned<'s> {
+    let is_raw = prefix.contains(['r', 'R']);
+    let is_bytes = prefix.contains(['b', 'B']);
     let after = &source[prefix.len()..];
     let is_triple = after.starts_with("'''") || after.starts_with("\"\"\"");
     let (delimiter, mut rest) = after.split_at(if is_triple { 3 } else { 1 });
@@ -153,20 +181,24 @@ fn quoted(source: &str, prefix: &str) -> Scanned {
         let position = source.len() - rest.len();
         let mut chars = rest.chars();
         let mut next = match chars.next() {
-            None => return Err(unrecognized(&source[prefix.len()..])),
-            Some('\n' | '\r') if !is_triple => return Err(unrecognized(&source[prefix.len()..=position])),
+            None => return Err(TokenError::Unrecognized(after)),
+            Some('\n' | '\r') if !is_triple => {
+                return Err(TokenError::Unrecognized(&source[prefix.len()..=position]));
+            }
             Some('\r') if chars.as_str().starts_with('\n') => chars.next().unwrap_or('\n'),
             Some('\r') => '\n',
             Some(next) => next,
         };
+
         rest = chars.as_str();
 
         if next == '\\' && !is_raw {
             let Some((escaped, length)) = escape_sequence(rest, is_bytes) else {
                 let end = position + 1 + rest.chars().next().map_or(0, char::len_utf8);
-                return Err(unrecognized(&source[prefix.len()..end]));
+                return Err(TokenError::Unrecognized(&source[prefix.len()..end]));
             };
-            (next, rest) = (escaped, &rest[length..]);
+            next = escaped;
+            rest = &rest[length..];
             if is_bytes {
                 content.push(escaped as u8);
                 continue;
@@ -175,14 +207,14 @@ fn quoted(source: &str, prefix: &str) -> Scanned {
         content.extend(next.encode_utf8(&mut [0; 4]).bytes());
     }
 
-    let literal = match is_bytes {
-        true => Literal::Bytes(content.into()),
-        false => Literal::String(String::from_utf8_lossy(&content).into()),
+    let literal = if is_bytes {
+        Literal::Bytes(content.into())
+    } else {
+        Literal::String(String::from_utf8_lossy(&content).into())
     };
-    Ok((
-        Class::Literal(literal),
-        source.len() - rest.len() + delimiter.len(),
-    ))
+    let length = source.len() - rest.len() + delimiter.len();
+
+    Ok((Class::Literal(literal), length))
 }
 
 /// Decodes what follows a backslash, and returns its length.
@@ -202,7 +234,13 @@ fn escape_sequence(rest: &str, is_bytes: bool) -> Option<(char, usize)> {
         'U' if !is_bytes => (1..9, 16),
         _ => return None,
     };
+
     let length = digits.end;
-    let digits = rest.get(digits).filter(|digits| !digits.starts_with('+'))?;
-    Some((char::from_u32(u32::from_str_radix(digits, radix).ok()?)?, length))
+    let digits = rest.get(digits)?;
+    if digits.starts_with('+') {
+        return None;
+    }
+
+    let code = u32::from_str_radix(digits, radix).ok()?;
+    Some((char::from_u32(code)?, length))
 }

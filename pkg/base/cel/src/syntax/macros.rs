@@ -17,7 +17,12 @@ enum Macro {
 }
 
 /// Returns the expansion of a macro, or else an ordinary call.
-pub(super) fn expand(name: &str, is_member: bool, offset: u32, operands: Vec<Expr>) -> Result<Expr, Issue> {
+pub(super) fn expand(
+    name: &str,
+    is_member: bool,
+    offset: u32,
+    mut operands: Vec<Expr>,
+) -> Result<Expr, Issue> {
     let (found, variables) = match (is_member, name, operands.len()) {
         (false, "has", 1) => return has(offset, operands),
         (true, "all", count @ (3 | 4)) => (Macro::All, count - 2),
@@ -31,16 +36,11 @@ pub(super) fn expand(name: &str, is_member: bool, offset: u32, operands: Vec<Exp
         (true, "transformMap", 4 | 5) => (Macro::ToMap, 2),
         (true, "transformMapEntry", 4 | 5) => (Macro::ToMapEntries, 2),
         (true, "sortBy", 3) => (Macro::SortBy, 1),
-        (true, "optMap" | "optFlatMap", 3) => (
-            Macro::MapOptional {
-                is_flat: name == "optFlatMap",
-            },
-            1,
-        ),
+        (true, "optMap", 3) => (Macro::MapOptional { is_flat: false }, 1),
+        (true, "optFlatMap", 3) => (Macro::MapOptional { is_flat: true }, 1),
         _ => return Expr::new(Kind::Apply(name.into(), is_member), offset, operands),
     };
 
-    let mut operands = operands;
     let mut names: Vec<Box<str>> = Vec::new();
     for variable in operands.drain(1..=variables) {
         let message = match (variable.kind, found) {
@@ -70,8 +70,10 @@ pub(super) fn expand(name: &str, is_member: bool, offset: u32, operands: Vec<Exp
             operands,
         ),
         _ => {
-            let (range, body) = (operands.remove(0), operands.remove(operands.len() - 1));
-            builder.iteration(found, range, operands.pop(), body)
+            let range = operands.remove(0);
+            let body = operands.remove(operands.len() - 1);
+            let filter = operands.pop();
+            builder.iteration(found, range, filter, body)
         }
     }
 }
@@ -97,49 +99,53 @@ struct Builder {
 }
 
 impl Builder {
-    fn iteration(&self, found: Macro, range: Expr, filter: Option<Expr>, body: Expr) -> Result<Expr, Issue> {
-        let accumulator = || self.name(ACCUMULATOR);
-        let (mut condition, mut result, mut filter) =
-            (self.literal(Literal::Bool(true)), accumulator(), filter);
-        let empty_map = || Expr::leaf(Kind::Map([].into()), self.offset);
+    fn iteration(
+        &self,
+        found: Macro,
+        range: Expr,
+        mut filter: Option<Expr>,
+        body: Expr,
+    ) -> Result<Expr, Issue> {
+        let mut condition = self.literal(Literal::Bool(true));
+        let mut result = self.accumulator();
 
         let (initial, mut step) = match found {
             Macro::All | Macro::Exists => {
                 let decisive = found == Macro::Exists;
                 let undecided = if decisive {
-                    self.apply("!_", vec![accumulator()])?
+                    self.apply("!_", vec![self.accumulator()])?
                 } else {
-                    accumulator()
+                    self.accumulator()
                 };
                 condition = self.apply("@not_strictly_false", vec![undecided])?;
-                let step = Expr::new(Kind::Logical(decisive), self.offset, vec![accumulator(), body])?;
+
+                let step = Expr::new(
+                    Kind::Logical(decisive),
+                    self.offset,
+                    vec![self.accumulator(), body],
+                )?;
                 (self.literal(Literal::Bool(!decisive)), step)
             }
             Macro::ExistsOne => {
                 filter = Some(body);
                 result = self.apply("_==_", vec![result, self.literal(Literal::Int(1))])?;
-                let step = self.apply("_+_", vec![accumulator(), self.literal(Literal::Int(1))])?;
+                let step = self.apply("_+_", vec![self.accumulator(), self.literal(Literal::Int(1))])?;
                 (self.literal(Literal::Int(0)), step)
             }
             Macro::Filter => {
                 filter = Some(body);
                 self.append(self.name(&self.names[0]))?
             }
-            Macro::ToMap => {
-                let operands = vec![accumulator(), self.name(&self.names[0]), body];
-                (empty_map(), self.apply("cel.@mapInsert", operands)?)
-            }
-            Macro::ToMapEntries => (
-                empty_map(),
-                self.apply("cel.@mapInsert", vec![accumulator(), body])?,
-            ),
+            Macro::ToMap => self.insert(vec![self.accumulator(), self.name(&self.names[0]), body])?,
+            Macro::ToMapEntries => self.insert(vec![self.accumulator(), body])?,
             Macro::SortBy => return self.sort_by(range, body),
             Macro::ToList | Macro::MapOptional { .. } => self.append(body)?,
         };
 
         if let Some(filter) = filter {
-            step = self.apply("_?_:_", vec![filter, step, accumulator()])?;
+            step = self.apply("_?_:_", vec![filter, step, self.accumulator()])?;
         }
+
         Expr::new(
             Kind::Loop(self.names.clone().into()),
             self.offset,
@@ -150,8 +156,14 @@ impl Builder {
     /// The initial accumulator and the step that collect items in a list.
     fn append(&self, item: Expr) -> Result<(Expr, Expr), Issue> {
         let list = Expr::new(Kind::List([false].into()), self.offset, vec![item])?;
-        let step = self.apply("_+_", vec![self.name(ACCUMULATOR), list])?;
+        let step = self.apply("_+_", vec![self.accumulator(), list])?;
         Ok((Expr::leaf(Kind::List([].into()), self.offset), step))
+    }
+
+    /// The initial accumulator and the step that collect entries in a map.
+    fn insert(&self, operands: Vec<Expr>) -> Result<(Expr, Expr), Issue> {
+        let step = self.apply("cel.@mapInsert", operands)?;
+        Ok((Expr::leaf(Kind::Map([].into()), self.offset), step))
     }
 
     fn sort_by(&self, list: Expr, key: Expr) -> Result<Expr, Issue> {
@@ -164,6 +176,10 @@ impl Builder {
 
     fn apply(&self, function: &str, operands: Vec<Expr>) -> Result<Expr, Issue> {
         Expr::apply(function, self.offset, operands)
+    }
+
+    fn accumulator(&self) -> Expr {
+        self.name(ACCUMULATOR)
     }
 
     fn name(&self, name: &str) -> Expr {

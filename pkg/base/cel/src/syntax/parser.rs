@@ -22,17 +22,17 @@ pub(crate) fn parse(source: &str) -> Result<Expr, CompileError> {
         return Err(CompileError::without_location(&message));
     }
 
-    let parsed = tokenize(source).and_then(|tokens| {
-        Parser {
-            tokens,
-            position: 0,
-            depth: 0,
-        }
-        .whole()
-    });
-    parsed
-        .map(|root| *root)
-        .map_err(|issue| CompileError::new(source, vec![issue]))
+    let tokens = tokenize(source).map_err(|issue| CompileError::new(source, vec![issue]))?;
+    let mut parser = Parser {
+        tokens,
+        position: 0,
+        depth: 0,
+    };
+
+    match parser.whole() {
+        Ok(root) => Ok(*root),
+        Err(issue) => Err(CompileError::new(source, vec![issue])),
+    }
 }
 
 struct Parser<'s> {
@@ -73,6 +73,7 @@ impl<'s> Parser<'s> {
         if self.peek(0).text == "?" {
             result = self.conditional(result)?;
         }
+
         self.depth -= 1;
         Ok(result)
     }
@@ -95,11 +96,14 @@ impl<'s> Parser<'s> {
 
     fn binary(&mut self, precedence_min: u8) -> Parsed {
         let mut left = self.unary()?;
-        while let Some(level) = precedence(self.peek(0).text).filter(|level| *level >= precedence_min) {
+        while let Some(level) = precedence(self.peek(0).text)
+            && level >= precedence_min
+        {
             self.descend()?;
             left = self.operation(left, level)?;
             self.depth -= 1;
         }
+
         Ok(left)
     }
 
@@ -123,7 +127,8 @@ impl<'s> Parser<'s> {
     }
 
     fn unary(&mut self) -> Parsed {
-        let (symbol, offset) = (self.peek(0).text, self.peek(0).offset);
+        let symbol = self.peek(0).text;
+        let offset = self.peek(0).offset;
         let mut is_negated = false;
         if symbol == "!" || (symbol == "-" && !self.is_negative_number()) {
             while self.accept(symbol) {
@@ -139,12 +144,13 @@ impl<'s> Parser<'s> {
                 self.index(operand)
             }?;
         }
-        match is_negated {
-            true => {
-                Expr::apply(if symbol == "!" { "!_" } else { "-_" }, offset, vec![*operand]).map(Box::new)
-            }
-            false => Ok(operand),
+
+        if !is_negated {
+            return Ok(operand);
         }
+
+        let function = if symbol == "!" { "!_" } else { "-_" };
+        Expr::apply(function, offset, vec![*operand]).map(Box::new)
     }
 
     fn member(&mut self, operand: Box<Expr>) -> Parsed {
@@ -164,6 +170,7 @@ impl<'s> Parser<'s> {
         if selection == Selection::Required && self.peek(0).text == "(" {
             return self.call(name, vec![*operand]);
         }
+
         node(Kind::Select(name.into(), selection), offset, vec![*operand])
     }
 
@@ -184,6 +191,7 @@ impl<'s> Parser<'s> {
             operands.push(*self.expression()?);
             has_more = self.accept(",");
         }
+
         self.expect(")")?;
         macros::expand(name, is_member, offset, operands).map(Box::new)
     }
@@ -193,7 +201,8 @@ impl<'s> Parser<'s> {
             "(" => {
                 self.advance();
                 let inner = self.expression()?;
-                self.expect(")").map(|()| inner)
+                self.expect(")")?;
+                Ok(inner)
             }
             "[" => self.aggregate("]"),
             "{" => self.aggregate("}"),
@@ -205,11 +214,14 @@ impl<'s> Parser<'s> {
     fn aggregate(&mut self, closing: &str) -> Parsed {
         let is_map = closing == "}";
         let offset = self.advance();
-        let (mut operands, mut optional) = (Vec::new(), Vec::new());
+        let mut operands = Vec::new();
+        let mut optional = Vec::new();
+
         // The grammar allows a trailing comma even without items.
         if self.peek(1).text == closing {
             self.accept(",");
         }
+
         while self.peek(0).text != closing {
             optional.push(self.accept("?"));
             operands.push(*self.expression()?);
@@ -221,16 +233,15 @@ impl<'s> Parser<'s> {
                 break;
             }
         }
+
         self.expect(closing)?;
-        node(
-            if is_map {
-                Kind::Map(optional.into())
-            } else {
-                Kind::List(optional.into())
-            },
-            offset,
-            operands,
-        )
+
+        let kind = if is_map {
+            Kind::Map(optional.into())
+        } else {
+            Kind::List(optional.into())
+        };
+        node(kind, offset, operands)
     }
 
     fn name(&mut self) -> Parsed {
@@ -239,6 +250,7 @@ impl<'s> Parser<'s> {
         if self.peek(0).class != Class::Identifier {
             return Err(self.unexpected("mismatched", "IDENTIFIER"));
         }
+
         let name = self.peek(0).text;
         if is_reserved(name) {
             return Err(self.issue(format!("reserved identifier: {name}")));
@@ -272,6 +284,7 @@ impl<'s> Parser<'s> {
         if self.peek(1).text == "}" {
             self.accept(",");
         }
+
         while self.peek(0).text != "}" {
             message.fields.push(self.initializer()?);
             operands.push(*self.expression()?);
@@ -279,6 +292,7 @@ impl<'s> Parser<'s> {
                 break;
             }
         }
+
         self.expect("}")?;
         node(Kind::Message(message), offset, operands)
     }
@@ -289,6 +303,7 @@ impl<'s> Parser<'s> {
         if self.peek(0).class != Class::Identifier {
             return Err(self.unexpected("mismatched", "{'}', ',', '?', IDENTIFIER, ESC_IDENTIFIER}"));
         }
+
         let name = self.peek(0).text.into();
         self.advance();
 
@@ -308,6 +323,7 @@ impl<'s> Parser<'s> {
         } else {
             1
         };
+
         let literal = match &self.peek(0).class {
             Class::Integer(magnitude) => match i64::try_from(i128::from(*magnitude) * i128::from(sign)) {
                 Ok(value) => Literal::Int(value),
@@ -324,9 +340,11 @@ impl<'s> Parser<'s> {
                 let next = self.peek(1);
                 let is_operand =
                     !matches!(next.class, Class::Symbol | Class::End) || "[{(.-!".contains(next.text);
-                return Err(self.unexpected(if is_operand { "extraneous" } else { "mismatched" }, OPERAND));
+                let adjective = if is_operand { "extraneous" } else { "mismatched" };
+                return Err(self.unexpected(adjective, OPERAND));
             }
         };
+
         self.advance();
         node(Kind::Literal(literal), offset, Vec::new())
     }
@@ -352,7 +370,9 @@ impl<'s> Parser<'s> {
 
     fn accept(&mut self, symbol: &str) -> bool {
         let is_next = self.peek(0).text == symbol;
-        self.position += usize::from(is_next);
+        if is_next {
+            self.position += 1;
+        }
         is_next
     }
 
@@ -360,6 +380,7 @@ impl<'s> Parser<'s> {
         if self.accept(symbol) {
             return Ok(());
         }
+
         Err(match self.peek(0).class {
             Class::End if symbol != ":" => self.issue(format!("Syntax error: missing '{symbol}' at '<EOF>'")),
             _ if self.peek(1).text == symbol => self.unexpected("extraneous", &format!("'{symbol}'")),

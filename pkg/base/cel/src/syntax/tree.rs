@@ -126,12 +126,14 @@ impl Expr {
         for operand in &operands {
             expr.height = expr.height.max(operand.height + 1);
         }
+
         if expr.height > HEIGHT_MAX {
             return Err(Issue {
                 offset,
                 message: "max recursion depth exceeded".into(),
             });
         }
+
         expr.operands = operands;
         Ok(expr)
     }

@@ -28,7 +28,6 @@ pub(crate) fn equal<'a>(left: &Value<'a>, right: &Value<'a>, meter: &mut Meter) 
 }
 
 pub(crate) fn order<'a>(left: &Value<'a>, right: &Value<'a>, meter: &mut Meter) -> Result<Ordering> {
-    let is_nan = |value: &Value<'a>| matches!(value, Value::Double(value) if value.is_nan());
     match partial_order(left, right, meter)? {
         Some(ordering) => Ok(ordering),
         None if is_nan(left) || is_nan(right) => Err(EvalError::new("NaN values cannot be ordered")),
@@ -36,11 +35,18 @@ pub(crate) fn order<'a>(left: &Value<'a>, right: &Value<'a>, meter: &mut Meter) 
     }
 }
 
+fn is_nan(value: &Value<'_>) -> bool {
+    matches!(value, Value::Double(value) if value.is_nan())
+}
+
+fn order_bytes(left: &[u8], right: &[u8], meter: &mut Meter) -> Result<Ordering> {
+    meter.scan(left.len().min(right.len()))?;
+    Ok(left.cmp(right))
+}
+
 fn partial_order<'a>(left: &Value<'a>, right: &Value<'a>, meter: &mut Meter) -> Result<Option<Ordering>> {
     use Value::{Bool, Bytes, Double, Duration, Int, String, Timestamp, Uint};
 
-    let mut bytes =
-        |left: &[u8], right: &[u8]| meter.scan(left.len().min(right.len())).map(|()| left.cmp(right));
     Ok(match (left, right) {
         (Bool(left), Bool(right)) => Some(left.cmp(right)),
         (Int(left), Int(right)) | (Duration(left), Duration(right)) => Some(left.cmp(right)),
@@ -52,8 +58,8 @@ fn partial_order<'a>(left: &Value<'a>, right: &Value<'a>, meter: &mut Meter) -> 
         (Double(left), Uint(right)) => left.partial_cmp(&(*right as f64)),
         (Int(left), Double(right)) => (*left as f64).partial_cmp(right),
         (Uint(left), Double(right)) => (*left as f64).partial_cmp(right),
-        (String(left), String(right)) => Some(bytes(left.as_bytes(), right.as_bytes())?),
-        (Bytes(left), Bytes(right)) => Some(bytes(left, right)?),
+        (String(left), String(right)) => Some(order_bytes(left.as_bytes(), right.as_bytes(), meter)?),
+        (Bytes(left), Bytes(right)) => Some(order_bytes(left, right, meter)?),
         (Timestamp(left), Timestamp(right)) => Some(left.nanoseconds().cmp(&right.nanoseconds())),
         _ => None,
     })
@@ -75,12 +81,14 @@ fn equal_maps<'a>(left: &Map<'a>, right: &Map<'a>, meter: &mut Meter) -> Result<
     if left.len() != right.len() || left.message_type() != right.message_type() {
         return Ok(false);
     }
+
     for key in left.keys(meter)? {
         match (left.entry(&key, meter)?, right.entry(&key, meter)?) {
             (Some(left), Some(right)) if equal(&left, &right, meter)? => {}
             _ => return Ok(false),
         }
     }
+
     Ok(true)
 }
 
@@ -93,6 +101,7 @@ fn equal_lists<'a>(left: &List<'a>, right: &List<'a>, meter: &mut Meter) -> Resu
         ListKind::Atomic => None,
         _ => Some(Indexed::new(left, meter)?),
     };
+
     for position in 0..right.len() {
         let item = right.get(position, meter)?;
         let counterpart = match &unordered {
@@ -102,10 +111,12 @@ fn equal_lists<'a>(left: &List<'a>, right: &List<'a>, meter: &mut Meter) -> Resu
                 None => return Ok(false),
             },
         };
+
         if !equal(&counterpart, &item, meter)? {
             return Ok(false);
         }
     }
+
     Ok(true)
 }
 
@@ -125,6 +136,7 @@ pub(crate) fn concatenate<'a>(left: &List<'a>, right: &List<'a>, meter: &mut Met
             None => indexed.push(item, meter)?,
         }
     }
+
     List::build(indexed.items, left.kind())
 }
 
@@ -145,6 +157,7 @@ impl<'a> Indexed<'a> {
         for item in list.to_vec(meter)? {
             indexed.push(item, meter)?;
         }
+
         Ok(indexed)
     }
 
@@ -158,7 +171,11 @@ impl<'a> Indexed<'a> {
 
     fn find(&self, item: &Value<'a>, meter: &mut Meter) -> Result<Option<usize>> {
         let identity = self.identity(item, meter)?;
-        'candidates: for position in self.by_hash.get(&hash(&identity, meter)?).into_iter().flatten() {
+        let Some(candidates) = self.by_hash.get(&hash(&identity, meter)?) else {
+            return Ok(None);
+        };
+
+        'candidates: for position in candidates {
             let known = self.identity(&self.items[*position], meter)?;
             for (left, right) in known.iter().zip(&identity) {
                 if !equal(left, right, meter)? {
@@ -167,18 +184,24 @@ impl<'a> Indexed<'a> {
             }
             return Ok(Some(*position));
         }
+
         Ok(None)
     }
 
     fn identity(&self, item: &Value<'a>, meter: &mut Meter) -> Result<Vec<Value<'a>>> {
-        let (ListKind::Map(keys), Value::Map(object)) = (self.kind, item) else {
+        let ListKind::Map(keys) = self.kind else {
             return Ok(vec![item.clone()]);
         };
+        let Value::Map(object) = item else {
+            return Ok(vec![item.clone()]);
+        };
+
         let mut identity = Vec::new();
         for key in keys.iter() {
             meter.step()?;
             identity.push(object.property(key, meter)?.unwrap_or(Value::Null));
         }
+
         Ok(identity)
     }
 }

@@ -65,8 +65,10 @@ impl<'a> Value<'a> {
 
     /// Like [`Value::typed`], and accounts for the strings that it parses.
     pub(super) fn read(json: &'a Json, declared: &'a Type, meter: &mut crate::budget::Meter) -> Result<Self> {
-        if let (Type::Bytes | Type::Duration | Type::Timestamp, Json::String(text)) =
-            (declared.unbounded(), json)
+        if matches!(
+            declared.unbounded(),
+            Type::Bytes | Type::Duration | Type::Timestamp
+        ) && let Json::String(text) = json
         {
             meter.work(text.len())?;
         }
@@ -84,6 +86,7 @@ fn mismatch(declared: &Type, json: &Json) -> EvalError {
         Json::Array(_) => "[]interface {}",
         Json::Object(_) => "map[string]interface {}",
     };
+
     EvalError::new(match declared {
         Type::Object(_) | Type::Map(..) => {
             "invalid data, expected a map for the provided schema with type=object".into()

@@ -46,6 +46,7 @@ impl<'a> List<'a> {
         for item in &items {
             depth = item.enclosing_depth()?.max(depth);
         }
+
         Ok(Self(Storage::Built(Rc::new(Built { items, kind, depth }))))
     }
 
@@ -70,8 +71,11 @@ impl<'a> List<'a> {
 
     pub(crate) fn get(&self, index: usize, meter: &mut Meter) -> Result<Value<'a>> {
         meter.step()?;
+        if index >= self.len() {
+            fail!("index out of bounds: {index}");
+        }
+
         match &self.0 {
-            _ if index >= self.len() => fail!("index out of bounds: {index}"),
             Storage::Json(items, Type::List(declared, _)) => Value::read(&items[index], declared, meter),
             Storage::Json(items, _) => Ok(Value::json(&items[index])),
             Storage::Built(built) => Ok(built.items[index].clone()),
@@ -84,6 +88,7 @@ impl<'a> List<'a> {
         for index in 0..self.len() {
             items.push(self.get(index, meter)?);
         }
+
         Ok(items)
     }
 

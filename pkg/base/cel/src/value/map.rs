@@ -130,6 +130,7 @@ impl<'a> Map<'a> {
                 let Some(declared) = object.field(name) else {
                     return Ok(None);
                 };
+
                 match unescape(name).and_then(|property| entries.get(&*property)) {
                     None | Some(Json::Null) => Ok(None),
                     Some(json) => Value::read(json, declared, meter).map(Some),
@@ -148,11 +149,13 @@ impl<'a> Map<'a> {
                 let Some(json) = entries.get(name) else {
                     return Ok(None);
                 };
+
                 let declared = match declared {
                     Type::Object(object) => escape(name).and_then(|field| object.field(&field)),
                     Type::Map(_, values) => Some(&**values),
                     _ => None,
                 };
+
                 Value::read(json, declared.unwrap_or(&Type::Dyn), meter).map(Some)
             }
             Storage::Built(built) => {
@@ -203,6 +206,7 @@ impl<'a> Map<'a> {
         let Some(normalized) = Key::of(&key, meter)? else {
             fail!("unsupported key type: {}", key.type_name())
         };
+
         // The first entry allocates a whole node of the tree.
         meter.items(if built.entries.is_empty() { 30 } else { 4 })?;
 

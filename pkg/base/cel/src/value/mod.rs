@@ -202,6 +202,7 @@ impl<'a> Value<'a> {
             Self::Optional(Some(value)) => value.enclosing_depth()?,
             _ => 0,
         };
+
         if depth >= DEPTH_MAX {
             return Err(EvalError::new("value is nested too deeply"));
         }

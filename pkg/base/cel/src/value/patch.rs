@@ -34,6 +34,7 @@ impl Value<'_> {
                 self.type_name()
             );
         }
+
         Writer::new().value(self, Some(OBJECT))
     }
 
@@ -51,6 +52,7 @@ impl Value<'_> {
             }
             operations.push(writer.value(&item, None)?);
         }
+
         Ok(operations)
     }
 }
@@ -63,7 +65,7 @@ impl Writer {
         }
     }
 
-    /// `expected` is the type that an `Object` must have here, which is the path of fields that leads to it.
+    /// `expected` is the type that an `Object` must have here, which is its path from the root.
     fn value(&mut self, value: &Value<'_>, expected: Option<&str>) -> Result<Json> {
         if self.depth == DEPTH_MAX {
             fail!("value is nested too deeply");
@@ -81,12 +83,14 @@ impl Writer {
             }
             other => self.scalar(other)?,
         };
+
         self.depth -= 1;
         Ok(json)
     }
 
     fn object(&mut self, map: &Map<'_>, expected: Option<&str>) -> Result<Json> {
-        if let (Some(found), Some(expected)) = (map.message_type(), expected)
+        if let Some(found) = map.message_type()
+            && let Some(expected) = expected
             && found != expected
         {
             fail!(
@@ -112,6 +116,7 @@ impl Writer {
             };
             fields.insert(name.to_owned(), json);
         }
+
         Ok(Json::Object(fields))
     }
 
