@@ -5,7 +5,7 @@ use svcnet_api::Fields;
 
 use crate::definition::approval::Approval;
 use crate::definition::conversion::ca_bundle_error;
-use crate::definition::{Definition, Names};
+use crate::definition::{Definition, Names, condition_holds};
 
 /// The complete status that a definition should have. `others_of_group` are the other definitions of its group,
 /// whose accepted names are taken. `now` is an RFC 3339 timestamp, for conditions whose status changes.
@@ -35,6 +35,7 @@ pub fn desired(definition: &Value, others_of_group: &[&Definition], now: &str) -
         &mut accepted,
         others_of_group,
     );
+
     match &conflict {
         Some((reason, message)) => conditions.set("NamesAccepted", false, reason, message),
         None => conditions.set("NamesAccepted", true, "NoConflicts", "no conflicts found"),
@@ -42,46 +43,38 @@ pub fn desired(definition: &Value, others_of_group: &[&Definition], now: &str) -
 
     // An established definition stays established, under the names that it has.
     if !conditions.holds("Established") {
-        let (holds, reason, message) = if conflict.is_some() {
-            (false, "NotAccepted", "not all names are accepted")
+        if conflict.is_some() {
+            conditions.set("Established", false, "NotAccepted", "not all names are accepted");
         } else if ca_bundle_error(&definition["spec"]).is_some() {
-            (
-                false,
-                "InvalidCABundle",
-                "The conversion webhook CABundle is invalid",
-            )
+            let message = "The conversion webhook CABundle is invalid";
+            conditions.set("Established", false, "InvalidCABundle", message);
         } else {
-            (
-                true,
-                "InitialNamesAccepted",
-                "the initial names have been accepted",
-            )
-        };
-        conditions.set("Established", holds, reason, message);
+            let message = "the initial names have been accepted";
+            conditions.set("Established", true, "InitialNamesAccepted", message);
+        }
     }
 
     let metadata = &definition["metadata"];
     if metadata.has("deletionTimestamp") {
-        let (holds, reason, message) = if metadata
+        let has_finalizer = metadata
             .list("finalizers")
             .iter()
-            .any(|name| name == CLEANUP_FINALIZER)
-        {
-            (
-                true,
-                "InstanceDeletionInProgress",
-                "CustomResource deletion is in progress",
-            )
+            .any(|name| name == CLEANUP_FINALIZER);
+        if has_finalizer {
+            let message = "CustomResource deletion is in progress";
+            conditions.set("Terminating", true, "InstanceDeletionInProgress", message);
         } else if conditions.holds("Established") {
-            (false, "InstanceDeletionCompleted", "removed all instances")
+            let message = "removed all instances";
+            conditions.set("Terminating", false, "InstanceDeletionCompleted", message);
         } else {
-            (false, "NeverEstablished", "resource was never established")
-        };
-        conditions.set("Terminating", holds, reason, message);
+            let message = "resource was never established";
+            conditions.set("Terminating", false, "NeverEstablished", message);
+        }
     }
 
     status.insert("acceptedNames".to_string(), accepted.to_value());
     status.insert("conditions".to_string(), conditions.all.into());
+
     status.into()
 }
 
@@ -90,23 +83,13 @@ pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io"
 
 /// Accepts the requested names that are free. Returns the reason and message of the last conflict.
 fn accept(requested: &Names, accepted: &mut Names, others: &[&Definition]) -> Option<(&'static str, String)> {
-    let is_resource_taken = |name: &String| {
-        let mut taken = others.iter().map(|other| &other.accepted);
-        taken
-            .any(|taken| taken.plural == *name || taken.singular == *name || taken.short_names.contains(name))
-    };
-    let is_kind_taken = |name: &String| {
-        let mut taken = others.iter().map(|other| &other.accepted);
-        taken.any(|taken| taken.kind == *name || taken.list_kind == *name)
-    };
-    let in_use = |name: &String| format!("\"{name}\" is already in use");
     let mut conflict = None;
 
     for (reason, requested, accepted) in [
         ("PluralConflict", &requested.plural, &mut accepted.plural),
         ("SingularConflict", &requested.singular, &mut accepted.singular),
     ] {
-        if requested != accepted && is_resource_taken(requested) {
+        if requested != accepted && is_resource_taken(requested, others) {
             conflict = Some((reason, in_use(requested)));
         } else {
             accepted.clone_from(requested);
@@ -116,12 +99,13 @@ fn accept(requested: &Names, accepted: &mut Names, others: &[&Definition]) -> Op
     let mut problems: Vec<String> = Vec::new();
     for name in &requested.short_names {
         if !accepted.short_names.contains(name)
-            && is_resource_taken(name)
+            && is_resource_taken(name, others)
             && !problems.contains(&in_use(name))
         {
             problems.push(in_use(name));
         }
     }
+
     match &problems[..] {
         [] => accepted.short_names.clone_from(&requested.short_names),
         [one] => conflict = Some(("ShortNamesConflict", one.clone())),
@@ -132,7 +116,7 @@ fn accept(requested: &Names, accepted: &mut Names, others: &[&Definition]) -> Op
         ("KindConflict", &requested.kind, &mut accepted.kind),
         ("ListKindConflict", &requested.list_kind, &mut accepted.list_kind),
     ] {
-        if requested != accepted && is_kind_taken(requested) {
+        if requested != accepted && is_kind_taken(requested, others) {
             conflict = Some((reason, in_use(requested)));
         } else {
             accepted.clone_from(requested);
@@ -143,6 +127,23 @@ fn accept(requested: &Names, accepted: &mut Names, others: &[&Definition]) -> Op
     conflict
 }
 
+fn is_resource_taken(name: &String, others: &[&Definition]) -> bool {
+    others.iter().any(|other| {
+        let taken = &other.accepted;
+        taken.plural == *name || taken.singular == *name || taken.short_names.contains(name)
+    })
+}
+
+fn is_kind_taken(name: &str, others: &[&Definition]) -> bool {
+    others
+        .iter()
+        .any(|other| other.accepted.kind == name || other.accepted.list_kind == name)
+}
+
+fn in_use(name: &str) -> String {
+    format!("\"{name}\" is already in use")
+}
+
 struct Conditions<'a> {
     all: Vec<Value>,
     now: &'a str,
@@ -150,8 +151,7 @@ struct Conditions<'a> {
 
 impl Conditions<'_> {
     fn holds(&self, type_: &str) -> bool {
-        let condition = self.all.iter().find(|condition| condition["type"] == type_);
-        condition.is_some_and(|condition| condition["status"] == "True")
+        condition_holds(&self.all, type_)
     }
 
     fn set(&mut self, type_: &str, holds: bool, reason: &str, message: &str) {
@@ -164,6 +164,7 @@ impl Conditions<'_> {
             self.all.push(condition);
             return;
         };
+
         if existing["status"] == status && existing.has("lastTransitionTime") {
             condition["lastTransitionTime"] = existing["lastTransitionTime"].take();
         }

@@ -23,7 +23,10 @@ struct Evaluation {
 impl Evaluation {
     fn visit(&mut self, count: usize) -> Option<()> {
         self.visits = self.visits.saturating_add(count);
-        (self.visits <= VISITS_MAX).then_some(())
+        if self.visits > VISITS_MAX {
+            return None;
+        }
+        Some(())
     }
 
     fn path<'a>(&mut self, path: &'a Path, input: &[&'a Value]) -> Option<Vec<&'a Value>> {
@@ -32,6 +35,7 @@ impl Evaluation {
             self.visit(values.len() + 1)?;
             values = self.step(step, &values)?;
         }
+
         Some(values)
     }
 
@@ -72,7 +76,10 @@ impl Evaluation {
                 for value in input.iter().filter(|value| !value.is_null()) {
                     let items = value.as_array()?;
                     let start = position(*start, items)?;
-                    let end = end.map_or(Some(items.len()), |end| position(end, items))?;
+                    let end = match end {
+                        Some(end) => position(*end, items)?,
+                        None => items.len(),
+                    };
                     // client-go skips the remaining lists after an empty range.
                     if start == end {
                         break;
@@ -94,6 +101,7 @@ impl Evaluation {
                 }
             }
         }
+
         Some(output)
     }
 
@@ -103,6 +111,7 @@ impl Evaluation {
             Value::Object(fields) => fields.values().collect(),
             _ => Vec::new(),
         };
+
         self.visit(children.len())?;
         Some(children)
     }
@@ -128,6 +137,7 @@ impl Evaluation {
             [one] => one,
             _ => return None,
         };
+
         self.visit(left.as_str().map_or(0, str::len) / BYTES_PER_VISIT)?;
         compare(left, (*operator)?, right)
     }

@@ -6,9 +6,11 @@ mod path;
 use std::sync::Arc;
 
 use serde_json::Value;
+use svcnet_api::Fields as _;
 use svcnet_api::columns::human_duration;
 
 use self::path::Path;
+use crate::schema::{go_float, go_json};
 
 /// Maximum length of a column's JSONPath, in bytes. The longest in popular charts has about 100.
 pub(crate) const PATH_BYTES_MAX: usize = path::BYTES_MAX;
@@ -32,23 +34,22 @@ pub struct Column {
 impl Column {
     /// `None` if the JSONPath does not parse, which validation does not check.
     pub(crate) fn parse(column: &Value) -> Option<Self> {
-        let text = |name: &str| column[name].as_str().unwrap_or_default().to_string();
-        let path = text("jsonPath");
-        let mut description = text("description");
+        let path = column.text("jsonPath");
+        let mut description = column.text("description").to_string();
         if description.is_empty() {
             description = format!("Custom resource definition column (in JSONPath format): {path}");
         }
 
         Some(Self {
-            name: text("name"),
-            type_: text("type"),
-            format: text("format"),
+            name: column.text("name").to_string(),
+            type_: column.text("type").to_string(),
+            format: column.text("format").to_string(),
             description,
             priority: column["priority"]
                 .as_i64()
                 .and_then(|n| n.try_into().ok())
                 .unwrap_or(0),
-            path: Arc::new(Path::parse(&path)?),
+            path: Arc::new(Path::parse(path)?),
         })
     }
 
@@ -98,6 +99,7 @@ fn age(time: &str, now: i64) -> String {
     let bytes = time.as_bytes();
     let is_rfc_3339 =
         bytes.get(10) == Some(&b'T') && bytes.get(16) == Some(&b':') && !time.ends_with(['z', ']']);
+
     match time.parse::<jiff::Timestamp>() {
         Ok(then) if is_rfc_3339 && then.as_second() == ZERO_TIME => "<unknown>".to_string(),
         Ok(then) if is_rfc_3339 => human_duration(now.saturating_sub(then.as_second())),
@@ -111,24 +113,17 @@ fn printed(value: &Value) -> String {
         Value::Null => "<no value>".to_string(),
         Value::String(text) => text.clone(),
         Value::Number(number) if !number.is_i64() => printed_float(number.as_f64().unwrap_or_default()),
-        other => other
-            .to_string()
-            .replace('<', "\\u003c")
-            .replace('>', "\\u003e")
-            .replace('&', "\\u0026"),
+        other => go_json(other),
     }
 }
 
 /// Go's `%v`. Whole numbers below 2^63 are integers once they have been stored.
 fn printed_float(float: f64) -> String {
-    let scientific = format!("{float:e}");
-    let (digits, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
-    let exponent: i32 = exponent.parse().unwrap_or_default();
     let is_integer = float.fract() == 0.0 && float.abs() < i64::MAX as f64;
-    if is_integer || (-4..6).contains(&exponent) {
+    if is_integer {
         float.to_string()
     } else {
-        format!("{digits}e{exponent:+03}")
+        go_float(float)
     }
 }
 

@@ -82,15 +82,16 @@ impl Path {
                 '+' | '-' | '0'..='9' => number(rest, &mut steps)?,
                 _ if is_word(first) => {
                     let (word, after) = rest.split_at(rest.find(is_terminator).unwrap_or(rest.len()));
-                    steps.push(
-                        word.parse()
-                            .map_or(Step::Identifier, |flag| Step::Literal(Value::Bool(flag))),
-                    );
+                    steps.push(match word.parse() {
+                        Ok(flag) => Step::Literal(Value::Bool(flag)),
+                        Err(_) => Step::Identifier,
+                    });
                     after
                 }
                 _ => return None,
             };
         }
+
         Some(Self(steps))
     }
 }
@@ -101,6 +102,10 @@ fn is_word(character: char) -> bool {
 
 fn is_terminator(character: char) -> bool {
     " \t\r\n.,[]$@{}".contains(character)
+}
+
+fn is_operator(character: char) -> bool {
+    "!<>=".contains(character)
 }
 
 // The following functions parse what follows the opening characters of a step, and return the remaining text.
@@ -137,43 +142,56 @@ fn dot<'a>(mut rest: &'a str, steps: &mut Vec<Step>) -> Option<&'a str> {
 
 fn bracket(inside: &str, depth: usize, steps: &mut Vec<Step>) -> Option<()> {
     if inside.contains(',') {
-        let branch = |part: &str| Path::nested(&format!("[{}]", part.trim_matches(' ')), depth + 1);
-        steps.push(Step::Union(inside.split(',').map(branch).collect::<Option<_>>()?));
+        let mut branches = Vec::new();
+        for part in inside.split(',') {
+            branches.push(Path::nested(&format!("[{}]", part.trim_matches(' ')), depth + 1)?);
+        }
+        steps.push(Step::Union(branches));
         return Some(());
     }
 
     // As in client-go, a dot in a quoted key separates fields unless it is escaped.
     let key = inside.strip_prefix('\'').and_then(|key| key.strip_suffix('\''));
-    if let Some(key) = key.filter(|key| !key.contains('\'')) {
+    if let Some(key) = key
+        && !key.contains('\'')
+    {
         steps.extend(Path::nested(&format!(".{key}"), depth + 1)?.0);
         return Some(());
     }
 
+    let range = if inside == "*" { ":" } else { inside };
     let mut bounds = Vec::new();
-    for bound in if inside == "*" { ":" } else { inside }.split(':') {
+    for bound in range.split(':') {
         bounds.push(match bound {
             "" => None,
             _ if bound.starts_with('+') => return None,
             _ => Some(bound.parse::<i64>().ok()?),
         });
     }
-    let slice = |start: Option<i64>, end, stride: Option<i64>| Step::Slice {
-        start: start.unwrap_or(0),
-        end,
-        stride: stride.unwrap_or(1),
-    };
+
     steps.push(match bounds[..] {
         [index] => Step::Index(index.unwrap_or(0)),
         [start, end] => slice(start, end, None),
         [start, end, stride] => slice(start, end, stride),
         _ => return None,
     });
+
     Some(())
+}
+
+fn slice(start: Option<i64>, end: Option<i64>, stride: Option<i64>) -> Step {
+    Step::Slice {
+        start: start.unwrap_or(0),
+        end,
+        stride: stride.unwrap_or(1),
+    }
 }
 
 fn filter<'a>(rest: &'a str, depth: usize, steps: &mut Vec<Step>) -> Option<&'a str> {
     // client-go recognizes only the first quoted string of a filter.
-    let (mut quote, mut is_closed, mut previous) = (None, false, '(');
+    let mut quote = None;
+    let mut is_closed = false;
+    let mut previous = '(';
     let end = rest.find(|character: char| {
         match quote {
             None if character == '"' || character == '\'' => quote = Some(character),
@@ -186,7 +204,6 @@ fn filter<'a>(rest: &'a str, depth: usize, steps: &mut Vec<Step>) -> Option<&'a 
     let (inside, after) = rest.split_at(end);
     let after = after.strip_prefix(")]")?;
 
-    let is_operator = |character: char| "!<>=".contains(character);
     let (left, tail) = inside.split_at(inside.find(is_operator).unwrap_or(inside.len()));
     if left.is_empty() || tail.is_empty() {
         steps.push(Step::Exists(Path::nested(inside, depth + 1)?));
@@ -203,7 +220,9 @@ fn filter<'a>(rest: &'a str, depth: usize, steps: &mut Vec<Step>) -> Option<&'a 
         ">=" => Some(Operator::GreaterOrEqual),
         _ => None,
     };
-    let (left, right) = (Path::nested(left, depth + 1)?, Path::nested(right, depth + 1)?);
+
+    let left = Path::nested(left, depth + 1)?;
+    let right = Path::nested(right, depth + 1)?;
     steps.push(Step::Compare(left, operator, right));
     Some(after)
 }
@@ -234,7 +253,14 @@ fn escaped(characters: &mut std::str::Chars<'_>, quote: char) -> Option<char> {
         'U' => (8, 16, characters.as_str()),
         '0'..='3' => (3, 8, from_letter),
         same if same == quote || same == '\\' => return Some(same),
-        letter => return "\x07\x08\x0c\n\r\t\x0b".chars().nth("abfnrtv".find(letter)?),
+        'a' => return Some('\x07'),
+        'b' => return Some('\x08'),
+        'f' => return Some('\x0c'),
+        'n' => return Some('\n'),
+        'r' => return Some('\r'),
+        't' => return Some('\t'),
+        'v' => return Some('\x0b'),
+        _ => return None,
     };
 
     let (code, rest) = rest.split_at_checked(digits)?;
@@ -246,6 +272,7 @@ fn number<'a>(rest: &'a str, steps: &mut Vec<Step>) -> Option<&'a str> {
     let unsigned = rest.strip_prefix(['+', '-']).unwrap_or(rest);
     let after = unsigned.trim_start_matches(|character: char| character == '.' || character.is_ascii_digit());
     let number = &rest[..rest.len() - after.len()];
+
     steps.push(Step::Literal(match number.parse::<i64>() {
         Ok(integer) => integer.into(),
         Err(_) => number.parse::<f64>().ok()?.into(),

@@ -47,6 +47,7 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Option<FieldError> {
 
     let path = FieldPath::new("metadata.annotations").key(ANNOTATION);
     let value = new["metadata"]["annotations"].text(ANNOTATION);
+
     match approval {
         Approval::Approved | Approval::Bypassed => None,
         Approval::Missing => Some(FieldError::required(path, reason)),

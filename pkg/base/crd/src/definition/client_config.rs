@@ -1,5 +1,7 @@
 //! The address of a conversion webhook.
 
+use std::fmt;
+
 use serde_json::Value;
 use svcnet_api::{FieldError, FieldPath, Fields, names};
 
@@ -16,26 +18,33 @@ pub(super) struct Url<'a> {
     fragment: &'a str,
 }
 
+/// The errors of Go's `url.Parse`.
+pub(super) enum UrlError<'a> {
+    ControlCharacter,
+    MissingScheme,
+    ColonInFirstSegment,
+    Escape(String),
+    MissingBracket,
+    Port(&'a str),
+    HostCharacter(&'a str),
+}
+
 impl<'a> Url<'a> {
-    pub(super) fn parse(text: &'a str) -> Result<Self, String> {
+    pub(super) fn parse(text: &'a str) -> Result<Self, UrlError<'a>> {
         let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
         if rest.contains(|character: char| character.is_ascii_control()) {
-            return Err("net/url: invalid control character in URL".to_string());
+            return Err(UrlError::ControlCharacter);
         }
-        let is_scheme = |scheme: &str| {
-            scheme.starts_with(|first: char| first.is_ascii_alphabetic())
-                && scheme
-                    .bytes()
-                    .all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
-        };
+
         let (scheme, rest) = match rest.split_once(':') {
-            Some(("", _)) => return Err("missing protocol scheme".to_string()),
+            Some(("", _)) => return Err(UrlError::MissingScheme),
             Some((scheme, rest)) if is_scheme(scheme) => (scheme, rest),
             _ => ("", rest),
         };
+
         let (mut path, query) = rest.split_once('?').unwrap_or((rest, ""));
         if scheme.is_empty() && path.split('/').next().is_some_and(|first| first.contains(':')) {
-            return Err("first path segment in URL cannot contain colon".to_string());
+            return Err(UrlError::ColonInFirstSegment);
         }
 
         let mut url = Self {
@@ -57,29 +66,55 @@ impl<'a> Url<'a> {
         for escape in path.split('%').skip(1) {
             let digits: String = escape.chars().take(2).collect();
             if digits.len() != 2 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-                return Err(format!("invalid URL escape \"%{digits}\""));
+                return Err(UrlError::Escape(digits));
             }
         }
+
         Ok(url)
     }
 }
 
-fn check_host(host: &str) -> Result<(), String> {
+impl fmt::Display for UrlError<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::ControlCharacter => f.write_str("net/url: invalid control character in URL"),
+            Self::MissingScheme => f.write_str("missing protocol scheme"),
+            Self::ColonInFirstSegment => f.write_str("first path segment in URL cannot contain colon"),
+            Self::Escape(digits) => write!(f, "invalid URL escape \"%{digits}\""),
+            Self::MissingBracket => f.write_str("missing ']' in host"),
+            Self::Port(port) => write!(f, "invalid port {} after host", Value::from(*port)),
+            Self::HostCharacter(character) => {
+                write!(f, "invalid character {} in host name", Value::from(*character))
+            }
+        }
+    }
+}
+
+fn is_scheme(text: &str) -> bool {
+    text.starts_with(|first: char| first.is_ascii_alphabetic())
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
+}
+
+/// An empty port is valid.
+fn is_port(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+fn check_host(host: &str) -> Result<(), UrlError<'_>> {
     let port = if host.starts_with('[') {
-        host.rsplit_once(']').ok_or("missing ']' in host")?.1
+        let (_, port) = host.rsplit_once(']').ok_or(UrlError::MissingBracket)?;
+        port
     } else {
         host.rfind(':').map_or("", |colon| &host[colon..])
     };
-    let is_number = |digits: &str| digits.bytes().all(|byte| byte.is_ascii_digit());
-    if !port.is_empty() && !port.strip_prefix(':').is_some_and(is_number) {
-        return Err(format!("invalid port {} after host", Value::from(port)));
+    if !port.is_empty() && !port.strip_prefix(':').is_some_and(is_port) {
+        return Err(UrlError::Port(port));
     }
 
     match host.matches([' ', '\\', '^', '`', '{', '|', '}']).next() {
-        Some(character) => Err(format!(
-            "invalid character {} in host name",
-            Value::from(character)
-        )),
+        Some(character) => Err(UrlError::HostCharacter(character)),
         None => Ok(()),
     }
 }
@@ -108,25 +143,33 @@ fn validate_url(text: &str, path: &FieldPath, errors: &mut Vec<FieldError>) {
         }
     };
 
-    let mut invalid =
-        |value: &str, detail: &str| errors.push(FieldError::invalid(path.clone(), value, detail));
     if url.scheme != "https" {
-        invalid(
-            &url.scheme,
-            &format!("'https' is the only allowed URL scheme{FORM}"),
-        );
+        let detail = format!("'https' is the only allowed URL scheme{FORM}");
+        errors.push(invalid(path, &url.scheme, &detail));
     }
     if url.host.is_empty() {
-        invalid("", &format!("host must be specified{FORM}"));
+        errors.push(invalid(path, "", &format!("host must be specified{FORM}")));
     }
     if let Some(user) = url.user {
-        invalid(user, "user information is not permitted in the URL");
+        errors.push(invalid(
+            path,
+            user,
+            "user information is not permitted in the URL",
+        ));
     }
     if !url.fragment.is_empty() {
-        invalid(url.fragment, "fragments are not permitted in the URL");
+        errors.push(invalid(
+            path,
+            url.fragment,
+            "fragments are not permitted in the URL",
+        ));
     }
     if !url.query.is_empty() {
-        invalid(url.query, "query parameters are not permitted in the URL");
+        errors.push(invalid(
+            path,
+            url.query,
+            "query parameters are not permitted in the URL",
+        ));
     }
 }
 
@@ -137,39 +180,43 @@ fn validate_service(service: &Value, path: &FieldPath, errors: &mut Vec<FieldErr
             errors.push(FieldError::required(path.child(reported), ""));
         }
     }
+
     let port = service.number("port");
     if !(1..=65535).contains(&port) {
         let detail = "port is not valid: must be between 1 and 65535, inclusive";
         errors.push(FieldError::invalid(path.child("port"), port, detail));
     }
 
+    validate_path(service.text("path"), &path.child("path"), errors);
+}
+
+fn validate_path(text: &str, path: &FieldPath, errors: &mut Vec<FieldError>) {
     // Each error repeats the value, and there can be one per segment.
-    let text = service.text("path");
     if text.len() > PATH_BYTES_MAX {
-        errors.push(FieldError::too_long(path.child("path"), PATH_BYTES_MAX));
+        errors.push(FieldError::too_long(path.clone(), PATH_BYTES_MAX));
         return;
     }
     if text.is_empty() || text == "/" {
         return;
     }
 
-    let mut invalid = |detail: String| errors.push(FieldError::invalid(path.child("path"), text, detail));
     if !text.starts_with('/') {
-        invalid("must start with a '/'".to_string());
+        errors.push(invalid(path, text, "must start with a '/'"));
     }
-    let segments = text.get(1..).unwrap_or(text);
-    for (index, segment) in segments
-        .strip_suffix('/')
-        .unwrap_or(segments)
-        .split('/')
-        .enumerate()
-    {
+
+    let rest = text.get(1..).unwrap_or(text);
+    let segments = rest.strip_suffix('/').unwrap_or(rest).split('/');
+    for (index, segment) in segments.enumerate() {
         if segment.is_empty() {
-            invalid(format!("segment[{index}] may not be empty"));
+            errors.push(invalid(path, text, &format!("segment[{index}] may not be empty")));
             continue;
         }
         for problem in names::dns_subdomain(segment) {
-            invalid(format!("segment[{index}]: {problem}"));
+            errors.push(invalid(path, text, &format!("segment[{index}]: {problem}")));
         }
     }
+}
+
+fn invalid(path: &FieldPath, value: &str, detail: &str) -> FieldError {
+    FieldError::invalid(path.clone(), value, detail)
 }

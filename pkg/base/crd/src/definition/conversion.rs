@@ -12,14 +12,12 @@ const REVIEW_VERSIONS_MAX: usize = 64;
 
 pub(super) fn validate(spec: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let path = FieldPath::new("spec.conversion");
-    let (strategy, webhook) = (
-        spec["conversion"].text("strategy"),
-        &spec["conversion"]["webhook"],
-    );
+    let strategy = spec["conversion"].text("strategy");
     if strategy != "None" && spec.flag("preserveUnknownFields") {
         let detail = "must be None if spec.preserveUnknownFields is true";
         errors.push(FieldError::invalid(path.child("strategy"), strategy, detail));
     }
+
     match strategy {
         "None" | "Webhook" => {}
         "" => errors.push(FieldError::required(path.child("strategy"), "")),
@@ -30,10 +28,9 @@ pub(super) fn validate(spec: &Value, old: Option<&Value>, errors: &mut Vec<Field
         )),
     }
 
-    let (config_path, versions_path) = (
-        path.child("webhookClientConfig"),
-        path.child("conversionReviewVersions"),
-    );
+    let config_path = path.child("webhookClientConfig");
+    let versions_path = path.child("conversionReviewVersions");
+    let webhook = &spec["conversion"]["webhook"];
     let versions = webhook.list("conversionReviewVersions");
     if strategy != "Webhook" {
         let detail = "should not be set when strategy is not set to Webhook";
@@ -50,9 +47,9 @@ pub(super) fn validate(spec: &Value, old: Option<&Value>, errors: &mut Vec<Field
         client_config::validate(&webhook["clientConfig"], &config_path, errors);
 
         // Charts install a placeholder that an injector replaces. Only a definition in service is protected.
-        let is_serving =
-            |old: &Value| is_established(&old["status"]) && ca_bundle_error(&old["spec"]).is_none();
-        if let Some(detail) = ca_bundle_error(spec).filter(|_| old.is_some_and(is_serving)) {
+        if let Some(detail) = ca_bundle_error(spec)
+            && old.is_some_and(is_serving)
+        {
             let bundle = webhook["clientConfig"].text("caBundle");
             errors.push(FieldError::invalid(config_path.child("caBundle"), bundle, detail));
         }
@@ -62,7 +59,12 @@ pub(super) fn validate(spec: &Value, old: Option<&Value>, errors: &mut Vec<Field
             "required when strategy is set to Webhook",
         ));
     }
+
     validate_review_versions(versions, versions_path, errors);
+}
+
+fn is_serving(definition: &Value) -> bool {
+    is_established(&definition["status"]) && ca_bundle_error(&definition["spec"]).is_none()
 }
 
 fn validate_review_versions(versions: &[Value], path: FieldPath, errors: &mut Vec<FieldError>) {
@@ -85,6 +87,7 @@ fn validate_review_versions(versions: &[Value], path: FieldPath, errors: &mut Ve
             errors.push(FieldError::invalid(path.index(index), version.clone(), problem));
         }
     }
+
     if !versions
         .iter()
         .any(|version| version == "v1" || version == "v1beta1")
@@ -116,5 +119,6 @@ pub(crate) fn ca_bundle_error(spec: &Value) -> Option<&'static str> {
         }
         error = "unable to load root certificates: no valid certificate authority data seen";
     }
+
     Some(error)
 }

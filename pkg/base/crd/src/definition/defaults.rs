@@ -32,18 +32,24 @@ pub fn default(new: &mut Value, old: Option<&Value>) {
         new["status"] = json!({});
     }
     let is_status_update = old.is_some_and(|old| is_status_update(new, old));
-    let mut versions = new["spec"].list("versions").iter();
-    let storage = versions.find(|version| version.flag("storage"));
-    let storage = storage.map(|version| Value::from(version.text("name")));
+    let storage = new["spec"]
+        .list("versions")
+        .iter()
+        .find(|version| version.flag("storage"))
+        .map(|version| Value::from(version.text("name")));
 
     // A status update may remove any version, as storage migrations do.
     let status = &mut new["status"];
     let mut stored = status.list("storedVersions").to_vec();
-    if stored.is_empty() || !is_status_update {
-        let missing = storage.filter(|name| !stored.contains(name));
-        stored.extend(missing);
+    if (stored.is_empty() || !is_status_update)
+        && let Some(storage) = storage
+        && !stored.contains(&storage)
+    {
+        stored.push(storage);
     }
+
     status["storedVersions"] = stored.into();
+
     if !status["acceptedNames"].is_object() {
         status["acceptedNames"] = json!({"plural": "", "kind": ""});
     }
@@ -70,8 +76,10 @@ fn default_spec(spec: &mut Value) {
     }
     if let Some(config) = spec.pointer_mut("/conversion/webhook/clientConfig") {
         omit_empty(config, &["url", "service"]);
-        let service = config.get_mut("service");
-        if let Some(service) = service.filter(|service| service.is_object() && !service.has("port")) {
+        if let Some(service) = config.get_mut("service")
+            && service.is_object()
+            && !service.has("port")
+        {
             service["port"] = 443.into();
         }
     }
@@ -119,6 +127,7 @@ fn omit_empty(object: &mut Value, pointers: &[&str]) {
     let Some(fields) = object.as_object_mut() else {
         return;
     };
+
     fields.retain(|field, value| match value {
         Value::Null => false,
         _ if pointers.contains(&field.as_str()) => true,

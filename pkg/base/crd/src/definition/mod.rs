@@ -14,6 +14,7 @@ mod validation;
 mod versions;
 
 pub use defaults::default;
+pub(crate) use parsed::condition_holds;
 pub use parsed::{Definition, Names, Scale, Version, schema_of};
 pub use validation::{validate, warnings};
 

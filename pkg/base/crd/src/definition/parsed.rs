@@ -110,9 +110,12 @@ impl Definition {
             metadata,
             spec,
             status,
-        } = decode(stored)?;
+        } = decode(stored).map_err(|error| decode_error(&error))?;
         let versions = spec.versions.iter().map(|version| version.parse(&spec)).collect();
-        let is_webhook = spec.conversion["strategy"] == "Webhook";
+        let conversion = match spec.conversion.text("strategy") {
+            "Webhook" => Some(spec.conversion["webhook"].clone()),
+            _ => None,
+        };
 
         Ok(Self {
             name: metadata.name,
@@ -124,7 +127,7 @@ impl Definition {
             is_established: is_established(&status),
             is_terminating: metadata.deletion_timestamp.is_some(),
             versions,
-            conversion: is_webhook.then(|| spec.conversion["webhook"].clone()),
+            conversion,
             group: spec.group,
         })
     }
@@ -132,12 +135,18 @@ impl Definition {
 
 /// The `openAPIV3Schema` of one version of a stored definition.
 pub fn schema_of(stored: &[u8], version: &str) -> Result<Value, String> {
-    let versions = decode(stored)?.spec.versions;
-    let index = versions.iter().position(|each| each.name == version);
+    let versions = decode(stored)
+        .map_err(|error| decode_error(&error))?
+        .spec
+        .versions;
+    let Some(index) = versions.iter().position(|each| each.name == version) else {
+        return Err(format!("the definition has no version {version}"));
+    };
+
     let path = [
         Segment::Key("spec"),
         Segment::Key("versions"),
-        Segment::Index(index.ok_or_else(|| format!("the definition has no version {version}"))?),
+        Segment::Index(index),
         Segment::Key("schema"),
         Segment::Key("openAPIV3Schema"),
     ];
@@ -149,31 +158,41 @@ pub fn schema_of(stored: &[u8], version: &str) -> Result<Value, String> {
     }
 }
 
-fn decode(stored: &[u8]) -> Result<Stored, String> {
-    serde_json::from_slice(stored).map_err(|error| format!("cannot decode the definition: {error}"))
+fn decode(stored: &[u8]) -> serde_json::Result<Stored> {
+    serde_json::from_slice(stored)
+}
+
+fn decode_error(error: &serde_json::Error) -> String {
+    format!("cannot decode the definition: {error}")
 }
 
 pub(super) fn is_established(status: &Value) -> bool {
-    let mut conditions = status.list("conditions").iter();
-    let established = conditions.find(|condition| condition["type"] == "Established");
-    established.is_some_and(|condition| condition["status"] == "True")
+    condition_holds(status.list("conditions"), "Established")
+}
+
+pub(crate) fn condition_holds(conditions: &[Value], type_: &str) -> bool {
+    conditions
+        .iter()
+        .find(|condition| condition["type"] == type_)
+        .is_some_and(|condition| condition["status"] == "True")
+}
+
+fn strings(items: &[Value]) -> Vec<String> {
+    items
+        .iter()
+        .map(|item| item.as_str().unwrap_or_default().to_string())
+        .collect()
 }
 
 impl Names {
     pub(crate) fn of(names: &Value) -> Self {
-        let texts = |field: &str| {
-            let items = names.list(field).iter();
-            items
-                .map(|item| item.as_str().unwrap_or_default().to_string())
-                .collect()
-        };
         Self {
             plural: names.text("plural").to_string(),
             singular: names.text("singular").to_string(),
             kind: names.text("kind").to_string(),
             list_kind: names.text("listKind").to_string(),
-            short_names: texts("shortNames"),
-            categories: texts("categories"),
+            short_names: strings(names.list("shortNames")),
+            categories: strings(names.list("categories")),
         }
     }
 
@@ -181,11 +200,13 @@ impl Names {
         let mut fields = Map::new();
         fields.insert("plural".to_string(), self.plural.clone().into());
         fields.insert("kind".to_string(), self.kind.clone().into());
+
         for (field, name) in [("singular", &self.singular), ("listKind", &self.list_kind)] {
             if !name.is_empty() {
                 fields.insert(field.to_string(), name.clone().into());
             }
         }
+
         for (field, names) in [
             ("shortNames", &self.short_names),
             ("categories", &self.categories),
@@ -194,37 +215,58 @@ impl Names {
                 fields.insert(field.to_string(), names.clone().into());
             }
         }
+
         fields.into()
+    }
+}
+
+impl Scale {
+    fn parse(scale: &Value) -> Option<Self> {
+        if !scale.is_object() {
+            return None;
+        }
+
+        let label_selector_path = match scale.text("labelSelectorPath") {
+            "" => None,
+            path => Some(path.to_string()),
+        };
+        Some(Self {
+            spec_replicas_path: scale.text("specReplicasPath").to_string(),
+            status_replicas_path: scale.text("statusReplicasPath").to_string(),
+            label_selector_path,
+        })
     }
 }
 
 impl StoredVersion {
     fn parse(&self, spec: &StoredSpec) -> Version {
-        let scale = &self.subresources["scale"];
-        let selector = Some(scale.text("labelSelectorPath")).filter(|path| !path.is_empty());
-        let scale = scale.is_object().then(|| Scale {
-            spec_replicas_path: scale.text("specReplicasPath").to_string(),
-            status_replicas_path: scale.text("statusReplicasPath").to_string(),
-            label_selector_path: selector.map(str::to_string),
-        });
-
         // Like kube-apiserver, serve the columns before the first one whose path does not parse.
         let columns = match self.additional_printer_columns.as_array() {
             Some(columns) if !columns.is_empty() => columns.iter().map_while(Column::parse).collect(),
             _ => vec![Column::age()],
         };
-        let selectable = self.selectable_fields.as_array().into_iter().flatten();
-        let selectable = selectable.map(|field| field.text("jsonPath").trim_start_matches('.').to_string());
+        let selectable_fields = self
+            .selectable_fields
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|field| field.text("jsonPath").trim_start_matches('.').to_string())
+            .collect();
+        let deprecation = if self.deprecated {
+            Some(self.deprecation(spec))
+        } else {
+            None
+        };
 
         Version {
             name: self.name.clone(),
             served: self.served,
             storage: self.storage,
             status: self.subresources.has("status"),
-            deprecation: self.deprecated.then(|| self.deprecation(spec)),
-            scale,
+            deprecation,
+            scale: Scale::parse(&self.subresources["scale"]),
             columns,
-            selectable_fields: selectable.collect(),
+            selectable_fields,
         }
     }
 
@@ -233,13 +275,16 @@ impl StoredVersion {
             return warning.clone();
         }
 
-        let (group, kind) = (&spec.group, spec.names.text("kind"));
+        let group = &spec.group;
+        let kind = spec.names.text("kind");
         let warning = format!("{group}/{} {kind} is deprecated", self.name);
-        let current = spec
+
+        let best = spec
             .versions
             .iter()
-            .filter(|other| other.served && !other.deprecated);
-        match current.max_by_key(|other| priority(&other.name)) {
+            .filter(|other| other.served && !other.deprecated)
+            .max_by_key(|other| priority(&other.name));
+        match best {
             Some(best) if priority(&best.name) > priority(&self.name) => {
                 format!("{warning}; use {group}/{} {kind}", best.name)
             }
@@ -251,14 +296,19 @@ impl StoredVersion {
 /// Orders versions like Kubernetes: stable above beta above alpha, then by their numbers. Other names rank
 /// lowest, the alphabetically first of them highest.
 fn priority(name: &str) -> impl Ord {
-    let numbered = || {
-        let rest = name.strip_prefix('v')?;
-        let (stability, (major, minor)) = match (rest.split_once("alpha"), rest.split_once("beta")) {
-            (Some(numbers), _) => (0, numbers),
-            (_, Some(numbers)) => (1, numbers),
-            _ => (2, (rest, "0")),
-        };
-        Some((stability, major.parse::<u64>().ok()?, minor.parse::<u64>().ok()?))
+    (version_numbers(name), std::cmp::Reverse(name))
+}
+
+/// The stability and the two numbers of a name like `v1beta2`.
+fn version_numbers(name: &str) -> Option<(u8, u64, u64)> {
+    let rest = name.strip_prefix('v')?;
+    let (stability, major, minor) = if let Some((major, minor)) = rest.split_once("alpha") {
+        (0, major, minor)
+    } else if let Some((major, minor)) = rest.split_once("beta") {
+        (1, major, minor)
+    } else {
+        (2, rest, "0")
     };
-    (numbered(), std::cmp::Reverse(name))
+
+    Some((stability, major.parse().ok()?, minor.parse().ok()?))
 }

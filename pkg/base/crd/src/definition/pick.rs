@@ -48,11 +48,14 @@ impl<'de> Visitor<'de> for Pick<'_> {
         while let Some(key) = map.next_key::<String>()? {
             match self.0 {
                 [Segment::Key(wanted), rest @ ..] if *wanted == key => {
-                    found = map.next_value_seed(Pick(rest))?
+                    found = map.next_value_seed(Pick(rest))?;
                 }
-                _ => _ = map.next_value::<IgnoredAny>()?,
+                _ => {
+                    map.next_value::<IgnoredAny>()?;
+                }
             }
         }
+
         Ok(found)
     }
 
@@ -67,6 +70,7 @@ impl<'de> Visitor<'de> for Pick<'_> {
                 _ => {}
             }
         }
+
         Ok(found.unwrap_or_default())
     }
 }

@@ -1,6 +1,7 @@
 //! The `selectableFields` of a version.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use serde_json::Value;
 use svcnet_api::{FieldError, FieldPath, Fields};
@@ -8,14 +9,34 @@ use svcnet_api::{FieldError, FieldPath, Fields};
 /// Kubernetes' limit.
 const FIELDS_MAX: usize = 8;
 
+enum PathError<'a> {
+    ArrayNotation,
+    UnexpectedToken(&'a str),
+    UnexpectedEnd,
+    UnknownField,
+}
+
+impl fmt::Display for PathError<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::ArrayNotation => f.write_str("array notation is not allowed"),
+            Self::UnexpectedToken(token) => write!(f, "expected [ or . but got: {token}"),
+            Self::UnexpectedEnd => f.write_str("unexpected end of JSON path"),
+            Self::UnknownField => f.write_str("does not refer to a valid field"),
+        }
+    }
+}
+
 pub(super) fn validate(fields: &[Value], schema: &Value, path: &FieldPath, errors: &mut Vec<FieldError>) {
     let mut seen = BTreeSet::new();
     for (index, field) in fields.iter().enumerate() {
-        let (text, path) = (field.text("jsonPath"), path.index(index).child("jsonPath"));
+        let text = field.text("jsonPath");
+        let path = path.index(index).child("jsonPath");
         if text.is_empty() {
             errors.push(FieldError::required(path, ""));
             continue;
         }
+
         let target = match resolve(text, schema) {
             Ok(target) => target,
             Err(error) => {
@@ -51,28 +72,33 @@ pub(super) fn validate(fields: &[Value], schema: &Value, path: &FieldPath, error
 }
 
 /// The schema of the field at a path like `.spec.color`.
-fn resolve<'a>(mut rest: &str, mut schema: &'a Value) -> Result<&'a Value, String> {
+fn resolve<'a, 'p>(mut rest: &'p str, mut schema: &'a Value) -> Result<&'a Value, PathError<'p>> {
     while let Some(token) = next_token(&mut rest) {
         match token {
             "." => {}
-            "[" => return Err("array notation is not allowed".to_string()),
-            other => return Err(format!("expected [ or . but got: {other}")),
+            "[" => return Err(PathError::ArrayNotation),
+            other => return Err(PathError::UnexpectedToken(other)),
         }
 
-        let name = next_token(&mut rest).ok_or("unexpected end of JSON path")?;
+        let name = next_token(&mut rest).ok_or(PathError::UnexpectedEnd)?;
         let field = match schema.get("properties") {
             Some(properties) => properties.get(name),
             None => schema.get("additionalProperties"),
         };
-        schema = field.ok_or("does not refer to a valid field")?;
+        schema = field.ok_or(PathError::UnknownField)?;
     }
+
     Ok(schema)
 }
 
 /// Takes a delimiter, or the text up to the next one.
 fn next_token<'a>(rest: &mut &'a str) -> Option<&'a str> {
+    if rest.is_empty() {
+        return None;
+    }
+
     let end = rest.find(['.', '[', ']']).map_or(rest.len(), |at| at.max(1));
-    let token;
-    (token, *rest) = rest.split_at(end);
-    (!token.is_empty()).then_some(token)
+    let (token, after) = rest.split_at(end);
+    *rest = after;
+    Some(token)
 }

@@ -32,6 +32,7 @@ pub(super) fn all(schema: &Value) -> impl Iterator<Item = &Value> {
                 _ => {}
             }
         }
+
         Some(schema)
     })
 }
@@ -43,12 +44,9 @@ pub(super) fn change_all(schema: &mut Value, change: fn(&mut Value)) {
         change(schema);
         for (keyword, value) in schema.as_object_mut().into_iter().flatten() {
             if NAMED.contains(&keyword.as_str()) {
-                pending.extend(
-                    value
-                        .as_object_mut()
-                        .into_iter()
-                        .flat_map(|named| named.values_mut()),
-                );
+                if let Value::Object(named) = value {
+                    pending.extend(named.values_mut());
+                }
             } else if DIRECT.contains(&keyword.as_str()) {
                 match value {
                     Value::Array(items) => pending.extend(items),

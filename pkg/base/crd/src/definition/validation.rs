@@ -9,7 +9,7 @@ use super::defaults::is_status_update;
 use super::parsed::{Names, is_established};
 use super::versions::{Versions, validate_name};
 use super::{approval, conversion, subschemas};
-use crate::schema::is_validated_format;
+use crate::schema::{is_validated_format, kind_problem};
 
 /// Maximum number of short names, of categories and of stored versions. Kubernetes has no limit.
 const NAMES_MAX: usize = 128;
@@ -41,6 +41,7 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         Ok(versions) => validate_spec(spec, &versions, &mut errors),
         Err(error) => return vec![error],
     }
+
     conversion::validate(spec, old, &mut errors);
     if let Some(old) = old {
         validate_immutable(spec, old, &mut errors);
@@ -48,7 +49,10 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
     validate_names(&accepted, &accepted_path, &mut errors);
     validate_stored_versions(new, &mut errors);
-    errors.extend(approval::validate(new, old));
+    if let Some(error) = approval::validate(new, old) {
+        errors.push(error);
+    }
+
     if spec.flag("preserveUnknownFields") {
         let detail = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in \
                       spec.versions[*].schema instead";
@@ -58,6 +62,7 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             detail,
         ));
     }
+
     errors
 }
 
@@ -65,15 +70,17 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 pub fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     let known: BTreeSet<&str> = old.map(unrecognized_formats).into_iter().flatten().collect();
     let mut warnings = Vec::new();
-    for format in unrecognized_formats(new)
-        .into_iter()
-        .filter(|format| !known.contains(format))
-    {
+    for format in unrecognized_formats(new) {
+        if known.contains(format) {
+            continue;
+        }
+
         let warning = format!("unrecognized format {}", Value::from(format));
         if warnings.len() < WARNINGS_MAX && !warnings.contains(&warning) {
             warnings.push(warning);
         }
     }
+
     warnings
 }
 
@@ -86,6 +93,7 @@ fn unrecognized_formats(definition: &Value) -> Vec<&str> {
             }
         }
     }
+
     formats
 }
 
@@ -116,6 +124,7 @@ fn validate_spec(spec: &Value, versions: &Versions<'_>, errors: &mut Vec<FieldEr
             "should be a domain with at least one dot",
         ));
     }
+
     match spec.text("scope") {
         "Cluster" | "Namespaced" => {}
         "" => errors.push(FieldError::required(path.child("scope"), "")),
@@ -127,6 +136,7 @@ fn validate_spec(spec: &Value, versions: &Versions<'_>, errors: &mut Vec<FieldEr
     }
 
     versions.require_schemas(errors);
+
     if spec.flag("preserveUnknownFields")
         && versions
             .schemas()
@@ -140,6 +150,7 @@ fn validate_spec(spec: &Value, versions: &Versions<'_>, errors: &mut Vec<FieldEr
             detail,
         ));
     }
+
     versions.validate_each(errors);
 
     let path = path.child("names");
@@ -148,6 +159,7 @@ fn validate_spec(spec: &Value, versions: &Versions<'_>, errors: &mut Vec<FieldEr
             errors.push(FieldError::required(path.child(field), ""));
         }
     }
+
     validate_names(&Names::of(&spec["names"]), &path, errors);
     versions.validate_shared(errors);
 }
@@ -158,13 +170,11 @@ fn validate_names(names: &Names, path: &FieldPath, errors: &mut Vec<FieldError>)
             validate_name(name, path.child(field), errors);
         }
     }
+
     for (field, kind) in [("kind", &names.kind), ("listKind", &names.list_kind)] {
-        let problems = names::dns_label_1035(&kind.to_lowercase());
-        if !kind.is_empty() && !problems.is_empty() {
-            let detail = format!(
-                "may have mixed case, but should otherwise match: {}",
-                problems.join(",")
-            );
+        if !kind.is_empty()
+            && let Some(detail) = kind_problem(kind)
+        {
             errors.push(FieldError::invalid(path.child(field), kind.as_str(), detail));
         }
     }
@@ -178,6 +188,7 @@ fn validate_names(names: &Names, path: &FieldPath, errors: &mut Vec<FieldError>)
             detail,
         ));
     }
+
     validate_name_list(&names.categories, path.child("categories"), errors);
 }
 
@@ -186,6 +197,7 @@ fn validate_name_list(names: &[String], path: FieldPath, errors: &mut Vec<FieldE
         errors.push(FieldError::too_many(path, names.len(), NAMES_MAX));
         return;
     }
+
     for (index, name) in names.iter().enumerate() {
         validate_name(name, path.index(index), errors);
     }
@@ -197,6 +209,7 @@ fn validate_immutable(spec: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     } else {
         &[]
     };
+
     for pointer in once_established.iter().chain(&["/group", "/names/plural"]) {
         let value = spec.pointer(pointer);
         if value != old["spec"].pointer(pointer) {
@@ -209,10 +222,7 @@ fn validate_immutable(spec: &Value, old: &Value, errors: &mut Vec<FieldError>) {
 
 fn validate_stored_versions(definition: &Value, errors: &mut Vec<FieldError>) {
     let path = FieldPath::new("status.storedVersions");
-    let (stored, versions) = (
-        definition["status"].list("storedVersions"),
-        definition["spec"].list("versions"),
-    );
+    let stored = definition["status"].list("storedVersions");
     if stored.is_empty() {
         errors.push(FieldError::invalid(
             path,
@@ -225,6 +235,8 @@ fn validate_stored_versions(definition: &Value, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::too_many(path, stored.len(), NAMES_MAX));
         return;
     }
+
+    let versions = definition["spec"].list("versions");
 
     // Of several versions with one name, only the first counts as stored.
     let mut unmatched: BTreeSet<&str> = stored.iter().filter_map(Value::as_str).collect();
@@ -239,6 +251,7 @@ fn validate_stored_versions(definition: &Value, errors: &mut Vec<FieldError>) {
             ));
         }
     }
+
     for (index, name) in stored.iter().filter_map(Value::as_str).enumerate() {
         if !versions.iter().any(|version| version.text("name") == name) {
             let detail = format!(

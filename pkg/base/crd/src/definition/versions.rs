@@ -51,6 +51,11 @@ impl Part {
             Self::Selectable => "selectableFields",
         }
     }
+
+    fn is_equal_in(self, versions: &[Value]) -> bool {
+        let field = self.field();
+        versions.windows(2).all(|pair| pair[0][field] == pair[1][field])
+    }
 }
 
 pub(super) struct Versions<'a> {
@@ -72,14 +77,10 @@ impl<'a> Versions<'a> {
             ));
         }
 
-        let is_shared = |part: &Part| {
-            all.windows(2)
-                .all(|pair| pair[0][part.field()] == pair[1][part.field()])
-        };
         Ok(Self {
             all,
             old: old.map_or(&[], |old| old["spec"].list("versions")),
-            shared: PARTS.into_iter().filter(is_shared).collect(),
+            shared: PARTS.into_iter().filter(|part| part.is_equal_in(all)).collect(),
             regexes: RegexBudget::default(),
         })
     }
@@ -118,30 +119,27 @@ impl<'a> Versions<'a> {
                     ));
                 }
             }
+
             for part in PARTS.into_iter().filter(|part| !self.shared.contains(part)) {
                 self.validate_part(part, version, &path.child(part.field()), errors);
             }
         }
 
-        // kube-apiserver prints the complete versions as the value, with their schemas.
         let names: Vec<&str> = self.all.iter().map(|version| version.text("name")).collect();
-        let mut invalid = |detail| {
-            errors.push(FieldError::invalid_struct(
-                list.clone(),
-                Value::from(&names[..]).to_string(),
-                detail,
-            ))
-        };
-        if names
+        let has_duplicates = names
             .iter()
             .enumerate()
-            .any(|(index, name)| names[..index].contains(name))
-        {
-            invalid("must contain unique version names");
+            .any(|(index, name)| names[..index].contains(name));
+        if has_duplicates {
+            errors.push(invalid_versions(&names, "must contain unique version names"));
         }
-        if self.all.iter().filter(|version| version.flag("storage")).count() != 1 {
-            invalid("must have exactly one version marked as storage version");
+
+        let storage_count = self.all.iter().filter(|version| version.flag("storage")).count();
+        if storage_count != 1 {
+            let detail = "must have exactly one version marked as storage version";
+            errors.push(invalid_versions(&names, detail));
         }
+
         if let Some(first) = names.first().filter(|name| !name.is_empty()) {
             validate_name(first, FieldPath::new("spec.version"), errors);
         }
@@ -152,6 +150,7 @@ impl<'a> Versions<'a> {
         let Some(version) = self.all.first() else {
             return;
         };
+
         for &part in &self.shared {
             let field = if part == Part::Schema {
                 "validation"
@@ -190,6 +189,7 @@ impl<'a> Versions<'a> {
         if schema.is_null() {
             return;
         }
+
         let has_status = if self.shared.contains(&Part::Schema) {
             self.all.iter().any(has_status)
         } else {
@@ -201,6 +201,7 @@ impl<'a> Versions<'a> {
         if old.is_some_and(|old| schema_of(old) == schema && (self::has_status(old) || !has_status)) {
             return;
         }
+
         errors.extend(schema::check_within(
             schema,
             old.map(schema_of),
@@ -227,6 +228,15 @@ impl<'a> Versions<'a> {
         };
         errors.push(FieldError::invalid(path.clone(), "", detail));
     }
+}
+
+/// kube-apiserver prints the complete versions as the value, with their schemas.
+fn invalid_versions(names: &[&str], detail: &str) -> FieldError {
+    FieldError::invalid_struct(
+        FieldPath::new("spec.versions"),
+        Value::from(names).to_string(),
+        detail,
+    )
 }
 
 fn schema_of(version: &Value) -> &Value {
@@ -256,16 +266,22 @@ fn warning_problems(warning: &str, is_deprecated: bool) -> Vec<String> {
     if warning.is_empty() {
         problems.push("must not be an empty string".to_string());
     }
-    let is_unprintable = |character: char| {
-        let is_format = matches!(character, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}');
-        character.is_control() || is_format || character.is_whitespace() && character != ' '
-    };
+
     if let Some(index) = warning.find(is_unprintable) {
         problems.push(format!(
             "must only contain printable UTF-8 characters; non-printable character found at index {index}"
         ));
     }
+
     problems
+}
+
+fn is_unprintable(character: char) -> bool {
+    let is_format = matches!(
+        character,
+        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}'
+    );
+    character.is_control() || is_format || (character.is_whitespace() && character != ' ')
 }
 
 fn validate_scale(scale: &Value, path: &FieldPath, errors: &mut Vec<FieldError>) {
@@ -273,31 +289,42 @@ fn validate_scale(scale: &Value, path: &FieldPath, errors: &mut Vec<FieldError>)
         return;
     }
 
-    for (field, prefixes, place) in [
-        ("specReplicasPath", &[".spec."][..], ".spec"),
-        ("statusReplicasPath", &[".status."], ".status"),
-        (
-            "labelSelectorPath",
-            &[".spec.", ".status."],
-            "either .spec or .status",
-        ),
-    ] {
-        let (text, path) = (scale.text(field), path.child(field));
-        if text.is_empty() && field == "labelSelectorPath" {
-            continue;
-        }
-        if let Some(error) = json_path_error(text, &path) {
-            errors.push(error);
-        } else if !prefixes.iter().any(|prefix| text.starts_with(prefix)) {
-            errors.push(FieldError::invalid(
-                path,
-                text,
-                format!("should be a json path under {place}"),
-            ));
-        } else if text.matches('.').count() > SCALE_DEPTH_MAX {
-            let detail = format!("must have at most {SCALE_DEPTH_MAX} segments");
-            errors.push(FieldError::invalid(path, text, detail));
-        }
+    validate_scale_path(scale, "specReplicasPath", &[".spec."], ".spec", path, errors);
+    validate_scale_path(
+        scale,
+        "statusReplicasPath",
+        &[".status."],
+        ".status",
+        path,
+        errors,
+    );
+    if !scale.text("labelSelectorPath").is_empty() {
+        let prefixes = [".spec.", ".status."];
+        let place = "either .spec or .status";
+        validate_scale_path(scale, "labelSelectorPath", &prefixes, place, path, errors);
+    }
+}
+
+/// `place` describes the allowed `prefixes` in the error.
+fn validate_scale_path(
+    scale: &Value,
+    field: &str,
+    prefixes: &[&str],
+    place: &str,
+    parent: &FieldPath,
+    errors: &mut Vec<FieldError>,
+) {
+    let text = scale.text(field);
+    let path = parent.child(field);
+
+    if let Some(error) = json_path_error(text, &path) {
+        errors.push(error);
+    } else if !prefixes.iter().any(|prefix| text.starts_with(prefix)) {
+        let detail = format!("should be a json path under {place}");
+        errors.push(FieldError::invalid(path, text, detail));
+    } else if text.matches('.').count() > SCALE_DEPTH_MAX {
+        let detail = format!("must have at most {SCALE_DEPTH_MAX} segments");
+        errors.push(FieldError::invalid(path, text, detail));
     }
 }
 
@@ -306,8 +333,7 @@ fn validate_column(column: &Value, path: &FieldPath, errors: &mut Vec<FieldError
         errors.push(FieldError::required(path.child("name"), ""));
     }
 
-    let one_of = |known: &[&str]| format!("must be one of {}", known.join(","));
-    let (type_, format) = (column.text("type"), column.text("format"));
+    let type_ = column.text("type");
     if type_.is_empty() {
         errors.push(FieldError::required(path.child("type"), one_of(&COLUMN_TYPES)));
     } else if !COLUMN_TYPES.contains(&type_) {
@@ -317,6 +343,8 @@ fn validate_column(column: &Value, path: &FieldPath, errors: &mut Vec<FieldError
             one_of(&COLUMN_TYPES),
         ));
     }
+
+    let format = column.text("format");
     if !format.is_empty() && !COLUMN_FORMATS.contains(&format) {
         errors.push(FieldError::invalid(
             path.child("format"),
@@ -325,7 +353,13 @@ fn validate_column(column: &Value, path: &FieldPath, errors: &mut Vec<FieldError
         ));
     }
 
-    errors.extend(json_path_error(column.text("jsonPath"), &path.child("JSONPath")));
+    if let Some(error) = json_path_error(column.text("jsonPath"), &path.child("JSONPath")) {
+        errors.push(error);
+    }
+}
+
+fn one_of(known: &[&str]) -> String {
+    format!("must be one of {}", known.join(","))
 }
 
 fn json_path_error(text: &str, path: &FieldPath) -> Option<FieldError> {

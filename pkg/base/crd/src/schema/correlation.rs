@@ -25,6 +25,7 @@ impl<'a> OldItems<'a> {
                 }
             }
         }
+
         found
     }
 
@@ -36,12 +37,15 @@ impl<'a> OldItems<'a> {
     }
 
     fn key(&self, item: &'a Value) -> Option<Vec<&'a Value>> {
-        let is_scalar = |value: &&Value| value.is_string() || value.is_number() || value.is_boolean();
         self.keys
             .iter()
-            .map(|key| item.get(key).filter(is_scalar))
+            .map(|key| item.get(key).filter(|value| is_scalar(value)))
             .collect()
     }
+}
+
+fn is_scalar(value: &Value) -> bool {
+    value.is_string() || value.is_number() || value.is_boolean()
 }
 
 /// Whether errors in a value are tolerated. The order of a map list is irrelevant. As in Kubernetes, an object

@@ -34,6 +34,7 @@ fn fill(shape: &Shape, value: &mut Value, bytes_left: &mut usize) -> Result<(), 
     if !shape.has_defaults {
         return Ok(());
     }
+
     if value.is_null()
         && !shape.is_nullable
         && let Some(default) = copy_default(shape, "", bytes_left)?
@@ -50,6 +51,7 @@ fn fill(shape: &Shape, value: &mut Value, bytes_left: &mut usize) -> Result<(), 
                     fields.insert(name.to_string(), default);
                 }
             }
+
             for (name, value) in fields {
                 if let Some(child) = shape.child(name) {
                     fill(child, value, bytes_left)?;
@@ -65,6 +67,7 @@ fn fill(shape: &Shape, value: &mut Value, bytes_left: &mut usize) -> Result<(), 
         }
         _ => {}
     }
+
     Ok(())
 }
 
@@ -76,6 +79,7 @@ fn copy_default(
     let Some((default, size)) = &shape.constraints().default else {
         return Ok(None);
     };
+
     let key_size = if name.is_empty() {
         0
     } else {

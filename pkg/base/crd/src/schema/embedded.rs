@@ -45,6 +45,7 @@ pub(super) fn coerce_metadata(metadata: &mut Value) -> Vec<String> {
             });
         }
     }
+
     *metadata = object["metadata"].take();
     found.unknown
 }
@@ -54,7 +55,10 @@ pub(super) fn validate(shape: &Shape, value: &Value, at: &Location<'_>, depth: D
     if !shape.has_embedded || report.is_full() {
         return;
     }
-    if let (true, Value::Object(fields)) = (shape.is_embedded, value) {
+
+    if shape.is_embedded
+        && let Value::Object(fields) = value
+    {
         validate_resource(fields, at, depth, report);
     }
     validate_below(shape, value, at, depth, report);
@@ -90,27 +94,21 @@ pub(super) fn validate_resource(
     depth: Depth,
     report: &mut Report,
 ) {
-    for name in ["apiVersion", "kind"] {
-        match (fields.get(name), depth) {
-            (None | Some(Value::String(_)), Depth::Types) => {}
-            (None, _) => report.required(at.child(name), ""),
-            (Some(value @ Value::String(text)), _) => {
-                if let Some(detail) = type_name_problem(name, text) {
-                    report.invalid(at.child(name), value, detail);
-                }
-            }
-            (Some(value), _) => report.invalid(at.child(name), value, "must be a string"),
-        }
-    }
+    validate_type_name(fields, "apiVersion", api_version_problem, at, depth, report);
+    validate_type_name(fields, "kind", kind_problem, at, depth, report);
 
-    let (Some(metadata), Some(kind)) = (fields.get("metadata"), carrier()) else {
+    let Some(metadata) = fields.get("metadata") else {
         return;
     };
+    let Some(kind) = carrier() else { return };
+
     if let Some(error) = schema::check(kind, &json!({"metadata": metadata})).type_error {
         // Kubernetes decodes the metadata by itself, not as a field.
-        let error = error.replacen(".metadata.", ".", 1);
-        let error = error.replacen("struct field ConfigMap.metadata", "value", 1);
-        report.invalid(at.child("metadata"), metadata, error);
+        let detail =
+            error
+                .replacen(".metadata.", ".", 1)
+                .replacen("struct field ConfigMap.metadata", "value", 1);
+        report.invalid(at.child("metadata"), metadata, detail);
     } else if depth == Depth::Contents {
         let at = at.field("metadata");
         validate_metadata(metadata, &at, report);
@@ -118,63 +116,94 @@ pub(super) fn validate_resource(
     }
 }
 
-fn type_name_problem(field: &str, text: &str) -> Option<String> {
-    if text.is_empty() {
-        return Some("must not be empty".to_string());
+/// Validates `apiVersion` or `kind`. `find_problem` checks a text that is not empty.
+fn validate_type_name(
+    fields: &Map<String, Value>,
+    name: &str,
+    find_problem: fn(&str) -> Option<String>,
+    at: &Location<'_>,
+    depth: Depth,
+    report: &mut Report,
+) {
+    match (fields.get(name), depth) {
+        (None | Some(Value::String(_)), Depth::Types) => {}
+        (None, _) => report.required(at.child(name), ""),
+        (Some(value @ Value::String(text)), _) => {
+            if text.is_empty() {
+                report.invalid(at.child(name), value, "must not be empty");
+            } else if let Some(detail) = find_problem(text) {
+                report.invalid(at.child(name), value, detail);
+            }
+        }
+        (Some(value), _) => report.invalid(at.child(name), value, "must be a string"),
     }
-    if field == "apiVersion" {
-        return (text.matches('/').count() > 1).then(|| format!("unexpected GroupVersion string: {text}"));
+}
+
+fn api_version_problem(api_version: &str) -> Option<String> {
+    if api_version.matches('/').count() <= 1 {
+        return None;
     }
-    let problems = names::dns_label_1035(&text.to_lowercase());
-    (!problems.is_empty()).then(|| {
-        format!(
-            "may have mixed case, but should otherwise match: {}",
-            problems.join(",")
-        )
-    })
+    Some(format!("unexpected GroupVersion string: {api_version}"))
+}
+
+pub(crate) fn kind_problem(kind: &str) -> Option<String> {
+    let problems = names::dns_label_1035(&kind.to_lowercase());
+    if problems.is_empty() {
+        return None;
+    }
+
+    let problems = problems.join(",");
+    Some(format!(
+        "may have mixed case, but should otherwise match: {problems}"
+    ))
+}
+
+fn report_each(at: &Location<'_>, text: &str, problems: Vec<String>, report: &mut Report) {
+    for problem in problems {
+        report.push(FieldError::invalid(at.path(), text, problem));
+    }
 }
 
 fn validate_metadata(metadata: &Value, at: &Location<'_>, report: &mut Report) {
-    let mut check = |field: &str, text: &str, problems: Vec<String>| {
-        for problem in problems {
-            report.push(FieldError::invalid(at.child(field), text, problem));
-        }
-    };
     let prefix = metadata.text("generateName");
     if prefix != "." && prefix != ".." {
-        check(
-            "generateName",
-            prefix,
-            names::object_name(NameRule::PathSegment, prefix, true),
-        );
-    }
-    check(
-        "name",
-        metadata.text("name"),
-        names::path_segment(metadata.text("name")),
-    );
-    let namespace = metadata.text("namespace");
-    if !namespace.is_empty() {
-        check("namespace", namespace, names::dns_label(namespace));
+        let problems = names::object_name(NameRule::PathSegment, prefix, true);
+        report_each(&at.field("generateName"), prefix, problems, report);
     }
 
-    for (key, value) in metadata["labels"].as_object().into_iter().flatten() {
-        let value = value.as_str().unwrap_or_default();
-        check("labels", key, names::qualified_name(key));
-        check("labels", value, names::label_value(value));
+    let name = metadata.text("name");
+    report_each(&at.field("name"), name, names::path_segment(name), report);
+
+    let namespace = metadata.text("namespace");
+    if !namespace.is_empty() {
+        report_each(
+            &at.field("namespace"),
+            namespace,
+            names::dns_label(namespace),
+            report,
+        );
     }
+
+    for (key, value) in metadata.entries("labels") {
+        report_each(&at.field("labels"), key, names::qualified_name(key), report);
+        report_each(&at.field("labels"), value, names::label_value(value), report);
+    }
+
     let mut annotations_bytes = 0;
-    for (key, value) in metadata["annotations"].as_object().into_iter().flatten() {
-        check("annotations", key, names::qualified_name(&key.to_lowercase()));
-        annotations_bytes += key.len() + value.as_str().map_or(0, str::len);
+    for (key, value) in metadata.entries("annotations") {
+        let problems = names::qualified_name(&key.to_lowercase());
+        report_each(&at.field("annotations"), key, problems, report);
+        annotations_bytes += key.len() + value.len();
     }
+
     let finalizers: Vec<&str> = metadata
         .list("finalizers")
         .iter()
         .filter_map(Value::as_str)
         .collect();
     for finalizer in &finalizers {
-        check("finalizers", finalizer, names::qualified_name(finalizer));
+        let problems = names::qualified_name(finalizer);
+        report_each(&at.field("finalizers"), finalizer, problems, report);
     }
 
     if annotations_bytes > ANNOTATIONS_BYTES_MAX {
@@ -208,6 +237,7 @@ fn validate_owners(metadata: &Value, at: &Location<'_>, report: &mut Report) {
                 "version must not be empty",
             ));
         }
+
         for field in ["kind", "name", "uid"] {
             if owner.text(field).is_empty() {
                 report.push(FieldError::invalid(path.child(field), "", "must not be empty"));
@@ -220,6 +250,7 @@ fn validate_owners(metadata: &Value, at: &Location<'_>, report: &mut Report) {
                 controller = Some(name);
                 continue;
             };
+
             let detail = format!(
                 "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {name}"
             );

@@ -71,11 +71,12 @@ fn is_digits(text: &str) -> bool {
 
 fn is_base64(text: &str) -> bool {
     let data = text.trim_end_matches('=');
-    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'+' || byte == b'/';
     !text.is_empty()
         && text.len().is_multiple_of(4)
         && text.len() - data.len() <= 2
-        && data.bytes().all(is_valid)
+        && data
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'+' || byte == b'/')
 }
 
 /// Each dash is optional.
@@ -85,11 +86,16 @@ fn uuid_digits(mut text: &str) -> Option<Vec<u8>> {
         if !digits.is_empty() {
             text = text.strip_prefix('-').unwrap_or(text);
         }
-        let (group, rest) = text.split_at_checked(length).filter(|(group, _)| is_hex(group))?;
+
+        let (group, rest) = text.split_at_checked(length)?;
+        if !is_hex(group) {
+            return None;
+        }
         digits.extend(group.bytes());
         text = rest;
     }
-    text.is_empty().then_some(digits)
+
+    if text.is_empty() { Some(digits) } else { None }
 }
 
 fn is_rfc_uuid(text: &str, version: u8) -> bool {
@@ -98,37 +104,49 @@ fn is_rfc_uuid(text: &str, version: u8) -> bool {
 
 /// Go's `net.ParseMAC`.
 fn is_mac(text: &str) -> bool {
-    [(':', 2), ('-', 2), ('.', 4)]
-        .into_iter()
-        .any(|(separator, width)| {
-            let mut groups = text.split(separator);
-            [12, 16, 40].contains(&(groups.clone().count() * width))
-                && groups.all(|group| group.len() == width && is_hex(group))
-        })
+    has_mac_groups(text, ':', 2) || has_mac_groups(text, '-', 2) || has_mac_groups(text, '.', 4)
+}
+
+fn has_mac_groups(text: &str, separator: char, width: usize) -> bool {
+    let digits = text.split(separator).count() * width;
+    matches!(digits, 12 | 16 | 40)
+        && text
+            .split(separator)
+            .all(|group| group.len() == width && is_hex(group))
 }
 
 fn is_date(text: &str) -> bool {
-    let parts: Vec<&str> = text.splitn(3, '-').collect();
-    let [year, month, day] = parts[..] else {
-        return false;
-    };
-    let number = |part: &str, width| {
-        part.parse::<u16>()
-            .ok()
-            .filter(|_| part.len() == width && is_digits(part))
-    };
-    let (Some(year), Some(month), Some(day)) = (number(year, 4), number(month, 2), number(day, 2)) else {
+    let Some((year, month, day)) = date_parts(text) else {
         return false;
     };
 
     let is_leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
     let days = match month {
-        2 => 28 + u16::from(is_leap),
+        2 if is_leap => 29,
+        2 => 28,
         4 | 6 | 9 | 11 => 30,
         1..=12 => 31,
         _ => 0,
     };
     (1..=days).contains(&day)
+}
+
+/// The year, month and day of `2006-01-02`.
+fn date_parts(text: &str) -> Option<(u16, u16, u16)> {
+    let (year, rest) = text.split_once('-')?;
+    let (month, day) = rest.split_once('-')?;
+    Some((
+        fixed_width(year, 4)?,
+        fixed_width(month, 2)?,
+        fixed_width(day, 2)?,
+    ))
+}
+
+fn fixed_width(digits: &str, width: usize) -> Option<u16> {
+    if digits.len() != width || !is_digits(digits) {
+        return None;
+    }
+    digits.parse().ok()
 }
 
 /// Like Kubernetes, this accepts any character for the decimal point, and ignores what follows a second `T`.
@@ -147,6 +165,7 @@ fn is_date_time(text: &str) -> bool {
 fn is_duration(text: &str) -> bool {
     const UNITS: [&str; 11] = ["ns", "us", "µs", "ms", "s", "m", "h", "hr", "d", "w", "wk"];
     const STEMS: [&str; 8] = ["nano", "micro", "milli", "sec", "min", "hour", "day", "week"];
+
     if text.parse::<GoDuration>().is_ok() {
         return true;
     }
@@ -159,10 +178,12 @@ fn is_duration(text: &str) -> bool {
         if !unit.is_empty() && number.parse::<i64>().is_err() {
             return false;
         }
+
         let unit = unit.to_ascii_lowercase();
         has_unit |= UNITS.contains(&unit.as_str()) || STEMS.iter().any(|stem| unit.starts_with(stem));
         rest = after;
     }
+
     has_unit
 }
 
@@ -172,31 +193,41 @@ fn split_while(text: &str, belongs: fn(char) -> bool) -> (&str, &str) {
 
 /// A single label may have a dash only as its second character, and a top-level domain has only letters.
 fn is_hostname(text: &str) -> bool {
-    let is_word = |part: &str| matches_pattern!(part, r"^[0-9\pS\pL]*$");
     if text.len() > 255 || text.split('.').any(|label| label.is_empty() || label.len() > 63) {
         return false;
     }
+
     let Some((labels, top)) = text.rsplit_once('.') else {
         let (first, rest) = text.split_at(text.chars().next().map_or(0, char::len_utf8));
-        return is_word(first) && is_word(rest.strip_prefix('-').unwrap_or(rest));
+        return is_host_word(first) && is_host_word(rest.strip_prefix('-').unwrap_or(rest));
     };
-    let is_label =
-        |label: &str| !label.starts_with('-') && !label.ends_with('-') && label.split('-').all(is_word);
-    labels.split('.').all(is_label) && matches_pattern!(top, r"^\pL\pL+$")
+
+    labels.split('.').all(is_host_label) && matches_pattern!(top, r"^\pL\pL+$")
+}
+
+fn is_host_label(label: &str) -> bool {
+    !label.starts_with('-') && !label.ends_with('-') && label.split('-').all(is_host_word)
+}
+
+fn is_host_word(text: &str) -> bool {
+    matches_pattern!(text, r"^[0-9\pS\pL]*$")
 }
 
 /// An address of RFC 5322 with an optional display name or comment, like Go's `mail.ParseAddress`.
 fn is_email(text: &str) -> bool {
+    matches_pattern!(text, &email_pattern())
+}
+
+fn email_pattern() -> String {
     const ATOM: &str = r#"[^\x00-\x20\x7f()<>\[\]:;@\\,."]+"#;
     const QUOTED: &str = r#""(?:[^\x00-\x08\x0a-\x1f\x7f"\\]|\\[^\x00-\x08\x0a-\x1f\x7f])+""#;
     const COMMENTS: &str = r"(?:[ \t]|\((?:[^()\\]|\\.)*\))*";
-    matches_pattern!(text, &{
-        let dotted = format!(r"{ATOM}(?:\.{ATOM})*");
-        let address = format!(r"[ \t]*(?:{dotted}|{QUOTED})@[ \t]*(?:{dotted}|\[[0-9a-fA-F:.]+\])");
-        let name = format!(r#"(?:(?:{ATOM}|\.|""|{QUOTED}){COMMENTS})*"#);
-        let mailbox = format!(r"(?:{address}|[ \t]*{name}<{address}>){COMMENTS}");
-        format!(r"^(?:{mailbox}|[ \t]*{name}:{mailbox};{COMMENTS})$")
-    })
+
+    let dotted = format!(r"{ATOM}(?:\.{ATOM})*");
+    let address = format!(r"[ \t]*(?:{dotted}|{QUOTED})@[ \t]*(?:{dotted}|\[[0-9a-fA-F:.]+\])");
+    let name = format!(r#"(?:(?:{ATOM}|\.|""|{QUOTED}){COMMENTS})*"#);
+    let mailbox = format!(r"(?:{address}|[ \t]*{name}<{address}>){COMMENTS}");
+    format!(r"^(?:{mailbox}|[ \t]*{name}:{mailbox};{COMMENTS})$")
 }
 
 /// Go's `url.ParseRequestURI`: an absolute URI or an absolute path.
@@ -204,6 +235,7 @@ fn is_request_uri(text: &str) -> bool {
     if text.bytes().any(|byte| byte.is_ascii_control()) {
         return false;
     }
+
     let target = text.split('?').next().unwrap_or_default();
     if target.starts_with('/') || text == "*" {
         return has_valid_escapes(target);
@@ -215,6 +247,7 @@ fn is_request_uri(text: &str) -> bool {
     if !matches_pattern!(scheme, "^[a-zA-Z][a-zA-Z0-9+.-]*$") {
         return false;
     }
+
     match rest.strip_prefix("//") {
         Some(rest) => is_authority(rest.split('/').next().unwrap_or_default()) && has_valid_escapes(rest),
         None => !rest.starts_with('/') || has_valid_escapes(rest),
@@ -232,6 +265,7 @@ fn is_authority(authority: &str) -> bool {
     if !matches_pattern!(user, r"^[a-zA-Z0-9._:~!$&'()*+,;=%@-]*$") {
         return false;
     }
+
     if let Some(rest) = host.strip_prefix('[') {
         let Some((address, port)) = rest.rsplit_once(']') else {
             return false;
@@ -240,45 +274,45 @@ fn is_authority(authority: &str) -> bool {
         return address.parse::<Ipv6Addr>().is_ok()
             && (port.is_empty() || port.strip_prefix(':').is_some_and(is_digits));
     }
+
     // Only bytes outside of ASCII may be escaped.
     host.rsplit_once(':').is_none_or(|(_, port)| is_digits(port))
         && matches_pattern!(host, r"^(?:[^ #%/?@\\^`{|}]|%25|%[89a-fA-F])*$")
 }
 
 fn isbn_digits(text: &str) -> Vec<u32> {
-    let symbols = text.chars().filter(|c| *c != '-' && !c.is_ascii_whitespace());
-    let value = |c: char| {
-        if c == 'X' {
-            10
-        } else {
-            c.to_digit(10).unwrap_or(u32::MAX)
-        }
-    };
-    symbols.take(14).map(value).collect()
+    text.chars()
+        .filter(|c| *c != '-' && !c.is_ascii_whitespace())
+        .take(14)
+        .map(|c| match c {
+            'X' => 10,
+            _ => c.to_digit(10).unwrap_or(u32::MAX),
+        })
+        .collect()
 }
 
 fn is_isbn10(text: &str) -> bool {
     let digits = isbn_digits(text);
-    digits.len() == 10
-        && digits[..9].iter().all(|digit| *digit < 10)
-        && digits[9] <= 10
-        && digits
-            .iter()
-            .zip(1..)
-            .map(|(digit, weight)| digit * weight)
-            .sum::<u32>()
-            .is_multiple_of(11)
+    if digits.len() != 10 || digits[..9].iter().any(|digit| *digit > 9) || digits[9] > 10 {
+        return false;
+    }
+
+    let checksum: u32 = digits.iter().zip(1..).map(|(digit, weight)| digit * weight).sum();
+    checksum.is_multiple_of(11)
 }
 
 fn is_isbn13(text: &str) -> bool {
     let digits = isbn_digits(text);
-    let weighted = digits.iter().zip([1, 3].into_iter().cycle());
-    digits.len() == 13
-        && digits.iter().all(|digit| *digit < 10)
-        && weighted
-            .map(|(digit, weight)| digit * weight)
-            .sum::<u32>()
-            .is_multiple_of(10)
+    if digits.len() != 13 || digits.iter().any(|digit| *digit > 9) {
+        return false;
+    }
+
+    let checksum: u32 = digits
+        .iter()
+        .zip([1, 3].into_iter().cycle())
+        .map(|(digit, weight)| digit * weight)
+        .sum();
+    checksum.is_multiple_of(10)
 }
 
 /// A known issuer and the Luhn checksum. Everything but digits is ignored.
@@ -287,21 +321,29 @@ fn is_credit_card(text: &str) -> bool {
         r"^(?:4\d{12}(?:\d{3})?|5[1-5]\d{14}|",
         r"6(?:011|5\d\d)\d{12}|3[47]\d{13}|3(?:0[0-5]|[68]\d)\d{11}|(?:2131|1800|35\d{3})\d{11})$"
     );
+
     let number: String = text.chars().filter(char::is_ascii_digit).collect();
-    let weighted = number.bytes().rev().zip([1, 2].into_iter().cycle());
-    let products = weighted.map(|(digit, weight)| u32::from(digit - b'0') * weight);
-    matches_pattern!(&number, ISSUERS)
-        && products
-            .map(|product| product / 10 + product % 10)
-            .sum::<u32>()
-            .is_multiple_of(10)
+    if !matches_pattern!(&number, ISSUERS) {
+        return false;
+    }
+
+    let mut checksum = 0;
+    for (digit, weight) in number.bytes().rev().zip([1, 2].into_iter().cycle()) {
+        let product = u32::from(digit - b'0') * weight;
+        checksum += product / 10 + product % 10;
+    }
+
+    checksum.is_multiple_of(10)
 }
 
 fn is_rgb_color(text: &str) -> bool {
-    let is_channel = |part: &str| {
-        let part = part.trim_ascii();
-        part.parse::<u8>().is_ok_and(|value| value.to_string() == part)
+    let Some(channels) = text.strip_prefix("rgb(").and_then(|rest| rest.strip_suffix(')')) else {
+        return false;
     };
-    let channels = text.strip_prefix("rgb(").and_then(|rest| rest.strip_suffix(')'));
-    channels.is_some_and(|channels| channels.split(',').count() == 3 && channels.split(',').all(is_channel))
+    channels.split(',').count() == 3 && channels.split(',').all(is_rgb_channel)
+}
+
+fn is_rgb_channel(text: &str) -> bool {
+    let text = text.trim_ascii();
+    text.parse::<u8>().is_ok_and(|value| value.to_string() == text)
 }

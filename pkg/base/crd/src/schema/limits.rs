@@ -1,6 +1,7 @@
 //! Limits that Kubernetes does not have. Each is far above what real charts need.
 
 use std::cell::Cell;
+use std::fmt;
 
 use serde_json::Value;
 
@@ -29,6 +30,33 @@ const REGEX_BYTES_MAX: usize = 256 << 20;
 /// What a regular expression that does not compile counts as. The attempt may have been as expensive as any.
 pub(super) const FAILED_REGEX_BYTES: usize = 8 << 20;
 
+#[derive(Debug)]
+pub(super) enum LimitExceeded {
+    Depth,
+    Nodes,
+    RuleScope,
+    RegexBytes,
+}
+
+impl fmt::Display for LimitExceeded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Depth => write!(f, "must not be nested more than {DEPTH_MAX} levels deep"),
+            Self::Nodes => write!(f, "must not contain more than {NODES_MAX} schemas"),
+            Self::RuleScope => write!(
+                f,
+                "must not have more than {RULE_SCOPE_MAX} schemas in the scopes of all its rules"
+            ),
+            Self::RegexBytes => write!(
+                f,
+                "the regular expressions of a definition must be valid and compile to at most {} MiB (try \
+                 smaller repetition counts and character classes)",
+                REGEX_BYTES_MAX >> 20
+            ),
+        }
+    }
+}
+
 /// Bounds the time that the regular expressions of one definition take.
 #[derive(Default)]
 pub(crate) struct RegexBudget {
@@ -40,38 +68,38 @@ impl RegexBudget {
         self.spent_bytes.set(self.spent_bytes.get().saturating_add(bytes));
     }
 
-    pub(super) fn check(&self) -> Result<(), String> {
-        if self.spent_bytes.get() <= REGEX_BYTES_MAX {
-            return Ok(());
+    pub(super) fn check(&self) -> Result<(), LimitExceeded> {
+        if self.spent_bytes.get() > REGEX_BYTES_MAX {
+            return Err(LimitExceeded::RegexBytes);
         }
-        Err(format!(
-            "the regular expressions of a definition must be valid and compile to at most {} MiB (try smaller \
-             repetition counts and character classes)",
-            REGEX_BYTES_MAX >> 20
-        ))
+        Ok(())
     }
 }
 
-pub(super) fn check_size(schema: &Value) -> Result<(), String> {
+pub(super) fn check_size(schema: &Value) -> Result<(), LimitExceeded> {
     let mut pending = vec![(schema, 1, 0)];
-    let (mut count, mut in_scope) = (0, 0);
-    while let Some((schema, depth, scopes)) = pending.pop() {
-        let scopes = scopes + usize::from(schema.get(RULES).is_some());
+    let mut count = 0;
+    let mut in_scope = 0;
+
+    while let Some((schema, depth, mut scopes)) = pending.pop() {
+        if schema.get(RULES).is_some() {
+            scopes += 1;
+        }
         count += 1;
         in_scope += scopes;
 
         if depth > DEPTH_MAX {
-            return Err(format!("must not be nested more than {DEPTH_MAX} levels deep"));
+            return Err(LimitExceeded::Depth);
         }
         if count > NODES_MAX {
-            return Err(format!("must not contain more than {NODES_MAX} schemas"));
+            return Err(LimitExceeded::Nodes);
         }
         if in_scope > RULE_SCOPE_MAX {
-            return Err(format!(
-                "must not have more than {RULE_SCOPE_MAX} schemas in the scopes of all its rules"
-            ));
+            return Err(LimitExceeded::RuleScope);
         }
+
         pending.extend(subschemas(schema).map(|(_, _, child)| (child, depth + 1, scopes)));
     }
+
     Ok(())
 }

@@ -17,6 +17,7 @@ fn walk(shape: &Shape, value: &Value, at: &Location<'_>, report: &mut Report) {
     if !shape.has_unique_lists || report.is_full() {
         return;
     }
+
     match value {
         Value::Object(fields) => {
             for (name, value) in fields {
@@ -31,6 +32,7 @@ fn walk(shape: &Shape, value: &Value, at: &Location<'_>, report: &mut Report) {
                 Some(ListType::Map) => check_keys(&shape.constraints().list_keys, items, at, report),
                 _ => {}
             }
+
             if let Some(shape) = &shape.items {
                 for (index, item) in items.iter().enumerate() {
                     walk(shape, item, &at.index(index), report);
@@ -53,14 +55,19 @@ fn check_keys(names: &[String], items: &[Value], at: &Location<'_>, report: &mut
     // A key has only the fields that are present, so it is no larger than its item.
     let mut counts: HashMap<Vec<(&String, &Value)>, usize> = HashMap::new();
     for (index, item) in items.iter().enumerate() {
-        let key = names.iter().filter_map(|name| Some((name, item.get(name)?)));
-        let count = counts.entry(key.collect()).or_default();
+        let key: Vec<_> = names
+            .iter()
+            .filter_map(|name| Some((name, item.get(name)?)))
+            .collect();
+        let count = counts.entry(key).or_default();
         *count += 1;
+
         if *count == 2 && !report.is_full() {
-            let key = names
+            let shown: Map<_, _> = names
                 .iter()
-                .filter_map(|name| Some((name.clone(), item.get(name)?.clone())));
-            report.duplicate(at.index(index).path(), &key.collect::<Map<_, _>>().into());
+                .filter_map(|name| Some((name.clone(), item.get(name)?.clone())))
+                .collect();
+            report.duplicate(at.index(index).path(), &shown.into());
         }
     }
 }
@@ -70,6 +77,7 @@ fn check_unique(items: &[Value], at: &Location<'_>, report: &mut Report) {
     if items.len() < 2 {
         return;
     }
+
     let mut counts: HashMap<&Value, usize> = HashMap::with_capacity(items.len());
     for (index, item) in items.iter().enumerate() {
         let count = counts.entry(item).or_default();

@@ -28,9 +28,11 @@ use svcnet_api::{FieldError, FieldPath};
 pub use check::check;
 pub(crate) use check::check_within;
 pub use defaulting::DefaultsTooLarge;
+pub(crate) use embedded::kind_problem;
 pub(crate) use formats::is_validated_format;
 pub(crate) use limits::RegexBudget;
 pub use node::Node;
+pub(crate) use report::{go_float, go_json};
 
 use report::{Location, Report};
 use shape::Shape;
@@ -61,7 +63,8 @@ impl Schema {
         if !open_api_v3.is_object() {
             return Err("the schema is not an object".to_string());
         }
-        limits::check_size(open_api_v3)?;
+        limits::check_size(open_api_v3).map_err(|error| error.to_string())?;
+
         Ok(Self {
             root: shape::build(open_api_v3),
         })
@@ -127,6 +130,7 @@ impl Schema {
         } else if root.has_rules {
             warnings = rules::validate_object(root, new, old, &mut report);
         }
+
         (report.into_errors(), warnings)
     }
 

@@ -34,36 +34,43 @@ pub(super) fn exceeds_format(type_: &str, format: &str, number: &Number) -> bool
 }
 
 /// An integer is compared with the truncated keywords.
-pub(super) fn check(constraints: &Constraints, number: &Number) -> impl Iterator<Item = Violation> {
-    let (integer, float) = (number.as_i64(), number.as_f64().unwrap_or_default());
-    let found = [
-        constraints
-            .multiple_of
-            .and_then(|factor| check_factor(integer, float, factor)),
-        constraints
-            .minimum
-            .and_then(|bound| check_bound(integer, float, bound, Ordering::Greater)),
-        constraints
-            .maximum
-            .and_then(|bound| check_bound(integer, float, bound, Ordering::Less)),
-    ];
-    found.into_iter().flatten()
+pub(super) fn check(constraints: &Constraints, number: &Number) -> Vec<Violation> {
+    let integer = number.as_i64();
+    let float = number.as_f64().unwrap_or_default();
+
+    let mut violations = Vec::new();
+    if let Some(factor) = constraints.multiple_of
+        && let Some(violation) = check_factor(integer, float, factor)
+    {
+        violations.push(violation);
+    }
+    if let Some(bound) = constraints.minimum
+        && let Some(violation) = check_bound(integer, float, bound, Ordering::Greater)
+    {
+        violations.push(violation);
+    }
+    if let Some(bound) = constraints.maximum
+        && let Some(violation) = check_bound(integer, float, bound, Ordering::Less)
+    {
+        violations.push(violation);
+    }
+
+    violations
 }
 
 fn check_factor(integer: Option<i64>, float: f64, factor: f64) -> Option<Violation> {
     let is_multiple = match integer {
-        Some(integer) => (factor >= 1.0).then(|| integer % factor as i64 == 0),
-        None if factor < 1.0 => (factor > 0.0).then(|| is_integer(1.0 / factor * float)),
-        None => Some(is_integer(float / factor)),
+        Some(integer) if factor >= 1.0 => integer % factor as i64 == 0,
+        None if factor >= 1.0 => is_integer(float / factor),
+        None if factor > 0.0 => is_integer(1.0 / factor * float),
+        _ => return Some(Violation::FactorNotPositive(show(integer, factor))),
     };
-    match is_multiple {
-        Some(true) => None,
-        Some(false) => Some(Violation::Keyword(format!(
-            "should be a multiple of {}",
-            show(integer, factor)
-        ))),
-        None => Some(Violation::FactorNotPositive(show(integer, factor))),
+    if is_multiple {
+        return None;
     }
+
+    let factor = show(integer, factor);
+    Some(Violation::Keyword(format!("should be a multiple of {factor}")))
 }
 
 fn check_bound(integer: Option<i64>, float: f64, bound: Bound, expected: Ordering) -> Option<Violation> {
@@ -74,6 +81,7 @@ fn check_bound(integer: Option<i64>, float: f64, bound: Bound, expected: Orderin
     if order == expected || (order.is_eq() && !bound.is_exclusive) {
         return None;
     }
+
     let relation = if expected.is_lt() { "less" } else { "greater" };
     let or_equal = if bound.is_exclusive { "" } else { "or equal to " };
     let limit = show(integer, bound.limit);
@@ -83,5 +91,8 @@ fn check_bound(integer: Option<i64>, float: f64, bound: Bound, expected: Orderin
 }
 
 fn show(integer: Option<i64>, keyword: f64) -> String {
-    integer.map_or_else(|| go_float(keyword), |_| (keyword as i64).to_string())
+    match integer {
+        Some(_) => (keyword as i64).to_string(),
+        None => go_float(keyword),
+    }
 }

@@ -15,6 +15,7 @@ pub(super) fn prune(shape: &Shape, object: &mut Value) -> Vec<String> {
     if let Value::Object(fields) = object {
         pruner.object(Some(shape), fields, &Location::Root, false, true);
     }
+
     pruner.unknown.compact_sort();
     pruner.unknown_in_metadata.compact_sort();
     pruner.unknown.append(&mut pruner.unknown_in_metadata);
@@ -28,6 +29,7 @@ pub(super) fn has_unknown_fields(shape: &Shape, value: &Value, is_root: bool) ->
         Value::Object(fields) => pruner.object(Some(shape), fields, &Location::Root, false, is_root),
         value => pruner.value(Some(shape), value, &Location::Root, false),
     }
+
     !pruner.unknown.is_empty()
 }
 
@@ -77,6 +79,7 @@ impl Pruner {
             if is_meta && is_root {
                 return true;
             }
+
             let child = shape.and_then(|shape| shape.child(name));
             if value.is_null()
                 && child.is_some_and(|child| !child.is_nullable && child.default_value().is_none())
@@ -87,11 +90,14 @@ impl Pruner {
             if is_meta {
                 if name == "metadata" {
                     let room = UNKNOWN_FIELDS_MAX.saturating_sub(self.unknown_in_metadata.len());
-                    let unknown = embedded::coerce_metadata(value).into_iter().take(room);
-                    self.unknown_in_metadata
-                        .extend(unknown.map(|path| shortened(at.field(&path).to_string())));
+                    for path in embedded::coerce_metadata(value).into_iter().take(room) {
+                        self.unknown_in_metadata
+                            .push(shortened(at.field(&path).to_string()));
+                    }
                 }
-            } else if let Some(shape) = shape.filter(|_| child.is_some() || is_open) {
+            } else if let Some(shape) = shape
+                && (child.is_some() || is_open)
+            {
                 self.value(child, value, &at.member(shape, name), false);
             } else if preserve {
                 self.value(None, value, &at.field(name), true);
@@ -101,6 +107,7 @@ impl Pruner {
                 }
                 return false;
             }
+
             true
         });
     }

@@ -8,7 +8,7 @@ use svcnet_api::{FieldError, FieldPath};
 use svcnet_sort::CompactSort;
 
 use super::limits::{ERROR_TEXT_BYTES_MAX, ERRORS_MAX};
-use super::shape::{Shape, Slot};
+use super::shape::{Keyword, Shape, Slot};
 
 /// Longer keys are cut off in paths, because each error below a key repeats it.
 const KEY_CHARS_MAX: usize = 1024;
@@ -20,7 +20,7 @@ pub(super) enum Location<'a> {
     Key(&'a Location<'a>, &'a str),
     Index(&'a Location<'a>, usize),
     /// A subschema, with its keyword.
-    Schema(&'a Location<'a>, &'a str, Slot<'a>),
+    Schema(&'a Location<'a>, Keyword, Slot<'a>),
 }
 
 /// The first [`ERRORS_MAX`] errors.
@@ -195,9 +195,11 @@ pub(super) fn bounded(mut error: FieldError) -> FieldError {
         }
         _ => {}
     }
+
     if !is_type_invalid {
         error.detail = shortened(error.detail);
     }
+
     error
 }
 
@@ -209,6 +211,7 @@ pub(super) fn bounded_value(value: &Value) -> Value {
     if let Value::String(text) = value {
         return shortened(text.clone()).into();
     }
+
     let json = value.to_string();
     if json.len() <= STRUCTURED_BYTES_MAX {
         value.clone()
@@ -223,6 +226,7 @@ pub(super) fn shortened(text: String) -> String {
     if text.len() <= ERROR_TEXT_BYTES_MAX {
         return text;
     }
+
     let end = (0..=ERROR_TEXT_BYTES_MAX - ELLIPSIS.len()).rfind(|end| text.is_char_boundary(*end));
     [&text[..end.unwrap_or(0)], ELLIPSIS].concat()
 }
@@ -237,9 +241,10 @@ pub(super) fn go_value(value: &Value) -> String {
 }
 
 /// Go's JSON encoder escapes the special characters of HTML.
-pub(super) fn go_json(value: &Value) -> String {
-    let json = value.to_string();
-    json.replace('<', "\\u003c")
+pub(crate) fn go_json(value: &Value) -> String {
+    value
+        .to_string()
+        .replace('<', "\\u003c")
         .replace('>', "\\u003e")
         .replace('&', "\\u0026")
 }
@@ -248,23 +253,28 @@ pub(super) fn go_json(value: &Value) -> String {
 pub(super) fn go_quote(text: &str) -> String {
     let mut quoted = String::from('"');
     for c in text.chars() {
-        let escape = "\"\\\x07\x08\x0c\n\r\t\x0b"
-            .find(c)
-            .and_then(|at| "\"\\abfnrtv".get(at..=at));
-        _ = match escape {
-            Some(letter) => write!(quoted, "\\{letter}"),
-            None if c.is_ascii_control() => write!(quoted, "\\x{:02x}", u32::from(c)),
-            None if c != ' ' && (c.is_control() || c.is_whitespace()) => {
+        _ = match c {
+            '"' | '\\' => write!(quoted, "\\{c}"),
+            '\x07' => quoted.write_str("\\a"),
+            '\x08' => quoted.write_str("\\b"),
+            '\x0c' => quoted.write_str("\\f"),
+            '\n' => quoted.write_str("\\n"),
+            '\r' => quoted.write_str("\\r"),
+            '\t' => quoted.write_str("\\t"),
+            '\x0b' => quoted.write_str("\\v"),
+            _ if c.is_ascii_control() => write!(quoted, "\\x{:02x}", u32::from(c)),
+            _ if c != ' ' && (c.is_control() || c.is_whitespace()) => {
                 write!(quoted, "\\u{:04x}", u32::from(c))
             }
-            None => quoted.write_char(c),
+            _ => quoted.write_char(c),
         };
     }
+
     quoted + "\""
 }
 
 /// Go's `%v`.
-pub(super) fn go_float(number: f64) -> String {
+pub(crate) fn go_float(number: f64) -> String {
     let scientific = format!("{number:e}");
     let (digits, exponent) = scientific.split_once('e').unwrap_or_default();
     match exponent.parse::<i32>() {

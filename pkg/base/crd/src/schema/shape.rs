@@ -4,7 +4,7 @@
 //! one node, and with it their compiled patterns and rules.
 
 use std::collections::HashMap;
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::sync::{Arc, OnceLock};
 
 use serde_json::Value;
@@ -142,22 +142,27 @@ pub(super) struct Declared {
 pub(super) struct Programs {
     pub rule: Program,
     pub uses_old_self: bool,
-    pub message: Option<Result<Program, String>>,
+    pub message: Option<Result<Program, InvalidRule>>,
 }
 
-/// A rule that does not compile.
+/// A rule or `messageExpression` that does not compile.
 pub(super) struct InvalidRule {
     pub detail: String,
     pub uses_old_self: bool,
 }
 
-impl From<String> for InvalidRule {
-    fn from(detail: String) -> Self {
-        Self {
-            detail,
-            uses_old_self: false,
-        }
-    }
+/// A keyword that has subschemas.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Keyword {
+    AdditionalProperties,
+    Properties,
+    Not,
+    AllOf,
+    OneOf,
+    AnyOf,
+    Definitions,
+    Items,
+    Dependencies,
 }
 
 /// The position of a subschema under its keyword.
@@ -166,6 +171,54 @@ pub(super) enum Slot<'a> {
     Only,
     Name(&'a str),
     Index(usize),
+}
+
+impl InvalidRule {
+    pub(super) fn new(detail: impl Into<String>) -> Self {
+        Self {
+            detail: detail.into(),
+            uses_old_self: false,
+        }
+    }
+}
+
+impl Keyword {
+    /// In the order in which Kubernetes validates them.
+    const ALL: [Self; 9] = [
+        Self::AdditionalProperties,
+        Self::Properties,
+        Self::Not,
+        Self::AllOf,
+        Self::OneOf,
+        Self::AnyOf,
+        Self::Definitions,
+        Self::Items,
+        Self::Dependencies,
+    ];
+
+    pub(super) fn is_junctor(self) -> bool {
+        matches!(self, Self::AllOf | Self::AnyOf | Self::OneOf | Self::Not)
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::AdditionalProperties => "additionalProperties",
+            Self::Properties => "properties",
+            Self::Not => "not",
+            Self::AllOf => "allOf",
+            Self::OneOf => "oneOf",
+            Self::AnyOf => "anyOf",
+            Self::Definitions => "definitions",
+            Self::Items => "items",
+            Self::Dependencies => "dependencies",
+        }
+    }
+}
+
+impl fmt::Display for Keyword {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
 }
 
 impl JsonType {
@@ -232,33 +285,45 @@ impl Shape {
             .map(|(value, _)| value)
     }
 
-    fn summarize(&mut self) {
-        let properties = self.properties.iter().map(|(_, shape)| &**shape);
-        let children: Vec<&Self> = properties
+    /// The schemas of the properties, of a map's values and of a list's items.
+    pub(super) fn children(&self) -> impl Iterator<Item = &Self> {
+        self.properties
+            .iter()
+            .map(|(_, shape)| &**shape)
             .chain(self.values())
             .chain(self.items.as_deref())
-            .collect();
-        let any = |has: fn(&Self) -> bool| children.iter().any(|child| has(child));
-        let is_unique = matches!(self.list_type, Some(ListType::Set | ListType::Map));
+    }
 
-        (
-            self.has_defaults,
-            self.has_embedded,
-            self.has_unique_lists,
-            self.has_rules,
-        ) = (
-            self.default_value().is_some() || any(|child| child.has_defaults),
-            self.is_embedded || any(|child| child.has_embedded),
-            is_unique || any(|child| child.has_unique_lists),
-            !self.constraints().rules.is_empty() || any(|child| child.has_rules),
-        );
+    fn summarize(&mut self) {
+        let is_unique = matches!(self.list_type, Some(ListType::Set | ListType::Map));
+        self.has_defaults = self.default_value().is_some() || self.children().any(|child| child.has_defaults);
+        self.has_embedded = self.is_embedded || self.children().any(|child| child.has_embedded);
+        self.has_unique_lists = is_unique || self.children().any(|child| child.has_unique_lists);
+        self.has_rules = !self.constraints().rules.is_empty() || self.children().any(|child| child.has_rules);
+
         self.defaulted = (0..self.properties.len())
             .filter(|at| self.properties[*at].1.default_value().is_some())
             .collect();
     }
 }
 
+impl Bound {
+    fn parse(schema: &Value, limit: &str, exclusive: &str) -> Option<Self> {
+        Some(Self {
+            limit: schema[limit].as_f64()?,
+            is_exclusive: schema.flag(exclusive),
+        })
+    }
+}
+
 impl Range {
+    fn parse(schema: &Value, min: &str, max: &str) -> Self {
+        Self {
+            min: schema[min].as_i64(),
+            max: schema[max].as_i64(),
+        }
+    }
+
     /// The maximum, or 0 if it is negative.
     pub(super) fn limit(self) -> Option<u64> {
         self.max.map(|max| u64::try_from(max).unwrap_or_default())
@@ -296,40 +361,27 @@ impl Rule {
 }
 
 /// The schemas directly within a schema, with their keywords, in the order in which Kubernetes validates them.
-pub(super) fn subschemas(schema: &Value) -> impl Iterator<Item = (&'static str, Slot<'_>, &Value)> {
+pub(super) fn subschemas(schema: &Value) -> impl Iterator<Item = (Keyword, Slot<'_>, &Value)> {
     let mut found = Vec::new();
-    for keyword in [
-        "additionalProperties",
-        "properties",
-        "not",
-        "allOf",
-        "oneOf",
-        "anyOf",
-        "definitions",
-        "items",
-        "dependencies",
-    ] {
-        match (keyword, &schema[keyword]) {
-            ("properties" | "definitions" | "dependencies", Value::Object(named)) => {
-                found.extend(
-                    named
-                        .iter()
-                        .map(|(name, child)| (keyword, Slot::Name(name), child)),
-                );
+    for keyword in Keyword::ALL {
+        match (keyword, &schema[keyword.name()]) {
+            (Keyword::Properties | Keyword::Definitions | Keyword::Dependencies, Value::Object(named)) => {
+                for (name, child) in named {
+                    found.push((keyword, Slot::Name(name), child));
+                }
             }
-            ("allOf" | "oneOf" | "anyOf" | "items", Value::Array(list)) => {
-                found.extend(
-                    list.iter()
-                        .enumerate()
-                        .map(|(at, child)| (keyword, Slot::Index(at), child)),
-                );
+            (Keyword::AllOf | Keyword::OneOf | Keyword::AnyOf | Keyword::Items, Value::Array(list)) => {
+                for (index, child) in list.iter().enumerate() {
+                    found.push((keyword, Slot::Index(index), child));
+                }
             }
-            ("additionalProperties" | "not" | "items", child @ Value::Object(_)) => {
+            (Keyword::AdditionalProperties | Keyword::Not | Keyword::Items, child @ Value::Object(_)) => {
                 found.push((keyword, Slot::Only, child));
             }
             _ => {}
         }
     }
+
     found.into_iter()
 }
 
@@ -346,7 +398,7 @@ struct Builder<'a> {
     patterns: HashMap<&'a str, Arc<LazyPattern>>,
 }
 
-type Children<'a> = Vec<(&'static str, Slot<'a>, Arc<Shape>)>;
+type Children<'a> = Vec<(Keyword, Slot<'a>, Arc<Shape>)>;
 
 impl<'a> Builder<'a> {
     fn shape(&mut self, schema: &'a Value) -> Arc<Shape> {
@@ -374,47 +426,49 @@ impl<'a> Builder<'a> {
             _ = write!(identity, "{keyword}{name:?}{:p},", Arc::as_ptr(&child));
             children.push((keyword, slot, child));
         }
+
         if let Some(shape) = self.shapes.get(&identity) {
             return shape.clone();
         }
 
         let mut shape = structure(schema, &children);
-        shape.constraints = has_constraints.then(|| Box::new(self.constraints(schema, &children)));
+        if has_constraints {
+            shape.constraints = Some(Box::new(self.constraints(schema, &children)));
+        }
         shape.summarize();
+
         let shape = Arc::new(shape);
         self.shapes.insert(identity, shape.clone());
         shape
     }
 
     fn constraints(&mut self, schema: &'a Value, children: &Children<'_>) -> Constraints {
-        let bound = |limit: &str, exclusive: &str| {
-            let is_exclusive = schema.flag(exclusive);
-            schema[limit].as_f64().map(|limit| Bound { limit, is_exclusive })
+        let default = match &schema["default"] {
+            Value::Null => None,
+            value => Some((value.clone(), value.to_string().len())),
         };
-        let range = |min: &str, max: &str| Range {
-            min: schema[min].as_i64(),
-            max: schema[max].as_i64(),
+        let pattern = match schema.text("pattern") {
+            "" => None,
+            text => Some(self.pattern(text)),
         };
-        let default = Some(&schema["default"]).filter(|value| !value.is_null());
-        let pattern = Some(schema.text("pattern")).filter(|text| !text.is_empty());
 
         Constraints {
-            default: default.map(|value| (value.clone(), value.to_string().len())),
+            default,
             format_name: schema.text("format").into(),
             format: Format::named(schema.text("format")),
-            pattern: pattern.map(|text| self.pattern(text)),
+            pattern,
             allowed: schema.list("enum").into(),
-            minimum: bound("minimum", "exclusiveMinimum"),
-            maximum: bound("maximum", "exclusiveMaximum"),
+            minimum: Bound::parse(schema, "minimum", "exclusiveMinimum"),
+            maximum: Bound::parse(schema, "maximum", "exclusiveMaximum"),
             multiple_of: schema["multipleOf"].as_f64(),
-            length: range("minLength", "maxLength"),
-            items: range("minItems", "maxItems"),
-            properties: range("minProperties", "maxProperties"),
+            length: Range::parse(schema, "minLength", "maxLength"),
+            items: Range::parse(schema, "minItems", "maxItems"),
+            properties: Range::parse(schema, "minProperties", "maxProperties"),
             list_keys: texts(schema, LIST_KEYS),
-            all_of: under(children, "allOf").collect(),
-            any_of: under(children, "anyOf").collect(),
-            one_of: under(children, "oneOf").collect(),
-            not: under(children, "not").next(),
+            all_of: under(children, Keyword::AllOf).collect(),
+            any_of: under(children, Keyword::AnyOf).collect(),
+            one_of: under(children, Keyword::OneOf).collect(),
+            not: under(children, Keyword::Not).next(),
             rules: schema.list(RULES).iter().map(Rule::parse).collect(),
             compiled: OnceLock::new(),
         }
@@ -434,7 +488,9 @@ impl<'a> Builder<'a> {
 fn structure(schema: &Value, children: &Children<'_>) -> Shape {
     let mut properties: Vec<(Box<str>, Arc<Shape>)> = Vec::new();
     for (keyword, slot, child) in children {
-        if let ("properties", Slot::Name(name)) = (*keyword, slot) {
+        if *keyword == Keyword::Properties
+            && let Slot::Name(name) = slot
+        {
             properties.push(((*name).into(), child.clone()));
         }
     }
@@ -444,6 +500,7 @@ fn structure(schema: &Value, children: &Children<'_>) -> Shape {
     let type_ = JsonType::NAMED
         .into_iter()
         .find(|type_| type_.name() == schema.text("type"));
+
     Shape {
         type_: type_.unwrap_or_default(),
         list_type: match schema.text(LIST_TYPE) {
@@ -458,22 +515,28 @@ fn structure(schema: &Value, children: &Children<'_>) -> Shape {
         is_atomic_map: schema.text(MAP_TYPE) == "atomic",
         preserves_unknown: schema.flag(PRESERVE),
         properties: properties.into(),
-        additional: match under(children, "additionalProperties").next() {
+        additional: match under(children, Keyword::AdditionalProperties).next() {
             Some(shape) => Additional::Schema(shape),
             None => allowed.map_or(Additional::Unspecified, Additional::Allowed),
         },
-        items: under(children, "items").next(),
+        items: under(children, Keyword::Items).next(),
         required: texts(schema, "required"),
         ..Shape::default()
     }
 }
 
-fn under(children: &Children<'_>, keyword: &str) -> impl Iterator<Item = Arc<Shape>> {
-    let found = children.iter().filter(move |(own, ..)| *own == keyword);
-    found.map(|(_, _, shape)| shape.clone())
+fn under(children: &Children<'_>, keyword: Keyword) -> impl Iterator<Item = Arc<Shape>> {
+    children
+        .iter()
+        .filter(move |(own, ..)| *own == keyword)
+        .map(|(_, _, shape)| shape.clone())
 }
 
 fn texts(schema: &Value, keyword: &str) -> Box<[String]> {
-    let texts = schema.list(keyword).iter().filter_map(Value::as_str);
-    texts.map(str::to_string).collect()
+    schema
+        .list(keyword)
+        .iter()
+        .filter_map(Value::as_str)
+        .map(str::to_string)
+        .collect()
 }

@@ -49,6 +49,7 @@ pub(super) fn validate(
         let path = validator.path(&Location::Root);
         return report.abort(FieldError::forbidden(path, detail));
     }
+
     for (at, error) in validator.errors.iter().enumerate() {
         if !validator.errors[..at].contains(error) {
             report.push(error.clone());
@@ -79,6 +80,7 @@ impl Validator<'_> {
         if self.errors.len() > before && old.is_some_and(|old| is_unchanged(shape, new, old)) {
             self.errors.truncate(before);
         }
+
         matches
     }
 
@@ -87,6 +89,7 @@ impl Validator<'_> {
         if self.steps > STEPS_MAX || self.errors.len() >= self.errors_max {
             return 0;
         }
+
         let mut matches = self.type_(shape, new, at);
         if !new.is_null() {
             matches += 4 + self.alternatives(shape, new, at);
@@ -98,10 +101,12 @@ impl Validator<'_> {
             Value::Array(items) => self.array(shape, items, old, at),
             _ => 0,
         };
+
         self.enumeration(shape, new, at);
         if let Value::Object(fields) = new {
             matches += self.object(shape, fields, old, at);
         }
+
         matches
     }
 
@@ -113,6 +118,7 @@ impl Validator<'_> {
         } else {
             shape.type_.name()
         };
+
         let constraints = shape.constraints();
         let format = if is_default || constraints.format.is_some() {
             &*constraints.format_name
@@ -134,16 +140,21 @@ impl Validator<'_> {
             Value::Array(_) => (JsonType::Array, ""),
             Value::Object(_) => (JsonType::Object, ""),
         };
-        let allows = |type_| match is_either {
-            true => matches!(type_, JsonType::Integer | JsonType::String),
-            false => shape.type_ == type_,
+
+        let allows_integer = is_either || shape.type_ == JsonType::Integer;
+        let allows_number = !is_either && shape.type_ == JsonType::Number;
+        let is_expected = if is_either {
+            matches!(actual, JsonType::Integer | JsonType::String)
+        } else {
+            shape.type_ == actual
         };
-        let is_allowed = allows(actual)
-            || (actual == JsonType::Integer && allows(JsonType::Number))
-            || (allows(JsonType::Integer) && value.as_f64().is_some_and(numbers::is_integer));
+        let is_allowed = is_expected
+            || (allows_number && actual == JsonType::Integer)
+            || (allows_integer && value.as_f64().is_some_and(numbers::is_integer));
+
         // With a format, Kubernetes accepts strings and arrays for all types but numbers.
         let is_sequence = matches!(actual, JsonType::String | JsonType::Array);
-        let is_numeric = allows(JsonType::Integer) || allows(JsonType::Number);
+        let is_numeric = allows_integer || allows_number;
         if is_allowed || (is_sequence && !is_numeric && !format.is_empty()) {
             return 2;
         }
@@ -153,6 +164,7 @@ impl Validator<'_> {
         } else {
             self.wrong_type(at, expected, actual.name());
         }
+
         1
     }
 
@@ -176,13 +188,17 @@ impl Validator<'_> {
                 1 => {}
                 _ => self.composite(at, &format!("{rule}. Found {valid} valid alternatives")),
             }
-            matches += self.merge(best.filter(|_| valid < 2));
+            if valid < 2 {
+                matches += self.merge(best);
+            }
         }
 
         let mut failed = 0;
         for shape in &constraints.all_of {
             let branch = self.branch(shape, value, at, 0);
-            failed += usize::from(!branch.errors.is_empty());
+            if !branch.errors.is_empty() {
+                failed += 1;
+            }
             matches += self.merge(Some(branch));
         }
         if failed > 0 {
@@ -199,6 +215,7 @@ impl Validator<'_> {
         {
             self.composite(at, "must not validate the schema (not)");
         }
+
         matches
     }
 
@@ -219,11 +236,15 @@ impl Validator<'_> {
             if valid == 0 && (is_valid || best.as_ref().is_none_or(|best| branch.matches > best.matches)) {
                 best = Some(branch);
             }
-            valid += usize::from(is_valid);
+
+            if is_valid {
+                valid += 1;
+            }
             if valid == enough {
                 break;
             }
         }
+
         (valid, best)
     }
 
@@ -232,6 +253,7 @@ impl Validator<'_> {
         let outer = std::mem::take(&mut self.errors);
         let outer_max = self.errors_max;
         self.errors_max = outer_max.saturating_sub(outer.len() + held).max(1);
+
         let matches = self.value(shape, value, None, at);
         self.errors_max = outer_max;
         let errors = std::mem::replace(&mut self.errors, outer);
@@ -269,6 +291,7 @@ impl Validator<'_> {
         if !format.accepts(text) {
             self.wrong_type(at, &constraints.format_name, text);
         }
+
         2
     }
 
@@ -285,6 +308,7 @@ impl Validator<'_> {
         let mut steps = Steps::new(STEPS_MAX.saturating_sub(self.steps) * SEARCH_STEPS_PER_STEP);
         let is_match = compiled.is_match_within(text, &mut steps);
         self.steps += steps.taken() / SEARCH_STEPS_PER_STEP;
+
         match is_match {
             Ok(true) => {}
             Ok(false) => self.invalid(at, go_quote(text), &format!("should match '{source}'")),
@@ -309,6 +333,7 @@ impl Validator<'_> {
                 }
             }
         }
+
         2
     }
 
@@ -320,6 +345,7 @@ impl Validator<'_> {
                 matches += self.correlated(item_shape, item, old.get(item), &at.index(index));
             }
         }
+
         self.count(shape.constraints().items, items.len(), "items", at);
         matches
     }
@@ -339,7 +365,11 @@ impl Validator<'_> {
             if let Some(child) = shape.child(name) {
                 // The old object was converted to the version of the request, so these always appear unchanged.
                 let is_type = matches!(at, Location::Root) && (name == "apiVersion" || name == "kind");
-                let old = old.filter(|_| !is_type).and_then(|old| old.get(name));
+                let old = if is_type {
+                    None
+                } else {
+                    old.and_then(|old| old.get(name))
+                };
                 matches += self.correlated(child, value, old, &at.field(name));
             } else if matches!(shape.additional, Additional::Allowed(false))
                 && self.errors.len() < self.errors_max
@@ -357,6 +387,7 @@ impl Validator<'_> {
                 self.push(FieldError::required(self.path(&at.field(name)), ""), 0);
             }
         }
+
         matches
     }
 
@@ -376,13 +407,7 @@ impl Validator<'_> {
     fn enumeration(&mut self, shape: &Shape, value: &Value, at: &Location<'_>) {
         let allowed = &shape.constraints().allowed;
         self.steps += allowed.len() / 4;
-        // Kubernetes converts the value to the type of each entry. Null matches nothing, not even null.
-        let is_match = |entry: &Value| match (entry.as_i64(), entry.as_f64(), value.as_f64()) {
-            (Some(entry), _, Some(float)) => value.as_i64().unwrap_or(float as i64) == entry,
-            (None, Some(entry), Some(float)) => entry == float,
-            _ => !value.is_null() && entry == value,
-        };
-        if allowed.is_empty() || allowed.iter().any(is_match) {
+        if allowed.is_empty() || allowed.iter().any(|entry| matches_entry(value, entry)) {
             return;
         }
 
@@ -438,9 +463,20 @@ impl Validator<'_> {
             Subject::Status => FieldPath::new("status"),
             Subject::Default(base) => base.path(),
         };
+
         match at {
             Location::Root => base,
             _ => base.child(&at.to_string()),
         }
+    }
+}
+
+/// Compares a value with an entry of `enum`. Kubernetes converts the value to the type of the entry. Null
+/// matches nothing, not even null.
+fn matches_entry(value: &Value, entry: &Value) -> bool {
+    match (entry.as_i64(), entry.as_f64(), value.as_f64()) {
+        (Some(entry), _, Some(float)) => value.as_i64().unwrap_or(float as i64) == entry,
+        (None, Some(entry), Some(float)) => entry == float,
+        _ => !value.is_null() && entry == value,
     }
 }

@@ -6,7 +6,7 @@ use svcnet_cel::Budget;
 
 use crate::schema::embedded::{self, Depth};
 use crate::schema::report::{Location, Report};
-use crate::schema::shape::{META_FIELDS, Shape, Slot};
+use crate::schema::shape::{Keyword, META_FIELDS, Shape, Slot};
 use crate::schema::values::{self, Subject};
 use crate::schema::{pruning, rules};
 
@@ -33,8 +33,9 @@ impl Checker<'_> {
         if !shape.has_defaults || self.report.is_full() {
             return;
         }
+
         let is_resource = shape.is_embedded || std::ptr::eq(shape, self.root);
-        let in_meta = in_meta.filter(|_| !is_resource);
+        let in_meta = if is_resource { None } else { in_meta };
         if let Some(default) = shape.default_value() {
             self.check_default(shape, default, &at.field("default"), in_meta);
         }
@@ -43,6 +44,7 @@ impl Checker<'_> {
             let position = in_meta.map(|parent| parent.index(0));
             self.walk(items, &at.field("items"), position.as_ref());
         }
+
         for (name, child) in &shape.properties {
             let parent = if is_resource && META_FIELDS.contains(&&**name) {
                 Some(&Location::Root)
@@ -50,11 +52,8 @@ impl Checker<'_> {
                 in_meta
             };
             let position = parent.map(|parent| parent.field(name));
-            self.walk(
-                child,
-                &Location::Schema(at, "properties", Slot::Name(name)),
-                position.as_ref(),
-            );
+            let child_at = Location::Schema(at, Keyword::Properties, Slot::Name(name));
+            self.walk(child, &child_at, position.as_ref());
         }
     }
 
@@ -80,6 +79,7 @@ impl Checker<'_> {
             }
             (None, _) => embedded::validate(shape, default, at, Depth::Contents, self.report),
         }
+
         if self.report.len() == before {
             values::validate(shape, default, None, Subject::Default(at), self.report);
         }
@@ -93,15 +93,23 @@ impl Checker<'_> {
 fn check_in_meta(default: &Value, mut position: &Location<'_>, at: &Location<'_>, report: &mut Report) {
     let mut resource = default.clone();
     loop {
-        (position, resource) = match *position {
-            Location::Field(parent, name) => (parent, json!({name: resource})),
-            Location::Index(parent, _) => (parent, json!([resource])),
+        match *position {
+            Location::Field(parent, name) => {
+                resource = json!({name: resource});
+                position = parent;
+            }
+            Location::Index(parent, _) => {
+                resource = json!([resource]);
+                position = parent;
+            }
             _ => break,
-        };
+        }
     }
+
     let Value::Object(mut fields) = resource else {
         return;
     };
+
     fields.entry("apiVersion").or_insert("validation/v1".into());
     fields.entry("kind").or_insert("Validation".into());
 

@@ -8,7 +8,7 @@ use svcnet_sort::CompactSort;
 
 use crate::schema::report::{Location, Report, go_json};
 use crate::schema::rules::{self, REQUEST_BYTES_MAX, field_path};
-use crate::schema::shape::{RULES, Rule, Shape};
+use crate::schema::shape::{InvalidRule, RULES, Rule, Shape};
 
 /// StaticEstimatedCostLimit
 const EXPRESSION_COST_MAX: u64 = 10_000_000;
@@ -52,6 +52,7 @@ impl Costs {
             let detail = cost_message(&format!("estimated {field} cost"), cost, EXPRESSION_COST_MAX);
             report.forbidden(rule.child(field), &detail);
         }
+
         self.total = self.total.saturating_add(cost);
         if cost >= SCHEMA_COST_MAX / 100 {
             self.most_expensive.push((cost, rule.child(field)));
@@ -65,11 +66,13 @@ impl Costs {
         if self.total <= SCHEMA_COST_MAX {
             return;
         }
+
         for (_, path) in self.most_expensive {
             let detail =
                 "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
             report.forbidden(path, detail);
         }
+
         let name = format!("{RULES} estimated rule cost total for entire OpenAPIv3 schema");
         report.forbidden(at.path(), &cost_message(&name, self.total, SCHEMA_COST_MAX));
     }
@@ -81,6 +84,7 @@ fn cost_message(name: &str, cost: u64, limit: u64) -> String {
         factor if factor < 1.5 => format!("{factor:.6}"),
         factor => format!("{factor:.1}"),
     };
+
     format!(
         "{name} exceeds budget by factor of {factor}x (try simplifying the rule, or adding maxItems, maxProperties, \
          and maxLength where arrays, maps, and strings are declared)"
@@ -88,49 +92,65 @@ fn cost_message(name: &str, cost: u64, limit: u64) -> String {
 }
 
 pub(super) fn check_fields(schema: &Value, shape: Option<&Shape>, at: &Location<'_>, report: &mut Report) {
-    let is_blank = |text: &str| !text.is_empty() && text.trim().is_empty();
-    let has_breaks = |text: &str| text.contains(['\n', '\r']);
+    let rules_at = at.field(RULES);
     for (index, rule) in schema.list(RULES).iter().enumerate() {
-        let path = |field: &str| at.child(RULES).index(index).child(field);
-        let (expression, message) = (rule.text("rule").trim(), rule.text("message"));
-        if expression.is_empty() {
-            report.required(path("rule"), "rule is not specified");
-        } else if is_blank(message) {
-            report.invalid(
-                path("message"),
-                &rule["message"],
-                "must be non-empty if specified",
-            );
-        } else if has_breaks(message.trim()) {
-            report.invalid(path("message"), &rule["message"], "must not contain line breaks");
-        } else if has_breaks(expression) && message.is_empty() {
-            report.required(
-                path("message"),
-                "message must be specified if rule contains line breaks",
-            );
-        }
-        if is_blank(rule.text("messageExpression")) {
-            report.required(
-                path("messageExpression"),
-                "messageExpression must be non-empty if specified",
-            );
-        }
-        if let Some(reason) = rule["reason"].as_str().filter(|reason| !REASONS.contains(reason)) {
-            report.push(FieldError::not_supported(path("reason"), reason, &REASONS));
+        let at = rules_at.index(index);
+        check_texts(rule, &at, report);
+
+        if let Some(reason) = rule["reason"].as_str()
+            && !REASONS.contains(&reason)
+        {
+            report.push(FieldError::not_supported(at.child("reason"), reason, &REASONS));
         }
 
-        let target = rule.text("fieldPath");
-        let is_unknown = shape.is_some_and(|shape| field_path::resolve(shape, target).is_none());
-        for (is_violated, detail) in [
-            (is_blank(target), "must be non-empty if specified"),
-            (has_breaks(target), "must not contain line breaks"),
-            (is_unknown, "must be a valid path"),
-        ] {
-            if is_violated {
-                report.invalid(path("fieldPath"), &rule["fieldPath"], detail);
-            }
-        }
+        check_field_path(rule, shape, &at, report);
     }
+}
+
+fn check_texts(rule: &Value, at: &Location<'_>, report: &mut Report) {
+    let expression = rule.text("rule").trim();
+    let message = rule.text("message");
+    if expression.is_empty() {
+        report.required(at.child("rule"), "rule is not specified");
+    } else if is_blank(message) {
+        let detail = "must be non-empty if specified";
+        report.invalid(at.child("message"), &rule["message"], detail);
+    } else if has_line_breaks(message.trim()) {
+        let detail = "must not contain line breaks";
+        report.invalid(at.child("message"), &rule["message"], detail);
+    } else if has_line_breaks(expression) && message.is_empty() {
+        let detail = "message must be specified if rule contains line breaks";
+        report.required(at.child("message"), detail);
+    }
+
+    if is_blank(rule.text("messageExpression")) {
+        let detail = "messageExpression must be non-empty if specified";
+        report.required(at.child("messageExpression"), detail);
+    }
+}
+
+fn check_field_path(rule: &Value, shape: Option<&Shape>, at: &Location<'_>, report: &mut Report) {
+    let value = &rule["fieldPath"];
+    let target = rule.text("fieldPath");
+
+    if is_blank(target) {
+        report.invalid(at.child("fieldPath"), value, "must be non-empty if specified");
+    }
+    if has_line_breaks(target) {
+        report.invalid(at.child("fieldPath"), value, "must not contain line breaks");
+    }
+    if shape.is_some_and(|shape| field_path::resolve(shape, target).is_none()) {
+        report.invalid(at.child("fieldPath"), value, "must be a valid path");
+    }
+}
+
+/// Whether a text is not empty, but only whitespace.
+fn is_blank(text: &str) -> bool {
+    !text.is_empty() && text.trim().is_empty()
+}
+
+fn has_line_breaks(text: &str) -> bool {
+    text.contains(['\n', '\r'])
 }
 
 pub(super) fn check_programs(
@@ -144,6 +164,7 @@ pub(super) fn check_programs(
     if rules.is_empty() || report.is_full() {
         return;
     }
+
     let Some(compiled) = rules::compiled(shape, placement.is_root) else {
         let detail = format!(
             "internal error: failed to construct type information for {RULES} rules: unable to convert structural \
@@ -151,61 +172,65 @@ pub(super) fn check_programs(
         );
         return report.push(FieldError::internal(at.child(RULES), detail));
     };
+
     let fitting = REQUEST_BYTES_MAX / (compiled.declared.json_bytes_min + 1);
     let cardinality = placement.cardinality.unwrap_or(fitting);
 
     for (index, (rule, programs)) in rules.iter().zip(&compiled.programs).enumerate() {
         let path = at.child(RULES).index(index);
-        let invalid =
-            |field: &str, detail: &str| FieldError::invalid_struct(path.child(field), show(rule), detail);
         match programs {
             Ok(programs) => {
-                costs.add(
-                    &path,
-                    "rule",
-                    programs.rule.estimated_cost().saturating_mul(cardinality),
-                    report,
-                );
+                let cost = programs.rule.estimated_cost().saturating_mul(cardinality);
+                costs.add(&path, "rule", cost, report);
+
                 match &programs.message {
                     Some(Ok(program)) => {
-                        costs.add(&path, "messageExpression", program.estimated_cost(), report)
+                        costs.add(&path, "messageExpression", program.estimated_cost(), report);
                     }
-                    Some(Err(detail)) => report.push(invalid("messageExpression", detail)),
+                    Some(Err(error)) => {
+                        report.push(compile_error(path.child("messageExpression"), rule, error))
+                    }
                     None => {}
                 }
             }
-            Err(error) => report.push(invalid("rule", &error.detail)),
+            Err(error) => report.push(compile_error(path.child("rule"), rule, error)),
         }
 
         let uses_old_self = match programs {
             Ok(programs) => programs.uses_old_self,
             Err(error) => error.uses_old_self,
         };
-        if let Some(list) = placement.uncorrelatable.filter(|_| uses_old_self) {
+        if uses_old_self && let Some(list) = placement.uncorrelatable {
             let detail =
                 format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {list}");
             report.invalid(path.child("rule"), &json!(rule.expression), detail);
         }
-        if let Some(flag) = rule.optional_old_self.filter(|_| !uses_old_self) {
+        if !uses_old_self && let Some(flag) = rule.optional_old_self {
             let detail = "may not be set if oldSelf is not used in rule";
             report.invalid(path.child("optionalOldSelf"), &flag.into(), detail);
         }
     }
 }
 
+fn compile_error(path: FieldPath, rule: &Rule, error: &InvalidRule) -> FieldError {
+    FieldError::invalid_struct(path, show(rule), error.detail.as_str())
+}
+
 /// Kubernetes prints its internal struct.
 fn show(rule: &Rule) -> String {
+    let reason = match &*rule.reason {
+        "" => Value::Null,
+        reason => reason.into(),
+    };
     let fields = [
         ("Rule", json!(rule.expression)),
         ("Message", json!(rule.message)),
         ("MessageExpression", json!(rule.message_expression)),
-        (
-            "Reason",
-            json!(Some(&rule.reason).filter(|reason| !reason.is_empty())),
-        ),
+        ("Reason", reason),
         ("FieldPath", json!(rule.field_path)),
         ("OptionalOldSelf", json!(rule.optional_old_self)),
     ];
+
     let fields = fields.map(|(name, value)| format!("\"{name}\":{}", go_json(&value)));
     format!("{{{}}}", fields.join(","))
 }

@@ -9,7 +9,8 @@ use super::expressions::{self, Costs, Placement};
 use super::structural::is_set;
 use crate::schema::report::{Location, Report};
 use crate::schema::shape::{
-    EMBEDDED, JsonType, LIST_KEYS, LIST_TYPE, MAP_TYPE, META_FIELDS, PRESERVE, Shape, Slot, subschemas,
+    EMBEDDED, JsonType, Keyword, LIST_KEYS, LIST_TYPE, MAP_TYPE, META_FIELDS, PRESERVE, Shape, Slot,
+    subschemas,
 };
 
 /// Rules are compiled only with `costs`. Their errors follow all others.
@@ -34,6 +35,7 @@ pub(super) fn check(
         is_in_meta: false,
         no_defaults: None,
     };
+
     checker.node(schema, Some(root), at, scope);
     checker.report.extend(checker.rule_report);
 }
@@ -59,6 +61,7 @@ impl Checker<'_> {
         if self.report.is_full() {
             return;
         }
+
         let before = self.report.len();
         check_supported(schema, at, scope, self.report);
 
@@ -67,8 +70,9 @@ impl Checker<'_> {
             let mut inner = scope;
             inner.placement.is_root = false;
             inner.placement.cardinality = cardinality_below(schema, scope.placement.cardinality);
+
             let child_shape = match (keyword, slot) {
-                ("properties", Slot::Name(name)) => {
+                (Keyword::Properties, Slot::Name(name)) => {
                     let is_meta = META_FIELDS.contains(&name);
                     inner.is_in_meta |= is_meta && (scope.placement.is_root || schema.flag(EMBEDDED));
                     if is_meta && scope.placement.is_root {
@@ -77,13 +81,13 @@ impl Checker<'_> {
                     }
                     shape.and_then(|shape| shape.property(name))
                 }
-                ("additionalProperties", _) => {
+                (Keyword::AdditionalProperties, _) => {
                     if scope.is_in_meta {
                         inner.no_defaults = Some("inside additionalProperties applying to object metadata");
                     }
                     shape.and_then(Shape::values)
                 }
-                ("items", _) => {
+                (Keyword::Items, _) => {
                     if schema.text(LIST_TYPE) != "map" {
                         inner.placement.uncorrelatable.get_or_insert(at);
                     }
@@ -91,6 +95,7 @@ impl Checker<'_> {
                 }
                 _ => None,
             };
+
             self.node(child, child_shape, &Location::Schema(at, keyword, slot), inner);
         }
 
@@ -98,9 +103,14 @@ impl Checker<'_> {
         if schema.text(LIST_TYPE) == "map" {
             check_map_list(schema, at, self.report);
         }
+
         check_identities(schema, at, self.report);
         expressions::check_fields(schema, shape, at, self.report);
-        if let (true, Some(shape), Some(costs)) = (self.report.len() == before, shape, &mut self.costs) {
+
+        if self.report.len() == before
+            && let Some(shape) = shape
+            && let Some(costs) = &mut self.costs
+        {
             expressions::check_programs(shape, at, scope.placement, costs, &mut self.rule_report);
         }
     }
@@ -125,9 +135,12 @@ fn check_supported(schema: &Value, at: &Location<'_>, scope: Scope<'_>, report: 
             &JsonType::names(),
         ));
     }
-    if let Some(place) = scope.no_defaults.filter(|_| schema.has("default")) {
+    if let Some(place) = scope.no_defaults
+        && schema.has("default")
+    {
         report.forbidden(at.child("default"), &format!("must not be set {place}"));
     }
+
     for keyword in [
         "id",
         "additionalItems",
@@ -141,39 +154,28 @@ fn check_supported(schema: &Value, at: &Location<'_>, scope: Scope<'_>, report: 
         }
     }
 
-    let has_both = is_set(schema, "properties")
-        && schema.has("additionalProperties")
-        && schema["additionalProperties"] != true;
-    for (is_violated, keyword, detail) in [
-        (
-            type_ == "null",
-            "type",
-            "type cannot be set to null, use nullable as an alternative",
-        ),
-        (
-            !schema.list("items").is_empty(),
-            "items",
+    if type_ == "null" {
+        let detail = "type cannot be set to null, use nullable as an alternative";
+        report.forbidden(at.child("type"), detail);
+    }
+    if !schema.list("items").is_empty() {
+        report.forbidden(
+            at.child("items"),
             "items must be a schema object and not an array",
-        ),
-        (
-            scope.is_in_meta && schema.flag(EMBEDDED),
-            EMBEDDED,
-            "must not be used inside of resource meta",
-        ),
-        (
-            schema.flag("uniqueItems"),
-            "uniqueItems",
-            "uniqueItems cannot be set to true since the runtime complexity becomes quadratic",
-        ),
-        (
-            has_both,
-            "additionalProperties",
-            "additionalProperties and properties are mutual exclusive",
-        ),
-    ] {
-        if is_violated {
-            report.forbidden(at.child(keyword), detail);
-        }
+        );
+    }
+    if scope.is_in_meta && schema.flag(EMBEDDED) {
+        report.forbidden(at.child(EMBEDDED), "must not be used inside of resource meta");
+    }
+    if schema.flag("uniqueItems") {
+        let detail = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
+        report.forbidden(at.child("uniqueItems"), detail);
+    }
+
+    let restricts_additional = schema.has("additionalProperties") && schema["additionalProperties"] != true;
+    if is_set(schema, "properties") && restricts_additional {
+        let detail = "additionalProperties and properties are mutual exclusive";
+        report.forbidden(at.child("additionalProperties"), detail);
     }
 }
 
@@ -181,6 +183,7 @@ fn check_topology(schema: &Value, at: &Location<'_>, report: &mut Report) {
     if schema[PRESERVE] == false {
         report.invalid(at.child(PRESERVE), &schema[PRESERVE], "must be true or undefined");
     }
+
     let type_ = schema.text("type");
     for (keyword, expected, known) in [
         (MAP_TYPE, "object", &["atomic", "granular"][..]),
@@ -204,11 +207,15 @@ fn check_topology(schema: &Value, at: &Location<'_>, report: &mut Report) {
         "object" if items[MAP_TYPE] != "atomic" => Some(MAP_TYPE),
         _ => None,
     };
-    if let Some(keyword) = not_atomic.filter(|_| type_ == "array" && schema[LIST_TYPE] == "set") {
+    if let Some(keyword) = not_atomic
+        && type_ == "array"
+        && schema[LIST_TYPE] == "set"
+    {
         // Kubernetes prints the list type in both cases.
         let detail = format!("must be atomic as item of a list with {LIST_TYPE}=set");
         report.invalid(at.child("items").child(keyword), &items[LIST_TYPE], detail);
     }
+
     if is_set(schema, LIST_KEYS) && schema[LIST_TYPE] != "map" {
         let detail = format!("must be map if {LIST_KEYS} is non-empty");
         report.required_or_invalid(at.child(LIST_TYPE), schema.text(LIST_TYPE), &detail);
@@ -220,6 +227,7 @@ fn check_map_list(schema: &Value, at: &Location<'_>, report: &mut Report) {
     if !is_set(schema, LIST_KEYS) {
         report.required(at.child(LIST_KEYS), &format!("must not be empty if {condition}"));
     }
+
     let items = &schema["items"];
     if items.is_null() {
         return report.required(at.child("items"), &format!("must have a schema if {condition}"));
@@ -259,6 +267,7 @@ fn check_map_list(schema: &Value, at: &Location<'_>, report: &mut Report) {
                 "entries must all be names of item properties",
             ),
         }
+
         if !seen.insert(key) {
             report.invalid(at.child(LIST_KEYS), keys, "must not contain duplicate entries");
         }
@@ -267,7 +276,8 @@ fn check_map_list(schema: &Value, at: &Location<'_>, report: &mut Report) {
 
 /// What identifies an item of a set or map list must always be present.
 fn check_identities(schema: &Value, at: &Location<'_>, report: &mut Report) {
-    let (list_type, items) = (schema.text(LIST_TYPE), &schema["items"]);
+    let list_type = schema.text(LIST_TYPE);
+    let items = &schema["items"];
     if matches!(list_type, "set" | "map") && items.flag("nullable") {
         let detail = format!("cannot be nullable when {LIST_TYPE} is {list_type}");
         report.forbidden(at.child("items").child("nullable"), &detail);
@@ -281,6 +291,7 @@ fn check_identities(schema: &Value, at: &Location<'_>, report: &mut Report) {
         let Some(property) = items["properties"].get(key) else {
             continue;
         };
+
         let path = at.child("items").child("properties").key(key);
         let reason = format!("this property is in {LIST_KEYS}, so it");
         if !required.contains(key) && !property.has("default") {

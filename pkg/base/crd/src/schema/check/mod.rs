@@ -5,7 +5,7 @@ mod expressions;
 mod keywords;
 mod structural;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 use svcnet_api::{FieldError, FieldPath, Fields};
 
 use super::limits::{self, RegexBudget};
@@ -60,8 +60,8 @@ pub(crate) fn check_within(
 ) -> Vec<FieldError> {
     let base = path.to_string();
     let at = Location::Field(&Location::Root, &base);
-    if let Err(detail) = limits::check_size(open_api_v3) {
-        return vec![FieldError::forbidden(at.path(), detail)];
+    if let Err(error) = limits::check_size(open_api_v3) {
+        return vec![FieldError::forbidden(at.path(), error.to_string())];
     }
 
     let mut report = Report::default();
@@ -81,27 +81,27 @@ pub(crate) fn check_within(
         if structure.is_empty() {
             rules::compile_all(&root, true, regexes);
         }
-        if let Err(detail) = regexes.check() {
-            return vec![FieldError::forbidden(at.path(), detail)];
+        if let Err(error) = regexes.check() {
+            return vec![FieldError::forbidden(at.path(), error.to_string())];
         }
         if structure.is_empty() {
             defaults::check(&root, &at, &mut structure);
         }
     }
+
     let is_structural = unsupported.is_none() && structure.is_empty();
     report.extend(structure);
 
     let mut costs = expressions::Costs::new(old != Some(open_api_v3));
-    keywords::check(
-        open_api_v3,
-        &root,
-        &at,
-        is_structural.then_some(&mut costs),
-        &mut report,
-    );
-    if let Some(detail) = unsupported.filter(|_| report.is_empty()) {
+    let rule_costs = if is_structural { Some(&mut costs) } else { None };
+    keywords::check(open_api_v3, &root, &at, rule_costs, &mut report);
+
+    if let Some(detail) = unsupported
+        && report.is_empty()
+    {
         report.push(FieldError::invalid(at.path(), "", detail));
     }
+
     costs.check_total(&at, &mut report);
     report.into_errors()
 }
@@ -110,25 +110,22 @@ fn check_root_with_status(schema: &Value, at: &Location<'_>, report: &mut Report
     let suffix = "at the root of the schema if the status subresource is enabled";
     if !["", "object"].contains(&schema.text("type")) {
         let detail = format!("only \"object\" is allowed as the type {suffix}");
-        report.invalid(at.child("type"), &schema["type"], detail);
-    } else if NOT_WITH_STATUS
-        .iter()
-        .any(|keyword| structural::is_set(schema, keyword))
-    {
+        return report.invalid(at.child("type"), &schema["type"], detail);
+    }
+
+    // Kubernetes prints the whole schema here, which can be megabytes.
+    let mut offending = Map::new();
+    for keyword in NOT_WITH_STATUS {
+        if structural::is_set(schema, keyword) {
+            offending.insert(keyword.to_string(), schema[keyword].clone());
+        }
+    }
+
+    if !offending.is_empty() {
         let allowed = "Description Type Format Title Maximum ExclusiveMaximum Minimum ExclusiveMinimum MaxLength \
                        MinLength Pattern MaxItems MinItems UniqueItems MultipleOf Required Items Properties \
                        ExternalDocs Example XPreserveUnknownFields XValidations";
-        // Kubernetes prints the whole schema here, which can be megabytes.
-        let offending = NOT_WITH_STATUS
-            .iter()
-            .filter(|keyword| structural::is_set(schema, keyword));
-        let shown: Value = offending
-            .map(|keyword| (*keyword, schema[keyword].clone()))
-            .collect();
-        report.invalid(
-            at.path(),
-            &shown,
-            format!("only [{allowed}] fields are allowed {suffix}"),
-        );
+        let detail = format!("only [{allowed}] fields are allowed {suffix}");
+        report.invalid(at.path(), &offending.into(), detail);
     }
 }

@@ -9,10 +9,8 @@ use svcnet_cel::Pattern;
 use crate::schema::limits::{FAILED_REGEX_BYTES, RegexBudget};
 use crate::schema::report::{Location, Report};
 use crate::schema::shape::{
-    EMBEDDED, INT_OR_STRING, LIST_KEYS, LIST_TYPE, MAP_TYPE, PRESERVE, RULES, Slot, subschemas,
+    EMBEDDED, INT_OR_STRING, Keyword, LIST_KEYS, LIST_TYPE, MAP_TYPE, PRESERVE, RULES, Slot, subschemas,
 };
-
-const JUNCTORS: [&str; 4] = ["allOf", "anyOf", "oneOf", "not"];
 
 /// The keywords that may not appear within a junctor, with the value that they must have there.
 const NOT_IN_JUNCTORS: [(&str, &str); 12] = [
@@ -43,6 +41,7 @@ pub(super) fn is_set(schema: &Value, keyword: &str) -> bool {
             | LIST_TYPE
             | MAP_TYPE
     );
+
     match &schema[keyword] {
         Value::Null => false,
         _ if is_pointer => true,
@@ -65,6 +64,7 @@ pub(super) fn unsupported_keyword(schema: &Value) -> Option<String> {
         "additionalItems",
         "definitions",
     ];
+
     if let Some(keyword) = unsupported.into_iter().find(|keyword| is_set(schema, keyword)) {
         let name = if keyword == "$schema" { "schema" } else { keyword };
         return Some(format!("OpenAPIV3Schema '{name}' is not supported"));
@@ -75,6 +75,7 @@ pub(super) fn unsupported_keyword(schema: &Value) -> Option<String> {
     if !schema.list("items").is_empty() {
         return Some("OpenAPIV3Schema 'items' must be a schema, but is an array".to_string());
     }
+
     subschemas(schema).find_map(|(_, _, child)| unsupported_keyword(child))
 }
 
@@ -84,11 +85,16 @@ pub(super) fn check(schema: &Value, at: &Location<'_>, regexes: &RegexBudget) ->
         valid_patterns: HashSet::new(),
         regexes,
     };
+
     checker.node(schema, Level::Root, at);
+
     // Kubernetes checks this only for the junctors of the root.
-    for (keyword, slot, nested) in subschemas(schema).filter(|(keyword, ..)| JUNCTORS.contains(keyword)) {
-        checker.completeness(nested, schema, &Location::Schema(at, keyword, slot), at);
+    for (keyword, slot, nested) in subschemas(schema) {
+        if keyword.is_junctor() {
+            checker.completeness(nested, schema, &Location::Schema(at, keyword, slot), at);
+        }
     }
+
     checker.report.sort();
     checker.report
 }
@@ -113,6 +119,7 @@ impl<'a> Checker<'a> {
         if level == Level::Root || schema.flag(EMBEDDED) {
             self.resource(schema, level, at);
         }
+
         for keyword in [PRESERVE, EMBEDDED] {
             if schema.flag(INT_OR_STRING) && schema.flag(keyword) {
                 let detail = format!("must be false if {INT_OR_STRING} is true");
@@ -123,10 +130,12 @@ impl<'a> Checker<'a> {
         for (keyword, slot, child) in subschemas(schema) {
             let at = Location::Schema(at, keyword, slot);
             match (keyword, slot) {
-                ("items", _) => self.node(child, Level::Item, &at),
-                ("properties" | "additionalProperties", _) => self.node(child, Level::Field, &at),
-                ("anyOf", _) if is_int_or_string(schema) => {}
-                ("allOf", Slot::Index(0)) => self.nested(child, is_int_or_string(child), &at),
+                (Keyword::Items, _) => self.node(child, Level::Item, &at),
+                (Keyword::Properties | Keyword::AdditionalProperties, _) => {
+                    self.node(child, Level::Field, &at)
+                }
+                (Keyword::AnyOf, _) if is_int_or_string(schema) => {}
+                (Keyword::AllOf, Slot::Index(0)) => self.nested(child, is_int_or_string(child), &at),
                 _ => self.nested(child, false, &at),
             }
         }
@@ -149,6 +158,7 @@ impl<'a> Checker<'a> {
             };
             self.report.required(at.child("type"), detail);
         }
+
         if level == Level::Root && !type_.is_empty() && type_ != "object" {
             self.report
                 .invalid(at.child("type"), &schema["type"], "must be object at the root");
@@ -188,7 +198,8 @@ impl<'a> Checker<'a> {
                     .invalid(path.child("type"), &property.text("type").into(), detail);
             }
             if name == "metadata" && level == Level::Root && !specifies_only_names(property) {
-                let detail = "must not specify anything other than name and generateName, but metadata is implicitly specified";
+                let detail = "must not specify anything other than name and generateName, but metadata is \
+                              implicitly specified";
                 self.report.forbidden(path, detail);
             }
         }
@@ -203,6 +214,7 @@ impl<'a> Checker<'a> {
                     .forbidden(at.child(keyword), &format!("must be {expected} to be structural"));
             }
         }
+
         if is_set(schema, "additionalProperties") && schema["additionalProperties"] != false {
             self.report.forbidden(
                 at.child("additionalProperties"),
@@ -216,8 +228,10 @@ impl<'a> Checker<'a> {
         }
 
         for (keyword, slot, child) in subschemas(schema) {
-            if keyword != "additionalProperties" && !(skips_any_of && keyword == "anyOf") {
-                self.nested(child, false, &Location::Schema(at, keyword, slot));
+            match keyword {
+                Keyword::AdditionalProperties => {}
+                Keyword::AnyOf if skips_any_of => {}
+                _ => self.nested(child, false, &Location::Schema(at, keyword, slot)),
             }
         }
     }
@@ -228,6 +242,7 @@ impl<'a> Checker<'a> {
         if is_known || self.report.is_full() || self.regexes.check().is_err() {
             return;
         }
+
         match Pattern::new(text) {
             Ok(pattern) => {
                 self.regexes.charge(pattern.compiled_bytes());
@@ -251,19 +266,19 @@ impl<'a> Checker<'a> {
         outer_at: &Location<'_>,
     ) {
         if !outer.is_object() {
-            return self
-                .report
-                .required(outer_at.path(), &format!("because it is defined in {nested_at}"));
+            let detail = format!("because it is defined in {nested_at}");
+            return self.report.required(outer_at.path(), &detail);
         }
+
         for (keyword, slot, child) in subschemas(nested) {
             let child_at = Location::Schema(nested_at, keyword, slot);
             let below = Location::Schema(outer_at, keyword, slot);
             match (keyword, slot) {
-                ("properties", Slot::Name(name)) => {
-                    self.completeness(child, &outer[keyword][name], &child_at, &below)
+                (Keyword::Properties, Slot::Name(name)) => {
+                    self.completeness(child, &outer["properties"][name], &child_at, &below);
                 }
-                ("items", _) => self.completeness(child, &outer[keyword], &child_at, &below),
-                ("additionalProperties", _) => {}
+                (Keyword::Items, _) => self.completeness(child, &outer["items"], &child_at, &below),
+                (Keyword::AdditionalProperties, _) => {}
                 _ => self.completeness(child, outer, &child_at, outer_at),
             }
         }
@@ -272,22 +287,30 @@ impl<'a> Checker<'a> {
 
 /// The keywords that are set, without those that a structural schema drops.
 fn keywords(schema: &Value) -> impl Iterator<Item = &str> {
-    let names = schema
+    keys(schema).filter(|name| is_set(schema, name) && !["example", "externalDocs"].contains(name))
+}
+
+fn keys(object: &Value) -> impl Iterator<Item = &str> {
+    object
         .as_object()
         .into_iter()
         .flatten()
-        .map(|(name, _)| name.as_str());
-    names.filter(|name| is_set(schema, name) && !["example", "externalDocs"].contains(name))
+        .map(|(name, _)| name.as_str())
 }
 
 /// `anyOf: [{type: integer}, {type: string}]` is the only place for types in a junctor.
 fn is_int_or_string(schema: &Value) -> bool {
-    let is_only = |schema: &Value, type_: &str| schema["type"] == type_ && keywords(schema).count() == 1;
-    matches!(schema.list("anyOf"), [first, second] if is_only(first, "integer") && is_only(second, "string"))
+    match schema.list("anyOf") {
+        [first, second] => has_only_type(first, "integer") && has_only_type(second, "string"),
+        _ => false,
+    }
+}
+
+fn has_only_type(schema: &Value, type_: &str) -> bool {
+    schema["type"] == type_ && keywords(schema).count() == 1
 }
 
 fn specifies_only_names(metadata: &Value) -> bool {
-    let mut names = metadata["properties"].as_object().into_iter().flatten();
     keywords(metadata).all(|keyword| ["type", "default", "properties"].contains(&keyword))
-        && names.all(|(name, _)| name == "name" || name == "generateName")
+        && keys(&metadata["properties"]).all(|name| name == "name" || name == "generateName")
 }

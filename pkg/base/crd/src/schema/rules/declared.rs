@@ -56,6 +56,7 @@ impl Declarer {
             }
             (JsonType::Object, None) => self.object(shape, name, is_root || shape.is_embedded),
         };
+
         Some(Declared {
             type_,
             json_bytes_min,
@@ -69,20 +70,13 @@ impl Declarer {
             self.long_names += 1;
             format!("selfType{}", self.long_names)
         };
+
         self.declare(shape, &name, false)
     }
 
     fn object(&mut self, shape: &Shape, name: &str, is_resource: bool) -> (Type, u64) {
         let adds_meta = is_resource && !specifies_meta(shape);
-        let required: HashSet<&str> = shape.required.iter().map(String::as_str).collect();
-        let mut fields = Vec::new();
-        let mut json_bytes_min = 2;
-        let mut add = |property: &str, declared: Declared, has_default: bool| {
-            if required.contains(property) && !has_default {
-                json_bytes_min += property.len() as u64 + declared.json_bytes_min + 4;
-            }
-            fields.extend(escape(property).map(|escaped| (escaped.into_owned(), declared.type_)));
-        };
+        let mut object = ObjectBuilder::new(shape);
 
         for (property, child) in &shape.properties {
             if adds_meta && META_FIELDS.contains(&&**property) {
@@ -90,39 +84,69 @@ impl Declarer {
             }
             let escaped = escape(property).unwrap_or_default();
             if let Some(declared) = self.child(child, name, &escaped) {
-                add(property, declared, child.default_value().is_some());
+                object.add(property, declared, child.default_value().is_some());
             }
         }
+
         if adds_meta {
             let text = Type::String.bounded(CONTENT_BYTES_MAX);
             let names = ["name", "generateName"].map(|field| (field.to_string(), text.clone()));
             let metadata = Type::object(format!("{name}.metadata"), names);
             for (property, type_) in META_FIELDS.into_iter().zip([text.clone(), text, metadata]) {
-                add(
-                    property,
-                    Declared {
-                        type_,
-                        json_bytes_min: 2,
-                    },
-                    false,
-                );
+                let declared = Declared {
+                    type_,
+                    json_bytes_min: 2,
+                };
+                object.add(property, declared, false);
             }
         }
-        (Type::object(name, fields), json_bytes_min)
+
+        (Type::object(name, object.fields), object.json_bytes_min)
+    }
+}
+
+/// Collects the fields of an object type, and the size of its smallest value.
+struct ObjectBuilder<'a> {
+    required: HashSet<&'a str>,
+    fields: Vec<(String, Type)>,
+    json_bytes_min: u64,
+}
+
+impl<'a> ObjectBuilder<'a> {
+    fn new(shape: &'a Shape) -> Self {
+        Self {
+            required: shape.required.iter().map(String::as_str).collect(),
+            fields: Vec::new(),
+            json_bytes_min: 2,
+        }
+    }
+
+    fn add(&mut self, property: &str, declared: Declared, has_default: bool) {
+        if self.required.contains(property) && !has_default {
+            self.json_bytes_min += property.len() as u64 + declared.json_bytes_min + 4;
+        }
+        if let Some(escaped) = escape(property) {
+            self.fields.push((escaped.into_owned(), declared.type_));
+        }
     }
 }
 
 /// Whether a resource's schema has all the fields that rules can always access.
 fn specifies_meta(shape: &Shape) -> bool {
-    let is_string = |parent: &Shape, name| {
-        parent
-            .property(name)
-            .is_some_and(|field| field.type_ == JsonType::String)
+    let Some(metadata) = shape.property("metadata") else {
+        return false;
     };
-    let has_names = |metadata| is_string(metadata, "name") && is_string(metadata, "generateName");
-    is_string(shape, "apiVersion")
-        && is_string(shape, "kind")
-        && shape.property("metadata").is_some_and(has_names)
+
+    has_string(shape, "apiVersion")
+        && has_string(shape, "kind")
+        && has_string(metadata, "name")
+        && has_string(metadata, "generateName")
+}
+
+fn has_string(object: &Shape, name: &str) -> bool {
+    object
+        .property(name)
+        .is_some_and(|field| field.type_ == JsonType::String)
 }
 
 /// The sizes are those of k8s.io/apiserver, pkg/cel/limits.go.
@@ -137,11 +161,12 @@ fn string(shape: &Shape) -> (Type, u64) {
         "date" => (Type::Timestamp.bounded(12), 12),
         "date-time" => (Type::Timestamp.bounded(32), 21),
         _ => {
-            let lengths = constraints
+            let longest_allowed = constraints
                 .allowed
                 .iter()
-                .map(|entry| entry.as_str().map_or(0, str::len) as u64);
-            let size_max = string_bytes_max(shape).or(lengths.max());
+                .map(|entry| entry.as_str().map_or(0, str::len) as u64)
+                .max();
+            let size_max = string_bytes_max(shape).or(longest_allowed);
             (Type::String.bounded(size_max.unwrap_or(CONTENT_BYTES_MAX)), 2)
         }
     }

@@ -11,18 +11,25 @@ pub(in crate::schema) fn resolve(mut shape: &Shape, mut text: &str) -> Option<Fi
         let (name, rest) = match text.strip_prefix("['") {
             Some(quoted) => unquote(quoted)?,
             None => {
-                let plain = text.strip_prefix('.').filter(|plain| !plain.is_empty())?;
+                let plain = text.strip_prefix('.')?;
                 let (name, rest) = plain.split_at(plain.find(['.', '[', ']']).unwrap_or(plain.len()));
-                (Some(name).filter(|name| !name.is_empty())?.to_string(), rest)
+                if name.is_empty() {
+                    return None;
+                }
+                (name.to_string(), rest)
             }
         };
 
-        (shape, path) = match shape.values() {
-            Some(values) => (values, path.key(&name)),
-            None => (shape.property(&name)?, path.child(&name)),
-        };
+        if let Some(values) = shape.values() {
+            shape = values;
+            path = path.key(&name);
+        } else {
+            shape = shape.property(&name)?;
+            path = path.child(&name);
+        }
         text = rest;
     }
+
     Some(path)
 }
 
@@ -31,13 +38,21 @@ fn unquote(text: &str) -> Option<(String, &str)> {
     let mut name = String::new();
     let mut chars = text.chars();
     loop {
-        name.push(match chars.next()? {
+        let character = match chars.next()? {
             '\'' => return Some((name, chars.as_str().strip_prefix(']')?)),
-            '\\' => {
-                let at = "abfnrtv'\\".find(chars.next()?)?;
-                "\x07\x08\x0c\n\r\t\x0b'\\".chars().nth(at)?
-            }
+            '\\' => match chars.next()? {
+                'a' => '\x07',
+                'b' => '\x08',
+                'f' => '\x0c',
+                'n' => '\n',
+                'r' => '\r',
+                't' => '\t',
+                'v' => '\x0b',
+                same @ ('\'' | '\\') => same,
+                _ => return None,
+            },
             plain => plain,
-        });
+        };
+        name.push(character);
     }
 }

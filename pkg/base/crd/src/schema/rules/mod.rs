@@ -5,7 +5,7 @@ pub(super) mod field_path;
 
 use serde_json::Value;
 use svcnet_api::{FieldError, FieldPath};
-use svcnet_cel::{Budget, Env, EvalError, Program, Type, Value as CelValue};
+use svcnet_cel::{Budget, CompileError, Env, EvalError, Program, Type, Value as CelValue};
 
 pub(super) use declared::REQUEST_BYTES_MAX;
 
@@ -28,12 +28,12 @@ pub(super) fn compile_all(shape: &Shape, is_root: bool, regexes: &RegexBudget) {
     if !shape.has_rules || regexes.check().is_err() {
         return;
     }
+
     if !shape.constraints().rules.is_empty() {
         compiled_within(shape, is_root, regexes);
     }
 
-    let properties = shape.properties.iter().map(|(_, child)| &**child);
-    for child in properties.chain(shape.values()).chain(shape.items.as_deref()) {
+    for child in shape.children() {
         compile_all(child, false, regexes);
     }
 }
@@ -53,7 +53,10 @@ fn compiled_within<'a>(shape: &'a Shape, is_root: bool, regexes: &RegexBudget) -
 }
 
 fn compile(rule: &Rule, type_: &Type, regexes: &RegexBudget) -> Result<Programs, InvalidRule> {
-    regexes.check()?;
+    regexes
+        .check()
+        .map_err(|error| InvalidRule::new(error.to_string()))?;
+
     let old_type = match rule.optional_old_self {
         Some(true) => Type::optional(type_.clone()),
         _ => type_.clone(),
@@ -62,33 +65,47 @@ fn compile(rule: &Rule, type_: &Type, regexes: &RegexBudget) -> Result<Programs,
         .time_zones(svcnet_api::types::time_zone)
         .variable("self", type_.clone())
         .variable("oldSelf", old_type);
-    let compile = |source: &str| {
-        let program = env.compile(source);
-        regexes.charge(match &program {
-            Ok(program) => program.pattern_bytes(),
-            Err(_) if source.contains("matches") || source.contains("find") => FAILED_REGEX_BYTES,
-            Err(_) => 0,
-        });
-        program
-    };
 
-    let program = compile(&rule.expression).map_err(|error| InvalidRule {
+    let program = compile_charged(&env, &rule.expression, regexes).map_err(|error| InvalidRule {
         detail: format!("compilation failed: {error}"),
         uses_old_self: error.uses("oldSelf"),
     })?;
     if *program.result_type() != Type::Bool {
-        return Err("cel expression must evaluate to a bool".to_string().into());
+        return Err(InvalidRule::new("cel expression must evaluate to a bool"));
     }
-    let message = (!rule.message_expression.is_empty()).then(|| match compile(&rule.message_expression) {
-        Ok(program) if *program.result_type() == Type::String => Ok(program),
-        Ok(_) => Err("messageExpression must evaluate to a string".to_string()),
-        Err(error) => Err(format!("messageExpression compilation failed: {error}")),
-    });
+
+    let message = match &*rule.message_expression {
+        "" => None,
+        source => Some(compile_message(&env, source, regexes)),
+    };
     Ok(Programs {
         uses_old_self: program.uses("oldSelf"),
         rule: program,
         message,
     })
+}
+
+fn compile_message(env: &Env, source: &str, regexes: &RegexBudget) -> Result<Program, InvalidRule> {
+    match compile_charged(env, source, regexes) {
+        Ok(program) if *program.result_type() == Type::String => Ok(program),
+        Ok(_) => Err(InvalidRule::new("messageExpression must evaluate to a string")),
+        Err(error) => Err(InvalidRule::new(format!(
+            "messageExpression compilation failed: {error}"
+        ))),
+    }
+}
+
+/// Compiles an expression, and charges its regular expressions to the budget.
+fn compile_charged(env: &Env, source: &str, regexes: &RegexBudget) -> Result<Program, CompileError> {
+    let program = env.compile(source);
+    let bytes = match &program {
+        Ok(program) => program.pattern_bytes(),
+        Err(_) if source.contains("matches") || source.contains("find") => FAILED_REGEX_BYTES,
+        Err(_) => 0,
+    };
+    regexes.charge(bytes);
+
+    program
 }
 
 /// Returns the violations by unchanged values, as warnings.
@@ -105,6 +122,7 @@ pub(super) fn validate_object(
         ratchets: true,
         warnings: Vec::new(),
     };
+
     evaluator.walk(root, new, old, &Location::Root, false);
     evaluator.warnings
 }
@@ -120,6 +138,7 @@ pub(super) fn validate_default(
     let Some(default) = shape.default_value() else {
         return;
     };
+
     let mut found = Report::default();
     let before = budget.clone();
     for old in [Some(default), None] {
@@ -132,12 +151,23 @@ pub(super) fn validate_default(
             warnings: Vec::new(),
         };
         evaluator.walk(shape, default, old, at, false);
+
         *budget = Budget::new(own.remaining().min(budget.remaining()));
         if !found.is_empty() {
             break;
         }
     }
+
     report.extend(found);
+}
+
+/// The outcome of the `messageExpression` of a violated rule.
+enum Message {
+    Computed(String),
+    /// There is no usable result, so the rule's `message` applies.
+    Static,
+    /// The evaluation exceeded a cost limit, which stops the validation. With the detail of the error.
+    Aborted(String),
 }
 
 struct Evaluator<'a> {
@@ -155,6 +185,7 @@ impl Evaluator<'_> {
         if !shape.has_rules || new.is_null() || self.report.is_full() {
             return;
         }
+
         let old = old.filter(|old| !old.is_null());
         let is_same = inherited || (self.ratchets && old.is_some_and(|old| is_unchanged(shape, new, old)));
         if !shape.constraints().rules.is_empty() {
@@ -187,13 +218,16 @@ impl Evaluator<'_> {
     }
 
     fn node(&mut self, shape: &Shape, new: &Value, old: Option<&Value>, at: &Location<'_>, is_same: bool) {
-        let invalid = |detail: String| FieldError::invalid(at.path(), shape.type_.name(), detail);
         let Some(compiled) = compiled(shape, std::ptr::eq(shape, self.root)) else {
             return;
         };
+
         if self.budget.remaining() == 0 {
-            return self.report.abort(invalid(EvalError::OutOfBudget.to_string()));
+            return self
+                .report
+                .abort(rule_error(shape, at, EvalError::OutOfBudget.to_string()));
         }
+
         let type_ = &compiled.declared.type_;
         let new = CelValue::typed(new, type_);
         let old = old.map(|old| CelValue::typed(old, type_)).transpose();
@@ -202,88 +236,83 @@ impl Evaluator<'_> {
             if self.report.is_full() {
                 return;
             }
+
             let programs = match programs {
                 Ok(programs) => programs,
                 // A missing expression is reported as such, not for the default of its node.
                 Err(_) if rule.expression.trim().is_empty() => continue,
                 Err(error) => {
-                    self.report
-                        .push(invalid(format!("rule compile error: {}", error.detail)));
+                    let detail = format!("rule compile error: {}", error.detail);
+                    self.report.push(rule_error(shape, at, detail));
                     continue;
                 }
             };
+
             let is_optional = rule.optional_old_self == Some(true);
             if programs.uses_old_self && !is_optional && matches!(old, Ok(None)) {
                 continue;
             }
 
-            let outcome = evaluate(programs, &new, &old, is_optional, self.budget);
-            let name = if rule.message.is_empty() {
-                &rule.expression
-            } else {
-                &rule.message
-            }
-            .trim();
-            match outcome {
+            match evaluate(programs, &new, &old, is_optional, self.budget) {
                 Ok(None) => {}
                 Ok(Some(variables)) => {
-                    let message = programs
-                        .message
-                        .as_ref()
-                        .and_then(|program| program.as_ref().ok());
-                    let message = message.map(|program| self.message(program, rule, &variables));
-                    self.violation(
-                        shape,
-                        rule,
-                        at,
-                        message.unwrap_or(Ok(None)),
-                        is_same && !programs.uses_old_self,
-                    );
+                    let message = match &programs.message {
+                        Some(Ok(program)) => self.message(program, rule, &variables),
+                        _ => Message::Static,
+                    };
+                    let is_tolerated = is_same && !programs.uses_old_self;
+                    self.violation(shape, rule, at, message, is_tolerated);
                 }
-                Err(error @ EvalError::OutOfBudget) => self.report.abort(invalid(error.to_string())),
-                Err(error @ EvalError::CostLimit) => {
-                    let detail =
-                        format!("'{error}': {NO_FURTHER} due to call cost exceeds limit for rule: {name}");
-                    self.report.abort(invalid(detail));
-                }
-                Err(error) if error.to_string().starts_with("no such overload") => {
-                    let problem =
-                        "call arguments did not match a supported operator, function or macro signature";
-                    self.report
-                        .push(invalid(format!("'{error}': {problem} for rule: {name}")));
-                }
-                Err(error) => self
-                    .report
-                    .push(invalid(format!("{error} evaluating rule: {name}"))),
+                Err(error) => self.failure(shape, rule, at, &error),
             }
         }
     }
 
-    /// `None` falls back to the static message. An error stops the validation.
-    fn message(
-        &mut self,
-        program: &Program,
-        rule: &Rule,
-        variables: &Variables<'_>,
-    ) -> Result<Option<String>, String> {
+    /// Reports a rule that has no result.
+    fn failure(&mut self, shape: &Shape, rule: &Rule, at: &Location<'_>, error: &EvalError) {
+        let name = if rule.message.is_empty() {
+            rule.expression.trim()
+        } else {
+            rule.message.trim()
+        };
+
+        match error {
+            EvalError::OutOfBudget => self.report.abort(rule_error(shape, at, error.to_string())),
+            EvalError::CostLimit => {
+                let detail =
+                    format!("'{error}': {NO_FURTHER} due to call cost exceeds limit for rule: {name}");
+                self.report.abort(rule_error(shape, at, detail));
+            }
+            EvalError::Failed(_) if error.is_no_overload() => {
+                let problem =
+                    "call arguments did not match a supported operator, function or macro signature";
+                let detail = format!("'{error}': {problem} for rule: {name}");
+                self.report.push(rule_error(shape, at, detail));
+            }
+            EvalError::Failed(_) => {
+                let detail = format!("{error} evaluating rule: {name}");
+                self.report.push(rule_error(shape, at, detail));
+            }
+        }
+    }
+
+    fn message(&mut self, program: &Program, rule: &Rule, variables: &Variables<'_>) -> Message {
         match program.eval(variables, self.budget) {
             Ok(value) => {
-                let is_usable =
-                    |text: &&str| (1..=MESSAGE_BYTES_MAX).contains(&text.len()) && !text.contains('\n');
-                Ok(value
-                    .as_str()
-                    .map(str::trim)
-                    .filter(is_usable)
-                    .map(str::to_string))
+                let text = value.as_str().unwrap_or_default().trim();
+                if text.is_empty() || text.len() > MESSAGE_BYTES_MAX || text.contains('\n') {
+                    return Message::Static;
+                }
+                Message::Computed(text.to_string())
             }
-            Err(EvalError::OutOfBudget) => Err(format!(
+            Err(EvalError::OutOfBudget) => Message::Aborted(format!(
                 "messageExpression evaluation failed due to running out of cost budget, {NO_FURTHER}"
             )),
-            Err(EvalError::CostLimit) => Err(format!(
+            Err(EvalError::CostLimit) => Message::Aborted(format!(
                 "{NO_FURTHER} due to call cost exceeds limit for messageExpression: {:?}",
                 rule.message_expression
             )),
-            Err(_) => Ok(None),
+            Err(EvalError::Failed(_)) => Message::Static,
         }
     }
 
@@ -292,19 +321,20 @@ impl Evaluator<'_> {
         shape: &Shape,
         rule: &Rule,
         at: &Location<'_>,
-        message: Result<Option<String>, String>,
+        message: Message,
         is_tolerated: bool,
     ) {
-        let relative =
-            field_path::resolve(shape, &rule.field_path).filter(|path| *path != FieldPath::default());
-        let path = relative.map_or_else(|| at.path(), |relative| at.child(&relative.to_string()));
+        let path = match field_path::resolve(shape, &rule.field_path) {
+            Some(relative) if relative != FieldPath::default() => at.child(&relative.to_string()),
+            _ => at.path(),
+        };
         let type_ = shape.type_.name();
         let detail = match message {
-            Ok(Some(message)) => message,
-            Ok(None) if rule.message.is_empty() => format!("failed rule: {}", rule.expression.trim()),
-            Ok(None) => rule.message.trim().to_string(),
+            Message::Computed(message) => message,
+            Message::Static if rule.message.is_empty() => format!("failed rule: {}", rule.expression.trim()),
+            Message::Static => rule.message.trim().to_string(),
             // Even for an unchanged value: the rules that do not run may concern changed ones.
-            Err(detail) => return self.report.abort(FieldError::invalid(path, type_, detail)),
+            Message::Aborted(detail) => return self.report.abort(FieldError::invalid(path, type_, detail)),
         };
 
         let error = match &*rule.reason {
@@ -313,12 +343,17 @@ impl Evaluator<'_> {
             "FieldValueDuplicate" => FieldError::duplicate(path, type_),
             _ => FieldError::invalid(path, type_, detail),
         };
+
         if !is_tolerated {
             self.report.push(error);
         } else if self.warnings.len() < ERRORS_MAX {
             self.warnings.push(bounded(error).to_string());
         }
     }
+}
+
+fn rule_error(shape: &Shape, at: &Location<'_>, detail: String) -> FieldError {
+    FieldError::invalid(at.path(), shape.type_.name(), detail)
 }
 
 type Variables<'a> = Vec<(&'static str, CelValue<'a>)>;
@@ -339,15 +374,24 @@ fn evaluate<'a>(
     } else {
         old.clone().unwrap_or_default()
     };
-    let mut variables = Variables::new();
-    variables.extend(new.iter().map(|new| ("self", new.clone())));
-    variables.extend(old_self.map(|old| ("oldSelf", old)));
 
-    let result = programs.rule.eval(&variables, budget);
-    match (result.map(|value| value.as_bool() == Some(true)), new, old) {
-        (Ok(is_valid), ..) => Ok((!is_valid).then_some(variables)),
-        (Err(EvalError::Failed(_)), _, Err(mistyped)) if programs.uses_old_self => Err(mistyped.clone()),
-        (Err(EvalError::Failed(_)), Err(mistyped), _) => Err(mistyped.clone()),
-        (Err(error), ..) => Err(error),
+    let mut variables = Variables::new();
+    if let Ok(new) = new {
+        variables.push(("self", new.clone()));
+    }
+    if let Some(old_self) = old_self {
+        variables.push(("oldSelf", old_self));
+    }
+
+    let error = match programs.rule.eval(&variables, budget) {
+        Ok(value) if value.as_bool() == Some(true) => return Ok(None),
+        Ok(_) => return Ok(Some(variables)),
+        Err(error) => error,
+    };
+
+    match (error, new, old) {
+        (EvalError::Failed(_), _, Err(mistyped)) if programs.uses_old_self => Err(mistyped.clone()),
+        (EvalError::Failed(_), Err(mistyped), _) => Err(mistyped.clone()),
+        (error, ..) => Err(error),
     }
 }
