@@ -39,20 +39,17 @@ impl Criteria {
     /// Parses `MatchResources`.
     pub(crate) fn of_resources(resources: &Value) -> Self {
         let rules = rules(resources, "resourceRules");
-        Self::parse(resources, Some(rules).filter(|rules| !rules.is_empty()))
+        let included = if rules.is_empty() { None } else { Some(rules) };
+        Self::parse(resources, included)
     }
 
     fn parse(source: &Value, included: Option<Vec<Rule>>) -> Self {
-        // Stored selectors are valid. A damaged one must not exempt requests.
-        let selector = |name: &str| {
-            LabelSelector::from_json(&source[name]).unwrap_or_else(|_| LabelSelector::everything())
-        };
         Self {
             rules: included,
             excluded: rules(source, "excludeResourceRules"),
             matches_equivalents: source["matchPolicy"] != "Exact",
-            namespaces: selector("namespaceSelector"),
-            objects: selector("objectSelector"),
+            namespaces: selector(&source["namespaceSelector"]),
+            objects: selector(&source["objectSelector"]),
         }
     }
 
@@ -61,6 +58,7 @@ impl Criteria {
         if self.find(&self.excluded, request, false).is_some() {
             return None;
         }
+
         match &self.rules {
             Some(rules) => self.find(rules, request, true),
             None => Some(request.resource),
@@ -69,8 +67,11 @@ impl Criteria {
 
     /// Whether a rule has this resource or one of its subresources, rather than a wildcard that covers it.
     pub fn names(&self, resource: &str) -> bool {
-        let mut entries = self.rules.iter().flatten().flat_map(|rule| &rule.resources);
-        entries.any(|entry| entry == resource || entry.split('/').next() == Some(resource))
+        self.rules
+            .iter()
+            .flatten()
+            .flat_map(|rule| &rule.resources)
+            .any(|entry| entry == resource || entry.split('/').next() == Some(resource))
     }
 
     /// Whether the selectors match. `namespace` looks up the request's Namespace.
@@ -81,9 +82,7 @@ impl Criteria {
         old: Option<&Value>,
         namespace: &dyn Fn() -> Option<&'a Value>,
     ) -> Result<bool, MissingNamespace> {
-        // The options of a CONNECT have no metadata, and match no selector but the empty one.
-        let is_selected = |object: &Value| object.has("metadata") && self.objects.matches_object(object);
-        if !self.objects.is_everything() && !new.into_iter().chain(old).any(is_selected) {
+        if !self.objects.is_everything() && !self.selects_object(new) && !self.selects_object(old) {
             return Ok(false);
         }
 
@@ -91,71 +90,110 @@ impl Criteria {
         if is_cluster_scoped || self.namespaces.is_everything() {
             return Ok(true);
         }
+
         let is_written = request.is_for_namespace()
             && request.subresource.is_empty()
             && matches!(request.operation, Operation::Create | Operation::Update);
+
         let namespace = if is_written { new } else { namespace() };
         Ok(self.namespaces.matches_object(namespace.ok_or(MissingNamespace)?))
     }
 
+    /// The options of a CONNECT have no metadata, and match no selector but the empty one.
+    fn selects_object(&self, object: Option<&Value>) -> bool {
+        object.is_some_and(|object| object.has("metadata") && self.objects.matches_object(object))
+    }
+
     fn find(&self, rules: &[Rule], request: &Attributes<'_>, if_unnamed: bool) -> Option<&'static Kind> {
-        let matches = |rule: &Rule, version: &Kind| {
-            let is_named = |name| rule.names.iter().any(|own| own == name);
-            rule.matches(request, version)
-                && (rule.names.is_empty() || request.name.map_or(if_unnamed, is_named))
-        };
-        if rules.iter().any(|rule| matches(rule, request.resource)) {
+        if rules
+            .iter()
+            .any(|rule| rule.matches(request, request.resource, if_unnamed))
+        {
             return Some(request.resource);
         }
+        if !self.matches_equivalents {
+            return None;
+        }
 
-        let mut rules = rules.iter().filter(|_| self.matches_equivalents);
-        rules.find_map(|rule| {
-            request
-                .equivalents
-                .iter()
-                .copied()
-                .find(|version| matches(rule, version))
-        })
+        for rule in rules {
+            for &version in &request.equivalents {
+                if rule.matches(request, version, if_unnamed) {
+                    return Some(version);
+                }
+            }
+        }
+
+        None
     }
 }
 
 impl Rule {
-    fn matches(&self, request: &Attributes<'_>, version: &Kind) -> bool {
-        let covers = |pattern: &str, wanted: &str| pattern == "*" || pattern == wanted;
-        let any = |patterns: &[String], wanted: &str| patterns.iter().any(|pattern| covers(pattern, wanted));
-        let covers_resource = |entry: &String| {
-            let (resource, subresource) = entry.split_once('/').unwrap_or((entry, ""));
-            covers(resource, version.plural) && covers(subresource, request.subresource)
-        };
+    fn parse(rule: &Value) -> Self {
+        Self {
+            operations: strings(rule, "operations"),
+            groups: strings(rule, "apiGroups"),
+            versions: strings(rule, "apiVersions"),
+            resources: strings(rule, "resources"),
+            names: strings(rule, "resourceNames"),
+            is_namespaced: match rule.text("scope") {
+                "Namespaced" => Some(true),
+                "Cluster" => Some(false),
+                _ => None,
+            },
+        }
+    }
 
+    /// `if_unnamed` is whether `resourceNames` match a request whose name is not known yet.
+    fn matches(&self, request: &Attributes<'_>, version: &Kind, if_unnamed: bool) -> bool {
         self.is_namespaced
             .is_none_or(|is_namespaced| is_namespaced == version.namespaced)
-            && any(&self.operations, request.operation.as_str())
-            && any(&self.groups, version.group)
-            && any(&self.versions, version.version)
-            && self.resources.iter().any(covers_resource)
+            && any_covers(&self.operations, request.operation.as_str())
+            && any_covers(&self.groups, version.group)
+            && any_covers(&self.versions, version.version)
+            && self.matches_resource(version.plural, request.subresource)
+            && self.matches_name(request.name, if_unnamed)
+    }
+
+    fn matches_resource(&self, plural: &str, subresource: &str) -> bool {
+        self.resources.iter().any(|entry| {
+            let (resource_pattern, subresource_pattern) = entry.split_once('/').unwrap_or((entry, ""));
+            covers(resource_pattern, plural) && covers(subresource_pattern, subresource)
+        })
+    }
+
+    fn matches_name(&self, name: Option<&str>, if_unnamed: bool) -> bool {
+        if self.names.is_empty() {
+            return true;
+        }
+
+        match name {
+            Some(name) => self.names.iter().any(|own| own == name),
+            None => if_unnamed,
+        }
     }
 }
 
+fn covers(pattern: &str, wanted: &str) -> bool {
+    pattern == "*" || pattern == wanted
+}
+
+fn any_covers(patterns: &[String], wanted: &str) -> bool {
+    patterns.iter().any(|pattern| covers(pattern, wanted))
+}
+
 fn rules(source: &Value, name: &str) -> Vec<Rule> {
-    let rule = |rule: &Value| Rule {
-        operations: strings(rule, "operations"),
-        groups: strings(rule, "apiGroups"),
-        versions: strings(rule, "apiVersions"),
-        resources: strings(rule, "resources"),
-        names: strings(rule, "resourceNames"),
-        is_namespaced: match rule.text("scope") {
-            "Namespaced" => Some(true),
-            "Cluster" => Some(false),
-            _ => None,
-        },
-    };
-    source.list(name).iter().map(rule).collect()
+    source.list(name).iter().map(Rule::parse).collect()
+}
+
+/// Stored selectors are valid. A corrupt one selects everything, so that it does not exempt requests.
+pub(crate) fn selector(source: &Value) -> LabelSelector {
+    LabelSelector::from_json(source).unwrap_or_else(|_| LabelSelector::everything())
 }
 
 pub(crate) fn strings(object: &Value, name: &str) -> Vec<String> {
-    let items = object.list(name).iter();
-    items
+    object
+        .list(name)
+        .iter()
         .map(|item| item.as_str().unwrap_or_default().to_string())
         .collect()
 }

@@ -16,6 +16,7 @@ pub fn default(kind: &Kind, new: &mut Value) {
         if kind.kind == "MutatingWebhookConfiguration" {
             set(webhook, "reinvocationPolicy", json!("Never"));
         }
+
         if let Some(service) = webhook.pointer_mut("/clientConfig/service") {
             set(service, "port", json!(443));
         }
@@ -28,6 +29,7 @@ pub fn default(kind: &Kind, new: &mut Value) {
             omit_empty_lists(spec);
         }
     }
+
     for pointer in ["/spec/matchConstraints", "/spec/matchResources"] {
         if let Some(resources) = new.pointer_mut(pointer) {
             criteria(resources);
@@ -39,6 +41,7 @@ fn criteria(criteria: &mut Value) {
     set(criteria, "matchPolicy", json!("Equivalent"));
     set(criteria, "namespaceSelector", json!({}));
     set(criteria, "objectSelector", json!({}));
+
     for list in ["rules", "resourceRules", "excludeResourceRules"] {
         for rule in items(criteria, list) {
             set(rule, "scope", json!("*"));
@@ -54,8 +57,10 @@ fn omit_empty_lists(spec: &mut Value) {
 }
 
 fn items<'a>(object: &'a mut Value, name: &str) -> &'a mut [Value] {
-    let items = object.get_mut(name).and_then(Value::as_array_mut);
-    items.map(Vec::as_mut_slice).unwrap_or_default()
+    match object.get_mut(name) {
+        Some(Value::Array(items)) => items,
+        _ => &mut [],
+    }
 }
 
 /// All these fields are pointers in Go, so an empty string is a value.

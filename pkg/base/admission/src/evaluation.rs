@@ -59,8 +59,11 @@ impl<'a> Evaluator<'a> {
     }
 
     pub(crate) fn evaluate(&self, expression: &Expression) -> Result<Value<'a>, Fault> {
-        let program = expression.program.as_ref();
-        let program = program.map_err(|why| Fault::Failed(format!("compilation error: {why}")))?;
+        let program = match &expression.program {
+            Ok(program) => program,
+            Err(error) => return Err(Fault::Failed(format!("compilation error: {error}"))),
+        };
+
         let (result, _) = self.0.run(program);
         result.map_err(|error| match error {
             EvalError::OutOfBudget => Fault::OutOfBudget,
@@ -98,19 +101,25 @@ impl<'a> Scope<'a> {
         // Variables that were evaluated meanwhile have been charged too.
         let remaining = self.remaining.get().checked_sub(before - budget.remaining());
         self.remaining.set(remaining.unwrap_or(0));
-        let result = remaining.ok_or(EvalError::OutOfBudget).and(result);
+        let result = match remaining {
+            Some(_) => result,
+            None => Err(EvalError::OutOfBudget),
+        };
+
         (result, budget.result_bytes())
     }
 
     fn compute(&self, name: &str, expression: &Expression) -> Result<Value<'a>, EvalError> {
-        let failed = |why: String| EvalError::new(format!("composited variable {name:?} fails to {why}"));
-        let program = expression.program.as_ref();
-        let program = program.map_err(|why| failed(format!("compile: {why}")))?;
+        let program = expression.program.as_ref().map_err(|error| {
+            EvalError::new(format!("composited variable {name:?} fails to compile: {error}"))
+        })?;
+
         let (result, bytes) = self.run(program);
         self.retained_bytes.set(self.retained_bytes.get() + bytes);
+
         result.map_err(|error| match error {
             EvalError::OutOfBudget => error,
-            error => failed(format!("evaluate: {error}")),
+            error => EvalError::new(format!("composited variable {name:?} fails to evaluate: {error}")),
         })
     }
 
@@ -143,6 +152,7 @@ impl<'a> Activation<'a> for Scope<'a> {
             "variables" => return Some(Value::lazy(self.this.upgrade()?)),
             _ => return None,
         };
+
         Some(json.map_or(Value::Null, Value::json))
     }
 }
@@ -163,6 +173,7 @@ impl<'a> Fields<'a> for Scope<'a> {
         // `dyn(variables)` lets a variable reach itself.
         let cycle = EvalError::new(format!("composited variable {name:?} depends on itself"));
         self.values.borrow_mut()[index] = Some(Err(cycle));
+
         let value = self.compute(name, &self.variables[index].1);
         self.values.borrow_mut()[index] = Some(value.clone());
         value.map(Some)
@@ -174,12 +185,13 @@ pub(crate) fn match_conditions(
     conditions: &[Expression],
     inputs: Inputs<'_>,
     request: &Json,
-) -> Result<bool, String> {
+) -> Result<bool, Fault> {
     // As in Kubernetes, `namespaceObject` is null here.
     let inputs = Inputs {
         namespace: None,
         ..inputs
     };
+
     let evaluator = Evaluator::new(inputs, request, &[]);
     evaluator.set_budget(Budget::MATCH_CONDITIONS);
 
@@ -189,12 +201,13 @@ pub(crate) fn match_conditions(
             Ok(value) if value.as_bool() == Some(false) => return Ok(false),
             Ok(_) => {}
             Err(Fault::Failed(message)) => errors.push(message),
-            Err(fault) => return Err(fault.into_message()),
+            Err(fault) => return Err(fault),
         }
     }
+
     match &errors[..] {
         [] => Ok(true),
-        [only] => Err(only.clone()),
-        _ => Err(format!("[{}]", errors.join(", "))),
+        [only] => Err(Fault::Failed(only.clone())),
+        _ => Err(Fault::Failed(format!("[{}]", errors.join(", ")))),
     }
 }

@@ -1,8 +1,10 @@
 //! Compiles the CEL expressions of admission (k8s.io/apiserver, pkg/admission/plugin/cel).
 
+use std::fmt;
+
 use serde_json::Value;
 use svcnet_api::Fields as _;
-use svcnet_cel::{Env, Program, Type};
+use svcnet_cel::{CompileError, Env, Program, Type};
 
 /// What an expression is for, which determines its result type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,8 +20,26 @@ pub(crate) enum Purpose {
 #[derive(Debug)]
 pub(crate) struct Expression {
     pub(crate) source: String,
-    /// Or why it does not compile.
-    pub(crate) program: Result<Program, String>,
+    pub(crate) program: Result<Program, ExpressionError>,
+}
+
+#[derive(Debug)]
+pub(crate) enum ExpressionError {
+    Compile(CompileError),
+    ResultType { expected: &'static str, found: Type },
+}
+
+impl fmt::Display for ExpressionError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Compile(error) => write!(f, "compilation failed: {error}"),
+            Self::ResultType {
+                expected,
+                found: Type::Null,
+            } => write!(f, "must evaluate to {expected} but got null_type"),
+            Self::ResultType { expected, found } => write!(f, "must evaluate to {expected} but got {found}"),
+        }
+    }
 }
 
 /// The declarations that expressions may use.
@@ -34,23 +54,27 @@ pub(crate) const VARIABLES_MAX: usize = 1024;
 impl Compiler {
     /// `params` is the type of that variable, if it is declared.
     pub(crate) fn new(object: &Type, params: Option<&Type>) -> Self {
-        let env = Env::kubernetes()
+        let mut env = Env::kubernetes()
             .time_zones(svcnet_api::types::time_zone)
             .variable("object", object.clone())
             .variable("oldObject", object.clone())
             .variable("request", request_type())
             .variable("namespaceObject", namespace_type());
-        Self {
-            env: match params {
-                Some(params) => env.variable("params", params.clone()),
-                None => env,
-            },
+        if let Some(params) = params {
+            env = env.variable("params", params.clone());
         }
+
+        Self { env }
     }
 
     /// For a webhook, or for the `spec` of a policy. Objects have no declared type.
     pub(crate) fn untyped(spec: &Value) -> Self {
-        Self::new(&Type::Dyn, spec.has("paramKind").then_some(&Type::Dyn))
+        let params = if spec.has("paramKind") {
+            Some(&Type::Dyn)
+        } else {
+            None
+        };
+        Self::new(&Type::Dyn, params)
     }
 
     /// Compiles and declares the variables of a policy's `spec`. Each may use the earlier ones.
@@ -58,84 +82,83 @@ impl Compiler {
         let mut compiled = Vec::new();
         let mut fields: Vec<(String, Type)> = Vec::new();
         let env = self.env.clone();
-        let declared = |fields: &[(String, Type)]| {
-            let variables = Type::object("kubernetes.variables", fields.iter().cloned());
-            env.clone().variable("variables", variables)
-        };
 
         for variable in spec.list("variables").iter().take(VARIABLES_MAX) {
-            self.env = declared(&fields);
+            self.env = with_variables(&env, &fields);
             let expression = self.compile(variable.text("expression"), Purpose::Variable);
-            let result = expression.program.as_ref().map(Program::result_type);
+            let declared = match &expression.program {
+                Ok(program) => widened(program.result_type(), 0),
+                Err(_) => Type::Dyn,
+            };
 
             let name = variable.text("name");
             fields.retain(|(known, _)| known != name);
-            fields.push((
-                name.to_string(),
-                result.map_or(Type::Dyn, |result| widened(result, 0)),
-            ));
+            fields.push((name.to_string(), declared));
             compiled.push((name.to_string(), expression));
-            self.env = declared(&fields);
+            self.env = with_variables(&env, &fields);
         }
+
         compiled
     }
 
     pub(crate) fn compile(&self, source: &str, purpose: Purpose) -> Expression {
-        let program = match purpose {
+        Expression {
+            source: source.to_string(),
+            program: self.program(source, purpose),
+        }
+    }
+
+    fn program(&self, source: &str, purpose: Purpose) -> Result<Program, ExpressionError> {
+        let checked = match purpose {
             Purpose::ApplyConfiguration | Purpose::JsonPatch => {
                 let env = self.env.clone().patch_types();
                 Self { env }.check(source, true)
             }
             _ => self.check(source, purpose != Purpose::Message),
         };
-        let program = program.map_err(|issues| format!("compilation failed: {issues}"));
-        let program = program.and_then(|program| {
-            let expected = match (purpose, program.result_type()) {
-                (Purpose::Variable, _)
-                | (Purpose::Condition, Type::Bool)
-                | (Purpose::Message, Type::String)
-                | (Purpose::Annotation, Type::String | Type::Null) => return Ok(program),
-                (Purpose::ApplyConfiguration, result) if *result == Type::apply_configuration() => {
-                    return Ok(program);
-                }
-                (Purpose::JsonPatch, result) if *result == Type::list(Type::json_patch()) => {
-                    return Ok(program);
-                }
-                (Purpose::ApplyConfiguration, _) => "Object",
-                (Purpose::JsonPatch, _) => "list(JSONPatch)",
-                (Purpose::Condition, _) => "bool",
-                (Purpose::Message, _) => "string",
-                (Purpose::Annotation, _) => "one of [string null_type]",
-            };
-            Err(match program.result_type() {
-                Type::Null => format!("must evaluate to {expected} but got null_type"),
-                other => format!("must evaluate to {expected} but got {other}"),
-            })
-        });
-        Expression {
-            source: source.to_string(),
-            program,
-        }
+        let program = checked.map_err(ExpressionError::Compile)?;
+
+        let found = program.result_type();
+        let expected = match purpose {
+            Purpose::Condition if !matches!(found, Type::Bool) => "bool",
+            Purpose::Message if !matches!(found, Type::String) => "string",
+            Purpose::Annotation if !matches!(found, Type::String | Type::Null) => "one of [string null_type]",
+            Purpose::ApplyConfiguration if *found != Type::apply_configuration() => "Object",
+            Purpose::JsonPatch if *found != Type::list(Type::json_patch()) => "list(JSONPatch)",
+            _ => return Ok(program),
+        };
+
+        Err(ExpressionError::ResultType {
+            expected,
+            found: found.clone(),
+        })
     }
 
     /// Compiles the `matchConditions` of a webhook, or of a policy's `spec`.
     pub(crate) fn conditions(&self, source: &Value) -> Vec<Expression> {
-        let conditions = source.list("matchConditions").iter();
-        conditions
+        source
+            .list("matchConditions")
+            .iter()
             .map(|condition| self.compile(condition.text("expression"), Purpose::Condition))
             .collect()
     }
 
     /// Compiles an expression of any result type.
-    pub(crate) fn check(&self, source: &str, has_authorizer: bool) -> Result<Program, String> {
+    pub(crate) fn check(&self, source: &str, has_authorizer: bool) -> Result<Program, CompileError> {
         let mut env = self.env.clone();
         if has_authorizer {
             env = env
                 .variable("authorizer", Type::AUTHORIZER)
                 .variable("authorizer.requestResource", Type::RESOURCE_CHECK);
         }
-        env.compile(source).map_err(|error| error.to_string())
+
+        env.compile(source)
     }
+}
+
+fn with_variables(env: &Env, fields: &[(String, Type)]) -> Env {
+    let variables = Type::object("kubernetes.variables", fields.iter().cloned());
+    env.clone().variable("variables", variables)
 }
 
 /// The type of a variable with this result. As in Kubernetes, only scalars, lists and maps keep theirs. The
@@ -160,9 +183,10 @@ fn widened(result: &Type, depth: usize) -> Type {
 
 /// An object type with the string fields `strings`, separated by spaces, and `others`.
 fn object(name: &str, strings: &str, others: &[(&str, Type)]) -> Type {
-    let strings = strings.split_whitespace().map(|field| (field, Type::String));
-    let fields = strings.chain(others.iter().cloned());
-    let fields: Vec<_> = fields
+    let fields: Vec<_> = strings
+        .split_whitespace()
+        .map(|field| (field, Type::String))
+        .chain(others.iter().cloned())
         .map(|(field, declared)| (field.to_string(), declared))
         .collect();
     Type::object(format!("kubernetes.{name}"), fields)
@@ -171,6 +195,7 @@ fn object(name: &str, strings: &str, others: &[(&str, Type)]) -> Type {
 fn request_type() -> Type {
     let kind = object("GroupVersionKind", "group version kind", &[]);
     let resource = object("GroupVersionResource", "group version resource", &[]);
+
     let strings = Type::list(Type::String);
     let extra = Type::map(Type::String, strings.clone());
     let user = object(
@@ -178,6 +203,7 @@ fn request_type() -> Type {
         "username uid",
         &[("groups", strings), ("extra", extra)],
     );
+
     object(
         "AdmissionRequest",
         "subResource requestSubResource name namespace operation",
@@ -209,8 +235,10 @@ fn namespace_type() -> Type {
             finalizers.clone(),
         ],
     );
+
     let time = [("lastTransitionTime", Type::Timestamp)];
     let conditions = Type::list(object("NamespaceCondition", "status type message reason", &time));
+
     object(
         "Namespace",
         "",

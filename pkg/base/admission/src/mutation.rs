@@ -34,13 +34,14 @@ impl Mutation {
         }
     }
 
-    pub(crate) fn evaluate(&self, evaluator: &Evaluator<'_>) -> Result<Patch, String> {
+    pub(crate) fn evaluate(&self, evaluator: &Evaluator<'_>) -> Result<Patch, Fault> {
         let (Self::ApplyConfiguration(expression) | Self::JsonPatch(expression)) = self;
-        let value = evaluator.evaluate(expression).map_err(Fault::into_message)?;
+        let value = evaluator.evaluate(expression)?;
+
         let patch = match self {
             Self::ApplyConfiguration(_) => value.to_apply_configuration().map(Patch::ApplyConfiguration),
             Self::JsonPatch(_) => value.to_json_patch().map(Patch::Json),
         };
-        patch.map_err(|error| error.to_string())
+        patch.map_err(|error| Fault::Failed(error.to_string()))
     }
 }

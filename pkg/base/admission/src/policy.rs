@@ -7,7 +7,7 @@ use svcnet_api::selector::LabelSelector;
 use svcnet_api::{Fields as _, Kind, Reason};
 use svcnet_cel::Budget;
 
-use crate::criteria::{Criteria, strings};
+use crate::criteria::{Criteria, selector, strings};
 use crate::evaluation::{Evaluator, Fault, Inputs, match_conditions};
 use crate::expression::{Compiler, Expression, Purpose};
 use crate::mutation::{Mutation, Patch};
@@ -36,8 +36,17 @@ pub struct Binding {
     pub policy: String,
     pub criteria: Criteria,
     pub params: Option<ParamRef>,
-    /// `Deny`, `Warn` or `Audit`.
-    pub(crate) actions: Vec<String>,
+    pub(crate) actions: Actions,
+}
+
+/// The `validationActions` of a binding.
+#[derive(Debug)]
+pub(crate) struct Actions {
+    pub(crate) deny: bool,
+    pub(crate) warn: bool,
+    pub(crate) audit: bool,
+    /// The list as it was written, which the audit annotation quotes.
+    pub(crate) names: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -82,12 +91,16 @@ impl Policy {
     pub fn parse(policy: &Value) -> Self {
         let spec = &policy["spec"];
         let kind = &spec["paramKind"];
+        let param_kind = if kind.is_object() {
+            Some((kind.text("apiVersion").to_string(), kind.text("kind").to_string()))
+        } else {
+            None
+        };
+
         Self {
             name: policy["metadata"].text("name").to_string(),
             criteria: Criteria::of_resources(&spec["matchConstraints"]),
-            param_kind: kind
-                .is_object()
-                .then(|| (kind.text("apiVersion").to_string(), kind.text("kind").to_string())),
+            param_kind,
             fails_open: spec["failurePolicy"] == "Ignore",
             spec: spec.clone(),
             compiled: OnceLock::new(),
@@ -111,7 +124,7 @@ impl Policy {
     /// Whether all match conditions hold.
     pub fn conditions_hold(&self, inputs: Inputs<'_>) -> Result<bool, String> {
         let request = inputs.request.to_json(inputs.objects);
-        match_conditions(&self.compiled().conditions, inputs, &request)
+        match_conditions(&self.compiled().conditions, inputs, &request).map_err(Fault::into_message)
     }
 
     /// Evaluates one mutation. Each has its own budget, and computes the variables again, because the previous
@@ -119,9 +132,10 @@ impl Policy {
     pub fn patch(&self, index: usize, inputs: Inputs<'_>) -> Result<Patch, String> {
         let compiled = self.compiled();
         let mutation = compiled.mutations.get(index).ok_or("no such mutation")?;
+
         let request = inputs.request.to_json(inputs.objects);
         let evaluator = Evaluator::new(inputs, &request, &compiled.variables);
-        mutation.evaluate(&evaluator)
+        mutation.evaluate(&evaluator).map_err(Fault::into_message)
     }
 
     fn compiled(&self) -> &Compiled {
@@ -130,14 +144,15 @@ impl Policy {
 
     /// Evaluates a validating policy.
     pub fn evaluate(&self, inputs: Inputs<'_>) -> Evaluation {
-        self.try_evaluate(inputs).unwrap_or_else(|message| Evaluation {
-            violations: self.error(0, message).into_iter().collect(),
-            ..Evaluation::default()
+        self.try_evaluate(inputs).unwrap_or_else(|fault| {
+            let mut evaluation = Evaluation::default();
+            self.record_error(&mut evaluation, 0, fault.into_message());
+            evaluation
         })
     }
 
     /// Fails if the match conditions fail, or if the budget is exhausted.
-    fn try_evaluate(&self, inputs: Inputs<'_>) -> Result<Evaluation, String> {
+    fn try_evaluate(&self, inputs: Inputs<'_>) -> Result<Evaluation, Fault> {
         let compiled = self.compiled();
         let request = inputs.request.to_json(inputs.objects);
         let mut evaluation = Evaluation::default();
@@ -159,43 +174,52 @@ impl Policy {
                     },
                     message: describe(&evaluator, message.as_ref(), source)?,
                 }),
-                Err(Fault::Failed(message)) => evaluation.violations.extend(self.error(index, message)),
-                Err(fault) => return Err(fault.into_message()),
+                Err(Fault::Failed(message)) => self.record_error(&mut evaluation, index, message),
+                Err(fault) => return Err(fault),
             }
             evaluation.violations.truncate(VIOLATIONS_MAX);
         }
 
         evaluator.set_budget(Budget::PER_REQUEST);
-        for (expression, source) in compiled
+        let annotations = compiled
             .annotations
             .iter()
-            .zip(self.spec.list("auditAnnotations"))
-        {
+            .zip(self.spec.list("auditAnnotations"));
+        for (expression, source) in annotations {
             match evaluator.evaluate(expression) {
                 Ok(value) => {
-                    let text = value.as_str().unwrap_or_default().trim();
-                    let end = (0..=ANNOTATION_BYTES_MAX).rfind(|end| text.is_char_boundary(*end));
-                    if let Some(text) = text.get(..end.unwrap_or(0)).filter(|text| !text.is_empty()) {
-                        evaluation
-                            .annotations
-                            .push((source.text("key").to_string(), text.to_string()));
+                    let text = truncate(value.as_str().unwrap_or_default().trim(), ANNOTATION_BYTES_MAX);
+                    if !text.is_empty() {
+                        let key = source.text("key").to_string();
+                        evaluation.annotations.push((key, text.to_string()));
                     }
                 }
                 Err(Fault::Failed(_)) if self.fails_open => {}
-                Err(Fault::Failed(message)) => _ = evaluation.annotation_error.get_or_insert(message),
-                Err(fault) => return Err(fault.into_message()),
+                Err(Fault::Failed(message)) => {
+                    evaluation.annotation_error.get_or_insert(message);
+                }
+                Err(fault) => return Err(fault),
             }
         }
+
         Ok(evaluation)
     }
 
-    fn error(&self, index: usize, message: String) -> Option<Violation> {
-        (!self.fails_open).then_some(Violation {
-            index,
-            reason: Reason::Invalid,
-            message,
-        })
+    /// An error is a violation, unless the failure policy ignores it.
+    fn record_error(&self, evaluation: &mut Evaluation, index: usize, message: String) {
+        if !self.fails_open {
+            evaluation.violations.push(Violation {
+                index,
+                reason: Reason::Invalid,
+                message,
+            });
+        }
     }
+}
+
+fn truncate(text: &str, bytes_max: usize) -> &str {
+    let end = (0..=bytes_max).rfind(|end| text.is_char_boundary(*end));
+    &text[..end.unwrap_or(0)]
 }
 
 /// The message of a failed validation: its `messageExpression`, else its `message`, else its expression.
@@ -203,7 +227,7 @@ fn describe(
     evaluator: &Evaluator<'_>,
     computed: Option<&Expression>,
     source: &Value,
-) -> Result<String, String> {
+) -> Result<String, Fault> {
     match computed.map(|expression| evaluator.evaluate(expression)) {
         Some(Ok(value)) => {
             let text = value.as_str().unwrap_or_default().trim();
@@ -212,7 +236,8 @@ fn describe(
             }
         }
         Some(Err(fault @ Fault::OutOfBudget)) => {
-            return Err(format!("failed messageExpression: {}", fault.into_message()));
+            let message = format!("failed messageExpression: {}", fault.into_message());
+            return Err(Fault::Failed(message));
         }
         Some(Err(Fault::Failed(_))) | None => {}
     }
@@ -229,49 +254,82 @@ impl Compiled {
         let conditions = compiler.conditions(spec);
         let variables = compiler.declare(spec);
 
-        let validation = |source: &Value| {
-            let message = Some(source.text("messageExpression")).filter(|message| !message.is_empty());
-            (
-                compiler.compile(source.text("expression"), Purpose::Condition),
-                message.map(|message| compiler.compile(message, Purpose::Message)),
-            )
-        };
-        let annotation =
-            |source: &Value| compiler.compile(source.text("valueExpression"), Purpose::Annotation);
-        let mutations = spec.list("mutations").iter();
+        let mutations = spec
+            .list("mutations")
+            .iter()
+            .map(|source| Mutation::compile(&compiler, source))
+            .collect();
+        let validations = spec
+            .list("validations")
+            .iter()
+            .map(|source| compile_validation(&compiler, source))
+            .collect();
+        let annotations = spec
+            .list("auditAnnotations")
+            .iter()
+            .map(|source| compiler.compile(source.text("valueExpression"), Purpose::Annotation))
+            .collect();
+
         Self {
             conditions,
             variables,
-            mutations: mutations
-                .map(|source| Mutation::compile(&compiler, source))
-                .collect(),
-            validations: spec.list("validations").iter().map(validation).collect(),
-            annotations: spec.list("auditAnnotations").iter().map(annotation).collect(),
+            mutations,
+            validations,
+            annotations,
         }
     }
+}
+
+/// Compiles the `expression` and the `messageExpression` of a validation.
+fn compile_validation(compiler: &Compiler, source: &Value) -> (Expression, Option<Expression>) {
+    let condition = compiler.compile(source.text("expression"), Purpose::Condition);
+    let message = match source.text("messageExpression") {
+        "" => None,
+        message => Some(compiler.compile(message, Purpose::Message)),
+    };
+
+    (condition, message)
 }
 
 impl Binding {
     pub fn parse(binding: &Value) -> Self {
         let spec = &binding["spec"];
-        let params = |source: &Value| ParamRef {
-            name: source.text("name").to_string(),
-            selector: LabelSelector::from_json(&source["selector"])
-                .unwrap_or_else(|_| LabelSelector::everything()),
-            is_required: source["parameterNotFoundAction"] == "Deny",
-            namespace: source.text("namespace").to_string(),
+        let params = match &spec["paramRef"] {
+            Value::Null => None,
+            source => Some(ParamRef::parse(source)),
         };
+
         Self {
             name: binding["metadata"].text("name").to_string(),
             policy: spec.text("policyName").to_string(),
             criteria: Criteria::of_resources(&spec["matchResources"]),
-            params: spec.has("paramRef").then(|| params(&spec["paramRef"])),
-            actions: strings(spec, "validationActions"),
+            params,
+            actions: Actions::parse(strings(spec, "validationActions")),
+        }
+    }
+}
+
+impl Actions {
+    fn parse(names: Vec<String>) -> Self {
+        Self {
+            deny: names.iter().any(|name| name == "Deny"),
+            warn: names.iter().any(|name| name == "Warn"),
+            audit: names.iter().any(|name| name == "Audit"),
+            names,
         }
     }
 }
 
 impl ParamRef {
+    fn parse(source: &Value) -> Self {
+        Self {
+            name: source.text("name").to_string(),
+            selector: selector(&source["selector"]),
+            is_required: source["parameterNotFoundAction"] == "Deny",
+            namespace: source.text("namespace").to_string(),
+        }
+    }
+
     /// The namespace of the parameters, given that of the request. Empty for a cluster-scoped kind.
     pub fn namespace<'a>(&'a self, kind: &Kind, of_request: &'a str) -> Result<&'a str, &'static str> {
         match (kind.namespaced, self.namespace.as_str(), of_request) {

@@ -58,7 +58,7 @@ impl Operation {
 
 impl Attributes<'_> {
     pub fn is_for_namespace(&self) -> bool {
-        (self.resource.group, self.resource.plural) == ("", "namespaces")
+        self.resource.group.is_empty() && self.resource.plural == "namespaces"
     }
 }
 
@@ -66,23 +66,14 @@ impl Request<'_> {
     /// An `AdmissionRequest` without its uid and objects.
     pub(crate) fn to_json(&self, objects: Objects<'_>) -> Value {
         let attributes = &self.attributes;
-        let resource =
-            |kind: &Kind| json!({"group": kind.group, "version": kind.version, "resource": kind.plural});
-        let kind = |kind: &Kind| match objects.new.or(objects.old) {
-            Some(object) if !matches!(object.text("kind"), "") && object["kind"] != kind.kind => {
-                let api_version = object.text("apiVersion");
-                let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-                json!({"group": group, "version": version, "kind": object["kind"]})
-            }
-            _ => json!({"group": kind.group, "version": kind.version, "kind": kind.kind}),
-        };
+        let object = objects.new.or(objects.old);
 
         let mut request = json!({
             "uid": "",
-            "kind": kind(objects.version),
-            "resource": resource(objects.version),
-            "requestKind": kind(attributes.resource),
-            "requestResource": resource(attributes.resource),
+            "kind": group_version_kind(objects.version, object),
+            "resource": group_version_resource(objects.version),
+            "requestKind": group_version_kind(attributes.resource, object),
+            "requestResource": group_version_resource(attributes.resource),
             "operation": attributes.operation.as_str(),
             "userInfo": self.user,
             "object": null,
@@ -90,6 +81,7 @@ impl Request<'_> {
             "dryRun": self.dry_run,
             "options": self.typed_options(),
         });
+
         for (field, text) in [
             ("subResource", attributes.subresource),
             ("requestSubResource", attributes.subresource),
@@ -100,6 +92,7 @@ impl Request<'_> {
                 request[field] = text.into();
             }
         }
+
         request
     }
 
@@ -111,12 +104,32 @@ impl Request<'_> {
             Operation::Delete => "DeleteOptions",
             Operation::Connect => return Value::Null,
         };
+
         let mut options = Value::Object(self.options.as_object().cloned().unwrap_or_default());
         options["apiVersion"] = "meta.k8s.io/v1".into();
         options["kind"] = kind.into();
         if self.dry_run {
             options["dryRun"] = json!(["All"]);
         }
+
         options
     }
+}
+
+fn group_version_resource(kind: &Kind) -> Value {
+    json!({"group": kind.group, "version": kind.version, "resource": kind.plural})
+}
+
+/// The object's own kind takes precedence, because that of a subresource may differ from the resource's.
+fn group_version_kind(kind: &Kind, object: Option<&Value>) -> Value {
+    if let Some(object) = object
+        && !object.text("kind").is_empty()
+        && object["kind"] != kind.kind
+    {
+        let api_version = object.text("apiVersion");
+        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+        return json!({"group": group, "version": version, "kind": object["kind"]});
+    }
+
+    json!({"group": kind.group, "version": kind.version, "kind": kind.kind})
 }

@@ -26,54 +26,81 @@ pub trait Schemas {
 pub fn type_check(policy: &Value, schemas: &dyn Schemas) -> Vec<Value> {
     let spec = &policy["spec"];
     let mut kinds = schemas.kinds();
-    let wanted = &spec["paramKind"];
-    let is_params = |kind: &&Kind| wanted["kind"] == kind.kind && wanted["apiVersion"] == kind.api_version();
-    let params = kinds.iter().copied().find(is_params);
-    let params = params.and_then(|kind| type_of(kind, schemas));
-    let params = params.or_else(|| wanted.is_object().then_some(Type::Dyn));
+    let params = params_type(&spec["paramKind"], &kinds, schemas);
 
     kinds.retain(|kind| is_named(&spec["matchConstraints"], kind));
     kinds.compact_sort_by_key(|kind| (kind.group, kind.version, kind.kind));
-    let compiler = |kind: &'static Kind| {
-        let mut compiler = Compiler::new(&type_of(kind, schemas)?, params.as_ref());
-        compiler.declare(spec);
-        Some((kind, compiler))
-    };
-    let compilers: Vec<_> = kinds.into_iter().take(KINDS_MAX).filter_map(compiler).collect();
 
-    let (mut warnings, mut bytes) = (Vec::new(), 0);
+    let mut compilers = Vec::new();
+    for kind in kinds.into_iter().take(KINDS_MAX) {
+        let Some(object) = type_of(kind, schemas) else {
+            continue;
+        };
+        let mut compiler = Compiler::new(&object, params.as_ref());
+        compiler.declare(spec);
+        compilers.push((kind, compiler));
+    }
+
+    let mut warnings = Vec::new();
+    let mut bytes = 0;
     for (index, validation) in spec.list("validations").iter().enumerate() {
         for field in ["expression", "messageExpression"] {
             let source = validation.text(field);
             if source.is_empty() || bytes > WARNINGS_BYTES_MAX {
                 continue;
             }
-            let issues = compilers.iter().filter_map(|(kind, compiler)| {
-                let issues = compiler.check(source, true).err()?;
-                Some(format!(
-                    "{}/{}, Kind={}: {issues}\n",
-                    kind.group, kind.version, kind.kind
-                ))
-            });
-            let warning = issues.collect::<Vec<_>>().join("\n");
-            let warning: String = warning.chars().take(WARNINGS_BYTES_MAX).collect();
+
+            let warning = check_all(&compilers, source);
             if !warning.is_empty() {
                 bytes += warning.len();
-                warnings.push(
-                    json!({"fieldRef": format!("spec.validations[{index}].{field}"), "warning": warning}),
-                );
+                let field_ref = format!("spec.validations[{index}].{field}");
+                warnings.push(json!({"fieldRef": field_ref, "warning": warning}));
             }
         }
     }
+
     warnings
+}
+
+/// The type of `params`, if the policy has a `paramKind`.
+fn params_type(param_kind: &Value, kinds: &[&'static Kind], schemas: &dyn Schemas) -> Option<Type> {
+    if !param_kind.is_object() {
+        return None;
+    }
+
+    let declared = kinds
+        .iter()
+        .find(|kind| param_kind["kind"] == kind.kind && param_kind["apiVersion"] == kind.api_version())
+        .and_then(|kind| type_of(kind, schemas));
+    Some(declared.unwrap_or(Type::Dyn))
+}
+
+/// The issues of an expression with each kind. Empty if it has none.
+fn check_all(compilers: &[(&'static Kind, Compiler)], source: &str) -> String {
+    let mut issues = Vec::new();
+    for (kind, compiler) in compilers {
+        if let Err(error) = compiler.check(source, true) {
+            issues.push(format!(
+                "{}/{}, Kind={}: {error}\n",
+                kind.group, kind.version, kind.kind
+            ));
+        }
+    }
+
+    issues.join("\n").chars().take(WARNINGS_BYTES_MAX).collect()
 }
 
 /// Whether a rule has the kind's group, version and resource without wildcards.
 fn is_named(constraints: &Value, kind: &Kind) -> bool {
     constraints.list("resourceRules").iter().any(|rule| {
-        let has = |list: &str, wanted: &str| rule.list(list).iter().any(|entry| entry == wanted);
-        has("apiGroups", kind.group) && has("apiVersions", kind.version) && has("resources", kind.plural)
+        contains(rule.list("apiGroups"), kind.group)
+            && contains(rule.list("apiVersions"), kind.version)
+            && contains(rule.list("resources"), kind.plural)
     })
+}
+
+fn contains(list: &[Value], wanted: &str) -> bool {
+    list.iter().any(|entry| entry == wanted)
 }
 
 fn type_of(kind: &'static Kind, schemas: &dyn Schemas) -> Option<Type> {
@@ -85,29 +112,27 @@ fn type_of(kind: &'static Kind, schemas: &dyn Schemas) -> Option<Type> {
 
 /// `enclosing` has the names of the structs around the node: the schema of a schema is recursive.
 fn built_in(node: SchemaNode, name: &str, enclosing: &mut Vec<&'static str>) -> Type {
-    let mut inner = |node: Option<SchemaNode>, suffix: &str| {
-        node.map_or(Type::Dyn, |node| {
-            built_in(node, &format!("{name}.{suffix}"), enclosing)
-        })
-    };
     match node.type_() {
-        schema::Type::List => Type::list(inner(node.items(), "@idx")),
-        schema::Type::Map => Type::map(Type::String, inner(node.additional_properties(), "@elem")),
+        schema::Type::List => Type::list(built_in_child(node.items(), name, "@idx", enclosing)),
+        schema::Type::Map => {
+            let values = built_in_child(node.additional_properties(), name, "@elem", enclosing);
+            Type::map(Type::String, values)
+        }
         schema::Type::Object => {
             let own = node.struct_name();
             if !own.is_empty() && enclosing.contains(&own) {
                 return Type::Dyn;
             }
+
             enclosing.push(own);
             let mut fields = Vec::new();
             for (field, node) in node.properties() {
                 let Some(field) = escape(field) else { continue };
-                fields.push((
-                    field.to_string(),
-                    built_in(node, &format!("{name}.{field}"), enclosing),
-                ));
+                let declared = built_in(node, &format!("{name}.{field}"), enclosing);
+                fields.push((field.to_string(), declared));
             }
             enclosing.pop();
+
             Type::object(name, fields)
         }
         schema::Type::String => Type::String,
@@ -120,25 +145,40 @@ fn built_in(node: SchemaNode, name: &str, enclosing: &mut Vec<&'static str>) -> 
     }
 }
 
+fn built_in_child(
+    node: Option<SchemaNode>,
+    parent: &str,
+    suffix: &str,
+    enclosing: &mut Vec<&'static str>,
+) -> Type {
+    match node {
+        Some(node) => built_in(node, &format!("{parent}.{suffix}"), enclosing),
+        None => Type::Dyn,
+    }
+}
+
 /// The recursion is as deep as the schema, which is limited like every stored object.
 fn custom(schema: &Value, name: &str, is_root: bool) -> Type {
-    let inner = |schema: &Value, suffix: &str| custom(schema, &format!("{name}.{suffix}"), false);
     match (schema.text("type"), schema.text("format")) {
-        ("array", _) => Type::list(inner(&schema["items"], "@idx")),
+        ("array", _) => Type::list(custom_child(&schema["items"], name, "@idx")),
         ("object", _) if schema["additionalProperties"].is_object() => {
-            Type::map(Type::String, inner(&schema["additionalProperties"], "@elem"))
+            let values = custom_child(&schema["additionalProperties"], name, "@elem");
+            Type::map(Type::String, values)
         }
         ("object", _) => {
             let mut fields = Vec::new();
             if is_root || schema.flag("x-kubernetes-embedded-resource") {
                 fields = resource_fields(name);
             }
+
             let implicit = fields.len();
             for (field, schema) in schema["properties"].as_object().into_iter().flatten() {
-                let field =
-                    escape(field).filter(|field| fields[..implicit].iter().all(|(known, _)| known != field));
-                fields.extend(field.map(|field| (field.to_string(), inner(schema, &field))));
+                let Some(field) = escape(field) else { continue };
+                if fields[..implicit].iter().all(|(known, _)| *known != field) {
+                    fields.push((field.to_string(), custom_child(schema, name, &field)));
+                }
             }
+
             Type::object(name, fields)
         }
         ("string", "byte") => Type::Bytes,
@@ -152,13 +192,18 @@ fn custom(schema: &Value, name: &str, is_root: bool) -> Type {
     }
 }
 
+fn custom_child(schema: &Value, parent: &str, suffix: &str) -> Type {
+    custom(schema, &format!("{parent}.{suffix}"), false)
+}
+
 /// The fields that every resource has.
 fn resource_fields(name: &str) -> Vec<(String, Type)> {
-    let any_kind = registry::by_kind("v1", "ConfigMap").and_then(SchemaNode::root);
-    let metadata = any_kind.and_then(|root| root.property("metadata"));
-    let metadata = metadata.map_or(Type::Dyn, |node| {
-        built_in(node, &format!("{name}.metadata"), &mut Vec::new())
-    });
+    // All built-in kinds have the same metadata.
+    let node = registry::by_kind("v1", "ConfigMap")
+        .and_then(SchemaNode::root)
+        .and_then(|root| root.property("metadata"));
+    let metadata = built_in_child(node, name, "metadata", &mut Vec::new());
+
     vec![
         ("apiVersion".to_string(), Type::String),
         ("kind".to_string(), Type::String),

@@ -23,25 +23,27 @@ pub struct Verdict {
 
 impl Verdict {
     pub fn add(&mut self, policy: &Policy, binding: &Binding, evaluation: Evaluation) {
-        let acts = |action: &str| binding.actions.iter().any(|own| own == action);
+        let actions = &binding.actions;
         for violation in evaluation.violations {
-            if acts("Deny") {
+            if actions.deny {
                 self.deny(policy, Some(binding), violation.reason, &violation.message);
             }
-            if acts("Warn") && self.warnings.len() < NOTES_MAX {
+
+            if actions.warn && self.warnings.len() < NOTES_MAX {
                 self.warnings.push(format!(
                     "Validation failed for ValidatingAdmissionPolicy '{}' with binding '{}': {}",
                     policy.name, binding.name, violation.message
                 ));
             }
+
             // As in Kubernetes, only the first failure is recorded.
-            if acts("Audit") && !self.annotations.contains_key(FAILURE_ANNOTATION) {
+            if actions.audit && !self.annotations.contains_key(FAILURE_ANNOTATION) {
                 let failure = json!([{
                     "message": violation.message,
                     "policy": policy.name,
                     "binding": binding.name,
                     "expressionIndex": violation.index,
-                    "validationActions": binding.actions,
+                    "validationActions": actions.names,
                 }]);
                 self.annotate(FAILURE_ANNOTATION.to_string(), failure.to_string());
             }
@@ -50,6 +52,7 @@ impl Verdict {
         for (key, value) in evaluation.annotations {
             self.annotate(format!("{}/{key}", policy.name), value);
         }
+
         if let Some(message) = evaluation.annotation_error {
             self.deny(policy, Some(binding), Reason::Invalid, &message);
         }
@@ -70,8 +73,8 @@ impl Verdict {
 
     /// The keys and values of the audit annotations.
     pub fn annotations(&self) -> Vec<(String, String)> {
-        let annotations = self.annotations.iter();
-        annotations
+        self.annotations
+            .iter()
             .map(|(key, values)| (key.clone(), values.join(", ")))
             .collect()
     }
@@ -79,25 +82,28 @@ impl Verdict {
     /// The error for the client, if the request is denied.
     pub fn denial(&self, request: &Attributes<'_>) -> Option<ApiError> {
         let (reason, message) = self.denial.as_ref()?;
+
         let mut error = ApiError::forbidden(request.resource, request.name.unwrap_or_default(), message);
         error.reason = *reason;
         if let Some(details) = &mut error.details {
             details["causes"] = json!([{"message": message}]);
         }
+
         Some(error)
     }
 
     fn deny(&mut self, policy: &Policy, binding: Option<&Binding>, reason: Reason, why: &str) {
-        self.denial.get_or_insert_with(|| {
-            let binding = binding.map_or(String::new(), |binding| {
-                format!(" with binding '{}'", binding.name)
-            });
-            let policy = &policy.name;
-            (
-                reason,
-                format!("ValidatingAdmissionPolicy '{policy}'{binding} denied request: {why}"),
-            )
-        });
+        if self.denial.is_some() {
+            return;
+        }
+
+        let policy = &policy.name;
+        let binding = match binding {
+            Some(binding) => format!(" with binding '{}'", binding.name),
+            None => String::new(),
+        };
+        let message = format!("ValidatingAdmissionPolicy '{policy}'{binding} denied request: {why}");
+        self.denial = Some((reason, message));
     }
 
     fn annotate(&mut self, key: String, value: String) {

@@ -1,6 +1,8 @@
 //! A webhook, and the AdmissionReviews that are exchanged with it.
 
 use std::collections::BTreeMap;
+use std::error::Error;
+use std::fmt;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -17,25 +19,25 @@ use crate::request::{Objects, Request};
 /// Maximum warnings, and maximum audit annotations, that are taken from one response.
 const NOTES_MAX: usize = 256;
 
-/// The reasons that a denial can have. For each code, the first is the default.
-const REASONS: [Reason; 17] = [
-    Reason::BadRequest,
-    Reason::Unauthorized,
-    Reason::Forbidden,
-    Reason::NotFound,
-    Reason::MethodNotAllowed,
-    Reason::NotAcceptable,
-    Reason::Conflict,
-    Reason::AlreadyExists,
-    Reason::Gone,
-    Reason::Expired,
-    Reason::RequestEntityTooLarge,
-    Reason::UnsupportedMediaType,
-    Reason::Invalid,
-    Reason::TooManyRequests,
-    Reason::InternalError,
-    Reason::ServiceUnavailable,
-    Reason::Timeout,
+/// The reasons that a denial can have, with their names. For each code, the first is the default.
+const REASONS: [(Reason, &str); 17] = [
+    (Reason::BadRequest, "BadRequest"),
+    (Reason::Unauthorized, "Unauthorized"),
+    (Reason::Forbidden, "Forbidden"),
+    (Reason::NotFound, "NotFound"),
+    (Reason::MethodNotAllowed, "MethodNotAllowed"),
+    (Reason::NotAcceptable, "NotAcceptable"),
+    (Reason::Conflict, "Conflict"),
+    (Reason::AlreadyExists, "AlreadyExists"),
+    (Reason::Gone, "Gone"),
+    (Reason::Expired, "Expired"),
+    (Reason::RequestEntityTooLarge, "RequestEntityTooLarge"),
+    (Reason::UnsupportedMediaType, "UnsupportedMediaType"),
+    (Reason::Invalid, "Invalid"),
+    (Reason::TooManyRequests, "TooManyRequests"),
+    (Reason::InternalError, "InternalError"),
+    (Reason::ServiceUnavailable, "ServiceUnavailable"),
+    (Reason::Timeout, "Timeout"),
 ];
 
 #[derive(Debug)]
@@ -64,6 +66,26 @@ pub struct Response {
     pub annotations: Vec<(String, String)>,
 }
 
+/// The version of AdmissionReview that is exchanged with a webhook.
+#[derive(Clone, Copy, PartialEq)]
+enum ReviewVersion {
+    V1,
+    V1Beta1,
+}
+
+/// Why an AdmissionReview is not a valid response.
+enum InvalidResponse<'a> {
+    Absent,
+    FieldType(&'static str),
+    Uid { expected: &'a str, found: &'a str },
+    Kind { api_version: &'a str, kind: &'a str },
+    UnexpectedPatch,
+    UnexpectedPatchType,
+    MissingPatch,
+    MissingPatchType,
+    UnknownPatchType(&'a str),
+}
+
 impl Webhook {
     pub fn parse(source: &Value, is_mutating: bool) -> Self {
         let seconds = source["timeoutSeconds"].as_u64().unwrap_or(10);
@@ -84,11 +106,16 @@ impl Webhook {
         if self.source.list("matchConditions").is_empty() {
             return Ok(true);
         }
-        let compile = || Compiler::untyped(&Value::Null).conditions(&self.source);
+
         let request = inputs.request.to_json(inputs.objects);
-        match match_conditions(self.conditions.get_or_init(compile), inputs, &request) {
+        let conditions = self
+            .conditions
+            .get_or_init(|| Compiler::untyped(&Value::Null).conditions(&self.source));
+
+        match match_conditions(conditions, inputs, &request) {
+            Ok(holds) => Ok(holds),
             Err(_) if self.fails_open => Ok(false),
-            result => result,
+            Err(fault) => Err(fault.into_message()),
         }
     }
 
@@ -97,7 +124,7 @@ impl Webhook {
         let mut request = request.to_json(objects);
         request["uid"] = uid.into();
 
-        // The objects are written from where they are: a copy would take many times the memory of its text.
+        // The objects are serialized by reference: a copy would take many times the memory of its text.
         let mut fields: BTreeMap<&str, &Value> = BTreeMap::new();
         for (name, value) in request.as_object().into_iter().flatten() {
             fields.insert(name, value);
@@ -105,54 +132,70 @@ impl Webhook {
         fields.insert("object", objects.new.unwrap_or(&Value::Null));
         fields.insert("oldObject", objects.old.unwrap_or(&Value::Null));
 
-        let version = self.api_version();
+        let version = self.review_version().api_version();
         let request = serde_json::to_string(&fields).unwrap_or_default();
         format!(r#"{{"apiVersion":"{version}","kind":"AdmissionReview","request":{request}}}"#).into_bytes()
     }
 
     /// Decodes the response to the review with this uid. An error is subject to the failure policy.
     pub fn response(&self, uid: &str, body: &[u8]) -> Result<Response, String> {
-        let review = serde_json::from_slice::<Value>(body);
-        let review =
-            review.map_err(|error| format!("failed to call webhook: cannot decode the response: {error}"))?;
-        let invalid = |why| format!("received invalid webhook response: {why}");
-        self.verify(uid, &review).map_err(invalid)?;
+        let review = serde_json::from_slice::<Value>(body)
+            .map_err(|error| format!("failed to call webhook: cannot decode the response: {error}"))?;
+        self.verify(uid, &review)
+            .map_err(|error| format!("received invalid webhook response: {error}"))?;
 
         let response = &review["response"];
-        let is_allowed = response.flag("allowed");
-        let patch = if is_allowed && self.is_mutating {
-            patch(response.text("patch"))
-        } else {
-            Ok(Vec::new())
-        };
+        let mut denial = None;
+        let mut patch = Vec::new();
+        if !response.flag("allowed") {
+            denial = Some(self.denial(&response["status"]));
+        } else if self.is_mutating {
+            patch = decode_patch(response.text("patch"))
+                .map_err(|error| format!("received undecodable patch in webhook response: {error}"))?;
+        }
 
-        let warnings = response.list("warnings").iter().filter_map(Value::as_str);
-        let warnings = warnings.filter(|warning| !warning.is_empty()).take(NOTES_MAX);
-        let annotations = response.entries("auditAnnotations").take(NOTES_MAX);
-        let annotations = annotations.map(|(key, value)| (format!("{}/{key}", self.name), value.to_string()));
+        let warnings = response
+            .list("warnings")
+            .iter()
+            .filter_map(Value::as_str)
+            .filter(|warning| !warning.is_empty())
+            .take(NOTES_MAX)
+            .map(str::to_string)
+            .collect();
+        let annotations = response
+            .entries("auditAnnotations")
+            .take(NOTES_MAX)
+            .map(|(key, value)| (format!("{}/{key}", self.name), value.to_string()))
+            .filter(|(key, _)| names::qualified_name(key).is_empty())
+            .collect();
+
         Ok(Response {
-            denial: (!is_allowed).then(|| self.denial(&response["status"])),
-            patch: patch.map_err(|why| format!("received undecodable patch in webhook response: {why}"))?,
-            warnings: warnings.map(str::to_string).collect(),
-            annotations: annotations
-                .filter(|(key, _)| names::qualified_name(key).is_empty())
-                .collect(),
+            denial,
+            patch,
+            warnings,
+            annotations,
         })
     }
 
-    fn api_version(&self) -> &'static str {
-        let mut versions = self.source.list("admissionReviewVersions").iter();
-        match versions.find(|version| *version == "v1" || *version == "v1beta1") {
-            Some(version) if version == "v1beta1" => "admission.k8s.io/v1beta1",
-            _ => "admission.k8s.io/v1",
+    /// The first supported version that the webhook lists.
+    fn review_version(&self) -> ReviewVersion {
+        for version in self.source.list("admissionReviewVersions") {
+            match version.as_str() {
+                Some("v1") => return ReviewVersion::V1,
+                Some("v1beta1") => return ReviewVersion::V1Beta1,
+                _ => {}
+            }
         }
+
+        ReviewVersion::V1
     }
 
-    fn verify(&self, uid: &str, review: &Value) -> Result<(), String> {
+    fn verify<'a>(&self, uid: &'a str, review: &'a Value) -> Result<(), InvalidResponse<'a>> {
         let response = &review["response"];
         if !response.is_object() {
-            return Err("webhook response was absent".to_string());
+            return Err(InvalidResponse::Absent);
         }
+
         let types = [
             ("allowed", Value::is_boolean as fn(&Value) -> bool),
             ("status", Value::is_object),
@@ -160,47 +203,39 @@ impl Webhook {
             ("warnings", Value::is_array),
             ("auditAnnotations", Value::is_object),
         ];
-        if let Some((name, _)) = types
-            .iter()
-            .find(|(name, fits)| response.has(name) && !fits(&response[name]))
-        {
-            return Err(format!("response.{name} has the wrong type"));
+        for (name, has_type) in types {
+            if response.has(name) && !has_type(&response[name]) {
+                return Err(InvalidResponse::FieldType(name));
+            }
         }
 
         // Kubernetes checks nothing else in v1beta1.
-        let expected = self.api_version();
-        if expected.ends_with("v1beta1") {
+        if self.review_version() == ReviewVersion::V1Beta1 {
             return Ok(());
         }
+
         if response["uid"] != uid {
-            return Err(format!(
-                "expected response.uid={uid:?}, got {:?}",
-                response.text("uid")
-            ));
+            return Err(InvalidResponse::Uid {
+                expected: uid,
+                found: response.text("uid"),
+            });
         }
-        let (version, kind) = (review.text("apiVersion"), review.text("kind"));
-        if (version, kind) != (expected, "AdmissionReview") {
-            let slash = if version.contains('/') { "" } else { "/" };
-            return Err(format!(
-                "expected webhook response of {expected}, Kind=AdmissionReview, got {slash}{version}, Kind={kind}"
-            ));
+
+        let api_version = review.text("apiVersion");
+        let kind = review.text("kind");
+        if api_version != ReviewVersion::V1.api_version() || kind != "AdmissionReview" {
+            return Err(InvalidResponse::Kind { api_version, kind });
         }
 
         let has_patch = !response.text("patch").is_empty();
-        Err(
-            match (self.is_mutating, has_patch, response["patchType"].as_str()) {
-                (_, false, None) | (true, true, Some("JSONPatch")) => return Ok(()),
-                (false, true, _) => "validating webhook may not return response.patch".to_string(),
-                (false, false, _) => "validating webhook may not return response.patchType".to_string(),
-                (true, true, None) => {
-                    "webhook returned response.patch but not response.patchType".to_string()
-                }
-                (true, false, _) => "webhook returned response.patchType but not response.patch".to_string(),
-                (true, true, Some(other)) => {
-                    format!("webhook returned invalid response.patchType of {other:?}")
-                }
-            },
-        )
+        match (self.is_mutating, has_patch, response["patchType"].as_str()) {
+            (_, false, None) | (true, true, Some("JSONPatch")) => Ok(()),
+            (false, true, _) => Err(InvalidResponse::UnexpectedPatch),
+            (false, false, _) => Err(InvalidResponse::UnexpectedPatchType),
+            (true, true, None) => Err(InvalidResponse::MissingPatchType),
+            (true, false, _) => Err(InvalidResponse::MissingPatch),
+            (true, true, Some(other)) => Err(InvalidResponse::UnknownPatchType(other)),
+        }
     }
 
     fn denial(&self, status: &Value) -> ApiError {
@@ -210,21 +245,8 @@ impl Webhook {
             ("", why) | (why, _) => format!("{denied}: {why}"),
         };
 
-        let code = status.number("code");
-        let with_code = || {
-            REASONS
-                .into_iter()
-                .filter(|reason| i64::from(reason.code()) == code)
-        };
-        let named = with_code().find(|reason| status["reason"] == format!("{reason:?}"));
-        let reason = named.or_else(|| with_code().next());
-        let other = if code < 500 {
-            Reason::BadRequest
-        } else {
-            Reason::InternalError
-        };
-
-        let mut error = ApiError::new(reason.unwrap_or(other), message);
+        let reason = denial_reason(status.number("code"), status.text("reason"));
+        let mut error = ApiError::new(reason, message);
         error.details = status
             .get("details")
             .filter(|details| details.is_object())
@@ -233,16 +255,74 @@ impl Webhook {
     }
 }
 
+impl ReviewVersion {
+    fn api_version(self) -> &'static str {
+        match self {
+            Self::V1 => "admission.k8s.io/v1",
+            Self::V1Beta1 => "admission.k8s.io/v1beta1",
+        }
+    }
+}
+
+impl fmt::Display for InvalidResponse<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Absent => f.write_str("webhook response was absent"),
+            Self::FieldType(name) => write!(f, "response.{name} has the wrong type"),
+            Self::Uid { expected, found } => write!(f, "expected response.uid={expected:?}, got {found:?}"),
+            Self::Kind { api_version, kind } => {
+                let expected = ReviewVersion::V1.api_version();
+                let slash = if api_version.contains('/') { "" } else { "/" };
+                write!(
+                    f,
+                    "expected webhook response of {expected}, Kind=AdmissionReview, \
+                     got {slash}{api_version}, Kind={kind}"
+                )
+            }
+            Self::UnexpectedPatch => f.write_str("validating webhook may not return response.patch"),
+            Self::UnexpectedPatchType => f.write_str("validating webhook may not return response.patchType"),
+            Self::MissingPatch => f.write_str("webhook returned response.patchType but not response.patch"),
+            Self::MissingPatchType => {
+                f.write_str("webhook returned response.patch but not response.patchType")
+            }
+            Self::UnknownPatchType(name) => {
+                write!(f, "webhook returned invalid response.patchType of {name:?}")
+            }
+        }
+    }
+}
+
+/// The reason with this code and name, or else the default for the code.
+fn denial_reason(code: i64, name: &str) -> Reason {
+    let mut default = None;
+    for &(reason, known) in &REASONS {
+        if i64::from(reason.code()) != code {
+            continue;
+        }
+        if known == name {
+            return reason;
+        }
+        default.get_or_insert(reason);
+    }
+
+    match default {
+        Some(reason) => reason,
+        None if code < 500 => Reason::BadRequest,
+        None => Reason::InternalError,
+    }
+}
+
 /// Decodes a JSON patch, and rewrites the operations that Kubernetes' library accepts against RFC 6902.
-fn patch(encoded: &str) -> Result<Vec<Value>, String> {
-    let text = STANDARD.decode(encoded).map_err(|error| error.to_string())?;
+fn decode_patch(encoded: &str) -> Result<Vec<Value>, Box<dyn Error>> {
+    let text = STANDARD.decode(encoded)?;
     if text.is_empty() {
         return Ok(Vec::new());
     }
-    let mut operations = match serde_json::from_slice(&text).map_err(|error| error.to_string())? {
+
+    let mut operations = match serde_json::from_slice(&text)? {
         Value::Null => Vec::new(),
         Value::Array(operations) if operations.iter().all(Value::is_object) => operations,
-        _ => return Err("not a list of operations".to_string()),
+        _ => return Err("not a list of operations".into()),
     };
 
     for operation in &mut operations {
@@ -251,9 +331,11 @@ fn patch(encoded: &str) -> Result<Vec<Value>, String> {
         if operation["op"] == "replace" && key.is_some_and(|key| key != "-" && key.parse::<i64>().is_err()) {
             operation["op"] = "add".into();
         }
+
         if operation.get("value").is_none() {
             operation["value"] = Value::Null;
         }
     }
+
     Ok(operations)
 }

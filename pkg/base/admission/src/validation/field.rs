@@ -82,7 +82,9 @@ impl<'a> Field<'a> {
 
     /// Applies a rule of `svcnet_api::names` to the text.
     pub(super) fn check(&self, rule: fn(&str) -> Vec<String>) {
-        rule(self.text()).iter().for_each(|message| self.invalid(message));
+        for message in rule(self.text()) {
+            self.invalid(&message);
+        }
     }
 
     pub(super) fn check_required(&self, rule: fn(&str) -> Vec<String>) {
@@ -103,10 +105,10 @@ impl<'a> Field<'a> {
     /// Reports the errors of the expression that was compiled from the text. `missing` is the detail if there
     /// is none.
     pub(super) fn check_expression(&self, compiled: &Expression, missing: &str) {
-        match &compiled.program {
-            _ if self.text().trim().is_empty() => self.required(missing),
-            Err(why) => self.invalid(why),
-            Ok(_) => {}
+        if self.text().trim().is_empty() {
+            self.required(missing);
+        } else if let Err(error) = &compiled.program {
+            self.invalid(&error.to_string());
         }
     }
 }

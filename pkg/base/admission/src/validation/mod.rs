@@ -22,24 +22,30 @@ pub fn validate(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<FieldError
     }
 
     let errors = std::cell::RefCell::default();
-    let changed = |name: &str| {
-        old.is_none_or(|old| old[name] != new[name])
-            .then(|| Field::root(new, name, &errors))
-    };
-    if let Some(webhooks) = changed("webhooks") {
-        webhook::validate(&webhooks);
+    if is_changed(new, old, "webhooks") {
+        webhook::validate(&Field::root(new, "webhooks", &errors));
     }
-    match (kind.kind, changed("spec")) {
-        ("ValidatingAdmissionPolicy", Some(spec)) => policy::validate(&new["metadata"], &spec),
-        ("ValidatingAdmissionPolicyBinding", Some(spec)) => policy::validate_binding(&spec),
-        ("MutatingAdmissionPolicy", Some(spec)) => mutation::validate(&spec),
-        ("MutatingAdmissionPolicyBinding", Some(spec)) => mutation::validate_binding(&spec),
-        _ => {}
+
+    if is_changed(new, old, "spec") {
+        let spec = Field::root(new, "spec", &errors);
+        match kind.kind {
+            "ValidatingAdmissionPolicy" => policy::validate(&new["metadata"], &spec),
+            "ValidatingAdmissionPolicyBinding" => policy::validate_binding(&spec),
+            "MutatingAdmissionPolicy" => mutation::validate(&spec),
+            "MutatingAdmissionPolicyBinding" => mutation::validate_binding(&spec),
+            _ => {}
+        }
     }
-    if let Some(status) = changed("status") {
-        policy::validate_status(&status);
+
+    if is_changed(new, old, "status") {
+        policy::validate_status(&Field::root(new, "status", &errors));
     }
+
     errors.into_inner()
+}
+
+fn is_changed(new: &Value, old: Option<&Value>, name: &str) -> bool {
+    old.is_none_or(|old| old[name] != new[name])
 }
 
 #[cfg(test)]

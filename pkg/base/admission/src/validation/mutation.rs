@@ -66,8 +66,8 @@ fn validate_mutation(mutation: &Field<'_>, compiler: &Compiler) {
         patch.required(&format!("must be specified when patchType is {name}"));
     } else if source.is_empty() {
         expression.required("");
-    } else if let Err(why) = compiler.compile(source, purpose).program {
-        expression.invalid_part(source, &why);
+    } else if let Err(error) = compiler.compile(source, purpose).program {
+        expression.invalid_part(source, &error.to_string());
     }
 
     let unused = mutation.get(other);

@@ -27,6 +27,7 @@ pub(super) fn validate(metadata: &Value, spec: &Field<'_>) {
             list.required("validations or auditAnnotations must contain at least one item");
         }
     }
+
     for validation in validations.items() {
         validate_validation(&validation, &compiler);
     }
@@ -54,18 +55,21 @@ pub(super) fn validate_constraints(spec: &Field<'_>) {
 pub(super) fn validate_declarations(spec: &Field<'_>) -> Option<Compiler> {
     let mut compiler = Compiler::untyped(spec.value);
     validate_conditions(&spec.get("matchConditions"), &compiler);
+
     let variables = spec.get("variables");
     let count = variables.list().len();
     if count > VARIABLES_MAX {
         variables.report(FieldError::too_many(variables.path.clone(), count, VARIABLES_MAX));
         return None;
     }
+
     for (variable, (_, compiled)) in variables.items().zip(compiler.declare(spec.value)) {
         validate_variable_name(&variable.get("name"));
         variable
             .get("expression")
             .check_expression(&compiled, NO_EXPRESSION);
     }
+
     Some(compiler)
 }
 
@@ -89,6 +93,7 @@ pub(super) fn validate_binding(spec: &Field<'_>) {
             action.duplicate();
         }
     }
+
     if seen.contains("Deny") && seen.contains("Warn") {
         actions.invalid(
             "must not contain both Deny and Warn (repeating the same validation failure information in the API \
@@ -115,41 +120,55 @@ fn validate_resources(resources: &Field<'_>) {
         .get("matchPolicy")
         .check_supported(&["Equivalent", "Exact"]);
     for list in ["resourceRules", "excludeResourceRules"] {
-        resources.get(list).items().for_each(|rule| validate_rule(&rule));
+        for rule in resources.get(list).items() {
+            validate_rule(&rule);
+        }
     }
 }
 
 fn validate_param_kind(param_kind: &Field<'_>) {
-    let (api_version, kind) = (param_kind.get("apiVersion"), param_kind.get("kind"));
-    let check_part = |part: &str, errors: Vec<String>| {
-        if !errors.is_empty() {
-            api_version.invalid_part(part, &errors.join(","));
-        }
-    };
+    validate_api_version(&param_kind.get("apiVersion"));
+    param_kind.get("kind").check_required(kind_name);
+}
+
+fn validate_api_version(api_version: &Field<'_>) {
     let text = api_version.text();
-    match text.split_once('/').unwrap_or(("", text)) {
-        _ if text.is_empty() => api_version.required(""),
-        (_, version) if version.contains('/') => {
-            api_version.invalid(&format!("unexpected GroupVersion string: {text}"));
-        }
-        (group, version) => {
-            if !group.is_empty() {
-                check_part(group, names::dns_subdomain(group));
-            }
-            match version {
-                "" => api_version.invalid("version must be specified"),
-                _ => check_part(version, names::dns_label_1035(version)),
-            }
-        }
+    if text.is_empty() {
+        return api_version.required("");
     }
 
-    kind.check_required(|kind| match names::dns_label_1035(&kind.to_lowercase()) {
-        errors if errors.is_empty() => errors,
-        errors => vec![format!(
-            "may have mixed case, but should otherwise match: {}",
-            errors.join(",")
-        )],
-    });
+    let (group, version) = text.split_once('/').unwrap_or(("", text));
+    if version.contains('/') {
+        return api_version.invalid(&format!("unexpected GroupVersion string: {text}"));
+    }
+
+    if !group.is_empty() {
+        validate_part(api_version, group, names::dns_subdomain);
+    }
+    if version.is_empty() {
+        api_version.invalid("version must be specified");
+    } else {
+        validate_part(api_version, version, names::dns_label_1035);
+    }
+}
+
+fn validate_part(field: &Field<'_>, part: &str, rule: fn(&str) -> Vec<String>) {
+    let errors = rule(part);
+    if !errors.is_empty() {
+        field.invalid_part(part, &errors.join(","));
+    }
+}
+
+fn kind_name(kind: &str) -> Vec<String> {
+    let errors = names::dns_label_1035(&kind.to_lowercase());
+    if errors.is_empty() {
+        return errors;
+    }
+
+    vec![format!(
+        "may have mixed case, but should otherwise match: {}",
+        errors.join(",")
+    )]
 }
 
 fn validate_variable_name(name: &Field<'_>) {
@@ -159,6 +178,7 @@ fn validate_variable_name(name: &Field<'_>) {
         .all(|byte| byte == b'_' || byte.is_ascii_alphanumeric())
         && !text.starts_with(|c: char| c.is_ascii_digit())
         && !RESERVED.split(' ').any(|word| word == text);
+
     if text.trim().is_empty() {
         name.required("name is not specified");
     } else if !is_identifier {
@@ -173,7 +193,6 @@ fn validate_validation(validation: &Field<'_>, compiler: &Compiler) {
         NO_EXPRESSION,
     );
 
-    let is_blank = |field: &Field<'_>| !field.text().is_empty() && field.text().trim().is_empty();
     let computed = validation.get("messageExpression");
     if is_blank(&computed) {
         computed.invalid("must be non-empty if specified");
@@ -187,9 +206,15 @@ fn validate_validation(validation: &Field<'_>, compiler: &Compiler) {
     } else if message.text().trim().contains(['\n', '\r']) {
         message.invalid("must not contain line breaks");
     }
+
     validation
         .get("reason")
         .check_supported(&["Forbidden", "Invalid", "RequestEntityTooLarge"]);
+}
+
+/// Whether a field has text, but only whitespace.
+fn is_blank(field: &Field<'_>) -> bool {
+    !field.text().is_empty() && field.text().trim().is_empty()
 }
 
 fn validate_annotations(annotations: &Field<'_>, policy: &str, compiler: &Compiler) {
@@ -201,12 +226,13 @@ fn validate_annotations(annotations: &Field<'_>, policy: &str, compiler: &Compil
 
     let mut seen = HashSet::new();
     for annotation in annotations.items() {
-        let (key, expression) = (annotation.get("key"), annotation.get("valueExpression"));
+        let key = annotation.get("key");
         let qualified = format!("{policy}/{}", key.text());
         for why in names::qualified_name(&qualified) {
             key.invalid_part(&qualified, &why);
         }
 
+        let expression = annotation.get("valueExpression");
         let source = expression.text().trim();
         if source.len() > ANNOTATION_EXPRESSION_BYTES_MAX {
             expression.required(&format!(
@@ -216,6 +242,7 @@ fn validate_annotations(annotations: &Field<'_>, policy: &str, compiler: &Compil
             let compiled = compiler.compile(source, Purpose::Annotation);
             expression.check_expression(&compiled, "valueExpression is not specified");
         }
+
         if !seen.insert(key.text()) {
             key.duplicate();
         }
@@ -223,8 +250,10 @@ fn validate_annotations(annotations: &Field<'_>, policy: &str, compiler: &Compil
 }
 
 fn validate_param_ref(reference: &Field<'_>) {
-    let (name, selector) = (reference.get("name"), reference.get("selector"));
+    let name = reference.get("name");
     name.check(names::path_segment);
+
+    let selector = reference.get("selector");
     match (name.text().is_empty(), selector.is_set()) {
         (true, false) => reference.required("one of name or selector must be specified"),
         (false, true) => {

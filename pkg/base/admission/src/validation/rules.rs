@@ -89,11 +89,11 @@ pub(super) fn validate_conditions(conditions: &Field<'_>, compiler: &Compiler) {
 
     let mut seen = HashSet::new();
     for condition in conditions.items() {
-        let (name, expression) = (condition.get("name"), condition.get("expression"));
-        expression.check_expression(
-            &compiler.compile(expression.text().trim(), Purpose::Condition),
-            "",
-        );
+        let expression = condition.get("expression");
+        let compiled = compiler.compile(expression.text().trim(), Purpose::Condition);
+        expression.check_expression(&compiled, "");
+
+        let name = condition.get("name");
         name.check_required(names::qualified_name);
         if !name.text().is_empty() && !seen.insert(name.text()) {
             name.duplicate();

@@ -10,6 +10,8 @@ use super::rules::{validate_conditions, validate_rule};
 use crate::expression::Compiler;
 
 const URL_FORMAT: &str = "; desired format: https://host[/path]";
+/// Each error quotes the whole path.
+const PATH_ERRORS_MAX: usize = 8;
 
 pub(super) fn validate(webhooks: &Field<'_>) {
     let compiler = Compiler::untyped(&Value::Null);
@@ -17,7 +19,10 @@ pub(super) fn validate(webhooks: &Field<'_>) {
     for webhook in webhooks.items() {
         let name = webhook.get("name");
         name.check_required(fully_qualified_name);
-        webhook.get("rules").items().for_each(|rule| validate_rule(&rule));
+
+        for rule in webhook.get("rules").items() {
+            validate_rule(&rule);
+        }
         webhook.get("failurePolicy").check_supported(&["Fail", "Ignore"]);
         webhook
             .get("matchPolicy")
@@ -31,13 +36,12 @@ pub(super) fn validate(webhooks: &Field<'_>) {
         side_effects.check_supported(&["None", "NoneOnDryRun"]);
 
         let timeout = webhook.get("timeoutSeconds");
-        if timeout
-            .value
-            .as_i64()
-            .is_some_and(|seconds| !(1..=30).contains(&seconds))
+        if let Some(seconds) = timeout.value.as_i64()
+            && !(1..=30).contains(&seconds)
         {
             timeout.invalid("the timeout value must be between 1 and 30 seconds");
         }
+
         webhook
             .get("reinvocationPolicy")
             .check_supported(&["IfNeeded", "Never"]);
@@ -45,6 +49,7 @@ pub(super) fn validate(webhooks: &Field<'_>) {
         validate_client(&webhook.get("clientConfig"));
         validate_conditions(&webhook.get("matchConditions"), &compiler);
         validate_versions(&webhook.get("admissionReviewVersions"));
+
         if !name.text().is_empty() && !seen.insert(name.text()) {
             name.duplicate();
         }
@@ -52,13 +57,15 @@ pub(super) fn validate(webhooks: &Field<'_>) {
 }
 
 fn fully_qualified_name(name: &str) -> Vec<String> {
-    match names::dns_subdomain(name) {
-        errors if !errors.is_empty() => vec![errors.join(",")],
-        _ if name.split('.').count() < 3 => {
-            vec!["should be a domain with at least three segments separated by dots".to_string()]
-        }
-        _ => Vec::new(),
+    let errors = names::dns_subdomain(name);
+    if !errors.is_empty() {
+        return vec![errors.join(",")];
     }
+    if name.split('.').count() < 3 {
+        return vec!["should be a domain with at least three segments separated by dots".to_string()];
+    }
+
+    Vec::new()
 }
 
 fn validate_versions(versions: &Field<'_>) {
@@ -74,13 +81,15 @@ fn validate_versions(versions: &Field<'_>) {
             version.invalid("duplicate version");
         }
     }
+
     if !seen.contains("v1") && !seen.contains("v1beta1") {
         versions.invalid("must include at least one of v1, v1beta1");
     }
 }
 
 fn validate_client(client: &Field<'_>) {
-    let (url, service) = (client.get("url"), client.get("service"));
+    let url = client.get("url");
+    let service = client.get("service");
     match (url.is_set(), service.is_set()) {
         (true, false) => validate_url(&url),
         (false, true) => validate_service(&service),
@@ -93,8 +102,10 @@ fn validate_url(url: &Field<'_>) {
     let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (scheme, rest) = rest.split_once(':').unwrap_or(("", rest));
-    let authority = rest.strip_prefix("//").and_then(|rest| rest.split('/').next());
-    let authority = authority.unwrap_or_default();
+    let authority = rest
+        .strip_prefix("//")
+        .and_then(|rest| rest.split('/').next())
+        .unwrap_or_default();
     let (user, host) = match authority.rsplit_once('@') {
         Some((user, host)) => (Some(user), host),
         None => (None, authority),
@@ -105,6 +116,7 @@ fn validate_url(url: &Field<'_>) {
             "url must be a valid URL: parse {text:?}: {why}{URL_FORMAT}"
         ));
     }
+
     if !scheme.eq_ignore_ascii_case("https") {
         url.invalid_part(
             scheme,
@@ -139,6 +151,7 @@ fn syntax_error(url: &str, host: &str) -> Option<String> {
     if !port.bytes().all(|byte| byte.is_ascii_digit()) {
         return Some(format!("invalid port \":{port}\" after host"));
     }
+
     let character = host.matches([' ', '\\', '^', '`', '{', '|', '}']).next()?;
     Some(format!("invalid character {character:?} in host name"))
 }
@@ -146,18 +159,23 @@ fn syntax_error(url: &str, host: &str) -> Option<String> {
 fn validate_service(service: &Field<'_>) {
     // kube-apiserver reports each of these two fields under the other's path. Here the path is the right one.
     for name in ["name", "namespace"] {
-        service.get(name).check_required(|_| Vec::new());
+        let field = service.get(name);
+        if field.text().is_empty() {
+            field.required("");
+        }
     }
+
     let port = service.get("port");
-    if port
-        .value
-        .as_i64()
-        .is_some_and(|port| !(1..=65535).contains(&port))
+    if let Some(number) = port.value.as_i64()
+        && !(1..=65535).contains(&number)
     {
         port.invalid("port is not valid: must be between 1 and 65535, inclusive");
     }
 
-    let path = service.get("path");
+    validate_path(&service.get("path"));
+}
+
+fn validate_path(path: &Field<'_>) {
     let mut characters = path.text().chars();
     match characters.next() {
         None => return,
@@ -165,15 +183,24 @@ fn validate_service(service: &Field<'_>) {
         Some('/') => {}
         Some(_) => path.invalid("must start with a '/'"),
     }
-    let segments = characters.as_str();
-    let segments = segments.strip_suffix('/').unwrap_or(segments).split('/');
-    // Each error quotes the whole path.
-    let errors = segments.enumerate().flat_map(|(index, segment)| match segment {
-        "" => vec![format!("segment[{index}] may not be empty")],
-        _ => names::dns_subdomain(segment)
-            .iter()
-            .map(|why| format!("segment[{index}]: {why}"))
-            .collect(),
-    });
-    errors.take(8).for_each(|error| path.invalid(&error));
+
+    let rest = characters.as_str();
+    let segments = rest.strip_suffix('/').unwrap_or(rest).split('/');
+    let errors = segments
+        .enumerate()
+        .flat_map(|(index, segment)| segment_errors(index, segment));
+    for error in errors.take(PATH_ERRORS_MAX) {
+        path.invalid(&error);
+    }
+}
+
+fn segment_errors(index: usize, segment: &str) -> Vec<String> {
+    if segment.is_empty() {
+        return vec![format!("segment[{index}] may not be empty")];
+    }
+
+    names::dns_subdomain(segment)
+        .iter()
+        .map(|why| format!("segment[{index}]: {why}"))
+        .collect()
 }
