@@ -24,15 +24,19 @@ fn name_commit() {
     if !Path::new(ROOT).join(".git").exists() {
         return;
     }
+
     for path in SOURCES {
         println!("cargo::rerun-if-changed={ROOT}/{path}");
     }
+
     for name in ["HEAD", "logs/HEAD"] {
-        let file = git(&["rev-parse", "--path-format=absolute", "--git-path", name]);
-        if let Some(file) = file.filter(|file| Path::new(file).exists()) {
+        if let Some(file) = git(&["rev-parse", "--path-format=absolute", "--git-path", name])
+            && Path::new(&file).exists()
+        {
             println!("cargo::rerun-if-changed={file}");
         }
     }
+
     let Some(commit) = git(&[
         "log",
         "-1",
@@ -44,12 +48,14 @@ fn name_commit() {
     let Some((hash, date)) = commit.split_once(' ') else {
         return;
     };
+
     let status = [
         &["status", "--porcelain", "--untracked-files=no", "--"][..],
         &SOURCES,
     ]
     .concat();
     let changes = git(&status).is_none_or(|changes| !changes.is_empty());
+
     println!(
         "cargo::rustc-env=SVCNET_COMMIT={hash}{}",
         if changes { "-modified" } else { "" }
@@ -65,13 +71,22 @@ fn git(args: &[&str]) -> Option<String> {
         .args(args)
         .output()
         .ok()?;
+    if !output.status.success() {
+        return None;
+    }
+
     let text = String::from_utf8(output.stdout).ok()?;
-    output.status.success().then(|| text.trim().to_string())
+    Some(text.trim().to_string())
+}
+
+fn variable_contains(name: &str, part: &str) -> bool {
+    env::var(name).is_ok_and(|value| value.contains(part))
 }
 
 fn warn_if_dynamic() {
-    let is_set = |name, part: &str| env::var(name).is_ok_and(|value| value.contains(part));
-    if is_set("CARGO_CFG_TARGET_ENV", "gnu") && !is_set("CARGO_CFG_TARGET_FEATURE", "crt-static") {
+    if variable_contains("CARGO_CFG_TARGET_ENV", "gnu")
+        && !variable_contains("CARGO_CFG_TARGET_FEATURE", "crt-static")
+    {
         println!(
             "cargo::warning=this svcnet needs shared libraries, starts slower and uses more memory than the released one: \
              docs/install.md gives the flags for `cargo install`"

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use anyhow::Context as _;
 use svcnet_api::types::GoDuration;
 
 /// Parses `90s`, `24h`, `1h30m` and `30d`: Go's units, plus days. Rejects fractions of a second, because a
 /// token with a lifetime of 0 s would never expire.
-pub(crate) fn parse(text: &str) -> Result<Duration, String> {
-    let duration = GoDuration::with_days(text.trim())
+pub(crate) fn parse(text: &str) -> anyhow::Result<Duration> {
+    GoDuration::with_days(text.trim())
         .ok()
         .and_then(GoDuration::positive)
-        .filter(|duration| duration.subsec_nanos() == 0);
-    duration.ok_or_else(|| format!("{text:?} is not a duration like 90s, 24h, 1h30m or 30d"))
+        .filter(|duration| duration.subsec_nanos() == 0)
+        .with_context(|| format!("{text:?} is not a duration like 90s, 24h, 1h30m or 30d"))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use clap::Args;
 use ipnet::IpNet;
 use svcnet_api::names;
@@ -21,7 +22,7 @@ use svcnet_runtime::join::ClusterFacts;
 use svcnet_runtime::telemetry::LogFormat;
 
 use crate::restart::RestartConfig;
-use crate::settings::{ConfigError, GivenSettings, Problems};
+use crate::settings::{ConfigError, GivenSettings, Problems, with_value};
 
 /// The cluster DNS has the tenth address of the Service range, by convention.
 const DNS_HOST: u32 = 10;
@@ -31,39 +32,40 @@ const DNS_HOST: u32 = 10;
 pub(crate) type List<T> = Vec<T>;
 
 /// Parses a comma-separated value.
-pub(crate) fn list<T: FromStr<Err: Display>>(text: &str) -> Result<List<T>, String> {
+pub(crate) fn list<T: FromStr<Err: Display>>(text: &str) -> anyhow::Result<List<T>> {
     list_of(text, |part| {
-        part.parse().map_err(|error: T::Err| match error.to_string() {
-            why if why.contains('"') => why,
-            why => format!("{part:?}: {why}"),
-        })
+        part.parse()
+            .map_err(|error: T::Err| anyhow!(with_value(part, error.to_string())))
     })
 }
 
-pub(crate) fn list_of<T>(text: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<List<T>, String> {
-    let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-    parts.map(parse).collect()
+pub(crate) fn list_of<T>(text: &str, parse: impl Fn(&str) -> anyhow::Result<T>) -> anyhow::Result<List<T>> {
+    text.split(',')
+        .map(str::trim)
+        .filter(|part| !part.is_empty())
+        .map(parse)
+        .collect()
 }
 
-pub(crate) fn network(text: &str) -> Result<IpNet, String> {
+pub(crate) fn network(text: &str) -> anyhow::Result<IpNet> {
     text.parse()
-        .map_err(|_| format!("{text:?} is not a network like 192.0.2.0/24"))
+        .map_err(|_| anyhow!("{text:?} is not a network like 192.0.2.0/24"))
 }
 
 /// Parses `NAMESPACE/NAME`.
-pub(crate) fn namespaced(text: &str) -> Result<ObjectKey, String> {
-    let valid = |part: &str| names::dns_subdomain(part).is_empty();
-    match text.split_once('/') {
-        Some((namespace, name)) if valid(namespace) && valid(name) => Ok(ObjectKey::new(namespace, name)),
-        _ => Err(format!(
-            "{text:?} is not NAMESPACE/NAME, as in ingress-nginx/wildcard"
-        )),
+pub(crate) fn namespaced(text: &str) -> anyhow::Result<ObjectKey> {
+    if let Some((namespace, name)) = text.split_once('/')
+        && names::dns_subdomain(namespace).is_empty()
+        && names::dns_subdomain(name).is_empty()
+    {
+        return Ok(ObjectKey::new(namespace, name));
     }
+    bail!("{text:?} is not NAMESPACE/NAME, as in ingress-nginx/wildcard")
 }
 
-pub(crate) fn address_and_port(text: &str) -> Result<SocketAddr, String> {
+pub(crate) fn address_and_port(text: &str) -> anyhow::Result<SocketAddr> {
     text.parse()
-        .map_err(|_| format!("{text:?} is not ADDRESS:PORT, as in 127.0.0.1:10249"))
+        .map_err(|_| anyhow!("{text:?} is not ADDRESS:PORT, as in 127.0.0.1:10249"))
 }
 
 /// Flags of every long-running command.
@@ -104,10 +106,10 @@ pub(crate) struct RestartFlags {
     cache_secrets_on_disk: bool,
 }
 
-fn up_to_a_day(text: &str) -> Result<Duration, String> {
+fn up_to_a_day(text: &str) -> anyhow::Result<Duration> {
     let duration = crate::duration::parse(text)?;
     if duration > Duration::from_secs(24 * 3600) {
-        return Err(format!("{text:?} is longer than the maximum of 24h"));
+        bail!("{text:?} is longer than the maximum of 24h");
     }
     Ok(duration)
 }
@@ -169,20 +171,18 @@ pub(crate) struct Logging {
     pub(crate) log_format: LogFormat,
 }
 
-fn log_level(text: &str) -> Result<String, String> {
+fn log_level(text: &str) -> anyhow::Result<String> {
     if text.contains('=') || ["error", "warn", "info", "debug", "trace", "off"].contains(&text) {
         return Ok(text.to_string());
     }
-    Err(format!(
-        "{text:?} is not a level (error, warn, info, debug, trace, or CRATE=LEVEL)"
-    ))
+    bail!("{text:?} is not a level (error, warn, info, debug, trace, or CRATE=LEVEL)")
 }
 
-fn log_format(text: &str) -> Result<LogFormat, String> {
+fn log_format(text: &str) -> anyhow::Result<LogFormat> {
     match text {
         "text" => Ok(LogFormat::Text),
         "json" => Ok(LogFormat::Json),
-        other => Err(format!("{other:?} is not a log format (text or json)")),
+        other => bail!("{other:?} is not a log format (text or json)"),
     }
 }
 
@@ -283,24 +283,27 @@ pub(crate) struct Cluster {
     pub(crate) range_known: bool,
 }
 
-pub(crate) fn cluster_domain(text: &str) -> Result<String, String> {
+pub(crate) fn cluster_domain(text: &str) -> anyhow::Result<String> {
     let domain = text.trim_end_matches('.').to_lowercase();
     match names::dns_subdomain(&domain).first() {
-        Some(why) => Err(format!("{domain:?}: {why}")),
+        Some(why) => bail!("{domain:?}: {why}"),
         None => Ok(domain),
     }
 }
 
 /// The default addresses of the cluster DNS.
 pub(crate) fn default_dns(services: &CidrList) -> Vec<IpAddr> {
-    let networks = services.iter();
-    networks.filter_map(|net| nth_host(net, DNS_HOST)).collect()
+    services
+        .iter()
+        .filter_map(|net| nth_host(net, DNS_HOST))
+        .collect()
 }
 
 impl Cluster {
     pub(crate) fn dns(&self) -> Vec<IpAddr> {
-        let default = || default_dns(&self.service_cluster_ip_range);
-        self.cluster_dns.clone().unwrap_or_else(default)
+        self.cluster_dns
+            .clone()
+            .unwrap_or_else(|| default_dns(&self.service_cluster_ip_range))
     }
 
     pub(crate) fn check(&self, problems: &mut Problems<'_>) {
@@ -312,6 +315,7 @@ impl Cluster {
                 format_args!("{a} and {b} of {other} overlap: Services and pods need separate ranges"),
             );
         }
+
         for address in self.dns().iter().filter(|address| !services.contains(**address)) {
             let range = problems.given.name("service-cluster-ip-range");
             problems.add(
@@ -354,6 +358,7 @@ impl Cluster {
             problems.add("service-cluster-ip-range", why);
             ips.primary()
         });
+
         problems.check().map(|()| address)
     }
 
@@ -366,11 +371,12 @@ impl Cluster {
             self.service_cluster_ip_range = facts.service_cidr.parse()?;
         }
         if !given.has("cluster-dns") {
-            self.cluster_dns = Some(list(&facts.cluster_dns).map_err(anyhow::Error::msg)?);
+            self.cluster_dns = Some(list(&facts.cluster_dns)?);
         }
         if !given.has("cluster-domain") {
-            self.cluster_domain = cluster_domain(&facts.cluster_domain).map_err(anyhow::Error::msg)?;
+            self.cluster_domain = cluster_domain(&facts.cluster_domain)?;
         }
+
         Ok(())
     }
 }

@@ -72,6 +72,7 @@ pub(crate) fn run(
     memory::configure_allocator();
     telemetry::log_to_stderr(&logging.log_level, logging.log_format)?;
     let metrics = telemetry::record_metrics()?;
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKERS)
         .enable_all()
@@ -82,7 +83,9 @@ pub(crate) fn run(
     // Boxed: the runtime's code is compiled once, not for each command.
     let work: Pin<Box<dyn Future<Output = anyhow::Result<bool>> + '_>> = Box::pin(async {
         let mut process = Process::new(metrics, restart.clone())?;
-        let (start, stopping) = (process.start.clone(), process.stopping.clone());
+        let start = process.start.clone();
+        let stopping = process.stopping.clone();
+
         let starting = async {
             restart.replace_running(stopping.clone()).await?;
             body(&mut process).await
@@ -92,6 +95,7 @@ pub(crate) fn run(
             // A signal can interrupt the start, for example while waiting for a server.
             () = stopping.cancelled() => Ok(()),
         };
+
         let start_again = process.start_again.clone();
         process.finish(started).await.map(|()| start_again.is_cancelled())
     });
@@ -100,6 +104,7 @@ pub(crate) fn run(
     // A blocking task may hang in a system call.
     runtime.shutdown_timeout(BLOCKING_TIMEOUT);
     let finished = restart.finish();
+
     if result? {
         return Err(start_again());
     }
@@ -110,9 +115,13 @@ pub(crate) fn run(
 fn start_again() -> anyhow::Error {
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_default();
+
     // An upgrade may have replaced the file. Prefer the real path, which preserves the process name in `ps`.
-    let path = std::env::current_exe().ok().filter(|path| path.exists());
-    let path = path.unwrap_or_else(|| "/proc/self/exe".into());
+    let path = std::env::current_exe()
+        .ok()
+        .filter(|path| path.exists())
+        .unwrap_or_else(|| "/proc/self/exe".into());
+
     let error = Command::new(path).arg0(name).args(args).exec();
     anyhow!(error).context("start svcnet again")
 }
@@ -122,6 +131,7 @@ fn stop_on_signals(stopping: CancellationToken, restart: Restart) -> anyhow::Res
     let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
     // Caught and ignored: closing a terminal must not stop a node's network.
     let mut hangup = signal(SignalKind::hangup()).context("listen for SIGHUP")?;
+
     svcnet_runtime::task::spawn(async move {
         loop {
             tokio::select! {
@@ -130,9 +140,11 @@ fn stop_on_signals(stopping: CancellationToken, restart: Restart) -> anyhow::Res
                 _ = hangup.recv() => {}
             }
         }
+
         restart.stop_requested();
         stopping.cancel();
         tracing::info!("stopping; the data plane keeps forwarding");
+
         // A second signal terminates the process immediately.
         tokio::select! {
             _ = terminate.recv() => {}
@@ -162,10 +174,12 @@ impl Process {
             metrics,
             roles: JoinSet::new(),
         };
+
         stop_on_signals(process.stopping.clone(), process.restart.clone())?;
         if let Err(error) = running_processes::announce() {
             tracing::warn!(%error, "`svcnet cleanup` will not detect this process");
         }
+
         svcnet_runtime::task::spawn(memory::give_back(process.shutdown.clone()));
         svcnet_runtime::task::spawn(telemetry::drain_histograms(process.metrics.clone()));
         Ok(process)
@@ -180,11 +194,14 @@ impl Process {
         if outcome.is_err() {
             self.restart.failed();
         }
+
         self.stopping.cancel();
         self.drain().await;
+
         for step in self.last_steps.drain(..) {
             step.await;
         }
+
         self.shutdown.cancel();
         self.stop_roles().await;
         outcome
@@ -219,6 +236,7 @@ impl Process {
     /// first.
     pub(crate) async fn serve_ops(&mut self, address: SocketAddr) -> anyhow::Result<()> {
         host_address::has_addresses(&self.start, &[address.ip()]).await;
+
         let mut failures = Backoff::default();
         let server = loop {
             match OpsServer::bind(address).await {
@@ -234,9 +252,13 @@ impl Process {
                 }
             }
         };
+
         self.listeners.push(("metrics", address));
-        let (health, metrics, shutdown) = (self.health.clone(), self.metrics.clone(), self.shutdown.clone());
-        svcnet_runtime::task::spawn(server.run(health, metrics, shutdown));
+        svcnet_runtime::task::spawn(server.run(
+            self.health.clone(),
+            self.metrics.clone(),
+            self.shutdown.clone(),
+        ));
         Ok(())
     }
 
@@ -257,9 +279,11 @@ impl Process {
                 .with_context(|| format!("create {}, readable by root only", dir.display()))?;
             let owner =
                 Owner::of(kubeconfig, node).with_context(|| format!("read {}", kubeconfig.display()))?;
+
             let cache = Cache::open(layout, owner, &self.health);
             context.informers = context.informers.with_cache(cache);
         }
+
         Ok(context)
     }
 
@@ -299,7 +323,9 @@ impl Process {
 
     /// Restarts the process when `event` completes. The data plane keeps forwarding meanwhile.
     pub(crate) fn restart_after(&self, event: impl Future<Output = ()> + Send + 'static) {
-        let (restart, stopping) = (self.start_again.clone(), self.stopping.clone());
+        let restart = self.start_again.clone();
+        let stopping = self.stopping.clone();
+
         svcnet_runtime::task::spawn(async move {
             if stopping.run_until_cancelled(event).await.is_some() {
                 tracing::info!("starting again");
@@ -343,9 +369,11 @@ impl Process {
             () = self.stopping.cancelled() => return Ok(()),
             Some(outcome) = self.roles.join_next() => outcome,
         };
+
         if self.stopping.is_cancelled() {
             return Ok(());
         }
+
         match outcome {
             Ok((name, Err(error))) => Err(error.context(format!("the role {name} failed"))),
             Ok((name, Ok(()))) => Err(anyhow!("the role {name} exited unexpectedly")),
@@ -363,6 +391,7 @@ impl Process {
                 }
             }
         };
+
         if tokio::time::timeout(STOP_TIMEOUT, all).await.is_err() {
             tracing::warn!("a role did not stop within {STOP_TIMEOUT:?}");
         }

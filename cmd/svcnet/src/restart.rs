@@ -76,6 +76,7 @@ impl Restart {
         if !self.config.takes_over {
             return Ok(());
         }
+
         match replace::request(&self.config.run_dir).await {
             Ok(predecessor) => self.peers().predecessor = predecessor,
             Err(error) => tracing::warn!(%error, "the running process has not confirmed the takeover"),
@@ -117,6 +118,7 @@ impl Restart {
         if let Some(successor) = successor {
             return self.stand_by(successor);
         }
+
         if !has_offers {
             return Ok(());
         }
@@ -124,7 +126,8 @@ impl Restart {
         match self.fork() {
             Ok(None | Some(Forked::Parent)) => Ok(()),
             Ok(Some(Forked::Keeper)) => {
-                let (pid, grace) = (std::process::id(), self.config.timeouts.grace);
+                let pid = std::process::id();
+                let grace = self.config.timeouts.grace;
                 tracing::info!(
                     pid,
                     "serving in the background until the next process takes over, for {grace:?} at most"
@@ -166,10 +169,12 @@ impl Restart {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
+
         runtime.block_on(async {
             let mut terminate = signal(SignalKind::terminate())?;
             let mut interrupt = signal(SignalKind::interrupt())?;
             successor.proceed();
+
             tokio::select! {
                 _ = terminate.recv() => {}
                 _ = interrupt.recv() => {}
@@ -179,6 +184,7 @@ impl Restart {
                     self.keeper.terminate();
                 }
             }
+
             self.keeper.finished().await;
             Ok(())
         })

@@ -26,23 +26,20 @@ pub(super) fn serve(
     process.findings.enable(ctx);
     svcnet_status::serve_host_inspection(routes, ctx, cluster_cidrs.clone());
     routes.add(answers::RULESET, answers::ruleset);
+
     if let Some(proxy) = &proxy {
-        let [a, b, c] = [(); 3].map(|()| proxy.clone());
-        routes.add(answers::SERVICES, move |question| {
-            answers::services(&a, &question)
-        });
-        routes.add(answers::CONNECTIONS, move |NoParameters {}| {
-            answers::connections(&b)
-        });
-        routes.add(answers::DIFF, move |NoParameters {}| answers::diff(&c));
+        serve_proxy(process, proxy);
     }
+
     super::build::serve_dashboard_data(process);
     let node = Node {
         ctx: ctx.clone(),
         cluster_cidrs,
         proxy,
     };
-    let (this, metrics) = (node.clone(), process.render_metrics());
+
+    let this = node.clone();
+    let metrics = process.render_metrics();
     routes.add(REPORT, move |question| {
         let mut roles = this.ctx.health.components();
         super::version::build().add_to(&mut roles);
@@ -55,24 +52,45 @@ pub(super) fn serve(
             &metrics,
         ))
     });
+
     let this = node.clone();
     routes.add(OBSERVE, move |question: Question| {
         Ok(this.observer(&this.here()).observe(&question))
     });
+
     let data_dir = ctx.data_dir.clone();
     routes.add(WALK, move |leg: Leg| Ok(leg.walk(&data_dir)));
     let data_dir = ctx.data_dir.clone();
     routes.add_for_administrators(FETCH, move |fetch: Fetch| fetch.send(&data_dir));
     routes.add(ADDRESSES, |NoParameters {}| own_addresses());
+
     let data_dir = ctx.data_dir.clone();
     let run_dir = ctx.run_dir.clone();
     routes.add(PORTS, move |question| {
         Withheld::read(&question, &arbiter.ledger(), &data_dir, &run_dir)
     });
+
     let health = ctx.health.clone();
     routes.add(LAN_NAME, move |query: LanQuery| query.send(&health.components()));
+
     routes.add(WATCH, move |question: Question| {
         node.observer(&node.here()).watch(&question)
+    });
+}
+
+fn serve_proxy(process: &Process, proxy: &Inspector) {
+    let routes = &process.routes;
+    routes.add(answers::SERVICES, {
+        let proxy = proxy.clone();
+        move |question| answers::services(&proxy, &question)
+    });
+    routes.add(answers::CONNECTIONS, {
+        let proxy = proxy.clone();
+        move |NoParameters {}| answers::connections(&proxy)
+    });
+    routes.add(answers::DIFF, {
+        let proxy = proxy.clone();
+        move |NoParameters {}| answers::diff(&proxy)
     });
 }
 

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::{fmt, fs};
 
+use anyhow::{Context as _, ensure};
 use clap::Args;
 use svcnet_announcer::{Announcer, Config, LinkPattern};
 use svcnet_api::types::{GoDuration, NodeIps};
@@ -55,22 +56,22 @@ impl fmt::Debug for Key {
     }
 }
 
-fn failure_timeout(text: &str) -> Result<Duration, String> {
-    let timeout = GoDuration::with_days(text.trim())
+fn failure_timeout(text: &str) -> anyhow::Result<Duration> {
+    GoDuration::with_days(text.trim())
         .ok()
-        .and_then(GoDuration::positive);
-    let timeout = timeout.filter(|timeout| FAILURE_TIMEOUT.contains(timeout));
-    timeout.ok_or_else(|| "must be a duration from 500ms to 1m, such as 700ms or 3s".to_string())
+        .and_then(GoDuration::positive)
+        .filter(|timeout| FAILURE_TIMEOUT.contains(timeout))
+        .context("must be a duration from 500ms to 1m, such as 700ms or 3s")
 }
 
-fn read_key(path: &str) -> Result<Key, String> {
-    let text = fs::read(PathBuf::from(path)).map_err(|error| error.to_string())?;
+fn read_key(path: &str) -> anyhow::Result<Key> {
+    let text = fs::read(PathBuf::from(path))?;
     let key = text.trim_ascii().to_vec();
-    if key.len() < KEY_BYTES_MIN {
-        return Err(format!(
-            "the key is shorter than {KEY_BYTES_MIN} bytes; `openssl rand -hex 32` prints a new one"
-        ));
-    }
+    ensure!(
+        key.len() >= KEY_BYTES_MIN,
+        "the key is shorter than {KEY_BYTES_MIN} bytes; `openssl rand -hex 32` prints a new one"
+    );
+
     Ok(Key(key))
 }
 
@@ -94,18 +95,19 @@ pub(super) fn start(
             .unwrap_or_default(),
         ..Config::default()
     };
+
     let announcer = Announcer::new(config, ctx)?.with_handover(process.handover(Part::Announcer));
-    let (outputs, inspector) = (
-        (announcer.moved_nodes(), announcer.announced()),
-        announcer.inspector(),
-    );
+    let moved_nodes = announcer.moved_nodes();
+    let announced = announcer.announced();
+    let inspector = announcer.inspector();
+
     process
         .routes
         .add(svcnet_announcer::inspect::STATE, move |question| {
             inspector.state(question)
         });
     process.spawn("announcer", announcer.run());
-    Ok(outputs)
+    Ok((moved_nodes, announced))
 }
 
 /// Run only the announcer, which announces LoadBalancer addresses with ARP, NDP and BGP
@@ -135,8 +137,11 @@ mod tests {
 
     #[test]
     fn the_failure_timeout_has_limits() {
-        assert_eq!(failure_timeout("700ms"), Ok(svcnet_announcer::DEFAULT_TIMEOUT));
-        assert_eq!(failure_timeout("1.5s"), Ok(Duration::from_millis(1500)));
+        assert_eq!(
+            failure_timeout("700ms").unwrap(),
+            svcnet_announcer::DEFAULT_TIMEOUT
+        );
+        assert_eq!(failure_timeout("1.5s").unwrap(), Duration::from_millis(1500));
         for wrong in ["", "3", "0", "-1s", "499ms", "61s"] {
             assert!(failure_timeout(wrong).is_err(), "{wrong}");
         }

@@ -19,6 +19,7 @@ pub(super) fn start(process: &mut Process, address: IpAddr, server: VirtualAddre
     let drain = async move { server.drain().await };
     process.before_shutdown(role.departure().hand_over(drain));
     process.spawn("api-address", role.run());
+
     process
         .routes
         .add(API_ADDRESS, move |NoParameters {}| Ok(address));

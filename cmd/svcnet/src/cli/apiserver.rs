@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, ensure};
 use svcnet_api::types::{NodePortRange, ObjectKey, nth_host};
 use svcnet_api::wellknown::{API_PORT, DEFAULT_KUBECONFIG, DEFAULT_NODE_PORT_RANGE, OWN_LINKS};
 use svcnet_apiserver::{ApiServer, AuditConfig, Config, IngressSecrets, Limits};
@@ -87,22 +88,26 @@ struct SecurityFlags {
     ingress_nodes: List<String>,
 }
 
-fn positive(text: &str) -> Result<usize, String> {
-    let number = text.parse().ok().filter(|number| *number > 0);
-    number.ok_or_else(|| "must be a whole number above 0".to_string())
+fn positive(text: &str) -> anyhow::Result<usize> {
+    text.parse()
+        .ok()
+        .filter(|number| *number > 0)
+        .context("must be a whole number above 0")
 }
 
-fn request_timeout(text: &str) -> Result<Duration, String> {
-    match duration::parse(text)? {
-        Duration::ZERO => Err("must be longer than 0".to_string()),
-        time => Ok(time),
-    }
+fn request_timeout(text: &str) -> anyhow::Result<Duration> {
+    let timeout = duration::parse(text)?;
+    ensure!(!timeout.is_zero(), "must be longer than 0");
+    Ok(timeout)
 }
 
-fn certificate_lifetime(text: &str) -> Result<Duration, String> {
-    let time = duration::parse(text)?;
-    let valid = CERTIFICATE_LIFETIME.contains(&time).then_some(time);
-    valid.ok_or_else(|| "must be from 10s to 87600h".to_string())
+fn certificate_lifetime(text: &str) -> anyhow::Result<Duration> {
+    let lifetime = duration::parse(text)?;
+    ensure!(
+        CERTIFICATE_LIFETIME.contains(&lifetime),
+        "must be from 10s to 87600h"
+    );
+    Ok(lifetime)
 }
 
 /// Run only the API server, which stores Kubernetes objects and serves them over HTTPS
@@ -130,6 +135,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let datastore = args.api.check(args.process.dirs.has_run_server(), &mut problems);
     args.cluster.check(&mut problems);
     problems.check()?;
+
     process::run(&args.process.logging, RestartConfig::none(), async |process| {
         let ips = host_address::node_ips(&process.start, args.node.node_ip, &Choice::default()).await;
         let address = args
@@ -147,8 +153,14 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
         };
         let (server, _) = start(process, options).await?;
         let server = super::publisher::attach(server, &args.process.dirs.data_dir, None);
+
         let kubeconfig = server.admin_kubeconfig().display().to_string();
-        serve(process, server, args.node.node_ip.is_none().then(Choice::default))?;
+        let detected = match args.node.node_ip {
+            Some(_) => None,
+            None => Some(Choice::default()),
+        };
+        serve(process, server, detected)?;
+
         let url = args.api.url(address);
         output::say(format!(
             "The API is served at {url}. Try:\n  KUBECONFIG={kubeconfig} kubectl get svc"
@@ -162,6 +174,7 @@ impl ApiFlags {
         if !has_run_server {
             tls_san::check(&self.tls_san, problems);
         }
+
         self.datastore.check(problems)
     }
 
@@ -204,23 +217,31 @@ pub(super) async fn start(
 ) -> anyhow::Result<(ApiServer, ServiceAllocator)> {
     let ApiServerOptions { api, cluster, .. } = options;
     tls_san::warn(&api.tls_san);
+
     let addresses = options.listen_addresses();
     host_address::has_addresses(&process.start, &addresses).await;
+
     if let Some(etcd) = &options.datastore.etcd {
         // Wait before binding the port, so that clients get "connection refused" and try another server.
         svcnet_apiserver::wait_for_datastore(etcd, &process.start).await?;
     }
+
     let services = &cluster.service_cluster_ip_range;
     // Reserve the addresses of the Services `kubernetes` and `kube-dns`, whatever the store contains.
-    let first = services.iter().filter_map(|net| nth_host(net, 1));
-    let reserved: Vec<IpAddr> = first.chain(cluster.dns()).collect();
+    let reserved: Vec<IpAddr> = services
+        .iter()
+        .filter_map(|net| nth_host(net, 1))
+        .chain(cluster.dns())
+        .collect();
     let allocator = ServiceAllocator::new(services, api.service_node_port_range, &reserved)?;
+
     let record = HostRecord {
         data_dirs: [options.data_dir.clone()].into(),
         kubeconfigs: [api.kubeconfig_out.clone()].into(),
         ..HostRecord::default()
     };
     record.save(&options.data_dir);
+
     let security = &api.security;
     let config = Config {
         listen: addresses
@@ -261,6 +282,7 @@ pub(super) async fn start(
         certificates_last: security.cluster_signing_duration,
         metrics: Some(Arc::new(process.render_metrics())),
     };
+
     let server = ApiServer::start_at(config, options.virtual_address).await?;
     let server = server.with_object_memory_max(security.max_object_memory.saturating_mul(1 << 20));
     Ok((super::build::extend_api(server), allocator))
@@ -274,9 +296,11 @@ pub(super) fn serve(
     detected: Option<Choice>,
 ) -> anyhow::Result<()> {
     let shutdown = process.shutdown.clone();
+
     if let Some(choice) = detected {
         let mut follow = Follow::new(choice, &OWN_LINKS)?;
-        let (advertiser, shutdown) = (server.advertiser(), shutdown.clone());
+        let advertiser = server.advertiser();
+        let shutdown = shutdown.clone();
         process.spawn("address", async move {
             while let Some(address) = shutdown.run_until_cancelled(follow.next()).await {
                 advertiser.set(address);
@@ -284,6 +308,7 @@ pub(super) fn serve(
             Ok::<_, std::convert::Infallible>(())
         });
     }
+
     process.spawn("apiserver", server.run(shutdown));
     Ok(())
 }

@@ -103,6 +103,7 @@ pub(super) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     if !args.dry_run {
         notes.extend(plan.apply(&host_name())?);
     }
+
     for note in notes {
         writeln!(out, "note: {note}")?;
     }

@@ -105,6 +105,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
         let (mode, wireguard_port) = overlay(args, &status);
         svcnet_check::host_with_overlay(&settings, &status, mode, wireguard_port)
     };
+
     if !args.lab {
         if !args.unknown_ranges {
             findings.extend(svcnet_check::ranges(&ranges));
@@ -112,25 +113,29 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
         findings.extend(svcnet_check::pod_network(&status));
         findings.extend(svcnet_check::features(&status));
     }
+
     if args.with_kubelet {
         findings.extend(kubelet_findings(args)?);
     }
+
     if args.before_install {
         findings.retain(|finding| finding.what != "kubectl");
     }
     if args.quiet {
         findings.retain(|finding| finding.verdict != Verdict::Fine);
     }
-    let missing = findings
+
+    let problems = findings
         .iter()
-        .filter(|finding| finding.verdict == Verdict::Missing);
-    let problems = missing.count();
+        .filter(|finding| finding.verdict == Verdict::Missing)
+        .count();
     let mut out = terminal::stdout();
     if args.output == Output::Json {
         let report = json!({"ok": problems == 0, "findings": findings});
         writeln!(out, "{report:#}")?;
         return Ok(exit_code(problems == 0));
     }
+
     for finding in &findings {
         // A closed standard output does not change the result.
         _ = print(&mut out, finding);
@@ -139,6 +144,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
         0 => writeln!(out, "svcnet can run on this host"),
         _ => writeln!(out, "svcnet cannot run here; problems marked MISSING: {problems}"),
     };
+
     Ok(exit_code(problems == 0))
 }
 
@@ -164,15 +170,18 @@ fn kubelet_findings(args: &Args) -> anyhow::Result<Vec<Finding>> {
 
 /// Returns the mode and WireGuard port from the flags, falling back to those of the local agent.
 fn overlay(args: &Args, status: &Status) -> (Mode, u16) {
-    let wireguard = reported::<OverlayStatus>(status, "overlay").and_then(|overlay| overlay.wireguard);
-    let running = wireguard
+    let running_port = reported::<OverlayStatus>(status, "overlay")
+        .and_then(|overlay| overlay.wireguard)
         .filter(|wireguard| !wireguard.is_leaving)
         .map(|wireguard| wireguard.port);
-    let mode = args.overlay.or(running.map(|_| Mode::Wireguard));
-    (
-        mode.unwrap_or_default(),
-        args.wireguard_port.or(running).unwrap_or(WIREGUARD_PORT),
-    )
+
+    let mode = match args.overlay {
+        Some(mode) => mode,
+        None if running_port.is_some() => Mode::Wireguard,
+        None => Mode::default(),
+    };
+    let port = args.wireguard_port.or(running_port).unwrap_or(WIREGUARD_PORT);
+    (mode, port)
 }
 
 /// Returns the ranges from the flags, falling back to those of the local agent, then to those recorded at
@@ -183,14 +192,11 @@ fn ranges(args: &Args, given: &GivenSettings, status: &Status) -> Ranges {
         services: args.service_cluster_ip_range.clone(),
         dns: args.cluster_dns.clone(),
     };
-    let list = |nets: &[IpNet]| -> String {
-        let texts: Vec<String> = nets.iter().map(ToString::to_string).collect();
-        texts.join(",")
-    };
+
     let known = match LocalNode::of_agent(status.clone()) {
         Some((here, proxy)) => Some((
-            list(&proxy.config.cluster_cidrs),
-            list(&proxy.config.service_cidrs),
+            comma_separated(&proxy.config.cluster_cidrs),
+            comma_separated(&proxy.config.service_cidrs),
             here.dns,
         )),
         None => svcnet_join::joined(Path::new(DEFAULT_DATA_DIR)).map(|facts| {
@@ -198,23 +204,31 @@ fn ranges(args: &Args, given: &GivenSettings, status: &Status) -> Ranges {
             (facts.cluster_cidr, facts.service_cidr, dns.collect())
         }),
     };
+
     let Some((pods, services, dns)) = known else {
         return ranges;
     };
-    if let Some(pods) = pods.parse().ok().filter(|_| !given.has("cluster-cidr")) {
+
+    if !given.has("cluster-cidr")
+        && let Ok(pods) = pods.parse()
+    {
         ranges.pods = pods;
     }
-    if let Some(services) = services
-        .parse()
-        .ok()
-        .filter(|_| !given.has("service-cluster-ip-range"))
+    if !given.has("service-cluster-ip-range")
+        && let Ok(services) = services.parse()
     {
         ranges.services = services;
     }
     if !given.has("cluster-dns") && !dns.is_empty() {
         ranges.dns = dns;
     }
+
     ranges
+}
+
+fn comma_separated(networks: &[IpNet]) -> String {
+    let texts: Vec<String> = networks.iter().map(ToString::to_string).collect();
+    texts.join(",")
 }
 
 fn print(out: &mut impl Write, finding: &Finding) -> io::Result<()> {

@@ -80,12 +80,14 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
     if !args.foreign.is_empty() {
         return remove_foreign(&args.foreign, args);
     }
+
     let scope = CleanupScope {
         record: host_record(args, given),
         data: args.data,
     };
     let plan = svcnet_cleanup::plan(&scope)?;
     let run_dirs = Vec::from_iter(scope.record.run_dirs.clone());
+
     if plan.is_empty() {
         if !args.dry_run {
             stop_keepers(&run_dirs);
@@ -94,10 +96,12 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
         svcnet_cleanup::kept_data(&scope).iter().for_each(say);
         return Ok(ExitCode::SUCCESS);
     }
+
     if args.dry_run {
         say(plan.to_string().trim_end());
         return Ok(ExitCode::SUCCESS);
     }
+
     if !args.force
         && let Some(why) = svcnet_cleanup::in_use(&scope)
     {
@@ -106,14 +110,17 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
 
     svcnet_cleanup::apply(&plan.pods(), &mut report)?;
     stop_keepers(&run_dirs);
+
     let plan = svcnet_cleanup::plan(&scope)?;
     plan.filter_removal().iter().for_each(say);
     svcnet_cleanup::apply(&plan, &mut report)?;
+
     let left = svcnet_cleanup::plan(&scope)?;
     if left.is_empty() {
         svcnet_cleanup::kept_data(&scope).iter().for_each(say);
         return Ok(ExitCode::SUCCESS);
     }
+
     let why = running_processes(&run_dirs)
         .first()
         .map(|process| format!(" ({process} restores it)"));
@@ -145,24 +152,31 @@ fn remove_foreign(programs: &[Program], args: &Args) -> anyhow::Result<ExitCode>
     let plan = replaced_programs::plan(programs)?;
     let names: Vec<String> = programs.iter().map(ToString::to_string).collect();
     let names = names.join(" and ");
+
     if plan.is_empty() {
         say(format!("no traces of {names} remain in this host's network"));
         return Ok(ExitCode::SUCCESS);
     }
+
     if args.dry_run {
         plan.iter().for_each(say);
         return Ok(ExitCode::SUCCESS);
     }
-    if let Some(why) = replaced_programs::in_use(programs)?.filter(|_| !args.force) {
+    if let Some(why) = replaced_programs::in_use(programs)?
+        && !args.force
+    {
         return Ok(refuse(&why));
     }
+
     for operation in &plan {
         report(operation, replaced_programs::execute(operation));
     }
+
     let left = replaced_programs::plan(programs)?;
     if left.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
+
     let left: Vec<String> = left.iter().map(ToString::to_string).collect();
     bail!(
         "{names} could not be removed completely. Still to do:\n{}",
@@ -175,10 +189,13 @@ fn host_record(args: &Args, given: &GivenSettings) -> HostRecord {
     let mut dns = args.cluster_dns.clone();
     if !given.has("cluster-dns") {
         dns.extend(default_dns(&args.service_cluster_ip_range));
-        let facts = svcnet_join::joined(&args.dirs.data_dir);
-        let reported = facts.and_then(|facts| list::<IpAddr>(&facts.cluster_dns).ok());
-        dns.extend(reported.into_iter().flatten());
+        if let Some(facts) = svcnet_join::joined(&args.dirs.data_dir)
+            && let Ok(reported) = list::<IpAddr>(&facts.cluster_dns)
+        {
+            dns.extend(reported);
+        }
     }
+
     let mut record = HostRecord {
         data_dirs: [args.dirs.data_dir.clone()].into(),
         run_dirs: [args.dirs.run_dir.clone()].into(),
@@ -187,6 +204,7 @@ fn host_record(args: &Args, given: &GivenSettings) -> HostRecord {
         kubeconfigs: [args.kubeconfig_out.clone()].into(),
         cluster_dns: dns.into_iter().collect(),
     };
+
     record.merge(HostRecord::load(&args.dirs.data_dir));
     record
 }

@@ -62,16 +62,23 @@ pub(crate) fn explain(mut error: clap::Error, args: &[OsString]) -> clap::Error 
     let Some(ContextValue::String(unknown)) = error.get(ContextKind::InvalidSubcommand) else {
         return error;
     };
-    let words = args.iter().skip(1).filter_map(|arg| arg.to_str());
-    let mut typed: Vec<&str> = words.take_while(|word| word != unknown).collect();
-    typed.retain(|word| !word.starts_with('-'));
+
+    let mut typed: Vec<&str> = args
+        .iter()
+        .skip(1)
+        .filter_map(|arg| arg.to_str())
+        .take_while(|word| word != unknown)
+        .filter(|word| !word.starts_with('-'))
+        .collect();
     typed.push(unknown);
     let typed = typed.join(" ");
+
     if let Some((_, tip)) = ALIASES.iter().find(|(alias, _)| *alias == typed) {
         error.remove(ContextKind::SuggestedSubcommand);
         let tip = ContextValue::StyledStrs(vec![StyledStr::from(*tip)]);
         error.insert(ContextKind::Suggested, tip);
     }
+
     error
 }
 

@@ -42,8 +42,10 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         Shell::Zsh => &Zsh,
         Shell::Fish => &Fish,
     };
+
     let mut out = io::stdout().lock();
     shell.write_registration(VARIABLE, PROGRAM, PROGRAM, PROGRAM, &mut out)?;
+
     if args.shell == Shell::Zsh {
         // In the file _svcnet, zsh runs the script only when it needs the first candidates.
         writeln!(

@@ -63,6 +63,7 @@ pub(crate) fn run(command: &Command) -> anyhow::Result<()> {
 
 fn set(args: &Args) -> anyhow::Result<()> {
     let settings = parse(args, FileRequirement::MayBeMissing)?;
+
     // The file is replaced by a rename, which would destroy a device such as /dev/null.
     if settings.file.exists() && !settings.file.is_file() {
         bail!(
@@ -70,10 +71,14 @@ fn set(args: &Args) -> anyhow::Result<()> {
             settings.file.display()
         );
     }
+
     // Settings that belong together may be written one at a time, and before the files that they name.
-    for problem in settings.start.err().iter().flat_map(|problems| &problems.0) {
-        eprintln!("svcnet: warning: the {} does not start yet: {problem}", args.role);
+    if let Err(ConfigError(problems)) = &settings.start {
+        for problem in problems {
+            eprintln!("svcnet: warning: the {} does not start yet: {problem}", args.role);
+        }
     }
+
     config_file::set(&settings.file, &settings.overrides)
         .with_context(|| format!("write {}", settings.file.display()))
 }
@@ -97,8 +102,8 @@ fn parse(args: &Args, named: FileRequirement) -> anyhow::Result<Settings> {
     }
 
     let command = super::command();
-    let words = [OsString::from("svcnet"), OsString::from(&args.role)];
-    let line: Vec<OsString> = words.into_iter().chain(args.flags.iter().cloned()).collect();
+    let mut line = vec![OsString::from("svcnet"), OsString::from(&args.role)];
+    line.extend_from_slice(&args.flags);
     let given = GivenSettings::read(&line, &command, named)?;
     let matches = given.parse(command.clone(), &line)?;
     let parsed = Cli::from_arg_matches(&matches)?;
@@ -117,6 +122,7 @@ fn parse(args: &Args, named: FileRequirement) -> anyhow::Result<Settings> {
         super::Command::Agent(args) => args.agent.check_build(false, &mut problems),
         _ => None,
     };
+
     problems.check()?;
 
     let mut at_start = Problems::new(&given);

@@ -4,11 +4,11 @@ use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Context as _;
-use svcnet_connectivity::{CheckKind, Options};
+use anyhow::{Context as _, ensure};
+use svcnet_connectivity::{CheckKind, DURATION_MAX, Options};
 use svcnet_text::terminal;
 use svcnet_why::gather::block_on;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::exit_code;
 use super::local_agent::{InspectFlags, Output};
@@ -56,24 +56,29 @@ pub(crate) struct Args {
     from: InspectFlags,
 }
 
-fn kind(name: &str) -> Result<CheckKind, String> {
-    let known = CheckKind::ALL.into_iter().find(|kind| kind.name() == name);
-    known.ok_or_else(|| {
-        format!(
-            "the checks are {}",
-            CheckKind::ALL.map(CheckKind::name).join(", ")
-        )
-    })
+fn kind(name: &str) -> anyhow::Result<CheckKind> {
+    CheckKind::ALL
+        .into_iter()
+        .find(|kind| kind.name() == name)
+        .with_context(|| {
+            let names = CheckKind::ALL.map(CheckKind::name);
+            format!("the checks are {}", names.join(", "))
+        })
 }
 
-fn measurement(text: &str) -> Result<Duration, String> {
-    let most = svcnet_connectivity::DURATION_MAX;
-    let duration = Some(duration::parse(text)?).filter(|duration| !duration.is_zero() && *duration <= most);
-    duration.ok_or_else(|| format!("the duration must be from 1s to {}s", most.as_secs()))
+fn measurement(text: &str) -> anyhow::Result<Duration> {
+    let duration = duration::parse(text)?;
+    ensure!(
+        !duration.is_zero() && duration <= DURATION_MAX,
+        "the duration must be from 1s to {}s",
+        DURATION_MAX.as_secs()
+    );
+    Ok(duration)
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     args.from.require_cluster()?;
+
     let options = Options {
         nodes: args.nodes.clone(),
         skip: args.skip.clone(),
@@ -81,12 +86,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         image: args.image.clone(),
         start_timeout: args.start_timeout,
     };
-    // A closed pipe must not abort the test before it has cleaned up.
-    let progress = |line: &str| _ = writeln!(terminal::stderr(), "{line}");
+
     let report = block_on(async {
         let (agents, _) = args.from.agents().await?;
-        svcnet_connectivity::run(&agents, &options, &progress, interruption()?).await
+        svcnet_connectivity::run(&agents, &options, &print_progress, interruption()?).await
     })?;
+
     _ = match args.output {
         Output::Text => write!(terminal::stdout(), "\n{report}"),
         Output::Json => writeln!(terminal::stdout(), "{}", serde_json::to_string_pretty(&report)?),
@@ -94,17 +99,28 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     Ok(exit_code(report.passed))
 }
 
+fn print_progress(line: &str) {
+    // A closed pipe must not abort the test before it has cleaned up.
+    _ = writeln!(terminal::stderr(), "{line}");
+}
+
+fn listen(kind: SignalKind) -> anyhow::Result<Signal> {
+    signal(kind).context("listen for signals")
+}
+
 /// Completes on the first termination signal. A second one terminates the process immediately.
 fn interruption() -> anyhow::Result<impl Future<Output = ()>> {
-    let listen = |kind| signal(kind).context("listen for signals");
     let mut interrupt = listen(SignalKind::interrupt())?;
-    let (mut terminate, mut hangup) = (listen(SignalKind::terminate())?, listen(SignalKind::hangup())?);
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut hangup = listen(SignalKind::hangup())?;
+
     Ok(async move {
         tokio::select! {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
             _ = hangup.recv() => {}
         }
+
         svcnet_runtime::task::spawn(async move {
             tokio::select! {
                 _ = interrupt.recv() => std::process::exit(1),

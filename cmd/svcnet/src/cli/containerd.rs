@@ -53,8 +53,10 @@ impl ImageFlags {
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let containerd = args.images.containerd(&args.dirs.data_dir);
     let mut prepared = block_on(containerd.prepare(&args.cni_conf_dir, &args.cni_bin_dir))?;
+
     for warning in &prepared.warnings {
         eprintln!("svcnet: warning: {warning}");
     }
+
     Err(prepared.command.exec()).context("start containerd")
 }

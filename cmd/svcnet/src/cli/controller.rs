@@ -59,23 +59,26 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
         &mut problems,
     );
     problems.check()?;
+
     let dirs = &args.process.dirs;
     process::run(&args.process.logging, RestartConfig::none(), async |process| {
         super::build::warn(ignored);
         process.serve_ops(args.ops.address(OPS_PORT)).await?;
+
         let cache = Layout::of_role(&dirs.cache(), &dirs.run_dir, "controller");
         let ctx = process
             .context(&args.kubeconfig, &name, dirs, Some(cache))
             .await?;
+
         let is_foreign = foreign::until_known(&ctx.client, &process.start).await;
         let mut problems = Problems::new(given);
-        let selection = Selection::at_server(is_foreign, args.only.clone());
-        let selection = selection.unwrap_or_else(|refused| {
+        let selection = Selection::at_server(is_foreign, args.only.clone()).unwrap_or_else(|refused| {
             problems.add("only", refused);
             Selection::All
         });
         problems.check()?;
         tracing::info!(controllers = %selection, "selected the controllers for this API server");
+
         let config = Config {
             cluster_cidr: args.cluster.cluster_cidr.clone(),
             allocator: None,
@@ -96,12 +99,14 @@ pub(super) fn start(
     flags: &ControllerFlags,
 ) -> anyhow::Result<()> {
     Controllers::check(&config)?;
+
     let ctx = ctx.clone();
     // Another Kubernetes has its own workload controllers.
     if config.selection == Selection::All {
         let storage_path = flags.default_local_storage_path.as_ref();
         super::build::add_workloads(&mut options, storage_path.map(ToString::to_string));
     }
+
     process.spawn("controller", async move {
         svcnet_controller::lead_with((config, options), None, &ctx, Timing::default()).await
     });

@@ -71,12 +71,14 @@ impl DatastoreFlags {
             },
             (None, None) => return None,
         };
+
         let text = text.trim().to_string();
         // It is stored on one line of a file and sent in an HTTP header.
         if text.is_empty() || !text.bytes().all(|b| b.is_ascii_graphic()) {
             problems.add(flag, "the token must be one word of ASCII characters");
             return None;
         }
+
         if is_for_agents(&text) {
             problems.add(
                 flag,
@@ -85,6 +87,7 @@ impl DatastoreFlags {
             );
             return None;
         }
+
         Some(text)
     }
 }
@@ -93,10 +96,13 @@ impl DatastoreFlags {
 /// not use it: the token encrypts the cluster's keys, which every agent could then read.
 fn is_for_agents(token: &str) -> bool {
     let secret = token.split_once("::").map_or(token, |(_, secret)| secret);
-    let is_hex = |text: &str, length| text.len() == length && text.bytes().all(|b| b.is_ascii_hexdigit());
     secret
         .split_once('.')
         .is_some_and(|(id, secret)| is_hex(id, 10) && is_hex(secret, 40))
+}
+
+fn is_hex(text: &str, length: usize) -> bool {
+    text.len() == length && text.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
 impl EtcdFlags {
@@ -113,12 +119,14 @@ impl EtcdFlags {
             }
             return None;
         };
+
         if endpoints.is_empty() {
             problems.add(
                 "datastore-endpoint",
                 "needs an etcd URL such as https://10.0.0.1:2379",
             );
         }
+
         match (&self.datastore_certfile, &self.datastore_keyfile) {
             (Some(_), None) => problems.add("datastore-certfile", "needs its key (--datastore-keyfile)"),
             (None, Some(_)) => {
@@ -129,6 +137,7 @@ impl EtcdFlags {
             }
             _ => {}
         }
+
         Some(EtcdConfig {
             endpoints,
             ca_file: self.datastore_cafile.clone(),

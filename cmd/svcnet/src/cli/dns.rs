@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use anyhow::anyhow;
 use clap::Args;
 use ipnet::IpNet;
 use svcnet_cleanup::HostRecord;
@@ -31,15 +32,15 @@ pub(crate) struct DnsFlags {
     dns_allow: List<IpNet>,
 }
 
-fn upstream(text: &str) -> Result<SocketAddr, String> {
-    let bare = text
-        .parse::<IpAddr>()
-        .map(|address| SocketAddr::new(address, PORT));
-    bare.or_else(|_| text.parse())
-        .map_err(|_| format!("{text:?} is not an ADDRESS or ADDRESS:PORT, as in 9.9.9.9"))
+fn upstream(text: &str) -> anyhow::Result<SocketAddr> {
+    if let Ok(address) = text.parse::<IpAddr>() {
+        return Ok(SocketAddr::new(address, PORT));
+    }
+    text.parse()
+        .map_err(|_| anyhow!("{text:?} is not an ADDRESS or ADDRESS:PORT, as in 9.9.9.9"))
 }
 
-fn address_or_network(text: &str) -> Result<IpNet, String> {
+fn address_or_network(text: &str) -> anyhow::Result<IpNet> {
     text.parse::<IpAddr>().map(IpNet::from).or_else(|_| network(text))
 }
 
@@ -55,6 +56,7 @@ pub(super) fn start(
         ..HostRecord::default()
     };
     record.save(&ctx.data_dir);
+
     let clients = cluster.cluster_cidr.iter().chain(flags.dns_allow.clone());
     let config = Config {
         cluster_domain: cluster.cluster_domain.parse()?,
@@ -64,6 +66,7 @@ pub(super) fn start(
         handover: Some(process.handover(Part::Dns).into()),
         ..Config::default()
     };
+
     process.spawn("dns", Dns::new(config, ctx)?.run());
     Ok(())
 }

@@ -34,12 +34,15 @@ impl FastPathFlags {
         &self,
         process: &mut Process,
         ctx: &Context,
-        (cluster, underlay): (&Cluster, &Choice),
+        cluster: &Cluster,
+        underlay: &Choice,
         probe_source: Option<watch::Receiver<Option<ProbeSource>>>,
     ) {
-        if !self.fast_path && (self.fast_path_threshold, self.fast_path_flows) != (THRESHOLD, CAPACITY) {
+        let is_tuned = self.fast_path_threshold != THRESHOLD || self.fast_path_flows != CAPACITY;
+        if !self.fast_path && is_tuned {
             tracing::warn!("--fast-path-threshold and --fast-path-flows have no effect without --fast-path");
         }
+
         match (self.fast_path, probe_source) {
             (true, Some(probe_source)) => {
                 let mut config = Config::new(
@@ -47,7 +50,9 @@ impl FastPathFlags {
                     cluster.cluster_cidr.iter().collect(),
                     probe_source,
                 );
-                (config.threshold, config.capacity) = (self.fast_path_threshold, self.fast_path_flows);
+                config.threshold = self.fast_path_threshold;
+                config.capacity = self.fast_path_flows;
+
                 let role = FastPath::new(config, ctx);
                 let inspector = role.inspector();
                 process

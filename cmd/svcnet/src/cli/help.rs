@@ -108,7 +108,8 @@ pub(super) fn format(root: Command) -> Command {
 
 /// Lists the commands of this build, and names those that it lacks.
 fn overview(root: &Command) -> String {
-    let (mut text, mut missing) = (String::new(), Vec::new());
+    let mut text = String::new();
+    let mut missing = Vec::new();
     for (heading, commands) in GROUPS {
         text += &format!("{heading}:\n");
         for (name, summary) in *commands {
@@ -150,6 +151,7 @@ fn with_settings_note(command: Command) -> Command {
     if !crate::settings::takes_settings(&command) {
         return command;
     }
+
     let text = match command.get_after_help() {
         Some(examples) => format!("{examples}\n\n{SETTINGS_NOTE}"),
         None => SETTINGS_NOTE.to_string(),

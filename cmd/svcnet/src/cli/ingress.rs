@@ -10,6 +10,7 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use clap::Args;
 use svcnet_agent_api::NoParameters;
+use svcnet_api::Fields as _;
 use svcnet_api::connection_policy::ConnectionPolicy;
 use svcnet_api::types::NodeIps;
 use svcnet_api::wellknown::DEFAULT_DATA_DIR;
@@ -46,7 +47,6 @@ pub(super) fn start(
     policy: Option<Evaluator>,
     arbiter: Arbiter,
 ) -> anyhow::Result<()> {
-    let cores = || std::thread::available_parallelism().map_or(1, usize::from);
     let config = svcnet_ingress::Config {
         threads: flags.ingress_threads.unwrap_or_else(cores),
         dns: cluster.dns(),
@@ -60,8 +60,10 @@ pub(super) fn start(
         access_log: flags.ingress_access_log.clone(),
         shutdown: process.stopping.clone(),
     };
+
     let restart = svcnet_ingress::Restart::new(process.handover(Part::Ingress), kubeconfig.into());
     let role = IngressRole::with_arbiter(config, ctx, restart, arbiter)?;
+
     let responses = role.responses();
     process
         .routes
@@ -69,6 +71,10 @@ pub(super) fn start(
     super::pod_logs::serve_ingress(process, ctx, role.recent_lines());
     process.spawn_draining("ingress", role.run());
     Ok(())
+}
+
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// Run only the ingress, which routes HTTP and HTTPS requests to Services, or inspect it
@@ -145,14 +151,17 @@ pub(crate) fn run(args: &IngressArgs, given: &GivenSettings) -> anyhow::Result<E
         Some(Command::Log(log)) => return follow(log),
         None => {}
     }
+
     let mut problems = Problems::new(given);
     args.cluster.check(&mut problems);
+
     args.single_role
         .run("ingress", OPS_PORT, problems, |process, ctx| {
             process.spawn(
                 "ingress-status",
                 Publisher::new(ctx, false, args.ingress.publish_service.clone()).run(),
             );
+
             let config = svcnet_ports::Config::new(Role::IngressProcess, &[Role::Ingress]);
             let arbiter = ports::start_arbiter(process, ctx, &args.cluster, config);
             start(
@@ -171,6 +180,7 @@ pub(crate) fn run(args: &IngressArgs, given: &GivenSettings) -> anyhow::Result<E
 fn run_report(args: &ReportArgs) -> anyhow::Result<ExitCode> {
     svcnet_netlink::signal::end_on_broken_pipe();
     let mut objects = Objects::default();
+
     if args.filename.is_empty() {
         args.inspect.require_cluster()?;
         let kubeconfig = args.inspect.kubeconfig(Path::new(DEFAULT_DATA_DIR));
@@ -179,6 +189,7 @@ fn run_report(args: &ReportArgs) -> anyhow::Result<ExitCode> {
             anyhow::Ok(objects.read_ingresses(&client).await?)
         }))?;
     }
+
     for path in &args.filename {
         if path == Path::new(input::STDIN) || !path.is_dir() {
             let text = input::read_manifest(path)?;
@@ -187,6 +198,7 @@ fn run_report(args: &ReportArgs) -> anyhow::Result<ExitCode> {
             read_files(path, &mut objects)?;
         }
     }
+
     let report = objects.report();
     print!("{report}");
     Ok(exit_code(report.is_complete()))
@@ -204,10 +216,12 @@ fn read_files(path: &Path, objects: &mut Objects) -> anyhow::Result<()> {
         .map(|entry| entry.map(|entry| entry.path()))
         .collect::<Result<Vec<_>, _>>()?;
     paths.compact_sort();
+
     for entry in paths {
         let name = entry.file_name().unwrap_or_default().to_string_lossy();
         let extension = entry.extension().and_then(|extension| extension.to_str());
         let is_manifest = entry.is_dir() || matches!(extension, Some("yaml" | "yml" | "json"));
+
         if matches!(&*name, "kustomization.yaml" | "kustomization.yml") {
             eprintln!(
                 "svcnet: {} is not applied; for its result: kubectl kustomize {} | svcnet ingress report -f -",
@@ -228,26 +242,31 @@ fn follow(args: &LogArgs) -> anyhow::Result<ExitCode> {
     svcnet_netlink::signal::end_on_broken_pipe();
     let address = args.metrics_bind_address;
     let status = ops::status(address).with_context(|| format!("no svcnet process answers at {address}"))?;
-    let socket = status.get("ingress").and_then(|part| part.facts["log"].as_str());
-    let socket = socket.with_context(|| format!("the process at {address} serves no Ingresses"))?;
+    let socket = status
+        .get("ingress")
+        .map(|part| part.facts.text("log"))
+        .filter(|socket| !socket.is_empty())
+        .with_context(|| format!("the process at {address} serves no Ingresses"))?;
     let stream = UnixStream::connect(socket).with_context(|| format!("connect to {socket}"))?;
+
     for line in BufReader::new(stream).lines() {
         let line = line?;
         let entry: Entry = serde_json::from_str(&line).context("read the log")?;
         let host = entry.host.split(':').next().unwrap_or_default();
-        if args
-            .host
-            .as_ref()
-            .is_some_and(|wanted| !wanted.eq_ignore_ascii_case(host))
+
+        if let Some(wanted) = &args.host
+            && !wanted.eq_ignore_ascii_case(host)
         {
             continue;
         }
+
         let mut out = terminal::stdout();
         if args.json || args.output == Output::Json {
-            writeln!(out, "{line}")?
+            writeln!(out, "{line}")?;
         } else {
-            writeln!(out, "{entry}")?
-        };
+            writeln!(out, "{entry}")?;
+        }
     }
+
     Ok(ExitCode::SUCCESS)
 }

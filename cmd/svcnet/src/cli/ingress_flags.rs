@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use anyhow::bail;
 use clap::Args;
 use svcnet_api::types::ObjectKey;
 
@@ -34,10 +35,10 @@ pub(crate) struct IngressFlags {
     pub(super) ingress_threads: Option<usize>,
 }
 
-fn host_ports(text: &str) -> Result<bool, String> {
+fn host_ports(text: &str) -> anyhow::Result<bool> {
     match text {
         "auto" => Ok(true),
         "none" => Ok(false),
-        _ => Err(format!("{text:?} is not auto or none")),
+        _ => bail!("{text:?} is not auto or none"),
     }
 }

@@ -22,9 +22,12 @@ pub(super) fn read(path: &Path) -> anyhow::Result<String> {
 /// Reads a manifest. An empty one usually means that the program that should have written it has failed.
 pub(super) fn read_manifest(path: &Path) -> anyhow::Result<String> {
     let text = read(path)?;
-    let mut lines = text.lines().map(|line| line.trim_start_matches("---").trim());
+    let has_content = text
+        .lines()
+        .map(|line| line.trim_start_matches("---").trim())
+        .any(|line| !line.is_empty() && !line.starts_with('#'));
     ensure!(
-        lines.any(|line| !line.is_empty() && !line.starts_with('#')),
+        has_content,
         "{} contains no objects: check the file, or the command that wrote it",
         name(path)
     );
@@ -35,6 +38,7 @@ fn text(path: &Path) -> io::Result<String> {
     if path != Path::new(STDIN) {
         return svcnet_text::read(path);
     }
+
     let mut bytes = Vec::new();
     io::stdin().lock().read_to_end(&mut bytes)?;
     svcnet_text::decode(&bytes).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))

@@ -176,6 +176,7 @@ pub(crate) fn install() -> anyhow::Result<()> {
         (false, true) => Some(Build::Full),
         (false, false) => None,
     };
+
     request.flags = args.flags;
     request.check_settings = settings::settings_of(&super::command(), "check");
     request.with_kubelet = args.with_kubelet;
@@ -185,6 +186,7 @@ pub(crate) fn install() -> anyhow::Result<()> {
     request.mirror = args.sources.runtime_mirror;
     request.backup = args.restore.map(absolute).transpose()?;
     request.ready_timeout = args.sources.ready_timeout;
+
     block_on(svcnet_install::install(&environment, &request))
 }
 
@@ -226,8 +228,11 @@ fn reject_misspelled_flags(flags: &[OsString]) -> anyhow::Result<()> {
     of_roles.extend(settings::settings_of(&command, "agent"));
 
     let installer = InstallArgs::augment_args(clap::Command::new("install"));
-    let own = installer.get_arguments().filter_map(clap::Arg::get_long);
-    let own: BTreeSet<String> = own.map(str::to_string).collect();
+    let own: BTreeSet<String> = installer
+        .get_arguments()
+        .filter_map(clap::Arg::get_long)
+        .map(str::to_string)
+        .collect();
 
     for flag in flags.iter().filter_map(|flag| flag.to_str()?.strip_prefix("--")) {
         let name = flag.split('=').next().unwrap_or(flag);
@@ -237,6 +242,7 @@ fn reject_misspelled_flags(flags: &[OsString]) -> anyhow::Result<()> {
             bail!("unknown flag --{name}: did you mean --{near}?");
         }
     }
+
     Ok(())
 }
 
@@ -251,6 +257,7 @@ fn take_config(flags: &mut Vec<OsString>) -> Option<PathBuf> {
             flags.remove(index);
             return Some(path);
         }
+
         if flags[index] == "--config" && index + 1 < flags.len() {
             flags.remove(index);
             return Some(flags.remove(index).into());

@@ -12,8 +12,9 @@ pub(super) struct PolicyIsolation(pub(super) Attacher);
 
 impl Isolation for PolicyIsolation {
     fn knows(&self, pod: &PodRef) -> bool {
-        let uid = pod.uid.as_ref();
-        uid.is_some_and(|uid| self.0.knows(&object_key(pod), uid))
+        pod.uid
+            .as_ref()
+            .is_some_and(|uid| self.0.knows(&object_key(pod), uid))
     }
 
     fn enforce(&self, subject: IsolatedContainer<'_>) -> Result<(), String> {

@@ -110,11 +110,11 @@ impl HostFlags {
         let (socket, required) = if is_before_install {
             requirements.check_before_install().await
         } else {
-            (
-                host_programs::cri_socket(requirements.runtime),
-                requirements.check().await.1,
-            )
+            let socket = host_programs::cri_socket(requirements.runtime);
+            let (_, required) = requirements.check().await;
+            (socket, required)
         };
+
         findings.extend(required);
         findings.extend(requirements.unknown_fields());
         findings.extend(self.images.containerd(data_dir).check(socket.as_deref()));
@@ -152,6 +152,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
             Ok(mut kubelet) => anyhow!(kubelet.exec()).context("start the kubelet"),
             Err(reason) => reason,
         };
+
         let reason = format!("{reason:#}");
         if reason != shown {
             eprintln!("svcnet: cannot start the kubelet yet: {reason}");
@@ -166,16 +167,17 @@ async fn prepare(args: &Args, given: &GivenSettings) -> anyhow::Result<Command> 
     let data_dir = &args.dirs.data_dir;
     let agent = KubeconfigFlags::own(&args.dirs);
     let addresses = addresses(args.metrics_bind_address)?;
+
     let (found, findings) = args.host.check().await?;
     let Some(found) = found else {
-        let missing = findings
+        let lines: Vec<String> = findings
             .iter()
-            .filter(|finding| finding.verdict == Verdict::Missing);
-        let lines: Vec<String> = missing
+            .filter(|finding| finding.verdict == Verdict::Missing)
             .map(|finding| format!("{}: {}", finding.what, finding.detail))
             .collect();
         bail!(lines.join("\n"));
     };
+
     let plugins = &found.about.cni_bin_dirs;
     if let [first, ..] = &plugins[..]
         && !plugins.iter().any(|dir| dir.join(PLUGIN).exists())
@@ -187,10 +189,12 @@ async fn prepare(args: &Args, given: &GivenSettings) -> anyhow::Result<Command> 
             dir = first.display()
         );
     }
+
     let mut cluster = args.cluster.clone();
     if let Some(facts) = svcnet_join::joined(data_dir) {
         cluster.adopt(given, &facts)?;
     }
+
     let resolv_conf = ResolvConf::read(Path::new("/etc/resolv.conf")).unwrap_or_default();
     let servers: Vec<_> = resolv_conf.servers.iter().map(|server| server.address).collect();
     let settings = Settings {
@@ -202,10 +206,12 @@ async fn prepare(args: &Args, given: &GivenSettings) -> anyhow::Result<Command> 
         cgroup_driver: found.about.cgroup_driver,
         resolv_conf: settings::resolv_conf(&servers).to_path_buf(),
     };
+
     let files = Files::below(data_dir);
     let own = files::own_settings(&args.host.kubelet_config)?;
     let Settings { node, addresses, .. } = &settings;
     let own = svcnet_node::kubelet_serving::configure(own, data_dir, &agent, node, addresses).await?;
+
     let credentials = [
         std::env::current_exe()?,
         "kubelet-credentials".into(),
@@ -221,8 +227,10 @@ async fn prepare(args: &Args, given: &GivenSettings) -> anyhow::Result<Command> 
         .context("the agent's kubeconfig contains no server")?;
     let authority = settings::authority(&agent).context("the agent's kubeconfig contains no CA")?;
     files.write(&settings.configuration(&files, &own), &kubeconfig, &authority)?;
+
     svcnet_cleanup::record_kubelet(data_dir, &args.dirs.run_dir);
     prepare_runtime(args, &found, &own).await;
+
     let mut kubelet = Command::new(&found.program);
     kubelet.args(containerd::cadvisor_flag(&found.program, &found.runtime).await);
     kubelet.args(settings.flags(&files));
@@ -233,12 +241,8 @@ async fn prepare(args: &Args, given: &GivenSettings) -> anyhow::Result<Command> 
 /// kubelet: only it can free a full disk, and the agent repeats the import.
 async fn prepare_runtime(args: &Args, found: &KubeletInstallation, own: &serde_json::Value) {
     let mut findings = args.host.requirements(own).unknown_fields();
-    findings.extend(
-        args.host
-            .images
-            .containerd(&args.dirs.data_dir)
-            .check(Some(&found.runtime)),
-    );
+    let containerd = args.host.images.containerd(&args.dirs.data_dir);
+    findings.extend(containerd.check(Some(&found.runtime)));
     for finding in findings.iter().filter(|finding| finding.verdict != Verdict::Fine) {
         eprintln!("svcnet: warning: {}", finding.detail);
     }
@@ -257,10 +261,10 @@ fn addresses(agent: SocketAddr) -> anyhow::Result<Vec<std::net::IpAddr>> {
     if status.get("cni").is_some_and(|cni| !cni.ready) {
         bail!("the agent is not ready for pods yet");
     }
-    let facts: Option<svcnet_node::Facts> = reported(&status, "node");
-    Ok(facts
-        .context("the agent has not registered this node yet")?
-        .addresses)
+
+    let facts: svcnet_node::Facts =
+        reported(&status, "node").context("the agent has not registered this node yet")?;
+    Ok(facts.addresses)
 }
 
 /// Prints the agent's credentials for the kubelet.

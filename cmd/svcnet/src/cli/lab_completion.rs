@@ -13,8 +13,11 @@ pub(super) fn members() -> ArgValueCandidates {
     ArgValueCandidates::new(|| {
         let mut members: Vec<Member> = nodes_of_lab().into_iter().map(Member::Node).collect();
         members.extend([Member::Client, Member::Lan]);
-        let record = lab().and_then(|lab| lab.record().ok());
-        members.extend(record.iter().flat_map(|record| record.routers()));
+        if let Some(lab) = lab()
+            && let Ok(record) = lab.record()
+        {
+            members.extend(record.routers());
+        }
         members.extend(pods_of_lab().into_iter().map(Member::Pod));
         members.iter().map(candidate).collect()
     })
@@ -33,9 +36,10 @@ fn candidate(name: &impl ToString) -> CompletionCandidate {
 }
 
 fn nodes_of_lab() -> Vec<NodeId> {
-    let record = lab().and_then(|lab| lab.record().ok());
-    let nodes = record.and_then(|record| NodeId::first(record.nodes).ok());
-    nodes.unwrap_or_default()
+    lab()
+        .and_then(|lab| lab.record().ok())
+        .and_then(|record| NodeId::first(record.nodes).ok())
+        .unwrap_or_default()
 }
 
 fn pods_of_lab() -> Vec<PodName> {
@@ -50,9 +54,12 @@ fn lab() -> Option<LabDir> {
 }
 
 fn chosen_lab(words: &[String]) -> Option<&str> {
-    let flag = words.iter().position(|word| word == "--lab");
-    let separate = flag.and_then(|at| words.get(at + 1)).map(String::as_str);
-    separate.or_else(|| words.iter().find_map(|word| word.strip_prefix("--lab=")))
+    if let Some(index) = words.iter().position(|word| word == "--lab")
+        && let Some(name) = words.get(index + 1)
+    {
+        return Some(name);
+    }
+    words.iter().find_map(|word| word.strip_prefix("--lab="))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use anyhow::bail;
 use clap::Args;
 use svcnet_controller::Options;
 use svcnet_lan_names::{LanNames, ZoneName};
@@ -58,25 +59,24 @@ pub(crate) struct ControllerFlags {
     acme_ca_file: Option<PathBuf>,
 }
 
-fn email(text: &str) -> Result<String, String> {
-    let is_part = |part: &str| {
-        !part.is_empty()
-            && part
-                .bytes()
-                .all(|byte| byte.is_ascii_graphic() && !b"@,?:".contains(&byte))
-    };
+fn email(text: &str) -> anyhow::Result<String> {
     match text.split_once('@') {
-        Some((user, domain)) if is_part(user) && is_part(domain) => Ok(text.to_string()),
-        _ => Err(format!(
-            "{text:?} is not an e-mail address, such as admin@example.com"
-        )),
+        Some((user, domain)) if is_email_part(user) && is_email_part(domain) => Ok(text.to_string()),
+        _ => bail!("{text:?} is not an e-mail address, such as admin@example.com"),
     }
 }
 
-fn https_url(text: &str) -> Result<String, String> {
+fn is_email_part(part: &str) -> bool {
+    !part.is_empty()
+        && part
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && !b"@,?:".contains(&byte))
+}
+
+fn https_url(text: &str) -> anyhow::Result<String> {
     match text.parse::<http::Uri>() {
         Ok(url) if url.scheme_str() == Some("https") => Ok(text.to_string()),
-        _ => Err(format!("{text:?} is not an https URL, such as {LETS_ENCRYPT}")),
+        _ => bail!("{text:?} is not an https URL, such as {LETS_ENCRYPT}"),
     }
 }
 
@@ -88,15 +88,20 @@ impl NameFlags {
         ctx: &Context,
         announced: Option<watch::Receiver<BTreeSet<IpAddr>>>,
     ) {
-        if self.mdns || self.lan_zone.is_some() {
-            let mut config = svcnet_lan_names::Config::default();
-            (config.mdns, config.zone, config.announced) = (self.mdns, self.lan_zone.clone(), announced);
-            let mut role = LanNames::new(config, ctx);
-            if self.lan_zone.is_some() {
-                role = role.with_handover(process.lan_zone_handover());
-            }
-            process.spawn("lan-names", role.run());
+        if !self.mdns && self.lan_zone.is_none() {
+            return;
         }
+
+        let mut config = svcnet_lan_names::Config::default();
+        config.mdns = self.mdns;
+        config.zone = self.lan_zone.clone();
+        config.announced = announced;
+
+        let mut role = LanNames::new(config, ctx);
+        if self.lan_zone.is_some() {
+            role = role.with_handover(process.lan_zone_handover());
+        }
+        process.spawn("lan-names", role.run());
     }
 }
 
@@ -104,25 +109,20 @@ impl ControllerFlags {
     pub(super) fn options(&self, problems: &mut Problems<'_>) -> Options {
         let mut options = Options::default();
         options.node_load_balancer = self.node_load_balancer;
-        match &self.acme_email {
-            Some(email) => {
-                let added = build::add_acme(
-                    &mut options,
-                    (email, &self.acme_server),
-                    self.acme_ca_file.as_deref(),
-                );
-                added.unwrap_or_else(|why| problems.add("acme-ca-file", why));
+
+        if let Some(email) = &self.acme_email {
+            let ca_file = self.acme_ca_file.as_deref();
+            if let Err(error) = build::add_acme(&mut options, email, &self.acme_server, ca_file) {
+                problems.add("acme-ca-file", error);
             }
-            None => {
-                for flag in ["acme-server", "acme-ca-file"]
-                    .into_iter()
-                    .filter(|flag| problems.given.has(flag))
-                    .collect::<Vec<_>>()
-                {
+        } else {
+            for flag in ["acme-server", "acme-ca-file"] {
+                if problems.given.has(flag) {
                     problems.add(flag, "has no effect without --acme-email");
                 }
             }
         }
+
         options
     }
 }
@@ -134,22 +134,25 @@ pub(super) fn check_api_address(
     cluster: &Cluster,
     problems: &mut Problems<'_>,
 ) {
-    let mut ranges = cluster
+    let cluster_range = cluster
         .cluster_cidr
         .iter()
-        .chain(cluster.service_cluster_ip_range.iter());
+        .chain(cluster.service_cluster_ip_range.iter())
+        .find(|range| range.contains(&address));
     // `::` includes IPv4.
     let is_served = listen
         .iter()
         .any(|bound| bound.is_unspecified() && (bound.is_ipv6() || address.is_ipv4()));
+
     let why = if address.is_unspecified() || address.is_loopback() || address.is_multicast() {
         format!("{address} is not a host address: use a free one in the servers' network")
-    } else if let Some(range) = ranges.find(|range| range.contains(&address)) {
+    } else if let Some(range) = cluster_range {
         format!("{address} is in the cluster's range {range}: use a free address in the servers' network")
     } else if !is_served && !listen.is_empty() {
         format!("the API server would not listen on {address}: remove --bind-address, or add :: to it")
     } else {
         return;
     };
+
     problems.add("api-address", why);
 }

@@ -47,25 +47,31 @@ impl InspectFlags {
     pub(super) fn require_cluster(&self) -> anyhow::Result<()> {
         let dir = Path::new(DEFAULT_DATA_DIR);
         let is_member = self.kubeconfig(dir).exists() || dir.join("cache").exists();
-        let is_refused = || {
-            let connected = TcpStream::connect_timeout(&self.metrics_bind_address, TIMEOUT);
-            connected.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
-        };
-        if is_member || !is_refused() {
+        if is_member {
             return Ok(());
         }
-        anyhow::bail!(super::build::no_cluster_message())
+
+        match TcpStream::connect_timeout(&self.metrics_bind_address, TIMEOUT) {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                anyhow::bail!(super::build::no_cluster_message())
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn kubeconfig(&self, data_dir: &Path) -> PathBuf {
-        let given = self.kubeconfig.clone();
-        given.unwrap_or_else(|| {
-            let own = default_kubeconfig(data_dir);
-            let of_kubectl = std::env::home_dir().map(|home| home.join(".kube/config"));
-            of_kubectl
-                .filter(|path| !own.exists() && path.exists())
-                .unwrap_or(own)
-        })
+        if let Some(path) = &self.kubeconfig {
+            return path.clone();
+        }
+
+        let own = default_kubeconfig(data_dir);
+        if own.exists() {
+            return own;
+        }
+        std::env::home_dir()
+            .map(|home| home.join(".kube/config"))
+            .filter(|path| path.exists())
+            .unwrap_or(own)
     }
 
     /// Returns the facts that the local proxy reports, if one is running.
@@ -80,14 +86,12 @@ impl InspectFlags {
             .as_ref()
             .map_or(Path::new(DEFAULT_DATA_DIR), |facts| &facts.data_dir);
         let kubeconfig = self.kubeconfig(data_dir);
-        let agents = Agents::new(connect::client(&kubeconfig).await?);
-        Ok(match local {
-            Some(facts) => (
-                agents.with_local(&facts.node, self.metrics_bind_address),
-                kubeconfig,
-            ),
-            None => (agents, kubeconfig),
-        })
+
+        let mut agents = Agents::new(connect::client(&kubeconfig).await?);
+        if let Some(facts) = local {
+            agents = agents.with_local(&facts.node, self.metrics_bind_address);
+        }
+        Ok((agents, kubeconfig))
     }
 }
 
@@ -137,13 +141,16 @@ impl LocalAgent {
             }
             Err(error) => format!("no answer from {address}: {error}"),
         };
+
         let mut cluster = fallback.cluster.clone();
         if let Some(facts) = svcnet_join::joined(&fallback.data_dir) {
             cluster.adopt(fallback.given, &facts)?;
         }
+
         let mut problems = Problems::new(fallback.given);
         cluster.check(&mut problems);
         problems.check()?;
+
         let proxy = proxy_config(&cluster);
         Ok(Self {
             here: LocalNode {
@@ -162,12 +169,13 @@ impl LocalAgent {
 /// Returns the proxy configuration that an agent would use. Cluster DNS addresses assigned to this host are
 /// served locally.
 fn proxy_config(cluster: &Cluster) -> svcnet_proxy::Config {
-    let addresses = Rtnl::open().and_then(|mut rtnl| rtnl.addresses(None));
-    let own: Vec<IpAddr> = addresses
+    let own: Vec<IpAddr> = Rtnl::open()
+        .and_then(|mut rtnl| rtnl.addresses(None))
         .unwrap_or_default()
         .into_iter()
         .map(|address| address.net.addr())
         .collect();
+
     let mut own_dns = cluster.dns();
     own_dns.retain(|ip| own.contains(ip));
     svcnet_proxy::Config {

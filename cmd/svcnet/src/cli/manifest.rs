@@ -2,14 +2,12 @@
 
 use std::io::Write as _;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use svcnet_api::types::CidrList;
-use svcnet_manifest::{
-    Cluster, Distribution, ImageRef, Problem, Request, Roles, ServerUrl, Settings, render,
-};
+use svcnet_manifest::{Cluster, Distribution, ImageRef, Request, Roles, ServerUrl, Settings, render};
 use svcnet_runtime::connect;
 
 use super::block_on;
@@ -73,15 +71,11 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
-    let cluster = args.kubeconfig.as_ref().map(|path| {
-        block_on(async {
-            let client = connect::client(path).await?;
-            let read = tokio::time::timeout(TIMEOUT, Cluster::read(&client)).await;
-            let read = read.context("the API server did not respond in time")?;
-            read.with_context(|| format!("read the cluster's settings ({})", path.display()))
-        })
-    });
-    let cluster = cluster.transpose()?;
+    let cluster = match &args.kubeconfig {
+        Some(path) => Some(block_on(read_cluster(path))?),
+        None => None,
+    };
+
     let request = Request {
         roles: args.roles.clone().unwrap_or_default(),
         distribution: args.distribution,
@@ -93,16 +87,28 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
         domain: args.cluster_domain.clone(),
     };
     let settings = Settings::new(request, cluster.as_ref()).map_err(|problems| {
-        let named = |problem: &Problem| format!("{}: {}", given.name(problem.flag), problem.why);
-        ConfigError(problems.iter().map(named).collect())
+        let lines = problems
+            .iter()
+            .map(|problem| format!("{}: {}", given.name(problem.flag), problem.why))
+            .collect();
+        ConfigError(lines)
     })?;
-    std::io::stdout().write_all(
-        render(&settings)
-            .context("cannot write the manifest as YAML")?
-            .as_bytes(),
-    )?;
-    for advice in cluster.iter().flat_map(|cluster| settings.advice(cluster)) {
-        eprintln!("{advice}");
+
+    let manifest = render(&settings).context("cannot write the manifest as YAML")?;
+    std::io::stdout().write_all(manifest.as_bytes())?;
+
+    if let Some(cluster) = &cluster {
+        for advice in settings.advice(cluster) {
+            eprintln!("{advice}");
+        }
     }
     Ok(())
+}
+
+async fn read_cluster(kubeconfig: &Path) -> anyhow::Result<Cluster> {
+    let client = connect::client(kubeconfig).await?;
+    tokio::time::timeout(TIMEOUT, Cluster::read(&client))
+        .await
+        .context("the API server did not respond in time")?
+        .with_context(|| format!("read the cluster's settings ({})", kubeconfig.display()))
 }

@@ -149,6 +149,7 @@ impl Command {
         if self.exits_on_broken_pipe() {
             svcnet_netlink::signal::end_on_broken_pipe();
         }
+
         match self {
             Self::Server(args) => server::run(&args, given),
             Self::Agent(args) => agent::run(&args, given),

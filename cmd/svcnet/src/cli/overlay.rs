@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
+use anyhow::{anyhow, bail};
 use clap::Args;
 use svcnet_api::types::{NodeIps, Vni};
 use svcnet_api::wellknown::{VXLAN_PORT, VXLAN_VNI, WIREGUARD_PORT};
@@ -61,19 +62,21 @@ pub(crate) struct NetworkFlags {
     pub(super) mtu: Option<u32>,
 }
 
-fn vni(text: &str) -> Result<u32, String> {
-    let number = text.parse().map_err(|error| format!("{text:?}: {error}"))?;
-    Vni::new(number).map(Vni::get).map_err(|error| error.to_string())
+fn vni(text: &str) -> anyhow::Result<u32> {
+    let number = text.parse().map_err(|error| anyhow!("{text:?}: {error}"))?;
+    Ok(Vni::new(number)?.get())
 }
 
-fn endpoint(text: &str) -> Result<(IpAddr, Option<u16>), String> {
-    let with_port = text
-        .parse::<SocketAddr>()
-        .ok()
-        .filter(|endpoint| endpoint.port() > 0);
-    let with_port = with_port.map(|endpoint| (endpoint.ip(), Some(endpoint.port())));
-    let endpoint = with_port.or_else(|| Some((text.parse().ok()?, None)));
-    endpoint.ok_or_else(|| format!("{text:?} is not an ADDRESS or ADDRESS:PORT, as in 203.0.113.7:51820"))
+fn endpoint(text: &str) -> anyhow::Result<(IpAddr, Option<u16>)> {
+    if let Ok(endpoint) = text.parse::<SocketAddr>()
+        && endpoint.port() > 0
+    {
+        return Ok((endpoint.ip(), Some(endpoint.port())));
+    }
+    if let Ok(address) = text.parse() {
+        return Ok((address, None));
+    }
+    bail!("{text:?} is not an ADDRESS or ADDRESS:PORT, as in 203.0.113.7:51820")
 }
 
 impl NetworkFlags {
@@ -126,10 +129,12 @@ pub(super) fn start(
         mtu: network.mtu,
         verify_every: VERIFY_EVERY,
     };
+
     let mut overlay = Overlay::new(config, ctx)?.with_wireguard(wireguard);
     if cluster.range_known {
         overlay = overlay.with_known_range();
     }
+
     process.spawn("overlay", overlay.run());
     Ok(())
 }

@@ -117,8 +117,9 @@ pub(crate) struct RespondArgs {
 
 impl ApiArgs {
     fn kubeconfig(&self) -> PathBuf {
-        let default = || default_kubeconfig(Path::new(DEFAULT_DATA_DIR));
-        self.kubeconfig.clone().unwrap_or_else(default)
+        self.kubeconfig
+            .clone()
+            .unwrap_or_else(|| default_kubeconfig(Path::new(DEFAULT_DATA_DIR)))
     }
 }
 
@@ -132,6 +133,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<()> {
         .enable_all()
         .build()
         .context("start the runtime")?;
+
     let result = runtime.block_on(async {
         match command {
             Command::Run(args) => run_pod(args).await,
@@ -140,25 +142,29 @@ pub(crate) fn run(command: Command) -> anyhow::Result<()> {
                 let client = connect::client(&args.api.kubeconfig()).await.ok();
                 Ok(pod::remove(&args.name, &netns, &args.api.run_dir, client.as_ref()).await?)
             }
-            Command::Respond(args) => {
-                let responder = Responder {
-                    name: args.name,
-                    greeting: args.greeting,
-                    ports: args.container_port,
-                };
-                // PID 1 of a container only receives the signals that it handles.
-                let mut terminate = signal(SignalKind::terminate())?;
-                let mut interrupt = signal(SignalKind::interrupt())?;
-                tokio::select! {
-                    ended = responder.run() => Ok(ended?),
-                    _ = terminate.recv() => Ok(()),
-                    _ = interrupt.recv() => Ok(()),
-                }
-            }
+            Command::Respond(args) => respond(args).await,
         }
     });
+
     runtime.shutdown_background();
     result
+}
+
+async fn respond(args: RespondArgs) -> anyhow::Result<()> {
+    let responder = Responder {
+        name: args.name,
+        greeting: args.greeting,
+        ports: args.container_port,
+    };
+
+    // PID 1 of a container only receives the signals that it handles.
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    tokio::select! {
+        result = responder.run() => Ok(result?),
+        _ = terminate.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+    }
 }
 
 async fn run_pod(args: RunArgs) -> anyhow::Result<()> {
@@ -169,6 +175,7 @@ async fn run_pod(args: RunArgs) -> anyhow::Result<()> {
         "{:?} is not a valid pod name: {problems}",
         args.name
     );
+
     let pod = PodSpec {
         netns: netns_of(args.netns, &args.pod.namespace, &args.name),
         name: args.name,
@@ -180,6 +187,7 @@ async fn run_pod(args: RunArgs) -> anyhow::Result<()> {
         host_ips: args.node_ip,
         run_dir: args.api.run_dir.clone(),
     };
+
     let client = connect::client(&args.api.kubeconfig()).await?;
     let shutdown = CancellationToken::new();
     stop_on_signals(shutdown.clone())?;
@@ -190,6 +198,7 @@ fn stop_on_signals(shutdown: CancellationToken) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
+
     svcnet_runtime::task::spawn(async move {
         // Further signals are ignored, so that the pod is removed completely.
         loop {

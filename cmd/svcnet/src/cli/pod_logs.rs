@@ -11,7 +11,9 @@ use svcnet_runtime::Context;
 use crate::process::Process;
 
 pub(super) fn serve_ingress(process: &Process, ctx: &Context, recent: RecentLines) {
-    let (own, stopping) = (svcnet_ingress::pod_name(&ctx.node_name), process.stopping.clone());
+    let own = svcnet_ingress::pod_name(&ctx.node_name);
+    let stopping = process.stopping.clone();
+
     process.routes.add_stream(INGRESS, move |request: LogRequest| {
         let is_own = request.namespace == svcnet_ingress::NAMESPACE && request.pod == own;
         ensure!(is_own, "pod {} is not the ingress of its node", request.pod);

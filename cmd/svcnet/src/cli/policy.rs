@@ -60,11 +60,13 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let text = audit.filename.as_deref().map(input::read_manifest).transpose()?;
     audit.from.require_cluster()?;
     let kubeconfig = audit.from.kubeconfig(Path::new(DEFAULT_DATA_DIR));
+
     let (mut objects, routes) = block_on(async {
         let client = connect::client(&kubeconfig).await?;
         let objects = ask(&kubeconfig, policy_objects(&client)).await?;
         Ok((objects, ask(&kubeconfig, RouteAudit::read(&client)).await))
     })?;
+
     for policy in &objects.invalid {
         eprintln!("svcnet: ignoring the invalid NetworkPolicy {policy}");
     }
@@ -73,8 +75,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         Some((path, text)) => {
             let shown = input::name(path);
             let manifests = read(&shown, &text, &audit.namespace)?;
-            let nodes = routes.iter().flat_map(|routes| &routes.cluster().nodes);
-            let networks: Vec<_> = nodes.flat_map(node::pod_cidrs).collect();
+            let networks: Vec<_> = routes
+                .iter()
+                .flat_map(|routes| &routes.cluster().nodes)
+                .flat_map(node::pod_cidrs)
+                .collect();
             let mut planned = planned_pods::Target {
                 view: &mut objects.view,
                 ports: &mut objects.ports,
@@ -104,6 +109,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     };
     let pairs = audit::pairs(&before, &after, &objects.ports);
     print(&format!("{tense} between pods"), &pairs);
+
     let open = audit::flows(&after, tracked_connections()?);
     print("open connections of this host that would be cut", &open);
 
@@ -117,6 +123,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         Ok(Some(why)) if closed.is_empty() => println!("{title}: not checked: {why}"),
         Ok(_) => print(&title, &closed),
     }
+
     Ok(exit_code(
         pairs.is_empty() && open.is_empty() && closed.is_empty(),
     ))
@@ -127,6 +134,7 @@ fn print(title: &str, findings: &[impl Display]) {
         println!("{title}: none");
         return;
     }
+
     println!("{title}:");
     for finding in findings {
         println!("  {finding}");
@@ -135,16 +143,22 @@ fn print(title: &str, findings: &[impl Display]) {
 
 fn read(shown: &str, text: &str, namespace: &str) -> anyhow::Result<Manifests> {
     let manifests = manifests::read(text, namespace).with_context(|| shown.to_string())?;
+
     if !manifests.skipped.is_empty() {
-        let kinds = manifests.skipped.iter();
-        let kinds: Vec<String> = kinds.map(|(kind, count)| format!("{count} {kind}")).collect();
+        let kinds: Vec<String> = manifests
+            .skipped
+            .iter()
+            .map(|(kind, count)| format!("{count} {kind}"))
+            .collect();
         eprintln!(
             "svcnet: skipped everything except NetworkPolicies and Namespaces: {}",
             kinds.join(", ")
         );
     }
+
     if manifests.policies.is_empty() {
         eprintln!("svcnet: {shown} contains no NetworkPolicy");
     }
+
     Ok(manifests)
 }

@@ -56,6 +56,7 @@ enum Command {
 
 pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let data_dir = args.data_dir(given);
+
     if let Some(Command::Release { ports }) = &args.command {
         for port in ports {
             if admin::release(&data_dir, &args.run_dir, *port)? {
@@ -72,6 +73,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
         println!("{}", serde_json::to_string_pretty(&rows)?);
         return Ok(());
     }
+
     let mut table = vec![["PORT", "ADDRESS", "STATE", "USER", "DETAIL"].map(str::to_string)];
     for row in rows {
         let state = row.state.name().to_string();
@@ -81,7 +83,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Says why there was nothing to release.
+/// Explains why there was nothing to release.
 fn not_reserved(port: Port, rows: &[admin::Row]) -> String {
     let mut holders = Vec::new();
     for row in rows {
@@ -122,6 +124,7 @@ pub(super) fn start_arbiter(
     for (name, address) in &process.listeners {
         config.listeners.push(listener(name, *address));
     }
+
     config.cluster_dns = cluster.dns();
     Arbiter::start(config, ctx)
 }

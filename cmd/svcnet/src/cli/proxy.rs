@@ -53,7 +53,7 @@ pub(crate) struct ProxyFlags {
     external_ip_range: List<IpNet>,
 }
 
-fn optional_address(text: &str) -> Result<Option<SocketAddr>, String> {
+fn optional_address(text: &str) -> anyhow::Result<Option<SocketAddr>> {
     match text.trim() {
         "" => Ok(None),
         text => address_and_port(text).map(Some),
@@ -98,6 +98,7 @@ pub(super) fn start(
     if let Some(evaluator) = policy {
         proxy = proxy.with_policy(Arc::new(evaluator));
     }
+
     let inspector = proxy.inspector();
     process.spawn("proxy", proxy.run());
     inspector
@@ -137,16 +138,21 @@ pub(crate) fn run(args: &ProxyArgs, given: &GivenSettings) -> anyhow::Result<Exi
         clean_up(&Sysctls::new(&dirs.run_dir))?;
         return Ok(ExitCode::SUCCESS);
     }
+
     if let Some(inspect) = &args.inspect {
         return inspect.run();
     }
+
     let mut problems = Problems::new(given);
     args.cluster.check(&mut problems);
     args.single_role
         .run("proxy", OPS_PORT, problems, |process, ctx| {
             let mut config = svcnet_ports::Config::new(Role::ProxyProcess, &[Role::Services]);
-            config.listeners.extend(args.proxy.listener());
+            if let Some(listener) = args.proxy.listener() {
+                config.listeners.push(listener);
+            }
             let arbiter = ports::start_arbiter(process, ctx, &args.cluster, config);
+
             let node_ports = LoadBalancerPorts::new(ctx, false).without_load_balancers();
             process.spawn("node-ports", node_ports.with_arbiter(arbiter.clone()).run());
 
@@ -175,6 +181,7 @@ fn clean_up(sysctls: &Sysctls) -> anyhow::Result<()> {
     for mode in &cleared {
         println!("removed the objects of {mode} mode");
     }
+
     if cleared.is_empty() {
         println!("no traces of the proxy remain on this host");
     }

@@ -95,10 +95,12 @@ impl ProxyTarget {
         question: &impl Serialize,
     ) -> anyhow::Result<Option<T>> {
         self.from.require_cluster()?;
+
         if let Some(node) = &self.node {
             let (agents, _) = self.from.agents().await?;
             return Ok(Some(agents.post(node, path, question).await?));
         }
+
         if let Some(facts) = self.from.local_proxy() {
             let answer = match ask_local(&facts.node, self.from.metrics_bind_address, path, question).await {
                 Err(AskError::NotRoot) => {
@@ -109,6 +111,7 @@ impl ProxyTarget {
             };
             return Ok(Some(answer?));
         }
+
         // The agent of this host may have another port, as in a Pod.
         let Ok((agents, kubeconfig)) = self.from.agents().await else {
             return Ok(None);
@@ -124,6 +127,7 @@ impl ProxyTarget {
                 first.unwrap_or("NAME")
             );
         };
+
         match agents.post(node, path, question).await {
             Err(AskError::NoAgent { .. } | AskError::Silent { .. }) => Ok(None),
             answer => Ok(Some(answer?)),
@@ -168,39 +172,56 @@ async fn ruleset(args: &RulesetArgs) -> anyhow::Result<ExitCode> {
              --node for another node",
         )?,
     };
+
     write!(terminal::stdout(), "{rules}")?;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn services(args: &ServicesArgs) -> anyhow::Result<ExitCode> {
-    let service = args.name.as_ref().map(|name| match name.contains('/') {
-        true => name.clone(),
-        false => format!("default/{name}"),
+    let service = args.name.as_ref().map(|name| {
+        if name.contains('/') {
+            name.clone()
+        } else {
+            format!("default/{name}")
+        }
     });
     let question = ServicesQuestion { service };
+
     let mut answer: answers::Services = match args.of.query(answers::SERVICES, &question).await? {
         Some(answer) => answer,
         None if args.output == Output::Json => bail!(args.of.no_agent()),
         None => return args.of.show_kernel().map(|()| ExitCode::SUCCESS),
     };
-    let (shown, node) = (&mut answer.services, &answer.node);
-    if let Some(service) = question.service.as_ref().filter(|_| shown.is_empty()) {
-        let why = why_not_shown(&args.of, service).await;
-        bail!(
-            why.unwrap_or_else(|_| format!("the proxy of {node} has no frontend of the Service {service}"))
-        );
+
+    let shown = &mut answer.services;
+    let node = &answer.node;
+    if let Some(service) = &question.service
+        && shown.is_empty()
+    {
+        match why_not_shown(&args.of, service).await {
+            Ok(why) => bail!(why),
+            Err(_) => bail!("the proxy of {node} has no frontend of the Service {service}"),
+        }
     }
+
     // Manually written EndpointSlices may not reference pods. Failing to look up their names is not an error.
-    let mut endpoints = shown.iter().flat_map(|service| &service.endpoints);
-    if endpoints.any(|endpoint| endpoint.pod.is_none()) {
+    let lacks_pod_names = shown
+        .iter()
+        .flat_map(|service| &service.endpoints)
+        .any(|endpoint| endpoint.pod.is_none());
+    if lacks_pod_names {
         inspect::name_pods(shown, &pods(&args.of).await.unwrap_or_default());
     }
+
     let mut out = terminal::stdout();
     match args.output {
         Output::Json => writeln!(out, "{}", serde_json::to_string_pretty(&shown)?)?,
         Output::Text => {
             for (index, service) in shown.iter().enumerate() {
-                write!(out, "{}{service}", if index == 0 { "" } else { "\n" })?;
+                if index > 0 {
+                    writeln!(out)?;
+                }
+                write!(out, "{service}")?;
             }
             if args.name.is_none() {
                 let frontends = count(answer.frontends, "frontend");
@@ -208,6 +229,7 @@ async fn services(args: &ServicesArgs) -> anyhow::Result<ExitCode> {
             }
         }
     }
+
     for warning in &answer.warnings {
         eprintln!("svcnet: {warning}");
     }
@@ -215,15 +237,15 @@ async fn services(args: &ServicesArgs) -> anyhow::Result<ExitCode> {
         let operations = count(operations, "operation");
         eprintln!("svcnet: the kernel differs by {operations}: svcnet proxy diff --node {node}");
     }
+
     Ok(ExitCode::SUCCESS)
 }
 
 async fn pods(of: &ProxyTarget) -> anyhow::Result<Vec<Pod>> {
     let (client, kubeconfig) = of.client().await?;
     let api = Api::<Pod>::all(client);
-    Ok(ask(&kubeconfig, api.list_leniently(&ListParams::default()))
-        .await?
-        .items)
+    let pods = ask(&kubeconfig, api.list_leniently(&ListParams::default())).await?;
+    Ok(pods.items)
 }
 
 /// Why a Service has no frontends to show.
@@ -233,6 +255,7 @@ async fn why_not_shown(of: &ProxyTarget, key: &str) -> anyhow::Result<String> {
     // Under another Kubernetes, the agent may list Services but not get them.
     let named = ListParams::default().fields(&format!("metadata.namespace={namespace},metadata.name={name}"));
     let found = ask(&kubeconfig, Api::<Service>::all(client).list_leniently(&named)).await?;
+
     Ok(match found.items.first().map(svcnet_proxy::view::Service::new) {
         None => format!("Service {key} not found; for another namespace write NAMESPACE/NAME"),
         Some(Err(skipped)) => format!("the proxy ignores the Service {key}: {skipped}"),
@@ -244,6 +267,7 @@ async fn diff(of: &ProxyTarget) -> anyhow::Result<ExitCode> {
     let Some(diff) = of.query::<answers::Diff>(answers::DIFF, &NoParameters {}).await? else {
         return of.show_kernel().map(|()| ExitCode::FAILURE);
     };
+
     let mut out = terminal::stdout();
     let total = count(diff.frontends, "frontend");
     if diff.missing_operations > 0 {

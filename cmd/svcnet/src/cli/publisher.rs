@@ -16,10 +16,11 @@ use super::build;
 /// `agent` has the settings of the server's own agent, if the command has those.
 pub(super) fn attach(server: ApiServer, data_dir: &Path, agent: Option<&AgentFlags>) -> ApiServer {
     let kubelet = Files::below(data_dir);
-    let has_kubelet = move || kubelet.configuration().is_some();
     let flags = agent.map(shared_flags).unwrap_or_default();
 
-    let publisher = Arc::new(Publisher::new(data_dir, !build::IS_FULL, flags, has_kubelet));
+    let publisher = Arc::new(Publisher::new(data_dir, !build::IS_FULL, flags, move || {
+        kubelet.configuration().is_some()
+    }));
     server.with_installer(move |request| publisher.clone().respond(request).boxed())
 }
 

@@ -12,7 +12,7 @@ use svcnet_node::{NodeName, ServerLabel, host_address};
 use svcnet_overlay::Mode;
 use svcnet_runtime::{Context, Health, node_of, output};
 
-use super::agent::{self, Agent, AgentFlags};
+use super::agent::{self, Agent, AgentFlags, AgentRole};
 use super::apiserver::{self, ApiFlags, ApiServerOptions};
 use super::datastore::Datastore;
 use super::lan::{self, ControllerFlags};
@@ -74,9 +74,11 @@ impl Args {
         let datastore = self.api.check(self.process.dirs.has_run_server(), problems);
         self.cluster.check(problems);
         let options = self.features.options(problems);
+
         if let Some(address) = self.api_address {
             lan::check_api_address(address, &self.api.bind_address, &self.cluster, problems);
         }
+
         (name, datastore, options)
     }
 
@@ -85,7 +87,11 @@ impl Args {
         let former = node_of(&KubeconfigFlags::own(&self.process.dirs));
         let is_needed = given.has("node-name") || former.is_none();
         NodeName {
-            given: is_needed.then(|| self.node.name.name(problems)),
+            given: if is_needed {
+                Some(self.node.name.name(problems))
+            } else {
+                None
+            },
             host: host_name(),
             former,
         }
@@ -103,11 +109,12 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let (name, datastore, options) = args.validate(&mut problems);
     let ignored = args.agent.check_build(true, &mut problems);
     problems.check()?;
+
     let restart = args.restart.config(&args.process.dirs);
     process::run(&args.process.logging, restart, async |process| {
         build::warn(ignored);
         process.serve_ops(args.ops.address(agent::OPS_PORT)).await?;
-        start(process, args, given, name, (datastore, options)).await
+        start(process, args, given, name, datastore, options).await
     })
     .inspect_err(|_| svcnet_cleanup::free_gateways())
 }
@@ -117,18 +124,21 @@ async fn start(
     args: &Args,
     given: &GivenSettings,
     name: NodeName,
-    (datastore, features): (Datastore, Options),
+    datastore: Datastore,
+    features: Options,
 ) -> anyhow::Result<()> {
     let dirs = &args.process.dirs;
     let name = name.choose(has_pods);
     let underlay = args.agent.network.underlay(args.node.node_ip);
     let ips = host_address::node_ips(&process.start, args.node.node_ip, &underlay).await;
+
     let node_start = NodeStart {
         server: None,
-        has_overlay: !args.disable_agent && args.agent.runs("overlay"),
+        has_overlay: !args.disable_agent && args.agent.runs(AgentRole::Overlay),
         has_run: dirs.cache().exists(),
     };
     args.cluster.check_on_host(given, node_start)?;
+
     let address = args.cluster.api_address(given, ips, dirs.has_run_server())?;
     let options = ApiServerOptions {
         api: &args.api,
@@ -140,28 +150,38 @@ async fn start(
         data_dir: dirs.data_dir.clone(),
         default_certificate: args.agent.serving.default_ssl_certificate.clone(),
     };
+
     let (server, allocator) = apiserver::start(process, options).await?;
-    let server = server.with_disabled(args.agent.disabled());
+    let server = server.with_disabled(&args.agent.disabled());
     let server = super::publisher::attach(server, &dirs.data_dir, Some(&args.agent));
+
     let controller_config = server.controller_kubeconfig().to_path_buf();
     let controller_client = server.controller_client();
     let agent_config = server.agent_kubeconfig().to_path_buf();
     let admin_config = server.admin_kubeconfig().to_path_buf();
     let snapshots = Box::new(server.snapshots());
-    let detected = args.node.node_ip.is_none().then(|| underlay.clone());
+    let detected = match args.node.node_ip {
+        Some(_) => None,
+        None => Some(underlay.clone()),
+    };
     let virtual_address = server.virtual_address()?;
     apiserver::serve(process, server, detected)?;
+
     // Controllers and agent have credentials of their own. The controllers need no journal: the server is in
     // this process.
     let ctx = process.context_with(controller_client, &name, dirs);
     start_controllers(process, args, &ctx, allocator, features)?;
     args.snapshots.start(process, &ctx, snapshots);
     process.spawn("manifests", AutoDeploy::new(admin_config.clone(), &ctx).run());
-    if let Some((address, server)) = args.api_address.zip(virtual_address) {
+
+    if let Some(address) = args.api_address
+        && let Some(server) = virtual_address
+    {
         // Its health checks must pass through the listener, as the requests of other clients do.
         let ctx = process.context(&controller_config, &name, dirs, None).await?;
         api_address::start(process, address, server, &ctx);
     }
+
     if !args.disable_agent {
         let mut cluster = args.cluster.clone();
         cluster.range_known = true;
@@ -175,6 +195,7 @@ async fn start(
             kubeconfig: &agent_config,
             follows: None,
         };
+
         let ctx = process
             .context(&agent_config, &name, dirs, Some(args.restart.cache(dirs)))
             .await?;
@@ -184,6 +205,7 @@ async fn start(
         agent.wait_for_other_host(process, &ctx).await;
         agent.start(process, &ctx)?;
     }
+
     greet_when_ready(process, args, address, admin_config);
     Ok(())
 }
@@ -205,19 +227,26 @@ fn start_controllers(
     allocator: ServiceAllocator,
     features: Options,
 ) -> anyhow::Result<()> {
+    let load_balancer_class = if args.agent.runs(AgentRole::LoadBalancer) {
+        None
+    } else {
+        Some(NO_LOAD_BALANCER.to_string())
+    };
     let config = svcnet_controller::Config {
         cluster_cidr: args.cluster.cluster_cidr.clone(),
         allocator: Some(allocator),
         selection: Selection::All,
-        load_balancer_class: (!args.agent.runs("loadbalancer")).then(|| NO_LOAD_BALANCER.to_string()),
+        load_balancer_class,
     };
     controller::start(process, ctx, config, features, &args.features)?;
-    if args.agent.runs("ingress") {
+
+    if args.agent.runs(AgentRole::Ingress) {
         build::publish_ingress_status(process, ctx, &args.agent.serving);
     }
     if !args.disable_agent {
         process.spawn("server-label", ServerLabel::new(ctx).run());
     }
+
     ctx.informers.start();
     Ok(())
 }

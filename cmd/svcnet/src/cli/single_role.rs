@@ -38,6 +38,7 @@ impl SingleRole {
     ) -> anyhow::Result<()> {
         let name = self.node.name.name(&mut problems);
         problems.check()?;
+
         let dirs = &self.process.dirs;
         process::run(
             &self.process.logging,

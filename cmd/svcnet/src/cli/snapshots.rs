@@ -28,11 +28,18 @@ fn retention(text: &str) -> Result<NonZeroUsize, &'static str> {
 
 impl SnapshotFlags {
     pub(super) fn start(&self, process: &mut Process, ctx: &Context, source: svcnet_backup::Source) {
-        let default = || ctx.data_dir.join("snapshots");
-        let directory = self.snapshot_dir.clone().unwrap_or_else(default);
-        let schedule = &self.snapshot_schedule;
-        if let Some(role) = ScheduledSnapshots::new(schedule, directory, self.snapshot_retention, source, ctx)
-        {
+        let directory = self
+            .snapshot_dir
+            .clone()
+            .unwrap_or_else(|| ctx.data_dir.join("snapshots"));
+        let role = ScheduledSnapshots::new(
+            &self.snapshot_schedule,
+            directory,
+            self.snapshot_retention,
+            source,
+            ctx,
+        );
+        if let Some(role) = role {
             process.spawn("snapshots", role.run());
         }
     }

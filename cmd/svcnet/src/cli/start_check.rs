@@ -127,6 +127,7 @@ fn metrics_port(matches: &ArgMatches, problems: &mut Problems<'_>) {
         || addresses
             .iter()
             .any(|address| address.is_unspecified() || *address == metrics.ip());
+
     if shares_address && metrics.port() != 0 && value(matches, "secure-port") == Some(&metrics.port()) {
         let other = problems.given.name("metrics-bind-address");
         problems.add(

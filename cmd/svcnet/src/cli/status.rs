@@ -44,6 +44,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     if is_early {
         _ = write!(out, "{host}");
     }
+
     let cluster = ClusterStatus::read_beside(&host, args.node.as_deref(), |data_dir| {
         args.from.kubeconfig(data_dir)
     });
@@ -54,6 +55,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         (Output::Text, Some(_)) => write!(out, "{cluster}"),
         (Output::Text, None) => write!(out, "{}", cluster.to_string().trim_start()),
     };
+
     Ok(exit_code(
         shown.is_none_or(HostStatus::is_healthy) && cluster.is_healthy(),
     ))

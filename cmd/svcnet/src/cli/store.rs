@@ -136,15 +136,16 @@ async fn snapshot(args: &SnapshotArgs) -> anyhow::Result<()> {
     if args.file.exists() {
         bail!("{} already exists", args.file.display());
     }
+
     if let Some(data_dir) = &args.data_dir {
-        let pieces = match snapshot_store(data_dir) {
+        let chunks = match snapshot_store(data_dir) {
             Err(OpenError::Locked { .. }) => bail!(
                 "a server is using {}: omit --data-dir to query it",
                 data_dir.display()
             ),
-            pieces => pieces?,
+            chunks => chunks?,
         };
-        let bytes = pieces.concat();
+        let bytes = chunks.concat();
         save(&args.file, &bytes)?;
         println!("{} bytes in {}", bytes.len(), args.file.display());
         return Ok(());
@@ -154,30 +155,35 @@ async fn snapshot(args: &SnapshotArgs) -> anyhow::Result<()> {
     let request = http::Request::get(format!("{PATH}/snapshot")).body(Body::empty())?;
     let response = client.send(request).await.context("query the API server")?;
     let (head, mut body) = response.into_parts();
+
     if !head.status.is_success() {
         let text = body.collect().await?.to_bytes();
         bail!("the server refused: {}", String::from_utf8_lossy(&text).trim());
     }
+
     // Rename the file when it is complete, so that a partial snapshot never has the final name.
     let part = svcnet_files::draft(&args.file);
-    let written = write(&mut body, &part).await;
-    let written = written.and_then(|bytes| Ok(svcnet_files::rename(&part, &args.file).map(|()| bytes)?));
+    let written = write(&mut body, &part).await.and_then(|bytes| {
+        svcnet_files::rename(&part, &args.file)?;
+        Ok(bytes)
+    });
     if written.is_err() {
         _ = fs::remove_file(&part);
     }
+
     let bytes = written.with_context(|| format!("write {}", args.file.display()))?;
     println!("{bytes} bytes in {}", args.file.display());
     Ok(())
 }
 
 async fn write(body: &mut Body, path: &Path) -> anyhow::Result<u64> {
-    let mut options = OpenOptions::new();
-    let mut file = options
+    let mut file = OpenOptions::new()
         .write(true)
         .create(true)
         .truncate(true)
         .mode(0o600)
         .open(path)?;
+
     let mut bytes = 0;
     while let Some(frame) = body.frame().await {
         if let Ok(data) = frame?.into_data() {
@@ -185,6 +191,7 @@ async fn write(body: &mut Body, path: &Path) -> anyhow::Result<u64> {
             bytes += data.len() as u64;
         }
     }
+
     file.sync_all()?;
     drop(file);
     // A broken connection looks like the end of the response; only the checksum reveals it.
@@ -197,7 +204,9 @@ async fn write(body: &mut Body, path: &Path) -> anyhow::Result<u64> {
 
 fn save(path: &Path, snapshot: &[u8]) -> anyhow::Result<()> {
     let written = svcnet_files::replace(path, snapshot, svcnet_files::PRIVATE);
-    let written = written.inspect_err(|_| _ = fs::remove_file(svcnet_files::draft(path)));
+    if written.is_err() {
+        _ = fs::remove_file(svcnet_files::draft(path));
+    }
     written.with_context(|| format!("write {}", path.display()))
 }
 
@@ -206,6 +215,7 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let mut problems = Problems::new(&given);
     let etcd = args.etcd.check(&mut problems);
     problems.check()?;
+
     if let Some(etcd) = etcd {
         let done = restore_datastore(&args.file, &etcd, &args.data_dir, args.force).await?;
         if let Some(aside) = &done.aside {
@@ -218,16 +228,19 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         );
         return Ok(());
     }
+
     let done = restore_store(&args.file, &args.data_dir, args.force)?;
     if let Some(aside) = &done.aside {
         println!("the replaced store is now in {}", aside.display());
     }
+
     println!(
         "{} objects restored to {}; revisions continue after {}",
         done.contents.objects(),
         args.data_dir.join("store").display(),
         done.revision
     );
+
     if !args.data_dir.join("pki").exists() {
         println!(
             "{} contains no CA: before you start the server, copy pki and encryption.key from the backup. With a new CA, all \
@@ -243,6 +256,7 @@ fn salvage(args: &SalvageArgs) -> anyhow::Result<()> {
     if args.file.exists() {
         bail!("{file} already exists");
     }
+
     let salvaged = salvage_store(&args.data_dir)?;
     let objects = salvaged.contents.objects();
     if objects == 0 {
@@ -251,18 +265,18 @@ fn salvage(args: &SalvageArgs) -> anyhow::Result<()> {
             args.data_dir.join("store").display()
         );
     }
+
     save(&args.file, &salvaged.snapshot.concat())?;
 
     let mut out = terminal::stdout();
     if salvaged.findings.is_empty() {
         writeln!(out, "nothing was lost")?;
     } else {
-        let head = ["STATE", "COLLECTION", "OBJECT", "DETAIL"].map(str::to_string);
-        let rows: Vec<_> = std::iter::once(head)
-            .chain(salvaged.findings.iter().map(row))
-            .collect();
+        let mut rows = vec![["STATE", "COLLECTION", "OBJECT", "DETAIL"].map(str::to_string)];
+        rows.extend(salvaged.findings.iter().map(row));
         write!(out, "{}", table(&rows))?;
     }
+
     match salvaged.expected_and_found {
         None => writeln!(
             out,
@@ -273,6 +287,7 @@ fn salvage(args: &SalvageArgs) -> anyhow::Result<()> {
         }
         Some(_) => {}
     }
+
     writeln!(
         out,
         "{objects} objects saved to {file}; to use them: svcnet store restore {file} --force"
@@ -280,17 +295,21 @@ fn salvage(args: &SalvageArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Cluster-scoped objects have an empty namespace.
+fn object_name(path: &str) -> String {
+    path.trim_start_matches('/').to_string()
+}
+
 fn row(finding: &Finding) -> [String; 4] {
-    // Cluster-scoped objects have an empty namespace.
-    let name = |path: &str| path.trim_start_matches('/').to_string();
     let (state, object, detail) = match &finding.problem {
-        Problem::Unusable { path, why } => ("lost", name(path), why.clone()),
+        Problem::Unusable { path, why } => ("lost", object_name(path), why.clone()),
         Problem::Incomplete { from, to } => {
-            let range = match (from, to) {
-                (None, None) => "*".to_string(),
-                _ => [from, to]
-                    .map(|path| name(path.as_deref().unwrap_or_default()))
-                    .join(".."),
+            let range = if from.is_none() && to.is_none() {
+                "*".to_string()
+            } else {
+                let from = object_name(from.as_deref().unwrap_or_default());
+                let to = object_name(to.as_deref().unwrap_or_default());
+                format!("{from}..{to}")
             };
             (
                 "incomplete",
@@ -300,12 +319,12 @@ fn row(finding: &Finding) -> [String; 4] {
         }
         Problem::Unconfirmed { path, revision } => (
             "unconfirmed",
-            name(path),
+            object_name(path),
             format!("may have been changed or deleted after revision {revision}"),
         ),
         Problem::Corrected { path } => (
             "corrected",
-            name(path),
+            object_name(path),
             "a flipped bit in its page was corrected".to_string(),
         ),
     };
@@ -316,6 +335,7 @@ fn new_ca(args: &NewCaArgs) -> anyhow::Result<()> {
     if let Some(aside) = replace_lost_ca(&args.data_dir)? {
         println!("the remains of the previous CA are now in {}", aside.display());
     }
+
     println!(
         "created a new CA in {}. Start the server, then give each node a new token (svcnet token create --role join --node NAME)",
         args.data_dir.join("pki").display()
@@ -329,11 +349,11 @@ async fn check(args: &CheckArgs) -> anyhow::Result<()> {
             revision,
             collections,
         }) => {
-            let rows =
-                collections
-                    .into_iter()
-                    .map(|(name, objects, bytes)| Collection { name, objects, bytes });
-            print(&rows.collect::<Vec<_>>())?;
+            let collections: Vec<_> = collections
+                .into_iter()
+                .map(|(name, objects, bytes)| Collection { name, objects, bytes })
+                .collect();
+            print(&collections)?;
             println!(
                 "the store in {} is intact; revisions up to {revision}",
                 args.data_dir.join("store").display()
@@ -346,12 +366,16 @@ async fn check(args: &CheckArgs) -> anyhow::Result<()> {
         {
             let client = connect::client(&args.kubeconfig).await?;
             let request = http::Request::get(PATH).body(Vec::new())?;
-            let report: Result<Report, _> = client.request(request).await;
-            let report = report.with_context(|| format!("{here}; query the API server"))?;
+            let report: Report = client
+                .request(request)
+                .await
+                .with_context(|| format!("{here}; query the API server"))?;
             print(&report.collections)?;
+
             if let Some(why) = report.failure {
                 bail!("the server refuses writes: {why}");
             }
+
             println!(
                 "the server accepts writes; its datastore is {}, at revision {}",
                 report.datastore, report.revision
@@ -363,11 +387,11 @@ async fn check(args: &CheckArgs) -> anyhow::Result<()> {
 }
 
 fn print(collections: &[Collection]) -> anyhow::Result<()> {
-    let head = ["COLLECTION", "OBJECTS", "BYTES"].map(str::to_string);
-    let rows = collections
-        .iter()
-        .map(|c| [c.name.clone(), c.objects.to_string(), c.bytes.to_string()]);
-    let rows: Vec<_> = std::iter::once(head).chain(rows).collect();
+    let mut rows = vec![["COLLECTION", "OBJECTS", "BYTES"].map(str::to_string)];
+    for Collection { name, objects, bytes } in collections {
+        rows.push([name.clone(), objects.to_string(), bytes.to_string()]);
+    }
+
     write!(terminal::stdout(), "{}", table(&rows))?;
     Ok(())
 }

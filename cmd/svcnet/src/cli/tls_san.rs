@@ -24,6 +24,7 @@ fn problem(name: &str) -> Option<String> {
     if is_valid(name) {
         return None;
     }
+
     let remedy = match host(name) {
         Some(host) => format!("use {host}"),
         None => "separate several with commas".to_string(),
@@ -31,15 +32,17 @@ fn problem(name: &str) -> Option<String> {
     Some(format!("{name:?} is not a DNS name or an IP address: {remedy}"))
 }
 
+fn is_label(label: &str) -> bool {
+    (1..=63).contains(&label.len())
+        && label
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
+}
+
 fn is_valid(name: &str) -> bool {
-    let is_label = |label: &str| {
-        (1..=63).contains(&label.len())
-            && label
-                .bytes()
-                .all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
-    };
     let domain = name.strip_prefix("*.").unwrap_or(name);
     let domain = domain.strip_suffix('.').unwrap_or(domain);
+
     // As in 10.0.0.256.
     let is_numeric = domain.bytes().all(|b| b.is_ascii_digit() || b == b'.');
     name.parse::<IpAddr>().is_ok() || (domain.split('.').all(is_label) && !is_numeric)
@@ -54,7 +57,7 @@ fn host(text: &str) -> Option<&str> {
         None if is_valid(authority) => authority,
         None => authority.rsplit_once(':')?.0,
     };
-    is_valid(host).then_some(host)
+    if is_valid(host) { Some(host) } else { None }
 }
 
 #[cfg(test)]

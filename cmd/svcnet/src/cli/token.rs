@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail};
 use clap::{Subcommand, ValueEnum};
 use http::{Method, Request};
+use kube::config::Kubeconfig;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use svcnet_api::names;
@@ -153,19 +154,23 @@ async fn create(args: CreateArgs) -> anyhow::Result<()> {
             "--output kubeconfig: tokens with the role join are for `svcnet agent --token-file`, not for kubectl"
         );
     }
+
     let role = args.role.to_possible_value().map(|v| v.get_name().to_string());
     let wanted = json!({
         "role": role, "node": args.node, "user": args.user, "ttlSeconds": args.ttl.as_secs(),
         "description": args.description,
     });
-    let made = request(&args.api, Method::POST, PATH, &wanted).await?;
-    let token = made["token"]
-        .as_str()
+
+    let created = request(&args.api, Method::POST, PATH, &wanted).await?;
+    let token = created
+        .get("token")
+        .and_then(Value::as_str)
         .context("the server's response contains no token")?;
+
     let mut out = terminal::stdout();
     match args.output {
         CreateOutput::Token => writeln!(out, "{token}")?,
-        CreateOutput::Json => writeln!(out, "{made:#}")?,
+        CreateOutput::Json => writeln!(out, "{created:#}")?,
         CreateOutput::Kubeconfig => write!(out, "{}", kubeconfig(&args.api.kubeconfig, token)?)?,
     }
 
@@ -183,7 +188,10 @@ async fn create(args: CreateArgs) -> anyhow::Result<()> {
 }
 
 async fn join_command(args: &CreateArgs, token: &str) -> anyhow::Result<Option<String>> {
-    let node = Some(args.node.as_str()).filter(|node| !node.is_empty());
+    let node = match args.node.as_str() {
+        "" => None,
+        node => Some(node),
+    };
     let server = Server::with_kubeconfig(&args.api.kubeconfig).await?;
     server.join_command(token, node).await
 }
@@ -195,38 +203,38 @@ async fn list(args: ListArgs) -> anyhow::Result<()> {
         writeln!(out, "{all:#}")?;
         return Ok(());
     }
-    let listed: Vec<Token> =
-        serde_json::from_value(all["items"].clone()).context("parse the server's answer")?;
-    let head = ["ID", "ROLE", "USER", "NODE", "EXPIRES", "DESCRIPTION"].map(str::to_string);
-    let rows = listed.into_iter().map(|token| {
-        [
+
+    let items = all.get("items").cloned().unwrap_or_default();
+    let tokens: Vec<Token> = serde_json::from_value(items).context("parse the server's answer")?;
+
+    let mut rows = vec![["ID", "ROLE", "USER", "NODE", "EXPIRES", "DESCRIPTION"].map(str::to_string)];
+    for token in tokens {
+        rows.push([
             token.id,
             token.role,
-            token.user.clone(),
+            token.user,
             token.node.unwrap_or_else(|| "-".to_string()),
             token.expires.unwrap_or_else(|| "never".to_string()),
-            token.description.clone(),
-        ]
-    });
-    let rows: Vec<_> = std::iter::once(head).chain(rows).collect();
+            token.description,
+        ]);
+    }
     write!(out, "{}", table(&rows))?;
     Ok(())
 }
 
 async fn revoke(args: RevokeArgs) -> anyhow::Result<()> {
-    let delete = async |path: String| {
-        request(&args.api, Method::DELETE, &format!("{PATH}/{path}"), &Value::Null).await
-    };
     if let Some(node) = &args.node {
         if let Some(problem) = names::dns_subdomain(node).first() {
             bail!("--node: {node:?}: {problem}");
         }
-        delete(format!("nodes/{node}")).await?;
+
+        delete(&args.api, &format!("nodes/{node}")).await?;
         println!("node/{node} revoked, with its certificates and tokens");
         println!(
             "its tunnel to the other nodes stays open, and it can reach pods, until you delete the Node: kubectl delete node {node}"
         );
         println!("to admit it again: svcnet token create --role join --node {node}");
+
         let client = connect::client(&args.api.kubeconfig).await?;
         if joined_with_server_token(&client).await.contains(node) {
             println!(
@@ -234,8 +242,10 @@ async fn revoke(args: RevokeArgs) -> anyhow::Result<()> {
             );
         }
     }
+
     if let Some(user) = &args.user {
-        delete(format!("users/{}", utf8_percent_encode(user, NON_ALPHANUMERIC))).await?;
+        let path = format!("users/{}", utf8_percent_encode(user, NON_ALPHANUMERIC));
+        delete(&args.api, &path).await?;
         println!("user/{user} revoked, with its certificates and tokens");
         if user == "svcnet-admin" {
             println!(
@@ -244,18 +254,24 @@ async fn revoke(args: RevokeArgs) -> anyhow::Result<()> {
             );
         }
     }
+
     for id in &args.ids {
         // The id becomes part of a URL.
         if !id.bytes().all(|b| b.is_ascii_alphanumeric()) {
             bail!("{id:?} is not a token id; `svcnet token list` shows them");
         }
-        delete(id.clone()).await?;
+
+        delete(&args.api, id).await?;
         println!("token/{id} revoked");
         if id == "server" {
             println!("the new one is in DATA-DIR/token of the server");
         }
     }
     Ok(())
+}
+
+async fn delete(api: &ApiArgs, path: &str) -> anyhow::Result<Value> {
+    request(api, Method::DELETE, &format!("{PATH}/{path}"), &Value::Null).await
 }
 
 async fn request(api: &ApiArgs, method: Method, path: &str, body: &Value) -> anyhow::Result<Value> {
@@ -265,11 +281,13 @@ async fn request(api: &ApiArgs, method: Method, path: &str, body: &Value) -> any
     } else {
         body.to_string()
     };
+
     let request = Request::builder()
         .method(method)
         .uri(path)
         .header("content-type", "application/json")
         .body(body.into_bytes())?;
+
     client.request(request).await.map_err(|error| match error {
         kube::Error::Api(status) => anyhow!("the server refused: {}", status.message),
         error => anyhow!(error).context("query the API server"),
@@ -279,25 +297,31 @@ async fn request(api: &ApiArgs, method: Method, path: &str, body: &Value) -> any
 /// A kubeconfig for the same cluster that uses the token.
 fn kubeconfig(path: &Path, token: &str) -> anyhow::Result<String> {
     let config = kubeconfig::read(path).with_context(|| format!("read {}", path.display()))?;
-    let context = config
-        .contexts
-        .iter()
-        .find(|context| Some(&context.name) == config.current_context.as_ref());
-    let name = context.and_then(|context| Some(&context.context.as_ref()?.cluster));
-    let cluster = config.clusters.iter().find(|cluster| Some(&cluster.name) == name);
-    let cluster = cluster.and_then(|cluster| cluster.cluster.as_ref());
-    let (server, authority) = cluster
-        .and_then(|cluster| {
-            Some((
-                cluster.server.as_ref()?,
-                cluster.certificate_authority_data.as_ref()?,
-            ))
-        })
+    let (server, authority) = current_server(&config)
         .with_context(|| format!("{} contains no server with a CA certificate", path.display()))?;
+
     Ok(format!(
         "apiVersion: v1\nkind: Config\ncurrent-context: svcnet\n\
          clusters:\n- name: svcnet\n  cluster:\n    server: {server}\n    certificate-authority-data: {authority}\n\
          contexts:\n- name: svcnet\n  context:\n    cluster: svcnet\n    user: svcnet\n\
          users:\n- name: svcnet\n  user:\n    token: {token}\n"
+    ))
+}
+
+/// The URL and the CA certificate of the current context's cluster.
+fn current_server(config: &Kubeconfig) -> Option<(&str, &str)> {
+    let current = config.current_context.as_ref()?;
+    let context = config.contexts.iter().find(|context| context.name == *current)?;
+    let name = &context.context.as_ref()?.cluster;
+
+    let cluster = config
+        .clusters
+        .iter()
+        .find(|cluster| cluster.name == *name)?
+        .cluster
+        .as_ref()?;
+    Some((
+        cluster.server.as_deref()?,
+        cluster.certificate_authority_data.as_deref()?,
     ))
 }

@@ -30,14 +30,17 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         let client = agents.client();
         // Report a bad kubeconfig here, where it is easier to fix than in the browser.
         ask(&kubeconfig, client.list_core_api_versions()).await?;
+
         let server = LocalServer::bind(args.port)
             .await?
             .with_cluster_name(context_name(&kubeconfig));
+
         writeln!(io::stdout(), "{}", server.url())?;
         _ = writeln!(
             io::stderr(),
             "Open this address in a browser. Ctrl-C stops the dashboard."
         );
+
         server.run(client.clone()).await;
         Ok(())
     })

@@ -62,7 +62,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     } else {
         // Scripts read the first line.
         writeln!(out, "svcnet {}", VERSION.version)?;
-        if let (Some(commit), Some(date)) = (VERSION.commit, VERSION.commit_date) {
+        if let Some(commit) = VERSION.commit
+            && let Some(date) = VERSION.commit_date
+        {
             writeln!(out, "commit {commit} of {date}")?;
         }
         // install.sh reads this line.

@@ -117,19 +117,30 @@ async fn add(args: AddArgs) -> anyhow::Result<()> {
         endpoint: args.endpoint,
         key: args.public_key,
     };
+
     let config = args.api.open().await?.add(&new).await?;
-    let (text, mut out) = (config.to_string(), io::stdout().lock());
+    let text = config.to_string();
+
+    let mut out = io::stdout().lock();
     if args.output != Some(AddOutput::Qr) {
         write!(out, "{text}")?;
     }
-    if args.output == Some(AddOutput::Qr) || args.output.is_none() && out.is_terminal() && new.key.is_none() {
+    let shows_qr_code = match args.output {
+        Some(output) => output == AddOutput::Qr,
+        None => out.is_terminal() && new.key.is_none(),
+    };
+    if shows_qr_code {
         write!(out, "\n{}", qr_code(&text)?)?;
     }
-    let (name, endpoint, relay) = (&new.name, &config.endpoint, &config.relay);
-    Ok(writeln!(
+
+    writeln!(
         io::stderr(),
-        "added VPN client {name}; it must reach UDP {endpoint} (node {relay})"
-    )?)
+        "added VPN client {}; it must reach UDP {} (node {})",
+        new.name,
+        config.endpoint,
+        config.relay
+    )?;
+    Ok(())
 }
 
 async fn list(args: &ListArgs) -> anyhow::Result<()> {
@@ -137,16 +148,16 @@ async fn list(args: &ListArgs) -> anyhow::Result<()> {
     if args.output == Output::Json {
         return Ok(writeln!(terminal::stdout(), "{:#}", json!({ "items": all }))?);
     }
-    let head = ["NAME", "ADDRESSES", "NODE", "PUBLIC KEY"].map(str::to_string);
-    let rows = all.into_iter().map(|Listed { client, node }| {
+
+    let mut rows = vec![["NAME", "ADDRESSES", "NODE", "PUBLIC KEY"].map(str::to_string)];
+    for Listed { client, node } in all {
         let addresses: Vec<String> = client.addresses.iter().map(ToString::to_string).collect();
-        [
+        rows.push([
             client.name.escape_debug().to_string(),
             addresses.join(","),
             node,
             client.key.to_string(),
-        ]
-    });
-    let rows: Vec<_> = std::iter::once(head).chain(rows).collect();
+        ]);
+    }
     Ok(write!(terminal::stdout(), "{}", table(&rows))?)
 }

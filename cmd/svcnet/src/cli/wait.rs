@@ -42,19 +42,23 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> ExitCode {
-    let end = Instant::now() + args.timeout;
+    let deadline = Instant::now() + args.timeout;
     loop {
         let missing = missing(args);
         if missing.is_empty() && args.with_pod {
-            return run_test_pod(args, end.saturating_duration_since(Instant::now()));
+            return run_test_pod(args, deadline.saturating_duration_since(Instant::now()));
         }
         if missing.is_empty() {
             return ExitCode::SUCCESS;
         }
-        if Instant::now() >= end {
-            missing.iter().for_each(|reason| eprintln!("svcnet: {reason}"));
+
+        if Instant::now() >= deadline {
+            for reason in &missing {
+                eprintln!("svcnet: {reason}");
+            }
             return ExitCode::FAILURE;
         }
+
         std::thread::sleep(POLL_INTERVAL);
     }
 }
@@ -89,8 +93,9 @@ fn missing(args: &Args) -> Vec<String> {
 }
 
 fn not_ready(status: &Status) -> Vec<String> {
-    let parts = status.iter().filter(|(_, part)| !part.ready);
-    parts
+    status
+        .iter()
+        .filter(|(_, part)| !part.ready)
         .map(|(name, part)| {
             let reason = part.reason.as_deref().unwrap_or("no reason given");
             format!("{name} is not ready: {reason}")

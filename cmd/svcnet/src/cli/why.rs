@@ -84,6 +84,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
         given,
     };
     problems.check()?;
+
     let agent = args.from.agent(&fallback)?;
     let settings = gather::Settings {
         proxy: agent.proxy,
@@ -91,10 +92,13 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
     };
 
     let mut query = Query::new(args.source.clone(), args.target.clone());
-    (query.probe, query.via) = (args.probe, args.via.clone());
+    query.probe = args.probe;
+    query.via = args.via.clone();
+
     let report = block_on(async {
         let (agents, kubeconfig) = args.from.agents().await?;
         let cluster = ask(&kubeconfig, gather::cluster(agents.client(), settings)).await?;
+
         let name = args.source.to_string();
         if cluster.pod("default", &name).is_none()
             && cluster.node(&name).is_none()
@@ -102,6 +106,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
         {
             query.start_at(client);
         }
+
         let sources = ObservationSources {
             agents: &agents,
             here: Some(&agent.here),
@@ -114,6 +119,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<ExitCode
         Output::Text => write!(out, "{report}")?,
         Output::Json => writeln!(out, "{}", serde_json::to_string_pretty(&report)?)?,
     }
+
     if args.strict && report.verdict() == Verdict::Unverified {
         return Ok(ExitCode::from(EXIT_UNVERIFIED));
     }

@@ -57,6 +57,7 @@ impl File {
         let name = config_path_in(args).or_else(|| std::env::var_os("SVCNET_CONFIG").map(PathBuf::from));
         let may_be_missing = name.is_none() || named == FileRequirement::MayBeMissing;
         let path = name.unwrap_or_else(|| PathBuf::from(DEFAULT_FILE));
+
         match svcnet_text::read(&path) {
             Ok(text) => Self::parse(&path, &text, &flags_of_all_roles(command)),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound && may_be_missing => Ok(Self {
@@ -71,17 +72,17 @@ impl File {
         let shown = path.display();
         let read: Option<BTreeMap<String, Value>> = serde_saphyr::from_str(text).map_err(|error| {
             let mut lines = vec![format!("{shown}: {}", yaml_error(&error))];
-            lines.extend(svcnet_text::odd_blank(text).map(|hint| format!("{shown}: {hint}")));
+            if let Some(hint) = svcnet_text::odd_blank(text) {
+                lines.push(format!("{shown}: {hint}"));
+            }
             ConfigError(lines)
         })?;
+
         let mut problems = Vec::new();
         let mut values = BTreeMap::new();
         for (key, value) in read.unwrap_or_default() {
             if !flags.contains(&key) {
-                let similar = || nearest(&key, flags).map(|near| format!("did you mean {near}?"));
-                let hint = k3s::hint(&key, "").or_else(similar).unwrap_or_else(|| {
-                    "`svcnet server --help` and `svcnet agent --help` list the keys".to_string()
-                });
+                let hint = unknown_key_hint(&key, flags);
                 problems.push(format!("{shown}: unknown key {key}: {hint}"));
             } else if let Some(text) = text_of(&value) {
                 values.insert(key, text);
@@ -91,6 +92,7 @@ impl File {
                 ));
             }
         }
+
         if problems.is_empty() {
             Ok(Self {
                 path: path.to_path_buf(),
@@ -102,6 +104,16 @@ impl File {
     }
 }
 
+fn unknown_key_hint(key: &str, flags: &BTreeSet<String>) -> String {
+    if let Some(hint) = k3s::hint(key, "") {
+        return hint;
+    }
+    match nearest(key, flags) {
+        Some(near) => format!("did you mean {near}?"),
+        None => "`svcnet server --help` and `svcnet agent --help` list the keys".to_string(),
+    }
+}
+
 /// Reads a configuration file into the texts that its flags would accept. A missing file is empty.
 pub(crate) fn read_values(path: &Path, command: &Command) -> Result<BTreeMap<String, String>, ConfigError> {
     let args = ["--config".into(), path.into()];
@@ -110,9 +122,10 @@ pub(crate) fn read_values(path: &Path, command: &Command) -> Result<BTreeMap<Str
 
 /// The settings for which a subcommand has a flag.
 pub(crate) fn settings_of(command: &Command, name: &str) -> Vec<String> {
-    let subcommand = command.find_subcommand(name);
-    let flags = subcommand.into_iter().flat_map(Command::get_arguments);
-    flags.filter_map(setting).collect()
+    let Some(subcommand) = command.find_subcommand(name) else {
+        return Vec::new();
+    };
+    subcommand.get_arguments().filter_map(setting).collect()
 }
 
 /// Formats a YAML error for users; the library's default messages are meant for programmers.
@@ -135,10 +148,11 @@ fn text_of(value: &Value) -> Option<String> {
         Value::String(text) => Some(text.clone()),
         Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
         Value::Array(items) => {
-            let items = items
+            let texts: Vec<String> = items
                 .iter()
-                .map(|item| if item.is_array() { None } else { text_of(item) });
-            Some(items.collect::<Option<Vec<String>>>()?.join(","))
+                .map(|item| if item.is_array() { None } else { text_of(item) })
+                .collect::<Option<_>>()?;
+            Some(texts.join(","))
         }
         Value::Null | Value::Object(_) => None,
     }
@@ -167,14 +181,20 @@ pub(crate) fn takes_settings(command: &Command) -> bool {
 
 /// Returns the flag's name, unless it takes no value: switches such as `--dry-run` are not settings.
 fn setting(arg: &Arg) -> Option<String> {
-    let flag = arg.get_long().filter(|_| arg.get_action().takes_values());
-    flag.map(str::to_string)
+    if !arg.get_action().takes_values() {
+        return None;
+    }
+    arg.get_long().map(str::to_string)
 }
 
 fn flags_of_all_roles(command: &Command) -> BTreeSet<String> {
-    let roles = command.get_subcommands().filter(|role| takes_settings(role));
-    let flags = roles.flat_map(Command::get_arguments).filter_map(setting);
-    flags.filter(|flag| flag != "config").collect()
+    command
+        .get_subcommands()
+        .filter(|role| takes_settings(role))
+        .flat_map(Command::get_arguments)
+        .filter_map(setting)
+        .filter(|flag| flag != "config")
+        .collect()
 }
 
 fn variable(flag: &str) -> String {
@@ -206,21 +226,22 @@ impl GivenSettings {
         named: FileRequirement,
     ) -> Result<Self, ConfigError> {
         let role = args.get(1).and_then(|role| command.find_subcommand(role));
-        let file = role
-            .filter(|role| takes_settings(role))
-            .map(|_| File::read(args, command, named));
-        Ok(Self::new(args, file.transpose()?))
+        let file = if role.is_some_and(takes_settings) {
+            Some(File::read(args, command, named)?)
+        } else {
+            None
+        };
+        Ok(Self::new(args, file))
     }
 
     fn new(args: &[OsString], file: Option<File>) -> Self {
-        let words = args.iter().take_while(|arg| *arg != "--");
-        let flags = words.filter_map(|word| word.to_str()?.strip_prefix("--"));
-        Self {
-            flags: flags
-                .map(|flag| flag.split('=').next().unwrap_or(flag).to_string())
-                .collect(),
-            file,
-        }
+        let flags = args
+            .iter()
+            .take_while(|arg| *arg != "--")
+            .filter_map(|word| word.to_str()?.strip_prefix("--"))
+            .map(|flag| flag.split('=').next().unwrap_or(flag).to_string())
+            .collect();
+        Self { flags, file }
     }
 
     /// Parses the command line. Reports all invalid settings of a role together, each under the name that the
@@ -229,6 +250,7 @@ impl GivenSettings {
         let Some(file) = &self.file else {
             return Ok(command.try_get_matches_from(args)?);
         };
+
         command = with_settings(command, file);
         let args = &join_booleans(&command, args);
 
@@ -255,6 +277,7 @@ impl GivenSettings {
                 },
             }
         }
+
         Err(ConfigError(invalid.into_values().collect()).into())
     }
 
@@ -262,11 +285,13 @@ impl GivenSettings {
         if self.flags.contains(flag) {
             return Some(Source::Flag);
         }
-        let file = self.file.as_ref()?;
+
+        // Commands without a file ignore the environment too.
+        self.file.as_ref()?;
         if std::env::var_os(variable(flag)).is_some() {
             return Some(Source::Environment);
         }
-        file.values.contains_key(flag).then_some(Source::File(&file.path))
+        self.file_with(flag).map(Source::File)
     }
 
     /// The configuration file, whether it exists or not.
@@ -278,25 +303,32 @@ impl GivenSettings {
 
     /// The settings of a role that flags and the environment set, as the configuration file would spell them.
     pub(crate) fn overrides(&self, role: &Command, matches: &ArgMatches) -> Vec<(String, String)> {
-        let settings = role.get_arguments().filter_map(|arg| Some((setting(arg)?, arg)));
-        let overrides = settings.filter(|(flag, _)| {
-            let source = self.source(flag);
-            flag != "config" && matches!(source, Some(Source::Flag | Source::Environment))
-        });
-        let value = |arg: &Arg| {
-            let values = matches.get_raw(arg.get_id().as_str())?;
-            let values: Vec<_> = values.map(|value| value.to_string_lossy()).collect();
-            Some(values.join(","))
-        };
+        let mut overrides = Vec::new();
+        for arg in role.get_arguments() {
+            let Some(flag) = setting(arg) else {
+                continue;
+            };
+
+            let is_override = matches!(self.source(&flag), Some(Source::Flag | Source::Environment));
+            if is_override
+                && flag != "config"
+                && let Some(values) = matches.get_raw(arg.get_id().as_str())
+            {
+                let values: Vec<_> = values.map(|value| value.to_string_lossy()).collect();
+                overrides.push((flag, values.join(",")));
+            }
+        }
         overrides
-            .filter_map(|(flag, arg)| Some((flag, value(arg)?)))
-            .collect()
     }
 
     /// The configuration file if it has this key, even if a flag or the environment overrides it.
     pub(crate) fn file_with(&self, flag: &str) -> Option<&Path> {
         let file = self.file.as_ref()?;
-        file.values.contains_key(flag).then_some(&*file.path)
+        if file.values.contains_key(flag) {
+            Some(&file.path)
+        } else {
+            None
+        }
     }
 
     pub(crate) fn is_flag(&self, flag: &str) -> bool {
@@ -326,11 +358,10 @@ impl GivenSettings {
 /// value would otherwise consume a subcommand that follows.
 fn join_booleans(command: &Command, args: &[OsString]) -> Vec<OsString> {
     let role = args.get(1).and_then(|role| command.find_subcommand(role));
-    let booleans = role
+    let booleans: Vec<String> = role
         .into_iter()
         .flat_map(Command::get_arguments)
-        .filter(|arg| arg.is_require_equals_set());
-    let booleans: Vec<String> = booleans
+        .filter(|arg| arg.is_require_equals_set())
         .filter_map(Arg::get_long)
         .map(|flag| format!("--{flag}"))
         .collect();
@@ -391,6 +422,7 @@ fn with_k3s_hint(mut error: clap::Error) -> clap::Error {
         }
         _ => None,
     };
+
     if let Some(hint) = hint {
         error.remove(ContextKind::SuggestedArg);
         error.insert(
@@ -403,24 +435,34 @@ fn with_k3s_hint(mut error: clap::Error) -> clap::Error {
 
 /// Returns the flag whose value clap rejected, and the reason.
 fn invalid_value(error: &clap::Error) -> Option<(String, String)> {
-    let context = |kind| match error.get(kind) {
-        Some(ContextValue::String(text)) => Some(text.as_str()),
-        _ => None,
-    };
     if error.kind() != ErrorKind::ValueValidation {
         return None;
     }
+
     // As in `--cluster-cidr <CIDR>` and `--strict-arp[=<BOOL>]`.
-    let flag = context(ContextKind::InvalidArg)?.strip_prefix("--")?;
-    let flag = flag.split([' ', '[', '=']).next()?;
-    let (value, why) = (context(ContextKind::InvalidValue)?, error.source()?.to_string());
-    // Errors of the standard library do not repeat the value.
-    let why = if why.contains('"') {
+    let usage = error_context(error, ContextKind::InvalidArg)?;
+    let flag = usage.strip_prefix("--")?.split([' ', '[', '=']).next()?;
+
+    let value = error_context(error, ContextKind::InvalidValue)?;
+    let why = with_value(value, error.source()?.to_string());
+    Some((flag.to_string(), why))
+}
+
+fn error_context(error: &clap::Error, kind: ContextKind) -> Option<&str> {
+    match error.get(kind) {
+        Some(ContextValue::String(text)) => Some(text),
+        _ => None,
+    }
+}
+
+/// Prefixes a parse error with the rejected value, unless it quotes one already. Errors of the standard
+/// library do not.
+pub(crate) fn with_value(value: &str, why: String) -> String {
+    if why.contains('"') {
         why
     } else {
         format!("{value:?}: {why}")
-    };
-    Some((flag.to_string(), why))
+    }
 }
 
 /// Collects the semantic errors in the settings of a role.
@@ -457,11 +499,16 @@ impl<'a> Problems<'a> {
 
 /// Returns the most similar flag, if it is close enough to suggest.
 pub(crate) fn nearest<'a>(word: &str, flags: &'a BTreeSet<String>) -> Option<&'a String> {
-    let near = flags
+    let (distance, flag) = flags
         .iter()
         .map(|flag| (strsim::levenshtein(word, flag), flag))
         .min()?;
-    (near.0 <= 1 + word.len() / 4).then_some(near.1)
+    let distance_max = 1 + word.len() / 4;
+    if distance <= distance_max {
+        Some(flag)
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]

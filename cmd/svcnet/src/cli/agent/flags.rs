@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use anyhow::bail;
+
 use crate::cli::announcer::AnnouncerFlags;
 use crate::cli::build::{self, LabName};
 use crate::cli::containerd::ImageFlags;
@@ -15,12 +17,48 @@ use crate::flags::{List, list, list_of};
 use crate::k3s;
 use crate::settings::Problems;
 
-/// The roles of an agent, which are values of `--disable`.
-pub(super) const ROLES: [&str; 7] = ["overlay", "policy", "cni", "proxy", "dns", "announcer", "ingress"];
-/// A value of `--disable`: the announcer, and on a server also the assignment of addresses.
-const LOADBALANCER: &str = "loadbalancer";
-/// A value of `--disable` that only affects servers.
-const LOCAL_STORAGE: &str = "local-storage";
+/// A value of `--disable`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AgentRole {
+    Overlay,
+    Policy,
+    Cni,
+    Proxy,
+    Dns,
+    Announcer,
+    Ingress,
+    /// The announcer, and on a server also the assignment of addresses.
+    LoadBalancer,
+    /// Only affects servers.
+    LocalStorage,
+}
+
+impl AgentRole {
+    /// The roles that run on every node.
+    pub(super) const ON_NODES: [Self; 7] = [
+        Self::Overlay,
+        Self::Policy,
+        Self::Cni,
+        Self::Proxy,
+        Self::Dns,
+        Self::Announcer,
+        Self::Ingress,
+    ];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Overlay => "overlay",
+            Self::Policy => "policy",
+            Self::Cni => "cni",
+            Self::Proxy => "proxy",
+            Self::Dns => "dns",
+            Self::Announcer => "announcer",
+            Self::Ingress => "ingress",
+            Self::LoadBalancer => "loadbalancer",
+            Self::LocalStorage => "local-storage",
+        }
+    }
+}
 
 /// Flags of an agent, whether alone or inside a server process.
 #[derive(Debug, clap::Args)]
@@ -30,7 +68,7 @@ pub(crate) struct AgentFlags {
     /// to run MetalLB, local-storage to run local-path-provisioner
     #[arg(long, value_name = "ROLES", default_value = "", hide_default_value = true,
           value_parser = |text: &str| list_of(text, role))]
-    disable: List<&'static str>,
+    disable: List<AgentRole>,
     #[command(flatten)]
     pub(crate) network: NetworkFlags,
     #[command(flatten)]
@@ -76,16 +114,18 @@ pub(super) struct RuntimeFlags {
     pub(super) cri_socket: Option<PathBuf>,
 }
 
-fn role(name: &str) -> Result<&'static str, String> {
-    let known = ROLES
+fn role(name: &str) -> anyhow::Result<AgentRole> {
+    let known = AgentRole::ON_NODES
         .into_iter()
-        .chain([LOADBALANCER, LOCAL_STORAGE])
-        .find(|role| *role == name);
+        .chain([AgentRole::LoadBalancer, AgentRole::LocalStorage])
+        .find(|role| role.name() == name);
+    if let Some(role) = known {
+        return Ok(role);
+    }
+
+    let roles = AgentRole::ON_NODES.map(AgentRole::name).join(", ");
     let hint = k3s::component_hint(name).map_or(String::new(), |hint| format!("; {hint}"));
-    known.ok_or_else(|| {
-        let roles = ROLES.join(", ");
-        format!("{name:?} is not a role of an agent ({roles}), {LOADBALANCER} or {LOCAL_STORAGE}{hint}")
-    })
+    bail!("{name:?} is not a role of an agent ({roles}), loadbalancer or local-storage{hint}")
 }
 
 impl AgentFlags {
@@ -94,25 +134,30 @@ impl AgentFlags {
         self.lab_pods.first()
     }
 
-    pub(crate) fn runs(&self, role: &str) -> bool {
-        let is_implied = role == "announcer" && self.disable.contains(&LOADBALANCER);
+    pub(crate) fn runs(&self, role: AgentRole) -> bool {
+        let is_implied = role == AgentRole::Announcer && self.disable.contains(&AgentRole::LoadBalancer);
         !(is_implied || self.disable.contains(&role))
     }
 
-    pub(crate) fn disabled(&self) -> &[&'static str] {
-        &self.disable
+    /// The names of the disabled roles.
+    pub(crate) fn disabled(&self) -> Vec<&'static str> {
+        self.disable.iter().map(|role| role.name()).collect()
     }
 
     /// Rejects flags that this build lacks. Returns a warning if the environment or the file has such
     /// settings.
     pub(crate) fn check_build(&self, is_server: bool, problems: &mut Problems<'_>) -> Option<String> {
-        let is_used = |setting: &str| match setting {
+        build::check_settings(|setting| self.uses(setting, is_server), problems)
+    }
+
+    /// Whether a setting would have an effect in the full build.
+    fn uses(&self, setting: &str, is_server: bool) -> bool {
+        match setting {
             "ingress" => self.ingress == Some(true),
             "lab-pods" => self.lab().is_some(),
             // The API server lets full agents read this Secret.
             "default-ssl-certificate" => !is_server,
             _ => true,
-        };
-        build::check_settings(is_used, problems)
+        }
     }
 }

@@ -15,7 +15,7 @@ use svcnet_node::host_address;
 use svcnet_runtime::join::{JoinToken, TokenReach};
 use svcnet_runtime::{Context, renew, servers};
 
-pub(super) use self::flags::AgentFlags;
+pub(super) use self::flags::{AgentFlags, AgentRole};
 pub(super) use self::roles::Agent;
 use crate::flags::{Cluster, KubeconfigFlags, NodeFlags, OpsFlags, ProcessFlags, RestartFlags};
 use crate::process::{self, Process};
@@ -76,6 +76,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let mut problems = Problems::new(given);
     let dirs = &args.process.dirs;
     let kubeconfig = args.api.path(dirs);
+
     let name = args.node.name.name(&mut problems);
     let token = args.token(kubeconfig.exists(), &mut problems);
     let ignored = args.agent.check_build(false, &mut problems);
@@ -88,14 +89,16 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
     let membership = Membership {
         kubeconfig,
         facts: svcnet_join::facts_path(&dirs.data_dir),
-        server: args.server.clone().filter(|_| is_own),
+        server: if is_own { args.server.clone() } else { None },
         token,
         node: name.clone(),
     };
+
     let restart = args.restart.config(&args.process.dirs);
     process::run(&args.process.logging, restart, async |process| {
         super::build::warn(ignored);
         process.serve_ops(args.ops.address(OPS_PORT)).await?;
+
         let mut underlay = args.underlay(&membership);
         let mut ips = host_address::node_ips(&process.start, args.node.node_ip, &underlay).await;
         let member = svcnet_join::establish(&membership, ips.primary(), &process.start).await?;
@@ -108,7 +111,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
         let cluster = args.cluster_of(given, member.as_ref())?;
         let start = NodeStart {
             server: Some(membership.server.as_deref().unwrap_or_default()),
-            has_overlay: args.agent.runs("overlay"),
+            has_overlay: args.agent.runs(AgentRole::Overlay),
             has_run: dirs.cache().exists(),
         };
         cluster.check_on_host(given, start)?;
@@ -126,7 +129,7 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
             process.spawn("certificate", renewing);
         }
         if underlay.is_open() && member.is_some_and(|member| member.is_new) {
-            ips = choose_address(process, &ctx, &membership, (ips, &mut underlay)).await?;
+            ips = choose_address(process, &ctx, &membership, ips, &mut underlay).await?;
         }
 
         let agent = Agent {
@@ -137,7 +140,11 @@ pub(crate) fn run(args: &Args, given: &GivenSettings) -> anyhow::Result<()> {
             ranges_of: RangesOf::OtherServer,
             registers_node: args.register_node.unwrap_or(is_own),
             kubeconfig: &membership.kubeconfig,
-            follows: is_own.then_some(&*membership.kubeconfig),
+            follows: if is_own {
+                Some(&membership.kubeconfig)
+            } else {
+                None
+            },
         };
         agent.wait_for_other_host(process, &ctx).await;
         agent.start(process, &ctx)
@@ -150,11 +157,13 @@ async fn choose_address(
     process: &Process,
     ctx: &Context,
     membership: &Membership,
-    (ips, underlay): (NodeIps, &mut Choice),
+    ips: NodeIps,
+    underlay: &mut Choice,
 ) -> anyhow::Result<NodeIps> {
     let Some(server) = host_address::server_on_another_link(&ctx.client, ips.primary()).await else {
         return Ok(ips);
     };
+
     membership.pin_server(server)?;
     underlay.reach = Some(server);
     let chosen = host_address::node_ips(&process.start, None, underlay).await;
@@ -170,7 +179,12 @@ async fn choose_address(
 /// Removes the join token from the configuration file once the node has joined.
 fn forget_token(given: &GivenSettings, id: &str, reach: Option<&TokenReach>) -> Option<LeftoverToken> {
     let flag = if given.has("token") { "token" } else { "token-file" };
-    let in_effect = given.has(flag).then(|| given.name(flag));
+    let in_effect = if given.has(flag) {
+        Some(given.name(flag))
+    } else {
+        None
+    };
+
     let settings = TokenSettings {
         file: given.file_with("token"),
         in_effect: in_effect.as_deref(),
@@ -181,8 +195,10 @@ fn forget_token(given: &GivenSettings, id: &str, reach: Option<&TokenReach>) -> 
 
 /// Returns a hint if the environment has the variables of k3s.
 fn hint_for_k3s() -> &'static str {
-    let is_set = |name| std::env::var_os(name).is_some();
-    if ["K3S_URL", "K3S_TOKEN", "K3S_TOKEN_FILE"].into_iter().any(is_set) {
+    let has_variables = ["K3S_URL", "K3S_TOKEN", "K3S_TOKEN_FILE"]
+        .into_iter()
+        .any(|name| std::env::var_os(name).is_some());
+    if has_variables {
         ". svcnet does not read the variables of k3s: set SVCNET_SERVER, and SVCNET_TOKEN or SVCNET_TOKEN_FILE"
     } else {
         ""
@@ -204,6 +220,7 @@ impl Args {
             super::start_check::kubeconfig_file(path, problems);
             return;
         }
+
         for server in self.server.iter().flat_map(|urls| servers::split(urls)) {
             if !server
                 .parse()
@@ -218,31 +235,36 @@ impl Args {
     }
 
     fn require_server(&self, kubeconfig: &Path, problems: &mut Problems<'_>) {
-        if self.server.is_none() && !kubeconfig.exists() {
-            problems.add(
+        if self.server.is_some() || kubeconfig.exists() {
+            return;
+        }
+
+        problems.add(
             "server",
             format_args!(
-                "an agent needs --server and --token-file to join (the server prints the commands when it starts), or --kubeconfig; \
-                 {} does not exist{}",
+                "an agent needs --server and --token-file to join (the server prints the commands when it \
+                 starts), or --kubeconfig; {} does not exist{}",
                 kubeconfig.display(),
                 hint_for_k3s()
             ),
         );
-        }
     }
 
     /// Returns the cluster's settings: local ones take precedence over those that the server reported.
     fn cluster_of(&self, given: &GivenSettings, member: Option<&Member>) -> anyhow::Result<Cluster> {
         let mut cluster = self.cluster.clone();
-        if let Some(member) = member {
-            cluster.adopt(given, &member.facts)?;
-            let reported = member.facts.cluster_cidr.parse();
-            cluster.range_known =
-                self.api.kubeconfig.is_none() && reported.as_ref() == Ok(&cluster.cluster_cidr);
-            let mut problems = Problems::new(given);
-            cluster.check(&mut problems);
-            problems.check()?;
-        }
+        let Some(member) = member else {
+            return Ok(cluster);
+        };
+
+        cluster.adopt(given, &member.facts)?;
+        let reported = member.facts.cluster_cidr.parse();
+        cluster.range_known = self.api.kubeconfig.is_none() && reported.as_ref() == Ok(&cluster.cluster_cidr);
+
+        let mut problems = Problems::new(given);
+        cluster.check(&mut problems);
+        problems.check()?;
+
         Ok(cluster)
     }
 
@@ -277,6 +299,7 @@ impl Args {
                 return None;
             }
         };
+
         // The error does not repeat the secret.
         text.parse().map_err(|error| problems.add(flag, error)).ok()
     }

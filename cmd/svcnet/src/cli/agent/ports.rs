@@ -6,7 +6,7 @@ use svcnet_overlay::Mode;
 use svcnet_ports::{Arbiter, Claim, Config, Holder, Port, Reach, Role};
 use svcnet_runtime::Context;
 
-use super::Agent;
+use super::{Agent, AgentRole};
 use crate::cli::ports::start_arbiter;
 use crate::process::Process;
 
@@ -16,16 +16,19 @@ const KUBELET_PORT: u16 = 10250;
 impl Agent<'_> {
     pub(super) fn start_arbiter(&self, process: &Process, ctx: &Context) -> Arbiter {
         let mut config = Config::new(Role::AgentProcess, &[]);
-        for (role, runs) in [
-            (Role::Services, self.flags.runs("proxy")),
-            (Role::Pods, self.flags.runs("proxy") && self.watches_pods()),
-            (Role::Cni, self.flags.runs("cni")),
-            (Role::Ingress, self.serves_ingress()),
-        ] {
-            if runs {
-                config.roles.push(role);
+        if self.flags.runs(AgentRole::Proxy) {
+            config.roles.push(Role::Services);
+            if self.watches_pods() {
+                config.roles.push(Role::Pods);
             }
         }
+        if self.flags.runs(AgentRole::Cni) {
+            config.roles.push(Role::Cni);
+        }
+        if self.serves_ingress() {
+            config.roles.push(Role::Ingress);
+        }
+
         config.listeners = self.listeners();
         start_arbiter(process, ctx, self.cluster, config)
     }
@@ -34,16 +37,22 @@ impl Agent<'_> {
     fn listeners(&self) -> Vec<Claim> {
         let flags = self.flags;
         let mut claims = Vec::new();
+
         if flags.lab().is_some() {
             claims.push(Claim::own("kubelet", Port(KUBELET_PORT, Tcp)));
         }
-        if flags.runs("proxy") {
-            claims.extend(flags.proxy.listener());
+
+        if flags.runs(AgentRole::Proxy)
+            && let Some(listener) = flags.proxy.listener()
+        {
+            claims.push(listener);
         }
-        if flags.runs("announcer") {
+
+        if flags.runs(AgentRole::Announcer) {
             claims.push(Claim::own("heartbeats", Port(HEARTBEAT_PORT, Udp)));
         }
-        if flags.runs("dns") {
+
+        if flags.runs(AgentRole::Dns) {
             let ports = [Port(DNS_PORT, Tcp), Port(DNS_PORT, Udp)];
             claims.push(Claim::new(
                 Holder::Svcnet("cluster DNS".to_string()),
@@ -51,18 +60,20 @@ impl Agent<'_> {
                 ports,
             ));
         }
+
         if flags.names.lan_zone.is_some() {
             claims.extend([Tcp, Udp].map(|protocol| Claim::own("LAN zone", Port(LAN_ZONE_PORT, protocol))));
         }
 
         let network = &flags.network;
-        if flags.runs("overlay") && network.overlay == Mode::Wireguard {
+        if flags.runs(AgentRole::Overlay) && network.overlay == Mode::Wireguard {
             // The direct paths, the relayed ones, and VPN clients.
             let ports = network.wireguard_port..=network.wireguard_port.saturating_add(2);
             claims.extend(ports.map(|port| Claim::own("overlay", Port(port, Udp))));
-        } else if flags.runs("overlay") && network.overlay.encapsulates() {
+        } else if flags.runs(AgentRole::Overlay) && network.overlay.encapsulates() {
             claims.push(Claim::own("overlay", Port(network.vxlan_port, Udp)));
         }
+
         claims
     }
 }

@@ -32,7 +32,7 @@ use svcnet_readiness::Prober;
 use svcnet_runtime::{Context, HostId, Scope, discover_servers, follow_servers};
 use tokio::sync::watch;
 
-use super::flags::{AgentFlags, ROLES};
+use super::flags::{AgentFlags, AgentRole};
 use crate::cli::isolation::PolicyIsolation;
 use crate::cli::{agent_routes, announcer, build, dns, overlay, proxy};
 use crate::flags::Cluster;
@@ -63,12 +63,14 @@ impl Agent<'_> {
     }
 
     pub(super) fn serves_ingress(&self) -> bool {
-        build::IS_FULL && self.flags.runs("ingress") && self.flags.ingress.unwrap_or(self.registers_node)
+        build::IS_FULL
+            && self.flags.runs(AgentRole::Ingress)
+            && self.flags.ingress.unwrap_or(self.registers_node)
     }
 
     /// Under another Kubernetes, only these roles have the permission to watch Pods.
     pub(super) fn watches_pods(&self) -> bool {
-        self.flags.runs("dns") || self.flags.runs("policy")
+        self.flags.runs(AgentRole::Dns) || self.flags.runs(AgentRole::Policy)
     }
 
     /// The cheapest watch that includes this node's Pods; `None` if the agent may lack the permission.
@@ -100,36 +102,47 @@ impl Agent<'_> {
             process.spawn("servers", discover_servers(ctx, self.kubeconfig));
         }
 
-        if flags.runs("overlay") {
+        if flags.runs(AgentRole::Overlay) {
             let gateways = gateways_stay_reachable(cluster.ranges(), self.ranges_of, ctx.shutdown.clone());
             process.spawn("gateways", gateways);
-            let wireguard =
-                flags
-                    .network
-                    .wireguard(cluster, self.kubeconfig, self.ranges_of == RangesOf::ThisServer);
+            let is_server = self.ranges_of == RangesOf::ThisServer;
+            let wireguard = flags.network.wireguard(cluster, self.kubeconfig, is_server);
             overlay::start(process, ctx, cluster, &flags.network, self.underlay, wireguard)?;
         }
 
-        let policy = flags.runs("policy").then(|| self.start_policy(process, ctx));
-        let (attacher, evaluator) = policy.transpose()?.unzip();
-        let probe_source = flags
-            .runs("cni")
-            .then(|| self.start_cni(process, ctx, attacher, &arbiter));
-        let probe_source = probe_source.transpose()?;
-        let network = (cluster, self.underlay);
-        flags.fast_path.start(process, ctx, network, probe_source.clone());
-        let proxy = flags
-            .runs("proxy")
-            .then(|| self.start_proxy(process, ctx, evaluator.clone(), &arbiter));
+        let (attacher, evaluator) = if flags.runs(AgentRole::Policy) {
+            let (attacher, evaluator) = self.start_policy(process, ctx)?;
+            (Some(attacher), Some(evaluator))
+        } else {
+            (None, None)
+        };
+
+        let probe_source = if flags.runs(AgentRole::Cni) {
+            Some(self.start_cni(process, ctx, attacher, &arbiter)?)
+        } else {
+            None
+        };
+        flags
+            .fast_path
+            .start(process, ctx, cluster, self.underlay, probe_source.clone());
+
+        let proxy = if flags.runs(AgentRole::Proxy) {
+            Some(self.start_proxy(process, ctx, evaluator.clone(), &arbiter))
+        } else {
+            None
+        };
         self.start_inspection(process, ctx, proxy, &arbiter);
 
-        if flags.runs("dns") {
+        if flags.runs(AgentRole::Dns) {
             dns::start(process, ctx, cluster, &flags.dns)?;
         }
-        let announced = flags
-            .runs("announcer")
-            .then(|| self.start_announcer(process, ctx));
-        flags.names.start(process, ctx, announced.transpose()?);
+
+        let announced = if flags.runs(AgentRole::Announcer) {
+            Some(self.start_announcer(process, ctx)?)
+        } else {
+            None
+        };
+        flags.names.start(process, ctx, announced);
 
         if self.serves_ingress() {
             build::start_ingress(self, process, ctx, evaluator, arbiter)?;
@@ -145,18 +158,30 @@ impl Agent<'_> {
     /// The entries of the Node's annotation `svcnet.io/roles`.
     fn roles(&self) -> Vec<&'static str> {
         let flags = self.flags;
-        let mut roles: Vec<&str> = ROLES.into_iter().filter(|role| flags.runs(role)).collect();
-        roles.retain(|role| *role != "ingress" || self.serves_ingress());
+        let mut roles = Vec::new();
+        for role in AgentRole::ON_NODES {
+            let is_running = match role {
+                AgentRole::Ingress => self.serves_ingress(),
+                _ => flags.runs(role),
+            };
+            if is_running {
+                roles.push(role.name());
+            }
+        }
+
         if self.ranges_of == RangesOf::ThisServer {
             roles.push(ROLE_SERVER);
         }
-        roles.extend(flags.names.lan_zone.as_ref().map(|_| ROLE_LAN_ZONE));
+        if flags.names.lan_zone.is_some() {
+            roles.push(ROLE_LAN_ZONE);
+        }
         if flags.names.mdns {
             roles.push(ROLE_MDNS);
         }
         if self.registers_node && flags.lab().is_none() {
             roles.push(ROLE_VOLUMES);
         }
+
         roles
     }
 
@@ -168,6 +193,7 @@ impl Agent<'_> {
         if self.flags.lab().is_some() {
             volumes = volumes.in_lab();
         }
+
         process.spawn("volumes", volumes.run());
     }
 
@@ -179,12 +205,15 @@ impl Agent<'_> {
     ) -> anyhow::Result<watch::Receiver<BTreeSet<IpAddr>>> {
         // A detected address may change: then the announcer follows the Node object.
         let is_fixed = !self.registers_node || self.underlay.address.is_some();
-        let (moved, announced) =
-            announcer::start(process, ctx, &self.flags.announcer, is_fixed.then_some(self.ips))?;
+        let node_ips = if is_fixed { Some(self.ips) } else { None };
+        let (moved, announced) = announcer::start(process, ctx, &self.flags.announcer, node_ips)?;
+
         if let Some(kubeconfig) = self.follows {
-            let (client, kubeconfig) = (ctx.client.clone(), kubeconfig.to_path_buf());
+            let client = ctx.client.clone();
+            let kubeconfig = kubeconfig.to_path_buf();
             process.restart_after(async move { follow_servers(&client, &kubeconfig, moved).await });
         }
+
         Ok(announced)
     }
 
@@ -197,17 +226,18 @@ impl Agent<'_> {
     ) -> Inspector {
         let Self { flags, cluster, .. } = *self;
         // The node's own DNS server answers these addresses: they must not be translated.
-        let node_local = if flags.runs("dns") {
+        let node_local = if flags.runs(AgentRole::Dns) {
             cluster.dns()
         } else {
             Vec::new()
         };
         let mut config = flags.proxy.config(cluster, node_local);
         // The announcer must be the only one to answer for an address.
-        config.strict_arp |= flags.runs("announcer");
+        config.strict_arp |= flags.runs(AgentRole::Announcer);
 
         let ports = LoadBalancerPorts::new(ctx, self.watches_pods()).with_arbiter(arbiter.clone());
         process.spawn("load-balancer-ports", ports.run());
+
         proxy::start(process, ctx, config, policy, arbiter.clone())
     }
 
@@ -237,7 +267,10 @@ impl Agent<'_> {
     fn start_node(&self, process: &mut Process, ctx: &Context, arbiter: &Arbiter) -> anyhow::Result<()> {
         let config = svcnet_node::Config {
             node_ips: self.ips.iter().collect(),
-            follow: Some(self.underlay.clone()).filter(|choice| choice.address.is_none()),
+            follow: match self.underlay.address {
+                Some(_) => None,
+                None => Some(self.underlay.clone()),
+            },
             pod_networks: || {
                 let networks = Rtnl::open().and_then(|mut rt| svcnet_cni::bridge::networks_in_use(&mut rt));
                 // On failure, the node does not request its previous pod CIDR.
@@ -248,6 +281,7 @@ impl Agent<'_> {
                 ..Machine::this()
             },
         };
+
         let handover = process.handover(Part::Lease);
         let role = NodeRole::new(config, ctx)?.with_handover(handover, self.kubeconfig.into());
         process.spawn("node", role.with_arbiter(arbiter.clone()).run());
@@ -262,26 +296,34 @@ impl Agent<'_> {
                 Importer::new(&ctx.node_name, &ctx.data_dir, socket).run(ctx),
             );
         }
+
         Ok(())
     }
 
     fn start_policy(&self, process: &mut Process, ctx: &Context) -> anyhow::Result<(Attacher, Evaluator)> {
-        let networks = self.cluster.cluster_cidr.iter();
         let config = svcnet_policy::Config {
-            families: networks.map(|net| Family::of(net.addr())).collect(),
+            families: self
+                .cluster
+                .cluster_cidr
+                .iter()
+                .map(|net| Family::of(net.addr()))
+                .collect(),
             // Another network plugin could assign the relays' address to a pod.
-            relays: self.flags.runs("cni") && self.flags.runs("overlay"),
+            relays: self.flags.runs(AgentRole::Cni) && self.flags.runs(AgentRole::Overlay),
         };
         let mut role = PolicyRole::new(&config, ctx)?;
         if self.cluster.range_known {
             role = role.with_known_range(self.cluster.cluster_cidr.clone());
         }
-        let (ends, evaluator) = ((role.attacher(), role.evaluator()), role.evaluator());
-        process
-            .routes
-            .add(DROPS, move |NoParameters {}| Ok(evaluator.recent_drops()?));
+
+        let attacher = role.attacher();
+        let evaluator = role.evaluator();
+        process.routes.add(DROPS, {
+            let evaluator = role.evaluator();
+            move |NoParameters {}| Ok(evaluator.recent_drops()?)
+        });
         process.spawn("policy", role.run());
-        Ok(ends)
+        Ok((attacher, evaluator))
     }
 
     /// Starts the CNI daemon, and returns the source of the readiness probes on the pod network.
@@ -292,13 +334,15 @@ impl Agent<'_> {
         attacher: Option<Attacher>,
         arbiter: &Arbiter,
     ) -> anyhow::Result<watch::Receiver<Option<ProbeSource>>> {
-        let (network, runtimes) = (&self.flags.network, &self.flags.runtimes);
+        let network = &self.flags.network;
+        let runtimes = &self.flags.runtimes;
         let record = HostRecord {
             cni_conf_dirs: runtimes.cni_conf_dir.iter().cloned().collect(),
             cni_bin_dirs: runtimes.cni_bin_dir.iter().cloned().collect(),
             ..HostRecord::default()
         };
         record.save(&ctx.data_dir);
+
         let config = svcnet_cni::Config {
             underlay: self.underlay.clone(),
             direct: !network.overlay.encapsulates(),
@@ -312,10 +356,12 @@ impl Agent<'_> {
             resolv_conf: None,
             isolation: attacher.map(|attacher| -> Arc<dyn Isolation> { Arc::new(PolicyIsolation(attacher)) }),
         };
+
         let mut daemon = CniDaemon::new(config, ctx)?.with_arbiter(arbiter.clone());
         if network.overlay == Mode::Wireguard {
             daemon = daemon.with_wireguard();
         }
+
         let probe_source = daemon.probe_source();
         process.spawn("cni", daemon.run());
         Ok(probe_source)
@@ -333,9 +379,9 @@ impl Agent<'_> {
         let dns = cluster.dns();
         let config = svcnet_readiness::Config {
             probe_source: probe_source.unwrap_or_else(|| watch::channel(Some(ProbeSource::host())).1),
-            peers: flags.runs("overlay"),
-            services: flags.runs("proxy"),
-            dns: if flags.runs("dns") {
+            peers: flags.runs(AgentRole::Overlay),
+            services: flags.runs(AgentRole::Proxy),
+            dns: if flags.runs(AgentRole::Dns) {
                 dns.clone()
             } else {
                 Vec::new()
@@ -351,11 +397,18 @@ impl Agent<'_> {
                 cni_conf_file: svcnet_cni::conflist::FILE_NAME.to_string(),
                 links: OWN_LINKS.map(str::to_string).to_vec(),
             },
-            parts: ["overlay", "cni", "proxy", "dns"]
-                .into_iter()
-                .filter(|part| flags.runs(part))
-                .collect(),
+            parts: [
+                AgentRole::Overlay,
+                AgentRole::Cni,
+                AgentRole::Proxy,
+                AgentRole::Dns,
+            ]
+            .into_iter()
+            .filter(|role| flags.runs(*role))
+            .map(AgentRole::name)
+            .collect(),
         };
+
         let mut prober = Prober::new(config, ctx);
         if cluster.range_known {
             prober = prober.with_known_range(cluster.cluster_cidr.clone());
@@ -363,6 +416,7 @@ impl Agent<'_> {
         if flags.network.overlay == Mode::Wireguard {
             prober = prober.with_wireguard(flags.network.wireguard_port);
         }
+
         process.spawn("probe", prober.run());
     }
 }

@@ -21,7 +21,7 @@ use svcnet_runtime::Context;
 use svcnet_ui::{FLOWS, FlowTable, REQUESTS, RequestCounts, WatchFormat};
 use svcnet_why::gather::{ClientHost, block_on};
 
-use crate::cli::agent::Agent;
+use crate::cli::agent::{Agent, AgentRole};
 use crate::cli::ingress_flags::IngressFlags;
 use crate::cli::local_agent::{InspectFlags, Output};
 use crate::cli::{connectivity, container, ingress, lab, manifest, pod, pod_logs, ui};
@@ -29,8 +29,9 @@ use crate::process::Process;
 use crate::settings::GivenSettings;
 
 pub(in crate::cli) fn add_workloads(options: &mut Options, storage_path: Option<String>) {
-    let task = move |ctx: &Context| svcnet_workloads::start_with(ctx, storage_path.clone());
-    options.tasks.push(Arc::new(task));
+    options.tasks.push(Arc::new(move |ctx: &Context| {
+        svcnet_workloads::start_with(ctx, storage_path.clone())
+    }));
     options.runs_workloads = true;
 }
 
@@ -83,6 +84,7 @@ pub(crate) fn run_helper(args: &[OsString]) -> Option<ExitCode> {
             .collect();
         return Some(svcnet_lab_kubelet::images::stand_in::main(&words));
     }
+
     None
 }
 
@@ -91,13 +93,14 @@ pub(in crate::cli) fn extend_api(server: ApiServer) -> ApiServer {
     server.with_page(svcnet_ui::respond)
 }
 
-/// Adds the ACME controller. `account` is the contact address and the CA's URL.
+/// Adds the ACME controller. `server` is the CA's directory URL.
 pub(in crate::cli) fn add_acme(
     options: &mut Options,
-    account: (&str, &str),
+    email: &str,
+    server: &str,
     ca_file: Option<&Path>,
-) -> Result<(), String> {
-    let config = Arc::new(svcnet_acme::Config::new(account.0, account.1, ca_file)?);
+) -> anyhow::Result<()> {
+    let config = Arc::new(svcnet_acme::Config::new(email, server, ca_file).map_err(anyhow::Error::msg)?);
     options.orders_certificates = true;
     options
         .tasks
@@ -144,7 +147,7 @@ pub(in crate::cli) fn start_lab_pods(agent: &Agent<'_>, process: &mut Process, c
     };
 
     let machine = Machine::this();
-    let has_dns = agent.flags.runs("dns");
+    let has_dns = agent.flags.runs(AgentRole::Dns);
     let config = svcnet_lab_kubelet::Config {
         pods: svcnet_lab_kubelet::pod::Config {
             node_ips: agent.ips.iter().collect(),
@@ -178,24 +181,32 @@ pub(in crate::cli) fn serve_process_pods(agent: &Agent<'_>, process: &mut Proces
         );
     }
     pod_logs::serve_processes(process, ctx);
-    let pod_run_flags = agent.flags.lab().is_none().then(|| {
-        let addresses: Vec<String> = agent.ips.iter().map(|ip| ip.to_string()).collect();
-        let flags: [(&str, OsString); 4] = [
-            ("--node-name", ctx.node_name.clone().into()),
-            ("--node-ip", addresses.join(",").into()),
-            ("--run-dir", ctx.run_dir.clone().into()),
-            ("--kubeconfig", agent.kubeconfig.into()),
-        ];
-        flags
-            .into_iter()
-            .flat_map(|(flag, value)| [flag.into(), value])
-            .collect()
-    });
+
+    let pod_run_flags = match agent.flags.lab() {
+        Some(_) => None,
+        None => Some(pod_run_flags(agent, ctx)),
+    };
+
     let config = svcnet_connectivity::agent::Config {
         data_dir: ctx.data_dir.clone(),
         pod_run_flags,
     };
     svcnet_connectivity::agent::serve(&process.routes, config);
+}
+
+/// The flags with which `svcnet pod run` starts a pod on this node.
+fn pod_run_flags(agent: &Agent<'_>, ctx: &Context) -> Vec<OsString> {
+    let addresses: Vec<String> = agent.ips.iter().map(|ip| ip.to_string()).collect();
+    vec![
+        "--node-name".into(),
+        ctx.node_name.clone().into(),
+        "--node-ip".into(),
+        addresses.join(",").into(),
+        "--run-dir".into(),
+        ctx.run_dir.clone().into(),
+        "--kubeconfig".into(),
+        agent.kubeconfig.into(),
+    ]
 }
 
 /// Adds the agent's handlers for the traffic figures of the dashboard.
@@ -210,11 +221,16 @@ pub(in crate::cli) fn serve_dashboard_data(process: &Process) {
 /// Runs `svcnet status --watch`.
 pub(in crate::cli) fn watch_status(from: &InspectFlags, output: Output) -> anyhow::Result<()> {
     from.require_cluster()?;
+
     let format = match output {
         Output::Text => WatchFormat::Text,
         Output::Json => WatchFormat::Json,
     };
-    block_on(async { svcnet_ui::watch(from.agents().await?.0.client().clone(), format).await })
+
+    block_on(async {
+        let (agents, _) = from.agents().await?;
+        svcnet_ui::watch(agents.client().clone(), format).await
+    })
 }
 
 /// Returns the client host of the lab with this kubeconfig, if `source` names it.
@@ -223,13 +239,12 @@ pub(in crate::cli) fn lab_client(source: &str, kubeconfig: &Path) -> Option<Clie
         return None;
     }
 
-    let mut labs = svcnet_lab::state::labs().into_iter();
-    let lab = labs.find(|lab| LabDir::of(lab).kubeconfig() == kubeconfig)?;
-    let addresses = LabDir::of(&lab)
-        .record()
-        .ok()?
-        .stack
-        .segment_addresses(&Member::Client);
+    let lab = svcnet_lab::state::labs()
+        .into_iter()
+        .find(|lab| LabDir::of(lab).kubeconfig() == kubeconfig)?;
+    let record = LabDir::of(&lab).record().ok()?;
+    let addresses = record.stack.segment_addresses(&Member::Client);
+
     Some(ClientHost {
         name: Member::Client.to_string(),
         addresses: addresses.iter().map(ipnet::IpNet::addr).collect(),

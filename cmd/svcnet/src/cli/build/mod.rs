@@ -59,11 +59,11 @@ pub(super) fn require_full(what: &str) -> Result<(), ConfigError> {
 /// other build, so they only produce the returned warning.
 pub(super) fn check_settings(is_used: impl Fn(&str) -> bool, problems: &mut Problems<'_>) -> Option<String> {
     let mut ignored = Vec::new();
-    for setting in MISSING_SETTINGS
-        .iter()
-        .copied()
-        .filter(|setting| is_used(setting))
-    {
+    for &setting in MISSING_SETTINGS {
+        if !is_used(setting) {
+            continue;
+        }
+
         if problems.given.is_flag(setting) {
             problems.add(setting, missing("this flag"));
         } else if problems.given.has(setting) {
@@ -71,12 +71,13 @@ pub(super) fn check_settings(is_used: impl Fn(&str) -> bool, problems: &mut Prob
         }
     }
 
-    (!ignored.is_empty()).then(|| {
-        format!(
-            "ignoring settings that only the full build of svcnet uses: {}",
-            ignored.join(", ")
-        )
-    })
+    if ignored.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "ignoring settings that only the full build of svcnet uses: {}",
+        ignored.join(", ")
+    ))
 }
 
 /// Logs the result of [`check_settings`], once logging is set up.

@@ -87,16 +87,18 @@ fn no_controller(kind: &Kind) -> Option<String> {
             | ("policy", "poddisruptionbudgets")
             | ("networking.k8s.io", "ingresses")
     );
-    is_unhandled.then(|| {
-        format!(
-            "this server runs the core build of svcnet, which has no controller for {}: the object is stored, but \
-             only the full build acts on it",
-            kind.plural
-        )
-    })
+    if !is_unhandled {
+        return None;
+    }
+
+    Some(format!(
+        "this server runs the core build of svcnet, which has no controller for {}: the object is stored, \
+         but only the full build acts on it",
+        kind.plural
+    ))
 }
 
-pub(in crate::cli) fn add_acme(_: &mut Options, _: (&str, &str), _: Option<&Path>) -> Result<(), String> {
+pub(in crate::cli) fn add_acme(_: &mut Options, _: &str, _: &str, _: Option<&Path>) -> anyhow::Result<()> {
     Ok(())
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, bail};
 use serde_json::Value;
+use svcnet_api::Fields as _;
 use svcnet_lab::names::LabName;
 use svcnet_lab::state::LabDir;
 use svcnet_lab::up;
@@ -18,6 +19,7 @@ pub(super) fn run(lab: &LabName, command: ImageCommand) -> anyhow::Result<()> {
     dir.record()?;
     let path = dir.images();
     let mut images = OwnImages::read(&path)?;
+
     match command {
         ImageCommand::Add { image, command } => {
             let here = std::env::current_dir().context("find the current directory")?;
@@ -41,17 +43,16 @@ pub(super) fn run(lab: &LabName, command: ImageCommand) -> anyhow::Result<()> {
             replace_pods(&dir, &image)?;
         }
     }
+
     Ok(())
 }
 
 fn print(lab: &LabName, images: &OwnImages) {
-    let rows = images
-        .iter()
-        .map(|own| [own.image.clone(), own.command.join(" ")]);
-    let rows: Vec<_> = [["IMAGE", "PROGRAM"].map(str::to_string)]
-        .into_iter()
-        .chain(rows)
-        .collect();
+    let mut rows = vec![["IMAGE", "PROGRAM"].map(str::to_string)];
+    for own in images.iter() {
+        rows.push([own.image.clone(), own.command.join(" ")]);
+    }
+
     if rows.len() == 1 {
         let option = lab.option();
         println!(
@@ -65,30 +66,21 @@ fn print(lab: &LabName, images: &OwnImages) {
 /// Deletes the pods with this image that a controller recreates, and lists the others.
 fn replace_pods(dir: &LabDir, image: &str) -> anyhow::Result<()> {
     let wanted: Reference = image.parse()?;
-    let matches = |name: &str| {
-        let name = name.parse::<Reference>().ok();
-        name.is_some_and(|name| {
-            name == wanted
-                || (wanted.tag.is_none()
-                    && Reference {
-                        tag: None,
-                        digest: None,
-                        ..name
-                    } == wanted)
-        })
-    };
     let pods: Value = up::request_on_server(dir, "GET", "/api/v1/pods")?;
-    let (mut replaced, mut kept) = (Vec::new(), BTreeSet::new());
-    for pod in pods["items"].as_array().into_iter().flatten() {
-        let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
-        let mut names = containers.filter_map(|container| container["image"].as_str());
-        let meta = &pod["metadata"];
-        if !names.any(matches) || meta["deletionTimestamp"].is_string() {
+
+    let mut replaced = Vec::new();
+    let mut kept = BTreeSet::new();
+    for pod in pods.list("items") {
+        let Some(metadata) = pod.get("metadata") else {
+            continue;
+        };
+        if !uses_image(pod, &wanted) || metadata.has("deletionTimestamp") {
             continue;
         }
-        let text = |field: &str| meta[field].as_str().unwrap_or_default().to_string();
-        let (namespace, name) = (text("namespace"), text("name"));
-        if meta["ownerReferences"].is_array() {
+
+        let namespace = metadata.text("namespace");
+        let name = metadata.text("name");
+        if metadata.has("ownerReferences") {
             let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
             up::request_on_server::<Value>(dir, "DELETE", &path)?;
             replaced.push(name);
@@ -96,11 +88,38 @@ fn replace_pods(dir: &LabDir, image: &str) -> anyhow::Result<()> {
             kept.insert(format!("{namespace}/{name}"));
         }
     }
+
     if !replaced.is_empty() {
         println!("replacing the pods that use it: {}", replaced.join(", "));
     }
+
     for pod in kept {
         println!("recreate pod {pod} to use the new image");
     }
     Ok(())
+}
+
+/// Reads raw JSON, because svcnet's `Pod` type omits the images.
+fn uses_image(pod: &Value, wanted: &Reference) -> bool {
+    let Some(spec) = pod.get("spec") else {
+        return false;
+    };
+    spec.list("containers")
+        .iter()
+        .filter_map(|container| container.get("image")?.as_str()?.parse().ok())
+        .any(|image| image_matches(image, wanted))
+}
+
+/// A reference without a tag matches all tags.
+fn image_matches(image: Reference, wanted: &Reference) -> bool {
+    if image == *wanted {
+        return true;
+    }
+
+    let untagged = Reference {
+        tag: None,
+        digest: None,
+        ..image
+    };
+    wanted.tag.is_none() && untagged == *wanted
 }

@@ -16,22 +16,30 @@ pub(super) fn print(lab: &LabName, args: &LogsArgs) -> anyhow::Result<()> {
     let Some(path) = dir.log(&args.member) else {
         bail!("{} has no log: only nodes and pods run processes", args.member);
     };
-    if let Some(pod) = cluster_pods::find(lab, &args.member.to_string()).filter(|_| !path.exists()) {
-        let (option, namespace, name) = (lab.option(), pod.of.namespace, pod.of.pod);
+
+    if let Some(pod) = cluster_pods::find(lab, &args.member.to_string())
+        && !path.exists()
+    {
+        let option = lab.option();
+        let namespace = pod.of.namespace;
+        let name = pod.of.pod;
         bail!(
             "{name} runs containers: `svcnet lab exec{option} n1 kubectl logs -n {namespace} {name}` shows their logs"
         );
     }
+
     let mut file = std::fs::File::open(&path).with_context(|| format!("lab {lab} has no {}", args.member))?;
     let mut out = io::stdout().lock();
     let mut read = match args.tail {
         Some(lines) => start_of_last(&std::fs::read(&path)?, lines),
         None => 0,
     };
+
     loop {
         let mut text = Vec::new();
         file.seek(SeekFrom::Start(read))?;
         read += u64::try_from(file.read_to_end(&mut text)?)?;
+
         // The reader may have closed the pipe: `svcnet lab logs n1 | head`.
         if out.write_all(&text).and_then(|()| out.flush()).is_err() || !args.follow {
             return Ok(());
@@ -43,10 +51,15 @@ pub(super) fn print(lab: &LabName, args: &LogsArgs) -> anyhow::Result<()> {
 /// The offset of the last lines.
 fn start_of_last(text: &[u8], lines: usize) -> u64 {
     let body = text.strip_suffix(b"\n").unwrap_or(text);
-    let ends = body.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n');
     let start = match lines.checked_sub(1) {
         None => text.len(),
-        Some(before) => ends.map(|(at, _)| at + 1).nth(before).unwrap_or(0),
+        Some(before) => body
+            .iter()
+            .enumerate()
+            .rev()
+            .filter(|(_, byte)| **byte == b'\n')
+            .nth(before)
+            .map_or(0, |(newline, _)| newline + 1),
     };
     u64::try_from(start).unwrap_or(u64::MAX)
 }

@@ -44,9 +44,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Some(name) => name.clone(),
         None => default_lab().parse().context(LAB_VARIABLE)?,
     };
+
     if !args.command.works_without_root() && !nix::unistd::geteuid().is_root() {
         bail!("a lab needs root to create network namespaces: try again with sudo");
     }
+
     match args.command {
         Command::Up(args) => return bring_up(name, args),
         Command::Down { all: true, .. } => {
@@ -78,6 +80,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Kubeconfig => relay::print_kubeconfig(&name)?,
         Command::Relay => relay::run(&name)?,
     }
+
     Ok(ExitCode::SUCCESS)
 }
 
@@ -114,22 +117,29 @@ fn bring_up(name: LabName, args: UpArgs) -> anyhow::Result<ExitCode> {
         },
         keep: args.keep,
     };
+
     if args.dry_run {
         print!("{}", up::plan(&options)?);
         return Ok(ExitCode::SUCCESS);
     }
+
     let keep = options.keep;
-    args.bgp.then(bgp_router::program).transpose()?;
+    if args.bgp {
+        // Fail before anything is created if BIRD is missing.
+        bgp_router::program()?;
+    }
     interrupt::catch().context("catch signals")?;
+
     let begun = Instant::now();
-    // Scripts only need the result.
     let is_terminal = io::stderr().is_terminal();
-    let progress = |step: Progress| {
+    let outcome = up::up(options, &|step: Progress| {
+        // Scripts only need the result.
         if is_terminal || matches!(step, Progress::Waiting(_)) {
             print_to_stderr(format_args!("{:6.3} s  {step}", begun.elapsed().as_secs_f64()));
         }
-    };
-    match up::up(options, &progress) {
+    });
+
+    match outcome {
         Ok(Outcome::Made) => println!(
             "lab \"{name}\" is up after {:.2} s",
             begun.elapsed().as_secs_f64()
@@ -152,18 +162,21 @@ fn bring_up(name: LabName, args: UpArgs) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::from(128 + u8::try_from(*signal as i32)?));
         }
     }
+
     finish_up(&name, args.bgp)?;
     Ok(ExitCode::SUCCESS)
 }
 
 fn finish_up(name: &LabName, with_bgp: bool) -> anyhow::Result<()> {
     if with_bgp {
-        let (socket, asn) = (bgp_router::start(name)?, bgp_router::ASN);
+        let socket = bgp_router::start(name)?;
         println!(
-            "client is a BGP router with AS {asn}: birdc -s {} show protocols",
+            "client is a BGP router with AS {}: birdc -s {} show protocols",
+            bgp_router::ASN,
             socket.display()
         );
     }
+
     match Engine::open(&state::LabDir::of(name).engine())? {
         Some(engine) => print_hints_with_images(name, engine.kind()),
         None => print_hints(name),
@@ -234,32 +247,35 @@ fn print_list(format: Format, only: Option<&LabName>) -> anyhow::Result<()> {
             );
         }
     }
+
     let mut out = io::stdout().lock();
     if format == Format::Json {
         serde_json::to_writer_pretty(&mut out, &labs)?;
         writeln!(out)?;
         return Ok(());
     }
+
     if labs.is_empty() {
         writeln!(out, "no labs: `svcnet lab up` creates one")?;
         return Ok(());
     }
+
     let mut rows = vec![["LAB", "MEMBER", "KIND", "ADDRESS", "NODE", "STATE", "PID"].map(str::to_string)];
     for lab in &labs {
-        rows.extend(lab.members.iter().map(|member| {
-            let dash = || "-".to_string();
-            [
+        for member in &lab.members {
+            rows.push([
                 lab.name.to_string(),
                 member.name.to_string(),
-                format!("{:?}", member.kind).to_lowercase(),
-                member.address.clone().unwrap_or_else(dash),
-                member.node.map_or_else(dash, |node| node.to_string()),
+                kind_name(member.kind).to_string(),
+                or_dash(member.address.as_ref()),
+                or_dash(member.node),
                 member.state.word().to_string(),
-                member.pid.map_or_else(dash, |pid| pid.to_string()),
-            ]
-        }));
+                or_dash(member.pid),
+            ]);
+        }
     }
     write!(out, "{}", table(&rows))?;
+
     for lab in labs.iter().filter(|lab| !lab.complete) {
         match lab.starting {
             Some(pid) => writeln!(out, "lab {} is starting (process {pid})", lab.name)?,
@@ -274,6 +290,20 @@ fn print_list(format: Format, only: Option<&LabName>) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn kind_name(kind: list::Kind) -> &'static str {
+    match kind {
+        list::Kind::Server => "server",
+        list::Kind::Agent => "agent",
+        list::Kind::Client => "client",
+        list::Kind::Router => "router",
+        list::Kind::Pod => "pod",
+    }
+}
+
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_string(), |value| value.to_string())
+}
+
 fn run_pod(lab: &LabName, args: PodRunArgs) -> anyhow::Result<()> {
     let options = PodOptions {
         name: args.pod,
@@ -284,6 +314,7 @@ fn run_pod(lab: &LabName, args: PodRunArgs) -> anyhow::Result<()> {
         command: args.flags.command,
         wait: !args.no_wait,
     };
+
     let address = pods::run(lab, &options)?;
     let address = address.map_or_else(|| "no address".to_string(), |address| address.to_string());
     let state = if options.wait { "is ready" } else { "has started" };
@@ -307,6 +338,7 @@ fn run_node(lab: &LabName, command: NodeCommand) -> anyhow::Result<()> {
             } else {
                 StopScope::Machine
             };
+
             node::stop(lab, node, signal, extent)?;
             println!("{node} is stopped");
         }
@@ -325,6 +357,7 @@ fn run_node(lab: &LabName, command: NodeCommand) -> anyhow::Result<()> {
                     NodeId::SERVER
                 );
             }
+
             match node::start(lab, node, &more, !no_wait)? {
                 true if no_wait => println!("{node} is started"),
                 true => println!("{node} is ready"),

@@ -20,11 +20,11 @@ pub(super) fn print_kubeconfig(lab: &LabName) -> anyhow::Result<()> {
 pub(super) fn run(lab: &LabName) -> anyhow::Result<()> {
     block_on(async {
         let relay = Relay::of(lab)?.listen().await?;
-        let page = LocalServer::bind(None)
+        let dashboard = LocalServer::bind(None)
             .await?
             .with_cluster_name(Some(format!("lab {lab}")));
-        let url = page.url();
-        svcnet_runtime::task::spawn(page.run(connect::client(&relay.kubeconfig).await?));
+        let url = dashboard.url();
+        svcnet_runtime::task::spawn(dashboard.run(connect::client(&relay.kubeconfig).await?));
         relay.run(url).await
     })
 }
