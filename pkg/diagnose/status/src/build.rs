@@ -53,14 +53,16 @@ impl Build {
         let numbers = self
             .version
             .split(['.', '-', '+'])
-            .map_while(|part| part.parse().ok());
-        (numbers.collect(), self.commit_date.as_deref())
+            .map_while(|part| part.parse().ok())
+            .collect();
+        (numbers, self.commit_date.as_deref())
     }
 }
 
 impl fmt::Display for Build {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "svcnet {:.40}", self.version)?;
+
         let Some(commit) = &self.commit else {
             return Ok(());
         };

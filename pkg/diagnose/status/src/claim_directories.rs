@@ -15,7 +15,9 @@ pub(crate) fn report(roles: &mut Status, data_dir: &Path) {
     let directories = svcnet_node::volumes::directories(data_dir);
     let paths: Vec<&str> = directories.iter().filter_map(|path| path.to_str()).collect();
 
-    if let Some(role) = roles.get_mut(ROLE).filter(|_| !paths.is_empty()) {
+    if !paths.is_empty()
+        && let Some(role) = roles.get_mut(ROLE)
+    {
         role.facts[FACT] = json!(paths);
     }
 }
@@ -26,8 +28,14 @@ pub(crate) fn can_report(roles: &Status) -> bool {
 }
 
 pub(crate) fn reported(roles: &Status) -> Vec<PathBuf> {
-    let paths = roles
+    roles
         .get(ROLE)
-        .and_then(|role| Vec::deserialize(&role.facts[FACT]).ok());
-    paths.unwrap_or_default()
+        .and_then(|role| Vec::deserialize(&role.facts[FACT]).ok())
+        .unwrap_or_default()
+}
+
+/// Returns the namespace and name of a directory's claim. Directories are named `VOLUME_NAMESPACE_CLAIM`.
+pub(crate) fn parse_name(directory: &str) -> Option<(&str, &str)> {
+    let (_, claim) = directory.strip_prefix("pvc-")?.split_once('_')?;
+    claim.split_once('_')
 }

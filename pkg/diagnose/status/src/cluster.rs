@@ -74,8 +74,13 @@ impl ClusterStatus {
             .as_ref()
             .map_or(Path::new(DEFAULT_DATA_DIR), |facts| &facts.data_dir);
         let own = local.as_ref().map(|facts| facts.node.as_str());
+
         let mut status = Self {
-            shown: node.map_or(HostSection::ThisHost, |_| HostSection::Nothing),
+            shown: if node.is_some() {
+                HostSection::Nothing
+            } else {
+                HostSection::ThisHost
+            },
             proxy: None,
             missing_resources: Vec::new(),
             cluster: Err(anyhow::Error::msg("not read yet")),
@@ -83,13 +88,15 @@ impl ClusterStatus {
             has_joined: svcnet_join::joined(data_dir).is_some(),
         };
 
-        let (mut name, mut answer) = (node.or(own).map(str::to_string), None);
+        let mut name = node.or(own).map(str::to_string);
+        let mut answer = None;
         status.cluster = block_on(read(host, own, &kubeconfig(data_dir))).map(|mut view| {
             view.add_roles(&host.roles);
-            name = name
-                .take()
-                .or_else(|| node_of_this_host(&view.objects.cluster.nodes).map(str::to_string));
+            if name.is_none() {
+                name = node_of_this_host(&view.objects.cluster.nodes).map(str::to_string);
+            }
             answer = name.as_ref().and_then(|name| view.reports.get(name).cloned());
+
             status.shown = match (&name, &answer) {
                 (Some(name), _) if node.is_some() => HostSection::of_node(name, answer.as_ref()),
                 _ if host.has_answered() => HostSection::ThisHost,
@@ -98,12 +105,14 @@ impl ClusterStatus {
                 (None, _) if !status.has_joined => HostSection::Nothing,
                 _ => HostSection::ThisHost,
             };
+
             let mut cluster = ClusterFindings::of(&view);
-            cluster.shown_above = name
-                .clone()
-                .filter(|_| status.host(host).is_some_and(HostStatus::has_answered));
+            if status.host(host).is_some_and(HostStatus::has_answered) {
+                cluster.shown_above = name.clone();
+            }
             cluster
         });
+
         status.findings = match &status.cluster {
             Ok(cluster) => cluster.findings.clone(),
             Err(error) => vec![Finding::new(
@@ -112,26 +121,31 @@ impl ClusterStatus {
                 format!("{error:#}"),
             )],
         };
+
         // The cluster's findings say whether a failed query means that the agent is down.
-        let is_unanswered = matches!((&status.shown, &answer), (HostSection::Node(_), Some(Err(_))));
+        let is_unanswered = matches!(status.shown, HostSection::Node(_)) && matches!(answer, Some(Err(_)));
         if !is_unanswered {
             let has_report = matches!(answer, Some(Ok(_)));
             status.add_host(host, name.as_deref().unwrap_or("this host"), has_report);
         }
 
-        if let (None, HostSection::ThisHost, StatusSource::Here(address), Some(own)) =
-            (&answer, &status.shown, &host.source, own)
+        if answer.is_none()
+            && matches!(status.shown, HostSection::ThisHost)
+            && let StatusSource::Here(address) = &host.source
+            && let Some(own) = own
         {
             answer = status.query_directly(own, *address);
         }
+
         finding::sort(&mut status.findings);
 
-        let facts = status
-            .host(host)
-            .and_then(|shown| reported(&shown.roles, "proxy"));
-        status.proxy = facts
-            .zip(answer.as_ref())
-            .map(|(facts, answer)| ProxyStatus::of(facts, answer));
+        if let Some(shown) = status.host(host)
+            && let Some(facts) = reported(&shown.roles, "proxy")
+            && let Some(answer) = &answer
+        {
+            status.proxy = Some(ProxyStatus::of(facts, answer));
+        }
+
         if let Some(Ok(report)) = answer {
             status.missing_resources = report.missing_resources;
         }
@@ -141,25 +155,27 @@ impl ClusterStatus {
     /// Adds the findings of the host that is shown, unless its report has already contributed them. A process
     /// that is not the node's agent, such as a clone that waits, has no report.
     fn add_host(&mut self, this: &HostStatus, name: &str, has_report: bool) {
-        let mut found = self
-            .host(this)
-            .map(|shown| shown.findings(name))
-            .unwrap_or_default();
         if has_report && !self.is_healthy() {
             return;
         }
-        let is_known = |new: &Finding| {
-            self.findings
-                .iter()
-                .any(|known| (known.id, &known.object) == (new.id, &new.object))
+        let Some(shown) = self.host(this) else {
+            return;
         };
-        found.retain(|new| !is_known(new));
+
+        let mut found = shown.findings(name);
+        found.retain(|new| {
+            !self
+                .findings
+                .iter()
+                .any(|known| known.id == new.id && known.object == new.object)
+        });
         self.findings.extend(found);
     }
 
     /// Without the API server, only this host's agent can find what cuts it off.
     fn query_directly(&mut self, node: &str, address: SocketAddr) -> Option<Result<NodeReport, AskError>> {
-        let (report_question, host_question) = (ReportQuestion::default(), HostQuestion::default());
+        let report_question = ReportQuestion::default();
+        let host_question = HostQuestion::default();
         let requests = async {
             let both = futures::future::join(
                 ask_local::<NodeReport>(node, address, REPORT, &report_question),
@@ -169,15 +185,17 @@ impl ClusterStatus {
         };
         let (report, inspection) = block_on(requests).ok()?;
 
-        self.findings
-            .extend(report.iter().flat_map(|report| of_report(node, report)));
-        let obstacles = inspection
-            .map(|inspection| inspection.obstacles)
-            .unwrap_or_default();
-        let obstacles = obstacles
+        if let Ok(report) = &report {
+            self.findings.extend(of_report(node, report));
+        }
+
+        let obstacles: Vec<Finding> = inspection
+            .unwrap_or_default()
+            .obstacles
             .iter()
-            .map(|obstacle| paths::of_obstacle(&Cluster::default(), node, obstacle));
-        let obstacles: Vec<Finding> = obstacles.collect();
+            .map(|obstacle| paths::of_obstacle(&Cluster::default(), node, obstacle))
+            .collect();
+
         if obstacles.iter().any(Finding::is_error) {
             self.findings
                 .retain(|finding| finding.id != FindingId::NodePathBroken);
@@ -209,9 +227,12 @@ impl ClusterStatus {
 /// `own` is the node of this host's agent.
 async fn read(host: &HostStatus, own: Option<&str>, kubeconfig: &Path) -> anyhow::Result<ClusterView> {
     let mut agents = Agents::new(connect::client(kubeconfig).await?);
-    if let (Some(node), StatusSource::Here(address)) = (own, &host.source) {
+    if let Some(node) = own
+        && let StatusSource::Here(address) = &host.source
+    {
         agents = agents.with_local(node, *address);
     }
+
     let mut view = ask(kubeconfig, ClusterView::read(agents.client())).await?;
     view.add(query_all(&agents, view.inquiries(), AGENT_TIMEOUT).await);
     Ok(view)
@@ -230,15 +251,20 @@ impl HostSection {
 
 impl ProxyStatus {
     fn of(facts: Facts, answer: &Result<NodeReport, AskError>) -> Self {
-        let report = answer.as_ref().map_err(ToString::to_string);
-        let missing = |report: &NodeReport| report.missing_operations.clone().ok_or("no proxy runs")?;
-        Self {
-            facts,
-            refused_clients: answer
-                .as_ref()
-                .ok()
-                .and_then(|report| report.refused_clients.clone()),
-            missing_operations: report.and_then(missing),
+        match answer {
+            Ok(report) => Self {
+                facts,
+                missing_operations: report
+                    .missing_operations
+                    .clone()
+                    .unwrap_or_else(|| Err("no proxy runs".to_string())),
+                refused_clients: report.refused_clients.clone(),
+            },
+            Err(error) => Self {
+                facts,
+                missing_operations: Err(error.to_string()),
+                refused_clients: None,
+            },
         }
     }
 }
@@ -251,6 +277,7 @@ impl fmt::Display for ClusterStatus {
         for line in &self.missing_resources {
             writeln!(f, "{line}")?;
         }
+
         match &self.cluster {
             Ok(cluster) => write!(f, "{cluster}")?,
             Err(error) => self.write_without_api(f, error)?,
@@ -273,11 +300,11 @@ impl fmt::Display for ClusterStatus {
 
 impl ClusterStatus {
     fn write_without_api(&self, f: &mut fmt::Formatter<'_>, error: &anyhow::Error) -> fmt::Result {
-        let is_new = |finding: &&Finding| {
+        let not_yet_shown = self.findings.iter().filter(|finding| {
             finding.id.section() == Section::Node
                 && ![FindingId::AgentDown, FindingId::NodePathBroken].contains(&finding.id)
-        };
-        write_lines(f, self.findings.iter().filter(is_new))?;
+        });
+        write_lines(f, not_yet_shown)?;
 
         writeln!(f, "\nAPI: {error:#}")?;
         if !error.is::<AccessRefused>() && self.has_joined {
@@ -307,6 +334,7 @@ impl fmt::Display for ProxyStatus {
             }
             None => "nothing programmed yet".to_string(),
         };
+
         let kernel = match &self.missing_operations {
             Ok(0) => "the kernel is up to date".to_string(),
             Ok(operations) => {
@@ -314,11 +342,13 @@ impl fmt::Display for ProxyStatus {
             }
             Err(error) => format!("cannot compare with the kernel: {error}"),
         };
+
         writeln!(
             f,
             "Proxy: mode {mode}, {}, {synced}, {kernel}",
             count(*frontends, "frontend")
         )?;
+
         match &self.refused_clients {
             Some(note) => writeln!(f, "  {note}"),
             None => Ok(()),

@@ -105,54 +105,63 @@ impl ClusterFindings {
     }
 
     fn section(&self, section: Section) -> impl Iterator<Item = &Finding> {
-        let findings = self.findings.iter();
-        findings.filter(move |finding| finding.id.section() == section)
+        self.findings
+            .iter()
+            .filter(move |finding| finding.id.section() == section)
+    }
+
+    fn texts(&self, section: Section) -> Vec<&str> {
+        self.section(section)
+            .map(|finding| finding.text.as_str())
+            .collect()
     }
 
     fn of_nodes(&self) -> impl Iterator<Item = &Finding> {
-        let findings = self.findings.iter();
-        findings.filter(|finding| matches!(finding.id.section(), Section::Node | Section::Host))
+        self.findings
+            .iter()
+            .filter(|finding| matches!(finding.id.section(), Section::Node | Section::Host))
+    }
+
+    /// Whether the description of the host already contains a finding.
+    fn is_shown_above(&self, finding: &Finding) -> bool {
+        finding.id.section() == Section::Host && finding.node.is_some() && finding.node == self.shown_above
     }
 
     /// The first error of each Service.
     fn service_problems(&self) -> Vec<ServiceProblem<'_>> {
-        let errors = self
+        let mut problems: Vec<_> = self
             .section(Section::Service)
-            .filter(|finding| finding.is_error());
-        let problems = errors.map(|Finding { object, text, .. }| ServiceProblem {
-            service: &object.name,
-            reason: text.strip_prefix(&object.name).unwrap_or(text).trim_start(),
-        });
-        let mut problems: Vec<_> = problems.collect();
+            .filter(|finding| finding.is_error())
+            .map(|Finding { object, text, .. }| ServiceProblem {
+                service: &object.name,
+                reason: text.strip_prefix(&object.name).unwrap_or(text).trim_start(),
+            })
+            .collect();
+
         problems.compact_sort_by_key(|problem| problem.service);
         problems.dedup_by_key(|problem| problem.service);
         problems
     }
 
     pub(crate) fn sections(&self) -> Sections<'_> {
-        let texts = |section| {
-            self.section(section)
-                .map(|finding| finding.text.as_str())
-                .collect()
-        };
         // `nodes` already reports readiness, and notes are not problems.
         let of_nodes = self
             .of_nodes()
             .filter(|finding| finding.id != FindingId::NodeNotReady && finding.severity != Severity::Note);
         Sections {
             nodes: &self.nodes,
-            former_nodes: texts(Section::FormerNode),
+            former_nodes: self.texts(Section::FormerNode),
             services: ServiceSections {
                 total: self.services,
                 problems: self.service_problems(),
-                without_effect: texts(Section::WithoutEffect),
-                undeclared_ports: texts(Section::UndeclaredPort),
+                without_effect: self.texts(Section::WithoutEffect),
+                undeclared_ports: self.texts(Section::UndeclaredPort),
             },
             load_balancer: LoadBalancerSections {
-                notes: texts(Section::LoadBalancer),
-                not_announced: texts(Section::NotAnnounced),
+                notes: self.texts(Section::LoadBalancer),
+                not_announced: self.texts(Section::NotAnnounced),
             },
-            certificate_problems: texts(Section::Certificate),
+            certificate_problems: self.texts(Section::Certificate),
             split_claims: &self.split_claims,
             node_problems: of_nodes.map(Problem::of).collect(),
             features: &self.features,
@@ -163,26 +172,21 @@ impl ClusterFindings {
 impl fmt::Display for ClusterFindings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut rows = vec![["NODE", "STATE", "ADDRESS", "PODS"].map(str::to_string)];
-        let cells =
-            |node: &NodeState| [&node.name, &node.state, &node.address, &node.pod_cidr].map(String::clone);
-        rows.extend(self.nodes.iter().map(cells));
+        for node in &self.nodes {
+            rows.push([&node.name, &node.state, &node.address, &node.pod_cidr].map(String::clone));
+        }
         write!(f, "\n{}", table(&rows))?;
 
-        let is_shown = |finding: &Finding| {
-            finding.id.section() == Section::Host
-                && finding.node.is_some()
-                && finding.node == self.shown_above
-        };
-        let of_nodes = self.of_nodes().filter(|finding| !is_shown(finding));
-        write_lines(
-            f,
-            of_nodes
-                .chain(self.section(Section::FormerNode))
-                .chain(self.section(Section::ServerToken)),
-        )?;
+        let of_nodes = self
+            .of_nodes()
+            .filter(|finding| !self.is_shown_above(finding))
+            .chain(self.section(Section::FormerNode))
+            .chain(self.section(Section::ServerToken));
+        write_lines(f, of_nodes)?;
         f.write_str(&self.programs)?;
 
-        let (services, problems) = (count(self.services, "Service"), self.service_problems().len());
+        let services = count(self.services, "Service");
+        let problems = self.service_problems().len();
         writeln!(f, "\n{services}, {problems} with a problem")?;
         write_lines(f, self.section(Section::Service))?;
 
@@ -238,13 +242,16 @@ pub(crate) fn write_lines<'a>(
 
 impl NodeState {
     fn of(node: &Node) -> Self {
-        let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_string());
         Self {
             name: node.metadata.name.clone().unwrap_or_default(),
             ready: node::is_ready(node),
             state: checks::node_state(node),
-            address: or_dash(node::internal_ips(node).next().map(|address| address.to_string())),
-            pod_cidr: or_dash(node::pod_cidrs(node).first().map(ToString::to_string)),
+            address: or_dash(node::internal_ips(node).next()),
+            pod_cidr: or_dash(node::pod_cidrs(node).first()),
         }
     }
+}
+
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_string(), |value| value.to_string())
 }

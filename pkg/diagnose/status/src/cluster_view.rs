@@ -46,11 +46,13 @@ impl ClusterView {
             domain: DEFAULT_CLUSTER_DOMAIN.to_string(),
         };
         let routing = async {
-            match with_routes {
-                true => RoutingObjects::read(client).await,
-                false => RoutingObjects::default(),
+            if with_routes {
+                RoutingObjects::read(client).await
+            } else {
+                RoutingObjects::default()
             }
         };
+
         let (objects, routing) = tokio::join!(gather::objects(client, settings), routing);
         Ok(Self::new(objects?, routing))
     }
@@ -74,11 +76,11 @@ impl ClusterView {
 
     /// Adds what only agents know.
     pub(crate) fn add(&mut self, (reports, evidence): (Reports, BTreeMap<String, Evidence>)) {
-        reports
-            .values()
-            .flatten()
-            .for_each(|report| self.add_roles(&report.roles));
-        (self.reports, self.evidence) = (reports, evidence);
+        for report in reports.values().flatten() {
+            self.add_roles(&report.roles);
+        }
+        self.reports = reports;
+        self.evidence = evidence;
     }
 
     /// Adds what all nodes that run a role report alike.
@@ -88,6 +90,7 @@ impl ClusterView {
                 self.features.push(feature);
             }
         }
+
         add_new(&mut self.dns, roles, "dns", "addresses");
         add_new(
             &mut self.certificate_problems,
@@ -98,8 +101,9 @@ impl ClusterView {
     }
 
     pub(crate) fn answered(&self) -> impl Iterator<Item = (&String, &NodeReport)> {
-        let reports = self.reports.iter();
-        reports.filter_map(|(node, report)| Some((node, report.as_ref().ok()?)))
+        self.reports
+            .iter()
+            .filter_map(|(node, report)| Some((node, report.as_ref().ok()?)))
     }
 }
 

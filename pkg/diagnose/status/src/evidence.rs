@@ -47,9 +47,13 @@ pub struct Evidence {
 impl Inquiry {
     /// Builds the queries for each node. `has_routes` is whether the cluster has any Ingress or route.
     pub fn for_nodes(cluster: &Cluster, has_routes: bool) -> HashMap<String, Self> {
-        let mut services = cluster.services.iter();
-        let has_addresses = services.any(|found| service::load_balancer_ips(found).next().is_some());
-        let inquiries = cluster.nodes.iter().map(|found| {
+        let has_addresses = cluster
+            .services
+            .iter()
+            .any(|found| service::load_balancer_ips(found).next().is_some());
+
+        let mut inquiries = HashMap::new();
+        for found in &cluster.nodes {
             let pod_cidrs = node::pod_cidrs(found).into_iter().map(PodCidr::net).collect();
             let inquiry = Self {
                 report: ReportQuestion { pod_cidrs },
@@ -57,20 +61,18 @@ impl Inquiry {
                 has_addresses,
                 has_routes,
             };
-            (found.metadata.name.clone().unwrap_or_default(), inquiry)
-        });
-        let mut inquiries: HashMap<String, Self> = inquiries.collect();
+            inquiries.insert(found.metadata.name.clone().unwrap_or_default(), inquiry);
+        }
 
         for slice in &cluster.slices {
             let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
-            let ready = endpoint_slice::endpoints(slice).filter(|endpoint| endpoint.ready);
-            for (node, pod) in ready
+            let sampled = endpoint_slice::endpoints(slice)
+                .filter(|endpoint| endpoint.ready)
                 .filter_map(|endpoint| endpoint.node.zip(endpoint.pod))
-                .take(ENDPOINTS_SAMPLED)
-            {
-                if let Some(inquiry) = inquiries
-                    .get_mut(node)
-                    .filter(|inquiry| inquiry.host.pods.len() < PODS_MAX)
+                .take(ENDPOINTS_SAMPLED);
+            for (node, pod) in sampled {
+                if let Some(inquiry) = inquiries.get_mut(node)
+                    && inquiry.host.pods.len() < PODS_MAX
                 {
                     inquiry.host.pods.insert(format!("{namespace}/{pod}"));
                 }
@@ -95,32 +97,39 @@ impl Inquiry {
             Ok(report) => report,
             Err(_) => Err(cause_of_timeout(agents, node).await),
         };
+
         // Each denied request would add a line to the audit log.
         let Ok(NodeReport { roles, .. }) = &report else {
             return (report, Evidence::default());
         };
 
         let everything = announcer::Question::default();
-        let state = (self.has_addresses && roles.contains_key("announcer"))
-            .then(|| agents.post(node, STATE, &everything));
-        let responses =
-            (self.has_routes && roles.contains_key("ingress")).then(|| recent_responses(agents, node));
+        let state = if self.has_addresses && roles.contains_key("announcer") {
+            Some(agents.post(node, STATE, &everything))
+        } else {
+            None
+        };
+        let responses = if self.has_routes && roles.contains_key("ingress") {
+            Some(recent_responses(agents, node))
+        } else {
+            None
+        };
         let all_ports = PortsQuestion::default();
+
         let (host, announcer, responses, ports) = tokio::join!(
             until(deadline, Some(agents.post(node, HOST, &self.host))),
             until(deadline, state),
             until(deadline, responses),
             until(deadline, Some(agents.post(node, PORTS, &all_ports))),
         );
-        (
-            report,
-            Evidence {
-                host,
-                announcer,
-                responses,
-                ports,
-            },
-        )
+
+        let evidence = Evidence {
+            host,
+            announcer,
+            responses,
+            ports,
+        };
+        (report, evidence)
     }
 }
 
@@ -131,6 +140,7 @@ async fn cause_of_timeout(agents: &Agents, node: &str) -> AskError {
         let why = "timed out".to_string();
         return AskError::Silent { node, why };
     }
+
     let why = "the API server did not forward it in time".to_string();
     AskError::Failed { node, why }
 }
@@ -147,10 +157,12 @@ pub(crate) async fn query_all(
     inquiries: HashMap<String, Inquiry>,
     limit: Duration,
 ) -> (Reports, BTreeMap<String, Evidence>) {
-    let requests = inquiries.into_iter().map(|(node, inquiry)| async move {
-        let (report, evidence) = inquiry.query_with_timeout(agents, &node, limit).await;
-        ((node.clone(), report), (node, evidence))
-    });
-    let requests: Vec<_> = requests.collect();
+    let requests: Vec<_> = inquiries
+        .into_iter()
+        .map(|(node, inquiry)| async move {
+            let (report, evidence) = inquiry.query_with_timeout(agents, &node, limit).await;
+            ((node.clone(), report), (node, evidence))
+        })
+        .collect();
     stream::iter(requests).buffer_unordered(CONCURRENCY).unzip().await
 }

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Deserialize;
 use serde_json::Value;
-use svcnet_api::Fields as _;
 use svcnet_api::types::ObjectKey;
+use svcnet_api::{Fields as _, meta};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Extensions {
@@ -111,31 +111,43 @@ impl Extensions {
 
 impl Webhook {
     pub(crate) fn all(configuration_kind: &'static str, configuration: &Value) -> Vec<Self> {
-        let webhooks = configuration.list("webhooks").iter().map(|webhook| {
-            let resources = webhook
-                .list("rules")
+        let mut webhooks = Vec::new();
+        for webhook in configuration.list("webhooks") {
+            let rules = webhook.list("rules");
+            let resources: BTreeSet<String> = rules
                 .iter()
-                .flat_map(|rule| rule.list("resources"));
-            Self {
-                configuration_kind,
-                configuration: configuration["metadata"].text("name").to_string(),
-                name: webhook.text("name").to_string(),
-                service: service_of(&webhook["clientConfig"]),
-                ignores_failure: webhook["failurePolicy"] == "Ignore",
-                resources: resources.filter_map(Value::as_str).map(str::to_string).collect(),
-                intercepts_agent_queries: webhook.list("rules").iter().any(matches_port_forwarding),
+                .flat_map(|rule| rule.list("resources"))
+                .filter_map(Value::as_str)
+                .map(str::to_string)
+                .collect();
+            // A webhook without rules is never called.
+            if resources.is_empty() {
+                continue;
             }
-        });
-        // A webhook without rules is never called.
-        webhooks.filter(|webhook| !webhook.resources.is_empty()).collect()
+
+            webhooks.push(Self {
+                configuration_kind,
+                configuration: meta::name(configuration).to_string(),
+                name: webhook.text("name").to_string(),
+                service: service_of(webhook),
+                ignores_failure: webhook.text("failurePolicy") == "Ignore",
+                resources,
+                intercepts_agent_queries: rules.iter().any(matches_port_forwarding),
+            });
+        }
+        webhooks
     }
 }
 
 impl Conversion {
     pub(crate) fn of(definition: &Definition) -> Option<Self> {
         let conversion = &definition.spec.conversion;
-        (conversion["strategy"] == "Webhook").then(|| Self {
-            service: service_of(&conversion["webhook"]["clientConfig"]),
+        if conversion.text("strategy") != "Webhook" {
+            return None;
+        }
+
+        Some(Self {
+            service: conversion.get("webhook").and_then(service_of),
             definition: definition.metadata.name.clone(),
         })
     }
@@ -143,33 +155,39 @@ impl Conversion {
 
 impl UnavailableApi {
     pub(crate) fn of(api_service: &Value) -> Option<Self> {
-        let mut conditions = api_service["status"].list("conditions").iter();
-        let condition = conditions
-            .find(|condition| condition["type"] == "Available" && condition["status"] == "False")?;
+        let condition = api_service
+            .get("status")?
+            .list("conditions")
+            .iter()
+            .find(|condition| condition.text("type") == "Available" && condition.text("status") == "False")?;
         Some(Self {
-            name: api_service["metadata"].text("name").to_string(),
+            name: meta::name(api_service).to_string(),
             message: condition.text("message").to_string(),
         })
     }
 }
 
-fn service_of(client_config: &Value) -> Option<ObjectKey> {
-    let service = client_config
-        .get("service")
+fn service_of(webhook: &Value) -> Option<ObjectKey> {
+    let service = webhook
+        .pointer("/clientConfig/service")
         .filter(|service| service.is_object())?;
     Some(ObjectKey::new(service.text("namespace"), service.text("name")))
 }
 
 /// Whether a rule matches the port-forwarding through which commands query agents.
 fn matches_port_forwarding(rule: &Value) -> bool {
-    let has = |field: &str, wanted: &[&str]| {
-        let mut values = rule.list(field).iter().filter_map(Value::as_str);
-        values.any(|value| wanted.contains(&value))
-    };
-    has("operations", &["*", "CONNECT"])
-        && has("apiGroups", &["*", ""])
-        && has(
+    lists_any(rule, "operations", &["*", "CONNECT"])
+        && lists_any(rule, "apiGroups", &["*", ""])
+        && lists_any(
+            rule,
             "resources",
             &["*/*", "pods/*", "*/portforward", "pods/portforward"],
         )
+}
+
+fn lists_any(rule: &Value, field: &str, wanted: &[&str]) -> bool {
+    rule.list(field)
+        .iter()
+        .filter_map(Value::as_str)
+        .any(|value| wanted.contains(&value))
 }

@@ -60,6 +60,14 @@ impl ObjectRef {
         Self::new("Cluster", "")
     }
 
+    fn name_if_kind(&self, kind: &str) -> Option<String> {
+        if self.kind == kind {
+            Some(self.name.clone())
+        } else {
+            None
+        }
+    }
+
     /// The object that a message starts with, as in `Ingress default/shop: …`.
     pub(crate) fn leading(message: &str) -> Self {
         let subject = message.split_once(": ").map_or("", |(subject, _)| subject);
@@ -84,15 +92,14 @@ impl Finding {
     /// A finding with the catalogue's general remedy, which the one-line text omits.
     pub(crate) fn new(id: FindingId, object: ObjectRef, cause: impl Into<String>) -> Self {
         let cause = cause.into();
-        let named = |kind: &str| (object.kind == kind).then(|| object.name.clone());
         Self {
             id,
             severity: id.severity(),
             title: id.title(),
             remedy: id.remedy().to_string(),
             command: None,
-            node: named("Node"),
-            service: named("Service"),
+            node: object.name_if_kind("Node"),
+            service: object.name_if_kind("Service"),
             target: None,
             text: cause.clone(),
             cause,
@@ -130,8 +137,10 @@ impl Finding {
 
     /// Sets a remedy that is a command. `keep` says how to make its effect permanent.
     pub(crate) fn command(mut self, command: &str, keep: Option<&str>) -> Self {
-        let keep = keep.map(|how| format!(" (to keep it: {how})"));
-        self.remedy = format!("{command}{}", keep.unwrap_or_default());
+        self.remedy = match keep {
+            Some(how) => format!("{command} (to keep it: {how})"),
+            None => command.to_string(),
+        };
         self.text = format!("{}; remedy: {}", self.text, self.remedy);
         self.command = Some(command.to_string());
         self
@@ -152,13 +161,16 @@ pub(crate) fn sort(findings: &mut Vec<Finding>) {
 
 fn trailing_command(remedy: &str) -> Option<&str> {
     let after_colons = remedy.match_indices(": ").map(|(at, _)| &remedy[at + 2..]);
-    let mut candidates = std::iter::once(remedy).chain(after_colons);
-    candidates.find(|rest| {
-        let has_prose = [", or ", ", and ", "; ", ". ", " shows ", " says "]
-            .iter()
-            .any(|word| rest.contains(word));
-        PROGRAMS.iter().any(|program| rest.starts_with(program)) && !has_prose
-    })
+    std::iter::once(remedy)
+        .chain(after_colons)
+        .find(|rest| is_command(rest))
+}
+
+fn is_command(text: &str) -> bool {
+    let has_prose = [", or ", ", and ", "; ", ". ", " shows ", " says "]
+        .iter()
+        .any(|word| text.contains(word));
+    PROGRAMS.iter().any(|program| text.starts_with(program)) && !has_prose
 }
 
 #[cfg(test)]

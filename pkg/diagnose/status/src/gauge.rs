@@ -63,15 +63,17 @@ impl FindingsGauge {
     pub fn router(&self, address: SocketAddr) -> Router {
         _ = self.0.address.set(address);
         let gauge = self.clone();
-        let scrape = async move || {
-            let (status, text) = gauge.scrape().await;
-            (
-                status,
-                [(header::CONTENT_TYPE, "text/plain; version=0.0.4")],
-                text,
-            )
-        };
-        Router::new().route(PATH, get(scrape))
+        Router::new().route(
+            PATH,
+            get(async move || {
+                let (status, text) = gauge.scrape().await;
+                (
+                    status,
+                    [(header::CONTENT_TYPE, "text/plain; version=0.0.4")],
+                    text,
+                )
+            }),
+        )
     }
 
     /// Enables scrapes, which use the credentials of this agent.
@@ -80,9 +82,12 @@ impl FindingsGauge {
         if let Some(address) = self.0.address.get() {
             agents = agents.with_local(&ctx.node_name, *address);
         }
-        let (node, health) = (ctx.node_name.clone(), ctx.health.clone());
-        let source = move || collect(agents.clone(), node.clone(), health.clone()).boxed();
-        _ = self.0.source.set(Box::new(source));
+
+        let node = ctx.node_name.clone();
+        let health = ctx.health.clone();
+        _ = self.0.source.set(Box::new(move || {
+            collect(agents.clone(), node.clone(), health.clone()).boxed()
+        }));
     }
 
     async fn scrape(&self) -> (StatusCode, String) {
@@ -92,9 +97,11 @@ impl FindingsGauge {
                 "this process runs no agent, or is still starting\n".to_string(),
             );
         };
+
         if self.latest(CACHE_TTL).is_none() {
             _ = timeout(SCRAPE_TIMEOUT, self.refresh(source).changed()).await;
         }
+
         match self.latest(STALE_TTL) {
             Some(text) => (StatusCode::OK, text),
             None => (
@@ -107,35 +114,43 @@ impl FindingsGauge {
     fn latest(&self, age_max: Duration) -> Option<String> {
         let latest = self.0.latest.lock().unwrap_or_else(PoisonError::into_inner);
         let (at, text) = latest.as_ref()?;
-        (at.elapsed() < age_max).then(|| text.clone())
+        if at.elapsed() < age_max {
+            Some(text.clone())
+        } else {
+            None
+        }
     }
 
     /// Starts a computation unless one is running. The channel closes when it is done.
     fn refresh(&self, source: &Source) -> watch::Receiver<()> {
         let mut running = self.0.running.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(done) = running.as_ref().filter(|done| done.has_changed().is_ok()) {
+        if let Some(done) = running.as_ref()
+            && done.has_changed().is_ok()
+        {
             return done.clone();
         }
 
         let (sender, done) = watch::channel(());
-        let (inner, findings) = (self.0.clone(), source());
+        let inner = self.0.clone();
+        let findings = source();
         svcnet_runtime::task::spawn(async move {
             let text = render(&findings.await, Timestamp::now());
             *inner.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), text));
             drop(sender);
         });
+
         running.insert(done).clone()
     }
 }
 
 async fn collect(agents: Agents, node: String, health: Health) -> Vec<Finding> {
     let has_ingress = health.components().contains_key("ingress");
-    let Ok(Ok(mut view)) = timeout(
+    let view = timeout(
         API_TIMEOUT,
         ClusterView::read_as_node(agents.client(), has_ingress),
     )
-    .await
-    else {
+    .await;
+    let Ok(Ok(mut view)) = view else {
         let mut findings = HostStatus::of_node(&node, Ok(health.components())).findings(&node);
         findings.push(Finding::new(FindingId::ApiUnreachable, ObjectRef::cluster(), ""));
         return findings;
@@ -146,11 +161,13 @@ async fn collect(agents: Agents, node: String, health: Health) -> Vec<Finding> {
     if checks::is_guest(&view.objects.cluster) {
         inquiries.retain(|name, _| *name == node);
     }
+
     view.add(query_all(&agents, inquiries, AGENT_TIMEOUT).await);
 
     // The roles share two worker threads.
-    let findings = svcnet_runtime::task::spawn_blocking(move || ClusterFindings::of(&view).findings).await;
-    findings.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+    svcnet_runtime::task::spawn_blocking(move || ClusterFindings::of(&view).findings)
+        .await
+        .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
 fn render(findings: &[Finding], now: Timestamp) -> String {

@@ -54,7 +54,10 @@ impl HostStatus {
 
     /// Builds the status from the response of a node's agent, or from its error.
     pub(crate) fn of_node(node: &str, answer: Result<Status, String>) -> Self {
-        let problem = answer.as_ref().map_or_else(|why| Some(why.clone()), not_ready);
+        let problem = match &answer {
+            Ok(roles) => not_ready(roles),
+            Err(why) => Some(why.clone()),
+        };
         Self::new(
             StatusSource::Node(node.to_string()),
             problem,
@@ -89,11 +92,15 @@ impl HostStatus {
     /// The findings that need no reports from other nodes.
     pub(crate) fn findings(&self, node: &str) -> Vec<Finding> {
         let mut found = of_roles(node, self);
-        let faults = self.probes.iter().flat_map(|probes| &probes.faults);
-        let unexplained = faults.filter(|fault| !silent_peers(fault).is_empty());
-        found.extend(
-            unexplained.map(|fault| Finding::of_node(FindingId::NodePathBroken, node, fault_text(fault))),
-        );
+        for fault in self.probes.iter().flat_map(|probes| &probes.faults) {
+            if !silent_peers(fault).is_empty() {
+                found.push(Finding::of_node(
+                    FindingId::NodePathBroken,
+                    node,
+                    fault_text(fault),
+                ));
+            }
+        }
         found
     }
 }
@@ -110,19 +117,25 @@ fn problem(address: SocketAddr, status: &io::Result<Status>) -> Option<String> {
 }
 
 fn not_ready(roles: &Status) -> Option<String> {
-    let probes = reported::<Probes>(roles, "probe");
-    let has_faults = probes.is_some_and(|facts| !facts.faults.is_empty());
-    let reasons = roles.iter().filter_map(|(name, role)| {
-        let why = role.reason.as_deref()?;
-        Some(if name == "probe" && has_faults {
+    let has_faults = reported::<Probes>(roles, "probe").is_some_and(|facts| !facts.faults.is_empty());
+
+    let mut reasons = Vec::new();
+    for (name, role) in roles {
+        let Some(why) = &role.reason else {
+            continue;
+        };
+        if name == "probe" && has_faults {
             // The faults are printed below.
-            "its pod network probes fail".to_string()
+            reasons.push("its pod network probes fail".to_string());
         } else {
-            format!("{name}: {why}")
-        })
-    });
-    let reasons: Vec<String> = reasons.collect();
-    (!reasons.is_empty()).then(|| format!("not ready: {}", reasons.join("; ")))
+            reasons.push(format!("{name}: {why}"));
+        }
+    }
+
+    if reasons.is_empty() {
+        return None;
+    }
+    Some(format!("not ready: {}", reasons.join("; ")))
 }
 
 impl fmt::Display for HostStatus {
@@ -132,19 +145,22 @@ impl fmt::Display for HostStatus {
             StatusSource::Here(_) => writeln!(f, "This host: {state}")?,
             StatusSource::Node(node) => writeln!(f, "Node {node}: {state}")?,
         }
+
         if let Some(note) = &self.leftover_token {
             writeln!(f, "{note}")?;
         }
+
         if let Some(overlay) = &self.overlay {
             write_overlay(f, overlay)?;
         }
-        let refused = self.refused_watches.iter();
-        for refusal in refused.flat_map(|refused| refused.0.values()) {
+
+        for refusal in self.refused_watches.iter().flat_map(|refused| refused.0.values()) {
             writeln!(f, "API: {refusal}")?;
         }
         for message in self.undecodable.messages() {
             writeln!(f, "API: {message}")?;
         }
+
         if let Some(probes) = &self.probes {
             write_probes(f, probes)?;
         }
@@ -159,17 +175,19 @@ impl fmt::Display for HostStatus {
 }
 
 fn write_overlay(f: &mut fmt::Formatter<'_>, overlay: &OverlayStatus) -> fmt::Result {
-    let (mode, link, mtu) = (&overlay.mode, &overlay.link, overlay.mtu);
+    let OverlayStatus { mode, link, mtu, .. } = overlay;
     let address = overlay.address.map(|address| format!("{address}, "));
     write!(
         f,
         "Overlay: {mode} over {link} ({}mtu {mtu})",
         address.unwrap_or_default()
     )?;
+
     if overlay.wireguard.is_none() || overlay.encapsulated + overlay.direct > 0 {
         let encapsulated = count(overlay.encapsulated, "peer");
         write!(f, ", {encapsulated} encapsulated, {} direct", overlay.direct)?;
     }
+
     if overlay.encapsulated > 0 {
         let checksums = match overlay.checksums {
             Checksums::Untested => "not tested",
@@ -180,12 +198,14 @@ fn write_overlay(f: &mut fmt::Formatter<'_>, overlay: &OverlayStatus) -> fmt::Re
         write!(f, "; checksums in VXLAN: {checksums}")?;
     }
     writeln!(f)?;
+
     if let Some(wireguard) = &overlay.wireguard {
         write!(f, "{wireguard}")?;
     }
     if let Some(why) = &overlay.lacks_wireguard {
         writeln!(f, "  NOT ENCRYPTED: {why}")?;
     }
+
     for (node, bytes) in &overlay.limited {
         writeln!(
             f,
@@ -195,6 +215,7 @@ fn write_overlay(f: &mut fmt::Formatter<'_>, overlay: &OverlayStatus) -> fmt::Re
     for (node, why) in &overlay.unreachable {
         writeln!(f, "  NO ROUTE to pods of {node}: {why}")?;
     }
+
     if let Some(why) = &overlay.lacks_ipv6 {
         writeln!(f, "  NO IPv6 for pods of this node: {why}")?;
     }
@@ -209,17 +230,26 @@ fn write_probes(f: &mut fmt::Formatter<'_>, probes: &Probes) -> fmt::Result {
     for leftover in &probes.leftovers {
         writeln!(f, "Other software: {leftover}")?;
     }
+
     if !probes.faults.is_empty() {
         writeln!(f, "Pod network: PROBES FAIL")?;
-        return probes
-            .faults
-            .iter()
-            .try_for_each(|fault| writeln!(f, "  {}", fault_text(fault)));
+        for fault in &probes.faults {
+            writeln!(f, "  {}", fault_text(fault))?;
+        }
+        return Ok(());
     }
-    let nodes = (probes.peers > 0).then(|| count(probes.peers, "other node"));
-    let services = probes.service.map(|_| "Services".to_string());
-    let dns = probes.dns.first().map(|_| "DNS".to_string());
-    let reached: Vec<String> = [nodes, services, dns].into_iter().flatten().collect();
+
+    let mut reached = Vec::new();
+    if probes.peers > 0 {
+        reached.push(count(probes.peers, "other node"));
+    }
+    if probes.service.is_some() {
+        reached.push("Services".to_string());
+    }
+    if !probes.dns.is_empty() {
+        reached.push("DNS".to_string());
+    }
+
     if !reached.is_empty() {
         writeln!(f, "Pod network: reaches {}", reached.join(", "))?;
     }

@@ -63,15 +63,18 @@ impl InventoryReader {
             self.extensions(),
         );
 
-        let tokens = tokens.into_iter().flatten();
-        let has_volumes = volumes.is_some();
-        let volumes = volumes.into_iter().flatten();
         Inventory {
-            with_server_token: tokens.flat_map(|token| token.nodes).collect(),
+            with_server_token: tokens
+                .unwrap_or_default()
+                .into_iter()
+                .flat_map(|token| token.nodes)
+                .collect(),
+            has_volumes: volumes.is_some(),
             volumes: volumes
+                .unwrap_or_default()
+                .iter()
                 .map(|volume| Volume::of(&volume.metadata, &volume.fields))
                 .collect(),
-            has_volumes,
             extensions,
         }
     }
@@ -84,12 +87,16 @@ impl InventoryReader {
             self.list::<Definition>("/apis/apiextensions.k8s.io/v1/customresourcedefinitions"),
         );
 
-        let mutating = mutating.iter().flatten();
-        let mutating = mutating.flat_map(|object| Webhook::all("MutatingWebhookConfiguration", object));
-        let validating = validating.iter().flatten();
-        let validating = validating.flat_map(|object| Webhook::all("ValidatingWebhookConfiguration", object));
+        let mut webhooks = Vec::new();
+        for configuration in mutating.iter().flatten() {
+            webhooks.extend(Webhook::all("MutatingWebhookConfiguration", configuration));
+        }
+        for configuration in validating.iter().flatten() {
+            webhooks.extend(Webhook::all("ValidatingWebhookConfiguration", configuration));
+        }
+
         let mut extensions = Extensions {
-            webhooks: mutating.chain(validating).collect(),
+            webhooks,
             conversions: definitions.iter().flatten().filter_map(Conversion::of).collect(),
             definitions,
             unavailable_apis: apis.iter().flatten().filter_map(UnavailableApi::of).collect(),

@@ -103,6 +103,7 @@ fn of_host<'a>(host: &'a HostStatus, cluster: &'a ClusterStatus) -> Host<'a> {
         };
         (name.as_str(), role)
     });
+
     Host {
         ready: host.problem.is_none(),
         problem: host.problem.as_deref(),
@@ -120,7 +121,11 @@ fn of_host<'a>(host: &'a HostStatus, cluster: &'a ClusterStatus) -> Host<'a> {
             missing_operations: proxy.missing_operations.as_ref().ok().copied(),
         }),
         refused_watches: host.refused_watches.as_ref(),
-        undecodable_objects: Some(&host.undecodable).filter(|objects| !objects.0.is_empty()),
+        undecodable_objects: if host.undecodable.0.is_empty() {
+            None
+        } else {
+            Some(&host.undecodable)
+        },
         losses: &cluster.missing_resources,
     }
 }

@@ -82,6 +82,7 @@ fn abbreviated_list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
         .take(NAMED_MAX)
         .map(|item| item.to_string())
         .collect();
+
     match items.count() {
         0 => named.join(", "),
         rest => format!("{} and {rest} more", named.join(", ")),

@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use svcnet_cni::NetworkLoss;
 use svcnet_netlink::Rtnl;
 
 /// The grace period for a starting or terminating pod that has no interface.
@@ -18,23 +19,29 @@ pub(crate) fn disk(data_dir: &Path) -> Option<String> {
 
 /// `networks` are the pod CIDRs of this host's node.
 pub(crate) fn pods(data_dir: &Path, networks: &[IpNet]) -> Vec<String> {
-    let look = || {
-        let links = Rtnl::open().and_then(|mut rtnl| rtnl.links()).unwrap_or_default();
-        let links: BTreeSet<String> = links.into_iter().map(|link| link.name).collect();
-        svcnet_cni::pods_without_network(data_dir, &links, networks)
-    };
-    let mut found = if networks.is_empty() {
-        BTreeMap::new()
-    } else {
-        look()
-    };
+    if networks.is_empty() {
+        return Vec::new();
+    }
+
+    let mut found = pods_without_network(data_dir, networks);
     if !found.is_empty() {
         thread::sleep(GRACE_PERIOD);
-        let still = look();
+        let still = pods_without_network(data_dir, networks);
         found.retain(|pod, _| still.contains_key(pod));
     }
-    let lines = found
+
+    found
         .into_iter()
-        .map(|(pod, loss)| format!("Pod {pod}: {loss}. Restart it"));
-    lines.collect()
+        .map(|(pod, loss)| format!("Pod {pod}: {loss}. Restart it"))
+        .collect()
+}
+
+fn pods_without_network(data_dir: &Path, networks: &[IpNet]) -> BTreeMap<String, NetworkLoss> {
+    let links: BTreeSet<String> = Rtnl::open()
+        .and_then(|mut rtnl| rtnl.links())
+        .unwrap_or_default()
+        .into_iter()
+        .map(|link| link.name)
+        .collect();
+    svcnet_cni::pods_without_network(data_dir, &links, networks)
 }

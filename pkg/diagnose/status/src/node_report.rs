@@ -47,16 +47,25 @@ impl NodeReport {
         proxy: Option<&Inspector>,
         metrics: &dyn Fn() -> String,
     ) -> Self {
-        let compare = |proxy: &Inspector| anyhow::Ok(proxy.compare()?.difference?.len());
         let mode = reported::<Facts>(&roles, "proxy").map(|facts| facts.mode);
-        let mut missing = Vec::from_iter(missing_resources::disk(data_dir));
+
+        let mut missing = Vec::new();
+        if let Some(line) = missing_resources::disk(data_dir) {
+            missing.push(line);
+        }
         missing.extend(missing_resources::pods(data_dir, &question.pod_cidrs));
         claim_directories::report(&mut roles, data_dir);
+
         Self {
-            missing_operations: proxy.map(|proxy| compare(proxy).map_err(|error| error.to_string())),
+            missing_operations: proxy
+                .map(|proxy| missing_operations(proxy).map_err(|error| error.to_string())),
             refused_clients: mode.and_then(|mode| refused_udp_clients::read(metrics, mode)),
             missing_resources: missing,
             roles,
         }
     }
+}
+
+fn missing_operations(proxy: &Inspector) -> anyhow::Result<usize> {
+    Ok(proxy.compare()?.difference?.len())
 }

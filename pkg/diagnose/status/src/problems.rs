@@ -46,6 +46,7 @@ impl Problem {
             | Section::Deletion
             | Section::Feature => (ProblemKind::Setting, None),
         };
+
         Self {
             kind,
             object: object.unwrap_or_default(),

@@ -13,14 +13,17 @@ pub(crate) fn read(metrics: &dyn Fn() -> String, mode: Mode) -> Option<String> {
 }
 
 fn note(metrics: &str) -> Option<String> {
-    let mut lines = metrics.lines();
-    let refused = lines.find_map(|line| line.strip_prefix(REFUSED)?.trim().parse::<u64>().ok())?;
-    (refused > 0).then(|| {
-        format!(
-            "{refused} UDP clients got no response since the agent started, because it reached its open \
-             file limit: raise LimitNOFILE in its unit, or use nftables mode (--proxy-mode)"
-        )
-    })
+    let refused = metrics
+        .lines()
+        .find_map(|line| line.strip_prefix(REFUSED)?.trim().parse::<u64>().ok())?;
+    if refused == 0 {
+        return None;
+    }
+
+    Some(format!(
+        "{refused} UDP clients got no response since the agent started, because it reached its open \
+         file limit: raise LimitNOFILE in its unit, or use nftables mode (--proxy-mode)"
+    ))
 }
 
 #[cfg(test)]

@@ -5,8 +5,10 @@ use k8s_openapi::api::core::v1::Node;
 use svcnet_api::flannel::Announcement;
 use svcnet_api::read::{node, pod};
 use svcnet_api::types::Pod;
-use svcnet_api::wellknown::{ANNOTATION_ROLES, VERSION_SUFFIX};
+use svcnet_api::wellknown::VERSION_SUFFIX;
 use svcnet_text::table;
+
+use crate::checks::has_role;
 
 /// Programs that svcnet replaces and that run as pods: label, value, name.
 const PODS: [(&str, &str, &str); 4] = [
@@ -26,58 +28,63 @@ pub(crate) fn table_of(nodes: &[Node], pods: &[Pod]) -> String {
         .iter()
         .filter_map(|pod| Some((pod, program_of(pod)?)))
         .collect();
-    // In a lab, svcnet runs the pods too.
-    let is_own = |node: &Node| {
-        node::system_info(node).is_some_and(|info| info.kubelet_version.contains(VERSION_SUFFIX))
-    };
     let rows: Vec<_> = nodes
         .iter()
-        .filter(|node| node::has_kubelet(node) && !is_own(node))
+        .filter(|node| node::has_kubelet(node) && !has_lab_kubelet(node))
         .map(|node| row(node, &pods))
         .collect();
+
     if rows.is_empty() {
         return String::new();
     }
+
     let head = ["NODE", "PROXY", "POD NETWORK", "DNS", "LOADBALANCER"].map(str::to_string);
     format!("\n{}", table(&[vec![head], rows].concat()))
 }
 
+/// In a lab, svcnet runs the pods too.
+fn has_lab_kubelet(node: &Node) -> bool {
+    node::system_info(node).is_some_and(|info| info.kubelet_version.contains(VERSION_SUFFIX))
+}
+
 fn row(node: &Node, pods: &[(&Pod, &str)]) -> [String; 5] {
     let name = node.metadata.name.as_deref().unwrap_or_default();
-    let annotations = node.metadata.annotations.as_ref();
-    let roles = annotations.and_then(|all| all.get(ANNOTATION_ROLES));
-    let runs = |role: &str| roles.is_some_and(|roles| roles.split(',').any(|known| known == role));
-    let has_pod = |program: &str, anywhere: bool| {
-        pods.iter().any(|(pod, known)| {
-            let is_here = anywhere || pod::node_name(pod) == Some(name);
-            is_here && pod::phase(pod) == "Running" && *known == program
-        })
-    };
-    let programs = |role: &str, other: Option<&str>| {
-        let all: Vec<&str> = runs(role).then_some("svcnet").into_iter().chain(other).collect();
-        if all.is_empty() {
-            "-".to_string()
-        } else {
-            all.join(", ")
-        }
-    };
-    let flannel = Announcement::of(node).is_some_and(|announced| announced.is_of_flannel(name));
+    let has_kube_proxy = running(pods, KUBE_PROXY).any(|pod| pod::node_name(pod) == Some(name));
+    let has_metallb = running(pods, METALLB).any(|pod| pod::node_name(pod) == Some(name));
+    let has_flannel = Announcement::of(node).is_some_and(|announced| announced.is_of_flannel(name));
+    // A node's own DNS server answers before CoreDNS, which serves all others from anywhere.
+    let uses_coredns = !has_role(node, "dns") && running(pods, COREDNS).next().is_some();
+
     [
         name.to_string(),
-        programs("proxy", has_pod(KUBE_PROXY, false).then_some(KUBE_PROXY)),
-        programs("overlay", flannel.then_some("flannel")),
-        // A node's own DNS server answers before CoreDNS, which serves all others from anywhere.
-        programs("dns", (!runs("dns") && has_pod(COREDNS, true)).then_some(COREDNS)),
-        programs("announcer", has_pod(METALLB, false).then_some(METALLB)),
+        providers(node, "proxy", KUBE_PROXY, has_kube_proxy),
+        providers(node, "overlay", "flannel", has_flannel),
+        providers(node, "dns", COREDNS, uses_coredns),
+        providers(node, "announcer", METALLB, has_metallb),
     ]
+}
+
+fn running<'a>(pods: &[(&'a Pod, &str)], program: &str) -> impl Iterator<Item = &'a Pod> {
+    pods.iter()
+        .filter(move |(pod, known)| *known == program && pod::phase(pod) == "Running")
+        .map(|(pod, _)| *pod)
+}
+
+/// Lists which of svcnet and the `other` program provide a role's function on a node.
+fn providers(node: &Node, role: &str, other: &str, has_other: bool) -> String {
+    match (has_role(node, role), has_other) {
+        (true, true) => format!("svcnet, {other}"),
+        (true, false) => "svcnet".to_string(),
+        (false, true) => other.to_string(),
+        (false, false) => "-".to_string(),
+    }
 }
 
 fn program_of(pod: &Pod) -> Option<&'static str> {
     let labels = pod.metadata.labels.as_ref()?;
-    let known = PODS
-        .into_iter()
-        .find(|(label, value, _)| labels.get(*label).is_some_and(|text| text == value));
-    known.map(|(_, _, program)| program)
+    PODS.into_iter()
+        .find(|(label, value, _)| labels.get(*label).is_some_and(|text| text == value))
+        .map(|(_, _, program)| program)
 }
 
 #[cfg(test)]

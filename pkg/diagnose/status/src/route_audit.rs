@@ -30,21 +30,22 @@ impl RouteAudit {
     /// `after`.
     pub fn denied(&self, before: &View, after: &View) -> Vec<String> {
         let cluster = self.cluster();
-        let [before, after] = [before, after].map(|view| Policies::new(view.clone(), &cluster.pods));
+        let before = Policies::new(before.clone(), &cluster.pods);
+        let after = Policies::new(after.clone(), &cluster.pods);
         let backends = routes::backends(&self.0.routing, &ServiceIndex::of(cluster));
 
         let mut lines = BTreeSet::new();
         for backend in backends.iter().filter(|backend| backend.is_proxied) {
             let endpoints = backend.endpoints.as_deref().unwrap_or_default();
-            let allowed = endpoints
+            let denials: Vec<_> = endpoints
                 .iter()
-                .filter(|endpoint| before.denies_ingress(**endpoint).is_none());
-            let denials: Vec<_> = allowed
+                .filter(|endpoint| before.denies_ingress(**endpoint).is_none())
                 .filter_map(|endpoint| after.denies_ingress(*endpoint))
                 .collect();
             let Some(first) = denials.first() else { continue };
 
-            let (route, policies) = (&backend.route, abbreviated_list(&first.policies));
+            let route = &backend.route;
+            let policies = abbreviated_list(&first.policies);
             lines.insert(format!(
                 "{} ({} {}) -> {}:{}, {} of {} endpoints: {} of {policies}",
                 backend.label,

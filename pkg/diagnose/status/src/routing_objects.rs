@@ -29,10 +29,8 @@ pub struct RoutingObjects {
 impl RoutingObjects {
     pub(crate) async fn read(client: &kube::Client) -> Self {
         let all = ListParams::default();
-        let (ingresses, classes) = (
-            Api::<Ingress>::all(client.clone()),
-            Api::<IngressClass>::all(client.clone()),
-        );
+        let ingresses = Api::<Ingress>::all(client.clone());
+        let classes = Api::<IngressClass>::all(client.clone());
         let (ingresses, classes, gateways, routes) = tokio::join!(
             ingresses.list_leniently(&all),
             classes.list_leniently(&all),
@@ -44,13 +42,16 @@ impl RoutingObjects {
             gateways: gateways.ok(),
             ..Self::default()
         };
+
         match ingresses {
             Ok(list) => objects.ingresses = list.items.into_iter().map(Arc::new).collect(),
             Err(error) => objects.note_failure("Ingresses", &error),
         }
+
         objects.classes = classes
             .ok()
             .map(|list| list.items.into_iter().map(Arc::new).collect());
+
         for (kind, routes) in RouteKind::ALL.into_iter().zip(routes) {
             match routes {
                 Ok(routes) => objects

@@ -30,10 +30,12 @@ pub(crate) struct SplitClaim {
 pub(crate) fn reported_directories(reports: &Reports) -> Vec<(String, PathBuf)> {
     let mut all = Vec::new();
     for (node, report) in reports {
-        let paths = report
-            .iter()
-            .flat_map(|report| claim_directories::reported(&report.roles));
-        all.extend(paths.map(|path| (node.clone(), path)));
+        let Ok(report) = report else {
+            continue;
+        };
+        for path in claim_directories::reported(&report.roles) {
+            all.push((node.clone(), path));
+        }
     }
     all
 }
@@ -49,51 +51,62 @@ pub(crate) fn find(cluster: &Cluster, volumes: &[Volume], reported: &[(String, P
     // Running pods reveal the directories of nodes whose agent is older, or did not respond.
     let mut consumers: BTreeMap<ObjectKey, Vec<&str>> = BTreeMap::new();
     for running in cluster.pods.iter().filter(|found| pod::phase(found) == "Running") {
+        let Some(node) = pod::node_name(running) else {
+            continue;
+        };
         let namespace = running.metadata.namespace.as_deref().unwrap_or_default();
         for claim in pod::claims(running) {
             consumers
                 .entry(ObjectKey::new(namespace, claim))
                 .or_default()
-                .extend(pod::node_name(running));
+                .push(node);
         }
     }
 
     for volume in volumes {
-        let (Some(home), Some(path)) = (&volume.provisioned_on, &volume.path) else {
+        let Some(home) = &volume.provisioned_on else {
             continue;
         };
+        let Some(path) = &volume.path else {
+            continue;
+        };
+
         if let Some(claim) = add(&mut by_name, home, Path::new(path)) {
             claim.volume_node = Some(home.clone());
         }
+
         // A released volume still has the name of its claim, which may belong to a new one.
-        let claim = volume.claim.as_ref().filter(|_| volume.phase == Phase::Bound);
-        for node in claim
-            .and_then(|claim| consumers.get(&claim.key))
-            .into_iter()
-            .flatten()
+        if volume.phase == Phase::Bound
+            && let Some(claim) = &volume.claim
+            && let Some(nodes) = consumers.get(&claim.key)
         {
-            add(&mut by_name, node, Path::new(path));
+            for node in nodes {
+                add(&mut by_name, node, Path::new(path));
+            }
         }
     }
+
     by_name
         .into_values()
         .filter(|claim| claim.directories.len() > 1)
         .collect()
 }
 
-/// Directories are named `VOLUME_NAMESPACE_CLAIM`.
+/// Records a directory on a node. Returns its claim, unless the name is not that of a claim's directory.
 fn add<'a>(
     by_name: &'a mut BTreeMap<String, SplitClaim>,
     node: &str,
     path: &Path,
 ) -> Option<&'a mut SplitClaim> {
     let name = path.file_name()?.to_str()?;
-    let (namespace, claim) = name.strip_prefix("pvc-")?.split_once('_')?.1.split_once('_')?;
+    let (namespace, claim) = claim_directories::parse_name(name)?;
+
     let entry = by_name.entry(name.to_string()).or_insert_with(|| SplitClaim {
         claim: format!("{namespace}/{claim}"),
         volume_node: None,
         directories: BTreeMap::new(),
     });
+
     entry
         .directories
         .entry(node.to_string())
@@ -112,6 +125,7 @@ impl SplitClaim {
                 ),
                 None => "is one of several copies. Merge them on the node of the claim's PersistentVolume, then remove the others".to_string(),
             };
+
             let text = format!("claim {} on {node}: {} {remedy}", self.claim, path.display());
             let object = ObjectRef::new("PersistentVolumeClaim", &self.claim);
             Finding {

@@ -43,15 +43,17 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>) -> Vec<Finding
     let Objects {
         cluster, balancing, ..
     } = &view.objects;
-    let services = || cluster.services.iter().map(AsRef::as_ref);
-    let missing = balancing.missing_addresses(&cluster.nodes, services());
-    let missing: HashMap<&str, &MissingAddress> =
-        missing.iter().map(|one| (one.service.as_str(), one)).collect();
-    let omissions = balancing.omissions(&cluster.nodes, services());
+    let services = cluster.services.iter().map(AsRef::as_ref);
+    let missing_addresses = balancing.missing_addresses(&cluster.nodes, services.clone());
+    let missing: HashMap<&str, &MissingAddress> = missing_addresses
+        .iter()
+        .map(|one| (one.service.as_str(), one))
+        .collect();
+    let omissions = balancing.omissions(&cluster.nodes, services.clone());
     let networks = Networks::of(view);
 
     let mut found = of_configuration(view);
-    for service in services().filter(|service| service::is_load_balancer(service)) {
+    for service in services.filter(|service| service::is_load_balancer(service)) {
         let key = ObjectKey::of(&service.metadata);
         let missing = missing.get(key.to_string().as_str()).copied();
         if service::load_balancer_ingress(service).is_empty() {
@@ -69,16 +71,20 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>) -> Vec<Finding
             let predicate = format!("has no {family} LoadBalancer address: {cause}");
             found.push(Finding::of_service(Id::AddressFamilyPending, &key, &predicate).remedy(remedy));
         }
+
         if let Some((address, why)) = omissions.get(&key.to_string())
             && !has_bgp_route(view, *address)
         {
             found.push(not_advertised(view, &key, *address, *why, &networks));
         } else if index.has_endpoints(&key) {
-            let addresses = service::load_balancer_ips(service);
-            let faults: Vec<Finding> = addresses
+            let faults: Vec<Finding> = service::load_balancer_ips(service)
                 .filter_map(|address| of_address(view, &key, address, &networks))
                 .collect();
-            found.extend(announcer_not_ready(view, &key).filter(|_| faults.is_empty()));
+            if faults.is_empty()
+                && let Some(finding) = announcer_not_ready(view, &key)
+            {
+                found.push(finding);
+            }
             found.extend(faults);
         }
     }
@@ -89,17 +95,22 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>) -> Vec<Finding
 
 impl Networks {
     fn of(view: &ClusterView) -> Self {
-        let hosts = view
+        let mut known = BTreeSet::new();
+        let mut complete_hosts = 0;
+        for host in view
             .evidence
             .values()
-            .filter_map(|evidence| evidence.host.as_ref());
+            .filter_map(|evidence| evidence.host.as_ref())
+        {
+            known.extend(&host.networks);
+            if !host.has_unnumbered_link {
+                complete_hosts += 1;
+            }
+        }
+
         Self {
-            known: hosts
-                .clone()
-                .flat_map(|host| host.networks.iter().copied())
-                .collect(),
-            is_complete: hosts.filter(|host| !host.has_unnumbered_link).count()
-                == view.objects.cluster.nodes.len(),
+            known,
+            is_complete: complete_hosts == view.objects.cluster.nodes.len(),
         }
     }
 
@@ -147,9 +158,13 @@ fn pending(
     } else {
         Id::AddressPending
     };
-    let of_ports = node_addresses::is_in_use(service).then(|| node_address_remedy(cluster, service));
-    Finding::of_service(id, key, &predicate)
-        .maybe_remedy(of_ports.or(missing.map(|missing| missing.remedy.as_str())))
+
+    let remedy = if node_addresses::is_in_use(service) {
+        Some(node_address_remedy(cluster, service))
+    } else {
+        missing.map(|missing| missing.remedy.as_str())
+    };
+    Finding::of_service(id, key, &predicate).maybe_remedy(remedy)
 }
 
 /// Clients in a node's subnet need an announcement. Any other address needs a route: from the nodes if they
@@ -169,8 +184,9 @@ fn not_advertised(
     }
 
     // An address outside the pools was assigned by another implementation.
-    let mut reports = view.answered();
-    let uses_bgp = reports.any(|(_, report)| report.roles.contains_key(BGP_COMPONENT));
+    let uses_bgp = view
+        .answered()
+        .any(|(_, report)| report.roles.contains_key(BGP_COMPONENT));
     if uses_bgp && why != Omission::NoPool {
         let remedy = "create a BGPAdvertisement that selects the pool and the Service";
         return Finding::new(Id::AddressNotAdvertised, object, cause).remedy(remedy);
@@ -180,13 +196,14 @@ fn not_advertised(
 
 /// Checks an address against the announcers' actual state.
 fn of_address(view: &ClusterView, key: &ObjectKey, address: IpAddr, networks: &Networks) -> Option<Finding> {
-    let states = view.evidence.iter().filter_map(|(node, evidence)| {
-        Some((
-            node.as_str(),
-            evidence.announcer.as_ref()?.addresses.get(&address)?,
-        ))
-    });
-    let states: Vec<(&str, &AddressState)> = states.collect();
+    let mut states: Vec<(&str, &AddressState)> = Vec::new();
+    for (node, evidence) in &view.evidence {
+        if let Some(announcer) = &evidence.announcer
+            && let Some(state) = announcer.addresses.get(&address)
+        {
+            states.push((node, state));
+        }
+    }
 
     if let Some(device) = states.iter().find_map(|(_, state)| state.foreign.as_ref()) {
         let predicate = format!(
@@ -204,6 +221,7 @@ fn of_address(view: &ClusterView, key: &ObjectKey, address: IpAddr, networks: &N
         {
             return None;
         }
+
         let predicate = format!(
             "has the address {address}, which is in no node's network: {}",
             networks.text(address)
@@ -212,26 +230,15 @@ fn of_address(view: &ClusterView, key: &ObjectKey, address: IpAddr, networks: &N
         return Some(Finding::of_service(Id::AddressOutsideNodeNetworks, key, &predicate).remedy(remedy));
     }
 
-    // An announcer that was not queried may be the holder.
-    let is_unknown = |node: &Node| {
-        let name = node.metadata.name.as_deref().unwrap_or_default();
-        match view.reports.get(name) {
-            Some(Ok(report)) => {
-                report.roles.contains_key("announcer") && states.iter().all(|(known, _)| *known != name)
-            }
-            _ => true,
-        }
-    };
-    let reasons = states
+    let mut reasons: Vec<_> = states
         .iter()
-        .filter_map(|(node, state)| Some((*node, state.not_announced.as_ref()?)));
-    let mut reasons: Vec<_> = reasons.collect();
-    if reasons.is_empty()
-        || reasons
-            .iter()
-            .any(|(_, why)| NO_FAULT.contains(&why.name.as_str()))
-        || view.objects.cluster.nodes.iter().any(is_unknown)
-    {
+        .filter_map(|(node, state)| Some((*node, state.not_announced.as_ref()?)))
+        .collect();
+    let is_harmless = reasons
+        .iter()
+        .any(|(_, why)| NO_FAULT.contains(&why.name.as_str()));
+    let nodes = &view.objects.cluster.nodes;
+    if reasons.is_empty() || is_harmless || nodes.iter().any(|node| may_be_holder(view, node, &states)) {
         return None;
     }
 
@@ -242,14 +249,24 @@ fn of_address(view: &ClusterView, key: &ObjectKey, address: IpAddr, networks: &N
     Some(Finding::of_service(Id::AddressUnanswered, key, &predicate).remedy(Id::AddressUnanswered.remedy()))
 }
 
+/// An announcer that was not queried may be the holder. `states` are those of the queried ones.
+fn may_be_holder(view: &ClusterView, node: &Node, states: &[(&str, &AddressState)]) -> bool {
+    let name = node.metadata.name.as_deref().unwrap_or_default();
+    match view.reports.get(name) {
+        Some(Ok(report)) => {
+            report.roles.contains_key("announcer") && states.iter().all(|(known, _)| *known != name)
+        }
+        _ => true,
+    }
+}
+
 /// Whether an announcer advertises the address. It may know advertisements that this user cannot read.
 fn has_bgp_route(view: &ClusterView, address: IpAddr) -> bool {
-    let announcers = view
-        .evidence
+    view.evidence
         .values()
-        .filter_map(|evidence| evidence.announcer.as_ref());
-    let mut causes = announcers.filter_map(|state| state.addresses.get(&address)?.not_announced.as_ref());
-    causes.any(|cause| cause.name == BGP_ADVERTISED)
+        .filter_map(|evidence| evidence.announcer.as_ref())
+        .filter_map(|state| state.addresses.get(&address)?.not_announced.as_ref())
+        .any(|cause| cause.name == BGP_ADVERTISED)
 }
 
 fn announcer_not_ready(view: &ClusterView, key: &ObjectKey) -> Option<Finding> {
@@ -275,28 +292,29 @@ fn announcer_not_ready(view: &ClusterView, key: &ObjectKey) -> Option<Finding> {
 /// findings.
 fn pools_outside(view: &ClusterView, networks: &Networks) -> Vec<Finding> {
     let balancing = &view.objects.balancing;
-    let is_inspected = view
+    let inspected = view
         .evidence
         .values()
         .filter(|evidence| evidence.host.is_some())
-        .count()
-        == view.objects.cluster.nodes.len();
-    let mut found = Vec::new();
+        .count();
+    if inspected != view.objects.cluster.nodes.len() || networks.known.is_empty() {
+        return Vec::new();
+    }
 
-    for pool in balancing
-        .pools
-        .iter()
-        .filter(|_| is_inspected && !networks.known.is_empty())
-    {
+    let mut found = Vec::new();
+    for pool in &balancing.pools {
         let key = ObjectKey::of(&pool.metadata);
-        let mut ranges = pool.ranges().unwrap_or_default().into_iter();
-        let outside =
-            ranges.find(|range| !networks.contain(range.first()) && !networks.contain(range.last()));
+        let outside = pool
+            .ranges()
+            .unwrap_or_default()
+            .into_iter()
+            .find(|range| !networks.contain(range.first()) && !networks.contain(range.last()));
 
         if let Some(range) = outside
             && balancing.is_layer2_only(pool)
         {
-            let (first, last) = (range.first(), range.last());
+            let first = range.first();
+            let last = range.last();
             let cause = format!(
                 "IPAddressPool {key}: {first}-{last} is in no node's network: {}",
                 networks.text(first)
@@ -305,14 +323,8 @@ fn pools_outside(view: &ClusterView, networks: &Networks) -> Vec<Finding> {
                 "correct spec.addresses: kubectl -n {} edit ipaddresspool {}",
                 key.namespace, key.name
             );
-            found.push(
-                Finding::new(
-                    Id::PoolOutsideNodeNetworks,
-                    ObjectRef::new("IPAddressPool", key),
-                    cause,
-                )
-                .remedy(remedy),
-            );
+            let object = ObjectRef::new("IPAddressPool", key);
+            found.push(Finding::new(Id::PoolOutsideNodeNetworks, object, cause).remedy(remedy));
         }
     }
     found
@@ -329,15 +341,16 @@ fn of_configuration(view: &ClusterView) -> Vec<Finding> {
         &cluster.nodes,
         services,
     );
-    let notes = notes.into_iter().map(|note| {
+
+    let mut found = Vec::new();
+    for note in notes {
         let id = if note.is_fault {
             Id::PoolInvalid
         } else {
             Id::PoolMisconfigured
         };
-        Finding::new(id, ObjectRef::leading(&note.text), note.text)
-    });
-    let mut found: Vec<Finding> = notes.collect();
+        found.push(Finding::new(id, ObjectRef::leading(&note.text), note.text));
+    }
 
     for advertisement in balancing.layer2_advertisements() {
         let effect = match NamespaceEffect::of(&advertisement.metadata) {
@@ -345,6 +358,7 @@ fn of_configuration(view: &ClusterView) -> Vec<Finding> {
             NamespaceEffect::Older => "stays in use for the pools of its namespace until they are moved",
             NamespaceEffect::Ignored => "has no effect",
         };
+
         let key = ObjectKey::of(&advertisement.metadata);
         let cause = format!("L2Advertisement {key}: {effect}");
         let finding = Finding::new(

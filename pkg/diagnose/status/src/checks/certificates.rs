@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::Value;
 use svcnet_api::Fields as _;
 use svcnet_api::types::ObjectKey;
 
@@ -69,6 +70,7 @@ fn requester<'a>(users: &'a [TlsUser<'a>], finding: &Finding) -> Option<&'a TlsU
     if own.issuer.is_some() {
         return Some(own);
     }
+
     users.iter().find(|other| {
         other.issuer.is_some()
             && other.key.namespace == own.key.namespace
@@ -84,10 +86,6 @@ fn with_issuer(
     requester: &TlsUser<'_>,
     all: &[Finding],
 ) -> Option<Finding> {
-    let has = |id: Id| {
-        all.iter()
-            .any(|other| other.id == id && other.object == requester.object)
-    };
     let ObjectKey { namespace, name } = &requester.key;
     let events = format!(
         "kubectl -n {namespace} events --for {}/{name}",
@@ -105,10 +103,10 @@ fn with_issuer(
                 "find out why cert-manager has not issued it: kubectl -n {namespace} describe certificates"
             )
         }
-        Issuer::Acme if has(Id::AcmeOrderFailed) => {
+        Issuer::Acme if requester.has_finding(all, Id::AcmeOrderFailed) => {
             "its order fails: see the finding AcmeOrderFailed".to_string()
         }
-        Issuer::Acme if has(Id::AcmeSkipped) => return None,
+        Issuer::Acme if requester.has_finding(all, Id::AcmeSkipped) => return None,
         Issuer::Acme
             if view
                 .answered()
@@ -121,6 +119,7 @@ fn with_issuer(
             format!("{ACME_ANNOTATION} needs a server with --acme-email. If it has one: {events}")
         }
     };
+
     Some(Finding::new(finding.id, finding.object.clone(), cause).remedy(remedy))
 }
 
@@ -129,24 +128,47 @@ fn unread(annotation: &str) -> String {
 }
 
 fn lacks_cert_manager(view: &ClusterView) -> bool {
-    let definitions = view.inventory.extensions.definitions.as_ref();
-    definitions.is_some_and(|all| all.iter().all(|one| one.metadata.name != CERT_MANAGER_DEFINITION))
+    let Some(definitions) = &view.inventory.extensions.definitions else {
+        return false;
+    };
+    definitions
+        .iter()
+        .all(|definition| definition.metadata.name != CERT_MANAGER_DEFINITION)
 }
 
 fn tls_users(view: &ClusterView) -> Vec<TlsUser<'_>> {
     let mut users = Vec::new();
     for ingress in &view.routing.ingresses {
-        let entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
-        let secrets = entries.filter_map(|tls| tls.secret_name.as_deref());
-        users.push(TlsUser::new("Ingress", &ingress.metadata, secrets.collect()));
+        let secrets = ingress
+            .spec
+            .iter()
+            .flat_map(|spec| spec.tls.iter().flatten())
+            .filter_map(|tls| tls.secret_name.as_deref())
+            .collect();
+        users.push(TlsUser::new("Ingress", &ingress.metadata, secrets));
     }
+
     for gateway in view.routing.gateways.iter().flatten() {
-        let listeners = gateway.data["spec"].list("listeners").iter();
-        let references = listeners.flat_map(|listener| listener["tls"].list("certificateRefs"));
-        let secrets = references.map(|reference| reference.text("name"));
-        users.push(TlsUser::new("Gateway", &gateway.metadata, secrets.collect()));
+        users.push(TlsUser::new(
+            "Gateway",
+            &gateway.metadata,
+            certificate_names(&gateway.data),
+        ));
     }
     users
+}
+
+/// The names in the `certificateRefs` of a Gateway's listeners.
+fn certificate_names(gateway: &Value) -> BTreeSet<&str> {
+    let Some(spec) = gateway.get("spec") else {
+        return BTreeSet::new();
+    };
+    spec.list("listeners")
+        .iter()
+        .filter_map(|listener| listener.get("tls"))
+        .flat_map(|tls| tls.list("certificateRefs"))
+        .map(|reference| reference.text("name"))
+        .collect()
 }
 
 impl<'a> TlsUser<'a> {
@@ -159,16 +181,26 @@ impl<'a> TlsUser<'a> {
             issuer: Issuer::of(metadata),
         }
     }
+
+    fn has_finding(&self, findings: &[Finding], id: Id) -> bool {
+        findings
+            .iter()
+            .any(|finding| finding.id == id && finding.object == self.object)
+    }
 }
 
 impl Issuer {
     fn of(metadata: &ObjectMeta) -> Option<Self> {
         let annotations = metadata.annotations.as_ref()?;
-        let mut names = CERT_MANAGER_ANNOTATIONS.into_iter();
-        if let Some(name) = names.find(|name| annotations.contains_key(*name)) {
-            return Some(Self::CertManager(name));
+        for name in CERT_MANAGER_ANNOTATIONS {
+            if annotations.contains_key(name) {
+                return Some(Self::CertManager(name));
+            }
         }
-        let is_requested = annotations.get(ACME_ANNOTATION)?.eq_ignore_ascii_case("true");
-        is_requested.then_some(Self::Acme)
+
+        match annotations.get(ACME_ANNOTATION) {
+            Some(value) if value.eq_ignore_ascii_case("true") => Some(Self::Acme),
+            _ => None,
+        }
     }
 }

@@ -22,12 +22,16 @@ const CONTENTS_FINALIZER: &str = "kubernetes";
 const FINALIZER_COLUMNS: &str = "-o custom-columns=KIND:.kind,NAMESPACE:.metadata.namespace,NAME:.metadata.name,FINALIZERS:.metadata.finalizers";
 
 pub(super) fn check(cluster: &Cluster, extensions: &Extensions) -> Vec<Finding> {
-    let namespaces = cluster.namespaces.iter();
-    let definitions = extensions.definitions.iter().flatten();
-    namespaces
-        .filter_map(|namespace| of_namespace(cluster, namespace))
-        .chain(definitions.filter_map(|definition| of_definition(definition, cluster.now)))
-        .collect()
+    let of_namespaces = cluster
+        .namespaces
+        .iter()
+        .filter_map(|namespace| of_namespace(cluster, namespace));
+    let of_definitions = extensions
+        .definitions
+        .iter()
+        .flatten()
+        .filter_map(|definition| of_definition(definition, cluster.now));
+    of_namespaces.chain(of_definitions).collect()
 }
 
 fn of_namespace(cluster: &Cluster, namespace: &Namespace) -> Option<Finding> {
@@ -39,6 +43,7 @@ fn of_namespace(cluster: &Cluster, namespace: &Namespace) -> Option<Finding> {
         _ if !is_older(since, PATIENCE_SECONDS, cluster.now) || awaits_pods(cluster, name) => return None,
         _ => obstacle(namespace, name),
     };
+
     let cause = format!("namespace {name} has been terminating since {since}: {cause}");
     Some(Finding::new(Id::NamespaceStuck, ObjectRef::new("Namespace", name), cause).remedy(remedy))
 }
@@ -60,8 +65,7 @@ fn failure(namespace: &Namespace, name: &str) -> Option<(String, String)> {
 
 /// What the deletion waits for, and its remedy.
 fn obstacle(namespace: &Namespace, name: &str) -> (String, String) {
-    let remaining = ["NamespaceContentRemaining", "NamespaceFinalizersRemaining"];
-    let remaining: Vec<&str> = remaining
+    let remaining: Vec<&str> = ["NamespaceContentRemaining", "NamespaceFinalizersRemaining"]
         .into_iter()
         .filter_map(|type_| message(namespace, type_))
         .collect();
@@ -74,11 +78,10 @@ fn obstacle(namespace: &Namespace, name: &str) -> (String, String) {
         return (remaining.join(". "), remedy);
     }
 
-    let of_spec = namespace
+    let foreign: Vec<&String> = namespace
         .spec
         .iter()
-        .flat_map(|spec| spec.finalizers.iter().flatten());
-    let foreign: Vec<&String> = of_spec
+        .flat_map(|spec| spec.finalizers.iter().flatten())
         .filter(|finalizer| *finalizer != CONTENTS_FINALIZER)
         .collect();
     if !foreign.is_empty() {
@@ -103,15 +106,20 @@ fn obstacle(namespace: &Namespace, name: &str) -> (String, String) {
 
 /// The message of a condition that is true.
 fn message<'a>(namespace: &'a Namespace, type_: &str) -> Option<&'a str> {
-    let mut conditions = namespace.status.as_ref()?.conditions.iter().flatten();
-    let condition = conditions.find(|condition| condition.type_ == type_ && condition.status == "True")?;
+    let conditions = namespace.status.as_ref()?.conditions.as_ref()?;
+    let condition = conditions
+        .iter()
+        .find(|condition| condition.type_ == type_ && condition.status == "True")?;
     Some(condition.message.as_deref().unwrap_or(&condition.type_))
 }
 
 /// Whether a pod is still in its grace period, at whose end its `deletionTimestamp` lies.
 fn awaits_pods(cluster: &Cluster, namespace: &str) -> bool {
-    let pods = cluster.pods.iter().map(|pod| &pod.metadata);
-    pods.filter(|pod| pod.namespace.as_deref() == Some(namespace))
+    cluster
+        .pods
+        .iter()
+        .map(|pod| &pod.metadata)
+        .filter(|pod| pod.namespace.as_deref() == Some(namespace))
         .filter_map(|pod| pod.deletion_timestamp.as_ref())
         .any(|deadline| !is_older(deadline.0, PATIENCE_SECONDS, cluster.now))
 }
@@ -121,11 +129,14 @@ fn of_definition(definition: &Definition, now: Timestamp) -> Option<Finding> {
     let finalizers = &definition.metadata.finalizers;
     let since = definition.metadata.deletion_timestamp.as_ref()?.0;
 
-    let mut conditions = definition.status.list("conditions").iter();
-    let failure = conditions.find(|condition| {
-        condition["type"] == "Terminating" && condition["reason"] == "InstanceDeletionFailed"
+    let failure = definition.status.list("conditions").iter().find(|condition| {
+        condition.text("type") == "Terminating" && condition.text("reason") == "InstanceDeletionFailed"
     });
-    let patience_seconds = failure.map_or(PATIENCE_SECONDS, |_| FAILURE_PATIENCE_SECONDS);
+    let patience_seconds = if failure.is_some() {
+        FAILURE_PATIENCE_SECONDS
+    } else {
+        PATIENCE_SECONDS
+    };
     if !is_older(since, patience_seconds, now) {
         return None;
     }
@@ -145,6 +156,7 @@ fn of_definition(definition: &Definition, now: Timestamp) -> Option<Finding> {
             format!("repair its controller, or remove it: kubectl edit crd {name}"),
         )
     };
+
     let cause = format!("CustomResourceDefinition {name} has been terminating since {since}: {cause}");
     let object = ObjectRef::new("CustomResourceDefinition", name);
     Some(Finding::new(Id::DefinitionStuck, object, cause).remedy(remedy))

@@ -28,14 +28,18 @@ pub(super) fn check(extensions: &Extensions, index: &ServiceIndex<'_>) -> Vec<Fi
             "admission webhook {} of {} {}",
             webhook.name, webhook.configuration_kind, webhook.configuration
         );
-        let outage = outage(extensions, index, &caller, webhook.service.as_ref());
-        found.extend(outage.map(|outage| of_webhook(webhook, outage)));
+        if let Some(outage) = outage(extensions, index, &caller, webhook.service.as_ref()) {
+            found.push(of_webhook(webhook, outage));
+        }
     }
+
     for conversion in &extensions.conversions {
         let caller = format!("conversion webhook of {}", conversion.definition);
-        let outage = outage(extensions, index, &caller, conversion.service.as_ref());
-        found.extend(outage.map(|outage| of_conversion(conversion, outage)));
+        if let Some(outage) = outage(extensions, index, &caller, conversion.service.as_ref()) {
+            found.push(of_conversion(conversion, outage));
+        }
     }
+
     found.extend(extensions.unavailable_apis.iter().map(of_api));
 
     let by_policy = extensions
@@ -57,13 +61,19 @@ fn outage(
         };
         if service::external_name(found).is_none() && !index.has_endpoints(key) {
             // The server does not call the webhooks of components that it replaces.
-            return (!is_replaced(found))
-                .then(|| Outage::Service(format!("its Service {key} has no ready endpoint")));
+            if is_replaced(found) {
+                return None;
+            }
+            return Some(Outage::Service(format!(
+                "its Service {key} has no ready endpoint"
+            )));
         }
     }
 
-    let mut failures = extensions.failures.iter();
-    let failure = failures.find(|failure| failure.caller == caller)?;
+    let failure = extensions
+        .failures
+        .iter()
+        .find(|failure| failure.caller == caller)?;
     Some(Outage::LastCall(format!(
         "its last call failed: {}",
         failure.message
@@ -76,6 +86,7 @@ fn of_webhook(webhook: &Webhook, outage: Outage) -> Finding {
         Outage::Service(cause) => (Id::WebhookDown, cause),
         Outage::LastCall(cause) => (Id::WebhookCallFailed, cause),
     };
+
     let resources = if webhook
         .resources
         .iter()

@@ -7,12 +7,14 @@ use crate::catalogue::FindingId as Id;
 use crate::finding::{Finding, ObjectRef};
 
 pub(super) fn check(features: &[Feature]) -> Vec<Finding> {
-    let problems = features.iter().flat_map(|feature| &feature.problems);
-    let findings = problems.map(|problem| {
-        let object = ObjectRef::new(&problem.kind, &problem.name);
-        Finding::new(id(problem.id), object, problem.cause.as_str()).remedy(problem.remedy.as_str())
-    });
-    findings.collect()
+    features
+        .iter()
+        .flat_map(|feature| &feature.problems)
+        .map(|problem| {
+            let object = ObjectRef::new(&problem.kind, &problem.name);
+            Finding::new(id(problem.id), object, problem.cause.as_str()).remedy(problem.remedy.as_str())
+        })
+        .collect()
 }
 
 fn id(problem: ProblemId) -> Id {

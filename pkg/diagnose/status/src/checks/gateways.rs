@@ -20,71 +20,75 @@ use crate::routing_objects::RoutingObjects;
 
 /// `of_backends` are the findings about the routes' backends.
 pub(super) fn check(routing: &RoutingObjects, of_backends: &[Finding]) -> Vec<Finding> {
-    let gateways = routing.gateways.iter().flatten();
-    let mut found: Vec<Finding> = gateways.clone().flat_map(of_gateway).collect();
-    let existing: BTreeSet<ObjectKey> = gateways.map(|gateway| ObjectKey::of(&gateway.metadata)).collect();
-    let lacking = of_backends
+    let mut found = Vec::new();
+    let mut existing = BTreeSet::new();
+    for gateway in routing.gateways.iter().flatten() {
+        found.extend(of_gateway(gateway));
+        existing.insert(ObjectKey::of(&gateway.metadata));
+    }
+
+    let lacking_backends: BTreeSet<&ObjectRef> = of_backends
         .iter()
-        .filter(|finding| finding.id == Id::RouteBackendMissing);
-    let lacking: BTreeSet<&ObjectRef> = lacking.map(|finding| &finding.object).collect();
+        .filter(|finding| finding.id == Id::RouteBackendMissing)
+        .map(|finding| &finding.object)
+        .collect();
 
     for (_, object, route) in routes(routing) {
-        let mut add = |id: Id, predicate: String| {
-            let cause = format!("{} {} {predicate}", object.kind, object.name);
-            found.push(Finding::new(id, object.clone(), cause).remedy(id.remedy()));
-        };
-
-        let parents = route
+        let (known, missing): (Vec<_>, Vec<_>) = route
             .spec
             .parents
             .iter()
-            .filter_map(|parent| parent.gateway.as_ref());
-        let (known, missing): (Vec<_>, Vec<_>) =
-            parents.partition(|key| routing.gateways.is_none() || existing.contains(key));
+            .filter_map(|parent| parent.gateway.as_ref())
+            .partition(|key| routing.gateways.is_none() || existing.contains(key));
         for gateway in missing {
-            add(
-                Id::RouteNotAccepted,
-                format!("is not served: the Gateway {gateway} does not exist"),
-            );
-        }
-        if let (Some(gateway), []) = (known.first(), route.status.list("parents")) {
-            add(
-                Id::RouteUnclaimed,
-                format!("has no status from the controller of the Gateway {gateway}"),
-            );
+            let predicate = format!("is not served: the Gateway {gateway} does not exist");
+            found.push(route_finding(Id::RouteNotAccepted, &object, &predicate));
         }
 
-        for parent in route.status.list("parents") {
-            let gateway = parent["parentRef"].text("name");
-            if let Some(why) = message(parent, "Accepted", "False") {
-                add(
-                    Id::RouteNotAccepted,
-                    format!("is not accepted by {gateway}: {why}"),
-                );
-            } else if let Some(why) = message(parent, "PartiallyInvalid", "True") {
-                add(Id::RouteInvalid, format!("has an invalid rule: {why}"));
-            } else if let Some(why) =
-                message(parent, "ResolvedRefs", "False").filter(|_| !lacking.contains(&object))
+        let statuses = route.status.list("parents");
+        if statuses.is_empty()
+            && let Some(gateway) = known.first()
+        {
+            let predicate = format!("has no status from the controller of the Gateway {gateway}");
+            found.push(route_finding(Id::RouteUnclaimed, &object, &predicate));
+        }
+
+        for status in statuses {
+            if let Some(why) = message(status, "Accepted", "False") {
+                let gateway = status.get("parentRef").map_or("", |parent| parent.text("name"));
+                let predicate = format!("is not accepted by {gateway}: {why}");
+                found.push(route_finding(Id::RouteNotAccepted, &object, &predicate));
+            } else if let Some(why) = message(status, "PartiallyInvalid", "True") {
+                let predicate = format!("has an invalid rule: {why}");
+                found.push(route_finding(Id::RouteInvalid, &object, &predicate));
+            } else if let Some(why) = message(status, "ResolvedRefs", "False")
+                && !lacking_backends.contains(&object)
             {
                 let id = if has_spare_references(&route.spec) {
                     Id::RouteDegraded
                 } else {
                     Id::RouteInvalid
                 };
-                add(id, format!("has an invalid reference: {why}"));
+                let predicate = format!("has an invalid reference: {why}");
+                found.push(route_finding(id, &object, &predicate));
             }
         }
     }
     found
 }
 
+/// `predicate` continues a sentence whose subject is the route.
+fn route_finding(id: Id, route: &ObjectRef, predicate: &str) -> Finding {
+    let cause = format!("{} {} {predicate}", route.kind, route.name);
+    Finding::new(id, route.clone(), cause).remedy(id.remedy())
+}
+
 /// The condition does not say which reference is invalid. Requests succeed without mirrors and backends of
 /// weight 0.
 fn has_spare_references(route: &Route) -> bool {
     route.rules.iter().any(|rule| {
-        let mut backends = rule.backends.iter();
         !rule.mirrors.is_empty()
-            || backends.any(|backend| {
+            || rule.backends.iter().any(|backend| {
                 backend.weight == 0
                     || backend
                         .changes
@@ -95,20 +99,15 @@ fn has_spare_references(route: &Route) -> bool {
 }
 
 fn of_gateway(gateway: &DynamicObject) -> Vec<Finding> {
-    let (key, status) = (ObjectKey::of(&gateway.metadata), &gateway.data["status"]);
-    let finding = |id, why: &str| {
-        Finding::new(
-            id,
-            ObjectRef::new("Gateway", &key),
-            format!("Gateway {key}: {why}"),
-        )
+    let Some(status) = gateway.data.get("status") else {
+        return Vec::new();
     };
-    let mut found = Vec::new();
+    let key = ObjectKey::of(&gateway.metadata);
 
+    let mut found = Vec::new();
     for listener in status.list("listeners") {
         let name = listener.text("name");
-        let mut conditions = listener.list("conditions").iter();
-        let certificate = conditions.find(|condition| {
+        let certificate = listener.list("conditions").iter().find(|condition| {
             condition.text("status") == "False" && condition.text("reason") == "InvalidCertificateRef"
         });
 
@@ -118,22 +117,32 @@ fn of_gateway(gateway: &DynamicObject) -> Vec<Finding> {
                 key.namespace
             );
             let why = format!("listener {name}: {}", invalid.text("message"));
-            found.push(finding(Id::CertificateUnusable, &why).remedy(remedy));
-        } else if let Some(why) =
-            message(listener, "Accepted", "False").or(message(listener, "Programmed", "False"))
-        {
-            found.push(finding(
-                Id::GatewayNotProgrammed,
-                &format!("listener {name}: {why}"),
-            ));
+            found.push(gateway_finding(Id::CertificateUnusable, &key, &why).remedy(remedy));
+        } else if let Some(why) = why_not_programmed(listener) {
+            let why = format!("listener {name}: {why}");
+            found.push(gateway_finding(Id::GatewayNotProgrammed, &key, &why));
         }
     }
 
-    if found.is_empty() {
-        let why = message(status, "Accepted", "False").or(message(status, "Programmed", "False"));
-        found.extend(why.map(|why| finding(Id::GatewayNotProgrammed, why)));
+    if found.is_empty()
+        && let Some(why) = why_not_programmed(status)
+    {
+        found.push(gateway_finding(Id::GatewayNotProgrammed, &key, why));
     }
     found
+}
+
+fn gateway_finding(id: Id, key: &ObjectKey, why: &str) -> Finding {
+    Finding::new(
+        id,
+        ObjectRef::new("Gateway", key),
+        format!("Gateway {key}: {why}"),
+    )
+}
+
+/// `status` is that of a Gateway or of a listener.
+fn why_not_programmed(status: &Value) -> Option<&str> {
+    message(status, "Accepted", "False").or(message(status, "Programmed", "False"))
 }
 
 pub(super) fn backends(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> Vec<RouteBackend> {
@@ -156,9 +165,13 @@ pub(super) fn backends(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> Ve
                     .changes
                     .as_ref()
                     .is_some_and(|changes| changes.redirect.is_some());
-                let (Ok(service), false) = (&backend.service, redirects) else {
+                if redirects {
+                    continue;
+                }
+                let Ok(service) = &backend.service else {
                     continue;
                 };
+
                 found.push(RouteBackend {
                     route: object.clone(),
                     label: if is_http {
@@ -166,7 +179,11 @@ pub(super) fn backends(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> Ve
                     } else {
                         "its connections".to_string()
                     },
-                    url: is_http.then(|| url(false, host, path)),
+                    url: if is_http {
+                        Some(url(false, host, path))
+                    } else {
+                        None
+                    },
                     service: service.clone(),
                     port: backend.port.to_string(),
                     endpoints: endpoints(index, service, backend.port),
@@ -192,9 +209,14 @@ fn endpoints(
     let mut ports = service::ports(found)
         .filter(|port| i32::from(port.number) == number)
         .peekable();
-    ports.peek().ok_or(Unavailable::NoPort)?;
-    let endpoints = ports.flat_map(|port| index.endpoints(key, port));
-    let addresses: Vec<_> = endpoints.map(|endpoint| endpoint.address).collect();
+    if ports.peek().is_none() {
+        return Err(Unavailable::NoPort);
+    }
+
+    let addresses: Vec<_> = ports
+        .flat_map(|port| index.endpoints(key, port))
+        .map(|endpoint| endpoint.address)
+        .collect();
     if addresses.is_empty() {
         Err(Unavailable::NoEndpoint)
     } else {
@@ -211,8 +233,9 @@ fn routes(routing: &RoutingObjects) -> impl Iterator<Item = (RouteKind, ObjectRe
 
 /// The message of a condition that has this status.
 fn message<'a>(holder: &'a Value, type_: &str, status: &str) -> Option<&'a str> {
-    let mut conditions = holder.list("conditions").iter();
-    let found =
-        conditions.find(|condition| (condition.text("type"), condition.text("status")) == (type_, status))?;
+    let found = holder
+        .list("conditions")
+        .iter()
+        .find(|condition| condition.text("type") == type_ && condition.text("status") == status)?;
     Some(found.text("message"))
 }

@@ -31,7 +31,7 @@ use svcnet_api::read::service::ServicePort;
 use svcnet_api::types::ObjectKey;
 use svcnet_why::Cluster;
 
-pub(crate) use self::nodes::{is_guest, node_state};
+pub(crate) use self::nodes::{has_role, is_guest, node_state};
 use crate::cluster_view::ClusterView;
 use crate::finding::{self, Finding};
 use crate::split_claims::SplitClaim;
@@ -72,8 +72,9 @@ pub(crate) struct Endpoint<'a> {
 
 impl<'a> ServiceIndex<'a> {
     pub(crate) fn of(cluster: &'a Cluster) -> Self {
-        let services = cluster.services.iter();
-        let mut index: HashMap<_, _> = services
+        let mut index: HashMap<_, _> = cluster
+            .services
+            .iter()
             .map(|service| (ObjectKey::of(&service.metadata), (&**service, Vec::new())))
             .collect();
 
@@ -97,25 +98,30 @@ impl<'a> ServiceIndex<'a> {
 
     /// Whether any port of the Service has an endpoint.
     pub(crate) fn has_endpoints(&self, key: &ObjectKey) -> bool {
-        let mut slices = self.slices(key).iter();
-        slices.any(|slice| endpoint_slice::endpoints(slice).any(|endpoint| endpoint.is_usable()))
+        self.slices(key)
+            .iter()
+            .any(|slice| endpoint_slice::endpoints(slice).any(|endpoint| endpoint.is_usable()))
     }
 
     pub(crate) fn endpoints(&self, key: &ObjectKey, port: ServicePort<'_>) -> Vec<Endpoint<'a>> {
         let mut found = Vec::new();
         for slice in self.slices(key) {
-            let mut ports = endpoint_slice::ports(slice);
-            let Some((.., number)) =
-                ports.find(|(name, protocol, _)| (*name, *protocol) == (port.name, port.protocol))
+            let Some((.., number)) = endpoint_slice::ports(slice)
+                .find(|(name, protocol, _)| *name == port.name && *protocol == port.protocol)
             else {
                 continue;
             };
-            for endpoint in endpoint_slice::endpoints(slice).filter(|endpoint| endpoint.is_usable()) {
-                found.extend(endpoint.address().map(|address| Endpoint {
-                    address: SocketAddr::new(address, number),
-                    pod: endpoint.pod,
-                    node: endpoint.node,
-                }));
+
+            for endpoint in endpoint_slice::endpoints(slice) {
+                if endpoint.is_usable()
+                    && let Some(address) = endpoint.address()
+                {
+                    found.push(Endpoint {
+                        address: SocketAddr::new(address, number),
+                        pod: endpoint.pod,
+                        node: endpoint.node,
+                    });
+                }
             }
         }
         found

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Node;
 use svcnet_agent_api::AskError;
+use svcnet_api::Fields as _;
 use svcnet_api::read::{node, pod};
 use svcnet_api::wellknown::{ANNOTATION_ROLES, CONDITION_POD_NETWORK, ROLE_SERVER};
 use svcnet_why::{Cluster, findings};
@@ -50,10 +51,12 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
     }
 
     found.extend(cluster.nodes.iter().flat_map(|node| of_conditions(view, node)));
+
     for reason in findings::former_nodes(&cluster.nodes) {
-        let object = ObjectRef::new("Node", reason.details["old"].as_str().unwrap_or_default());
+        let object = ObjectRef::new("Node", reason.details.text("old"));
         found.push(Finding::new(Id::FormerNode, object, reason.text).maybe_remedy(reason.hint));
     }
+
     if !view.inventory.with_server_token.is_empty() {
         let nodes = view.inventory.with_server_token.join(", ");
         let cause = format!("joined with the server's own token, which admits any node: {nodes}");
@@ -68,11 +71,17 @@ fn why_unchecked(view: &ClusterView, error: &AskError) -> String {
     let AskError::Failed { why, .. } = error else {
         return error.to_string();
     };
+
     let text = format!("the state is unknown, because the query failed: {why}");
 
-    let webhooks = view.inventory.extensions.webhooks.iter();
-    let webhooks = webhooks.filter(|webhook| webhook.intercepts_agent_queries);
-    match abbreviated_list(webhooks.map(|webhook| &webhook.name)) {
+    let intercepting = view
+        .inventory
+        .extensions
+        .webhooks
+        .iter()
+        .filter(|webhook| webhook.intercepts_agent_queries)
+        .map(|webhook| &webhook.name);
+    match abbreviated_list(intercepting) {
         names if names.is_empty() => text,
         names => format!("{text}. Queries to agents pass the webhook {names}"),
     }
@@ -81,30 +90,33 @@ fn why_unchecked(view: &ClusterView, error: &AskError) -> String {
 fn of_conditions(view: &ClusterView, node: &Node) -> Vec<Finding> {
     let name = node.metadata.name.as_deref().unwrap_or_default();
     let has_report = view.reports.get(name).is_some_and(Result::is_ok);
-    let message = |type_| node::condition(node, type_).and_then(|condition| condition.message.as_deref());
     let mut found = Vec::new();
 
     if !node::is_ready(node) {
-        let finding = Finding::of_node(Id::NodeNotReady, name, node_state(node));
-        found.push(if has_report {
-            finding
-        } else {
-            finding.remedy(Id::NodeNotReady.remedy())
-        });
+        let mut finding = Finding::of_node(Id::NodeNotReady, name, node_state(node));
+        if !has_report {
+            finding = finding.remedy(Id::NodeNotReady.remedy());
+        }
+        found.push(finding);
     }
 
     // An agent's report is newer and has the cause. The condition may outlast svcnet on the node.
-    let network = node::condition(node, CONDITION_POD_NETWORK);
-    if network.is_some_and(|condition| condition.status == "False") && !has_report && runs_agent(node) {
-        let why = message(CONDITION_POD_NETWORK).unwrap_or("its pod network is not ready");
+    if let Some(network) = node::condition(node, CONDITION_POD_NETWORK)
+        && network.status == "False"
+        && !has_report
+        && runs_agent(node)
+    {
+        let why = network
+            .message
+            .as_deref()
+            .unwrap_or("its pod network is not ready");
         found.push(Finding::of_node(Id::PodNetworkNotReady, name, why));
     }
 
-    if node::condition(node, svcnet_proxy::CONDITION).is_some_and(|condition| condition.status != "True") {
-        let cause = format!(
-            "proxy mode: {}",
-            message(svcnet_proxy::CONDITION).unwrap_or_default()
-        );
+    if let Some(proxy) = node::condition(node, svcnet_proxy::CONDITION)
+        && proxy.status != "True"
+    {
+        let cause = format!("proxy mode: {}", proxy.message.as_deref().unwrap_or_default());
         found.push(Finding::of_node(Id::ProxyModeFallback, name, cause));
     }
     found
@@ -120,35 +132,44 @@ fn is_down(cluster: &Cluster, name: &str, error: &AskError) -> bool {
         AskError::Failed { .. } => is_guest(cluster),
         AskError::Forbidden | AskError::NotRoot | AskError::TooOld { .. } => false,
     };
-    let Some(node) = cluster.node(name).filter(|_| is_silent) else {
+    if !is_silent {
+        return false;
+    }
+    let Some(node) = cluster.node(name) else {
         return false;
     };
 
     if is_guest(cluster) {
         // The request passes the kubelet, which may be what fails. Readiness of the agent's Pod decides.
-        let pods = cluster.pods.iter().filter(|found| {
-            found.metadata.namespace.as_deref() == Some(svcnet_agent_api::NAMESPACE)
-                && pod::node_name(found) == Some(name)
-                && pod::is_on_host_network(found)
-        });
-        let pods: Vec<_> = pods.collect();
+        let pods: Vec<_> = cluster
+            .pods
+            .iter()
+            .filter(|found| {
+                found.metadata.namespace.as_deref() == Some(svcnet_agent_api::NAMESPACE)
+                    && pod::node_name(found) == Some(name)
+                    && pod::is_on_host_network(found)
+            })
+            .collect();
         return !pods.is_empty() && !pods.into_iter().any(pod::is_ready);
     }
+
     // Agents of releases without the annotation cannot be queried.
     roles(node).is_some() || cluster.node_down(name).is_some()
 }
 
 /// Whether svcnet runs under the API server of another Kubernetes.
 pub(crate) fn is_guest(cluster: &Cluster) -> bool {
-    let is_own = |node: &Node| !node::has_kubelet(node) || has_role(node, ROLE_SERVER);
-    !cluster.nodes.iter().any(is_own)
+    cluster
+        .nodes
+        .iter()
+        .all(|node| node::has_kubelet(node) && !has_role(node, ROLE_SERVER))
 }
 
 fn roles(node: &Node) -> Option<&String> {
     node.metadata.annotations.as_ref()?.get(ANNOTATION_ROLES)
 }
 
-pub(super) fn has_role(node: &Node, role: &str) -> bool {
+pub(crate) fn has_role(node: &Node, role: &str) -> bool {
     roles(node).is_some_and(|roles| roles.split(',').any(|known| known == role))
 }
 

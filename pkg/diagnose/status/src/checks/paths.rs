@@ -43,33 +43,39 @@ pub(super) fn check(view: &ClusterView, of_nodes: &[Finding]) -> Vec<Finding> {
 
     for (name, evidence) in &view.evidence {
         for obstacle in evidence.host.iter().flat_map(|host| &host.obstacles) {
-            let is_confirmed = || {
-                let mut peers = owners(cluster, obstacle);
-                peers.any(|peer| silent.contains(&pair(name, peer)))
-            };
-            if obstacle.certainty != Certainty::Suspected || is_confirmed() {
+            if obstacle.certainty != Certainty::Suspected
+                || owners(cluster, obstacle).any(|peer| silent.contains(&pair(name, peer)))
+            {
                 found.push(of_obstacle(cluster, name, obstacle));
             }
         }
     }
 
-    let causes = of_nodes
+    let culprits: BTreeSet<String> = of_nodes
         .iter()
         .chain(&found)
-        .filter(|finding| CUTS_PATHS.contains(&finding.id));
-    let culprits: BTreeSet<String> = causes.filter_map(|finding| finding.node.clone()).collect();
-    let is_explained = |node: &String| {
-        let has_report = view.reports.get(node).is_some_and(Result::is_ok);
-        let is_lost = !has_report && cluster.node(node).is_some_and(|node| !node::is_ready(node));
-        culprits.contains(node) || is_lost
-    };
-    silent.retain(|(a, b)| !is_explained(a) && !is_explained(b));
+        .filter(|finding| CUTS_PATHS.contains(&finding.id))
+        .filter_map(|finding| finding.node.clone())
+        .collect();
+    silent.retain(|(a, b)| !culprits.contains(a) && !culprits.contains(b));
+    silent.retain(|(a, b)| !is_lost(view, a) && !is_lost(view, b));
 
     while let Some((node, peers)) = most_affected(&silent) {
         silent.retain(|(a, b)| *a != node && *b != node);
         found.push(unexplained(view, &node, &peers));
     }
     found
+}
+
+/// Whether a node is not ready and sends no report.
+fn is_lost(view: &ClusterView, name: &str) -> bool {
+    let has_report = view.reports.get(name).is_some_and(Result::is_ok);
+    !has_report
+        && view
+            .objects
+            .cluster
+            .node(name)
+            .is_some_and(|node| !node::is_ready(node))
 }
 
 pub(crate) fn of_obstacle(cluster: &Cluster, node: &str, obstacle: &Obstacle) -> Finding {
@@ -104,14 +110,17 @@ pub(crate) fn of_obstacle(cluster: &Cluster, node: &str, obstacle: &Obstacle) ->
 
 /// The nodes that have the obstacle's addresses, or pods with them.
 fn owners<'a>(cluster: &'a Cluster, obstacle: &'a Obstacle) -> impl Iterator<Item = &'a str> {
-    let owners = cluster.nodes.iter().filter(|found| {
-        let pods = node::pod_cidrs(found);
-        obstacle.addresses.iter().any(|address| {
-            node::addresses(found).any(|own| own == *address)
-                || pods.iter().any(|pods| pods.contains(*address))
+    cluster
+        .nodes
+        .iter()
+        .filter(|found| {
+            let pods = node::pod_cidrs(found);
+            obstacle.addresses.iter().any(|address| {
+                node::addresses(found).any(|own| own == *address)
+                    || pods.iter().any(|pods| pods.contains(*address))
+            })
         })
-    });
-    owners.filter_map(|found| found.metadata.name.as_deref())
+        .filter_map(|found| found.metadata.name.as_deref())
 }
 
 fn pair(a: &str, b: &str) -> Pair {
@@ -122,8 +131,9 @@ fn silent_pairs(view: &ClusterView) -> BTreeSet<Pair> {
     let mut pairs = BTreeSet::new();
     for (name, report) in view.answered() {
         let probes: svcnet_readiness::Facts = reported(&report.roles, "probe").unwrap_or_default();
-        let peers = probes.faults.iter().flat_map(host::findings::silent_peers);
-        pairs.extend(peers.map(|peer| pair(name, peer)));
+        for peer in probes.faults.iter().flat_map(host::findings::silent_peers) {
+            pairs.insert(pair(name, peer));
+        }
     }
     pairs
 }
@@ -135,18 +145,21 @@ fn most_affected(pairs: &BTreeSet<Pair>) -> Option<(String, Vec<String>)> {
         peers.entry(a).or_default().push(b.clone());
         peers.entry(b).or_default().push(a.clone());
     }
+
     let (node, peers) = peers.into_iter().max_by_key(|(_, peers)| peers.len())?;
     Some((node.clone(), peers))
 }
 
 fn unexplained(view: &ClusterView, node: &str, peers: &[String]) -> Finding {
-    let ends = || peers.iter().map(String::as_str).chain([node]);
-    let is_inspected = |name: &&str| {
-        view.evidence
-            .get(*name)
-            .is_some_and(|evidence| evidence.host.is_some())
-    };
-    let uninspected: Vec<&str> = ends().filter(|name| !is_inspected(name)).collect();
+    let ends = peers.iter().map(String::as_str).chain([node]);
+    let uninspected: Vec<&str> = ends
+        .clone()
+        .filter(|name| {
+            view.evidence
+                .get(*name)
+                .is_none_or(|evidence| evidence.host.is_none())
+        })
+        .collect();
     let checked = match &uninspected[..] {
         [] => "no route, routing rule or firewall of these hosts explains it".to_string(),
         names => format!("the routes of {} were not checked", abbreviated_list(names)),
@@ -156,7 +169,7 @@ fn unexplained(view: &ClusterView, node: &str, peers: &[String]) -> Finding {
         abbreviated_list(peers)
     );
 
-    let overlay = ends().find_map(|name| {
+    let overlay = ends.clone().find_map(|name| {
         let report = view.reports.get(name)?.as_ref().ok()?;
         reported::<OverlayStatus>(&report.roles, "overlay")
     });
@@ -168,6 +181,7 @@ fn unexplained(view: &ClusterView, node: &str, peers: &[String]) -> Finding {
         Some(overlay) if overlay.encapsulated == 0 => "packets with pod addresses".to_string(),
         _ => "VXLAN (UDP, --vxlan-port)".to_string(),
     };
+
     let remedy =
         format!("check that switches, firewalls and security groups between these hosts allow {traffic}");
     Finding::of_node(Id::NodePathBroken, node, cause).remedy(remedy)

@@ -8,7 +8,7 @@ use svcnet_api::read::pod;
 use svcnet_api::types::{ObjectKey, Pod, Protocol};
 use svcnet_policy::model::{Direction, Port, PortMatch};
 use svcnet_policy::verdict::{ConnectionEnd, Denied, Target, Verdict};
-use svcnet_policy::view::View;
+use svcnet_policy::view::{PodFacts, View};
 use svcnet_why::Cluster;
 
 #[derive(Default)]
@@ -31,19 +31,26 @@ impl Policies {
     }
 
     pub(crate) fn new(view: View, pods: &[Pod]) -> Self {
-        let addresses = view.pods.iter().flat_map(|(key, facts)| {
-            let addresses = facts.addresses.iter();
-            addresses.map(move |address| (*address, key.clone()))
-        });
-        let ingresses = pods.iter().filter_map(|found| {
+        let mut by_address = HashMap::new();
+        for (key, facts) in &view.pods {
+            for address in &facts.addresses {
+                by_address.insert(*address, key.clone());
+            }
+        }
+
+        let mut ingresses = Vec::new();
+        for found in pods {
             let key = ObjectKey::of(&found.metadata);
             let is_ingress = key.namespace == NAMESPACE && key.name.starts_with(CONTROLLER);
-            (is_ingress && pod::is_on_host_network(found)).then(|| (key, pod::addresses(found)))
-        });
+            if is_ingress && pod::is_on_host_network(found) {
+                ingresses.push((key, pod::addresses(found)));
+            }
+        }
+
         Self {
-            pods: addresses.collect(),
-            ingresses: ingresses.collect(),
             view,
+            pods: by_address,
+            ingresses,
         }
     }
 
@@ -68,6 +75,7 @@ impl Policies {
             let Some(address) = of_family.or(addresses.first()) else {
                 continue;
             };
+
             let from = ConnectionEnd {
                 address: *address,
                 pod: self.view.pods.get_key_value(key),
@@ -87,25 +95,37 @@ impl Policies {
         protocol: Protocol,
     ) -> Option<BTreeSet<&ObjectKey>> {
         let (key, facts) = self.end(endpoint.ip()).pod?;
-        let number = endpoint.port();
-        let matches = |port: &Port| match &port.at {
-            _ if port.protocol != protocol => false,
-            PortMatch::Any => true,
-            PortMatch::Range(first, last) => (*first..=*last).contains(&number),
-            PortMatch::Named(name) => facts
-                .ports
-                .iter()
-                .any(|own| own.name == *name && own.number == number),
-        };
 
         let mut closing = BTreeSet::new();
         for (name, policy) in self.view.isolating(key, facts, Direction::Ingress) {
-            let mut rules = policy.rules(Direction::Ingress).unwrap_or_default().iter();
-            if rules.any(|rule| rule.ports.as_ref().is_none_or(|ports| ports.iter().any(matches))) {
-                return None;
+            for rule in policy.rules(Direction::Ingress).unwrap_or_default() {
+                // A rule without ports allows all of them.
+                let ports = rule.ports.as_ref()?;
+                if ports
+                    .iter()
+                    .any(|port| port_matches(port, protocol, endpoint.port(), facts))
+                {
+                    return None;
+                }
             }
             closing.insert(name);
         }
-        (!closing.is_empty()).then_some(closing)
+
+        if closing.is_empty() { None } else { Some(closing) }
+    }
+}
+
+fn port_matches(port: &Port, protocol: Protocol, number: u16, pod: &PodFacts) -> bool {
+    if port.protocol != protocol {
+        return false;
+    }
+
+    match &port.at {
+        PortMatch::Any => true,
+        PortMatch::Range(first, last) => (*first..=*last).contains(&number),
+        PortMatch::Named(name) => pod
+            .ports
+            .iter()
+            .any(|own| own.name == *name && own.number == number),
     }
 }

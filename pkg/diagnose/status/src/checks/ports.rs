@@ -52,10 +52,9 @@ fn is_reported(cluster: &Cluster, waiting: &Waiting) -> bool {
 }
 
 fn has_address(cluster: &Cluster, key: &str) -> bool {
-    let found = key
-        .split_once('/')
-        .and_then(|(namespace, name)| cluster.service(namespace, name));
-    found.is_some_and(|found| !service::load_balancer_ingress(found).is_empty())
+    key.split_once('/')
+        .and_then(|(namespace, name)| cluster.service(namespace, name))
+        .is_some_and(|found| !service::load_balancer_ingress(found).is_empty())
 }
 
 fn object(holder: &Holder) -> ObjectRef {

@@ -57,6 +57,7 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
                 .push(backend);
         }
     }
+
     let mut found: Vec<Finding> = by_cause
         .into_iter()
         .map(|((_, defect), paths)| defect.finding(&paths))
@@ -64,29 +65,20 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
 
     if routing.classes.is_some() {
         let own = own_addresses(view, index);
-        found.extend(
-            ingresses
-                .ingresses
-                .iter()
-                .filter_map(|(key, ingress)| missing_class(&ingresses, key, ingress, &own)),
-        );
+        for (key, ingress) in ingresses.ingresses.iter() {
+            if let Some(finding) = missing_class(&ingresses, key, ingress, &own) {
+                found.push(finding);
+            }
+        }
     }
+
     found.extend(gateways::check(routing, &found));
     found.extend(failing(view, &backends, &found));
 
     for text in &view.certificate_problems {
-        let (cause, remedy) = text.split_once(". To create").unzip();
-        let finding = Finding::new(
-            Id::CertificateUnusable,
-            ObjectRef::leading(text),
-            cause.unwrap_or(text),
-        );
-        let finding = finding.maybe_remedy(remedy.map(|rest| format!("to create{rest}")));
-        found.push(Finding {
-            text: text.clone(),
-            ..finding
-        });
+        found.push(of_certificate(text));
     }
+
     if let Some(why) = &routing.unread {
         found.push(Finding::new(
             Id::RoutesUnchecked,
@@ -95,6 +87,19 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
         ));
     }
     found
+}
+
+/// `text` is a problem that the ingress reports, possibly followed by a remedy.
+fn of_certificate(text: &str) -> Finding {
+    let object = ObjectRef::leading(text);
+    let mut finding = match text.split_once(". To create") {
+        Some((cause, rest)) => {
+            Finding::new(Id::CertificateUnusable, object, cause).remedy(format!("to create{rest}"))
+        }
+        None => Finding::new(Id::CertificateUnusable, object, text),
+    };
+    finding.text = text.to_string();
+    finding
 }
 
 /// The backends of all Ingresses and routes.
@@ -124,6 +129,7 @@ impl Defect {
             "{} {} {verb} {labels}: {}",
             first.route.kind, first.route.name, self.why
         );
+
         Finding {
             service: Some(first.service.to_string()),
             target: first.url.clone(),
@@ -150,17 +156,17 @@ fn defect(backend: &RouteBackend, policies: &Policies) -> Option<Defect> {
             format!("the Service {service} has no port {port}"),
             format!("correct the backend: {edit}"),
         ),
-        Err(Unavailable::NoEndpoint) => (
-            Id::RouteNoEndpoints,
-            format!("the Service {service} has no ready endpoint"),
-            format!(
-                "find the cause: svcnet why outside {}",
-                backend
-                    .url
-                    .clone()
-                    .unwrap_or(format!("{}.{}:{port}", service.name, service.namespace))
-            ),
-        ),
+        Err(Unavailable::NoEndpoint) => {
+            let target = match &backend.url {
+                Some(url) => url.clone(),
+                None => format!("{}.{}:{port}", service.name, service.namespace),
+            };
+            (
+                Id::RouteNoEndpoints,
+                format!("the Service {service} has no ready endpoint"),
+                format!("find the cause: svcnet why outside {target}"),
+            )
+        }
         Err(other) => (
             Id::RouteInvalid,
             other.to_string(),
@@ -169,6 +175,7 @@ fn defect(backend: &RouteBackend, policies: &Policies) -> Option<Defect> {
         Ok(endpoints) if backend.is_proxied => denial(endpoints, policies)?,
         Ok(_) => return None,
     };
+
     let id = if backend.is_optional {
         Id::RouteDegraded
     } else {
@@ -184,9 +191,10 @@ fn denial(endpoints: &[SocketAddr], policies: &Policies) -> Option<(Id, String, 
         .filter_map(|endpoint| policies.denies_ingress(*endpoint))
         .collect();
     let first = denials.first()?;
-    let (id, which) = match denials.len() == endpoints.len() {
-        true => (Id::RouteDenied, "all"),
-        false => (Id::RouteDegraded, "some"),
+    let (id, which) = if denials.len() == endpoints.len() {
+        (Id::RouteDenied, "all")
+    } else {
+        (Id::RouteDegraded, "some")
     };
 
     let why = format!(
@@ -205,15 +213,13 @@ fn denial(endpoints: &[SocketAddr], policies: &Policies) -> Option<(Id, String, 
 /// The input of the ingress's own computation, with only the Services that Ingresses refer to.
 fn ingress_view(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> View {
     let mut objects = Objects::default();
-    routing
-        .ingresses
-        .iter()
-        .for_each(|ingress| objects.add_ingress(ingress));
-    routing
-        .classes
-        .iter()
-        .flatten()
-        .for_each(|class| objects.add_class(class));
+    for ingress in &routing.ingresses {
+        objects.add_ingress(ingress);
+    }
+    for class in routing.classes.iter().flatten() {
+        objects.add_class(class);
+    }
+
     let mut view = objects.view;
     if routing.classes.is_none() {
         // Kubernetes' role `view` may not list them. The API server gives most Ingresses the default class by
@@ -227,15 +233,20 @@ fn ingress_view(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> View {
 
     let mut services = BTreeSet::new();
     for (key, ingress) in view.ingresses.iter() {
-        let names = written_backends(ingress).map(|(.., backend)| &backend.service);
-        let names = names.chain(&ingress.annotations.settings.default_backend);
-        services.extend(names.map(|name| ObjectKey::new(&key.namespace, name)));
+        for (.., backend) in written_backends(ingress) {
+            services.insert(ObjectKey::new(&key.namespace, &backend.service));
+        }
+        if let Some(name) = &ingress.annotations.settings.default_backend {
+            services.insert(ObjectKey::new(&key.namespace, name));
+        }
     }
+
     for key in services {
         for slice in index.slices(&key) {
             view.slices
                 .set(ObjectKey::of(&slice.metadata), view::Slice::of(slice));
         }
+
         let service = index.get(&key).map(view::Service::of);
         view.services.set(key, service);
     }
@@ -245,8 +256,9 @@ fn ingress_view(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> View {
 /// Host, path and backend of each rule.
 fn written_backends(ingress: &Ingress) -> impl Iterator<Item = (&str, &str, &view::BackendRef)> {
     let rules = ingress.rules.iter().flat_map(|rule| {
-        let paths = rule.paths.iter();
-        paths.map(|path| (rule.host.as_str(), path.path.as_str(), &path.backend))
+        rule.paths
+            .iter()
+            .map(|path| (rule.host.as_str(), path.path.as_str(), &path.backend))
     });
     rules.chain(ingress.default_backend.iter().map(|backend| ("", "/", backend)))
 }
@@ -259,55 +271,39 @@ fn of_ingresses(view: &View, index: &ServiceIndex<'_>) -> Vec<RouteBackend> {
     });
 
     let mut found = Vec::new();
-    for route in hosts
-        .flatten()
-        .chain(&table.fallback)
-        .filter(|route| needs_backend(view, route))
-    {
+    for route in hosts.flatten().chain(&table.fallback) {
+        if !needs_backend(view, route) {
+            continue;
+        }
+
         let has_tls = view
             .ingresses
             .get(&route.ingress)
             .is_some_and(|ingress| !ingress.tls.is_empty());
-        let of = |ingress: &ObjectKey, backend: &Backend, is_optional| RouteBackend {
-            route: ObjectRef::new("Ingress", ingress),
-            label: label(&route.host, &route.path),
-            url: Some(url(has_tls, &route.host, &route.path)),
-            service: backend.service.clone(),
-            port: backend.port.to_string(),
-            endpoints: backend.endpoints.clone().map(|endpoints| match endpoints {
-                Endpoints::Addresses(addresses) => addresses,
-                Endpoints::Name { .. } => Vec::new(),
-            }),
-            is_proxied: true,
-            is_optional,
-        };
-
-        let has_stand_in = route
+        let has_fallback = route
             .default_backend
             .as_ref()
             .is_some_and(|backend| backend.endpoints.is_ok());
-        found.push(of(
-            &route.ingress,
-            &route.backend,
-            has_stand_in && route.backend.endpoints.is_err(),
-        ));
+        found.push(RouteBackend {
+            is_optional: has_fallback && route.backend.endpoints.is_err(),
+            ..served_backend(route, has_tls, &route.ingress, &route.backend)
+        });
+
         // The main backend serves the share of a canary without endpoints.
-        let canaries = route.canaries.iter();
-        found.extend(canaries.map(|canary| {
-            of(
-                &canary.ingress,
-                &canary.backend,
-                canary.backend.endpoints.is_err(),
-            )
-        }));
+        for canary in route.canaries.iter() {
+            found.push(RouteBackend {
+                is_optional: canary.backend.endpoints.is_err(),
+                ..served_backend(route, has_tls, &canary.ingress, &canary.backend)
+            });
+        }
     }
 
     // Other controllers may give a backend's name another meaning, so a missing Service is only suspicious.
-    for (key, ingress) in view
-        .ingresses
-        .iter()
-        .filter(|(_, ingress)| !view.serves(&ingress.class))
-    {
+    for (key, ingress) in view.ingresses.iter() {
+        if view.serves(&ingress.class) {
+            continue;
+        }
+
         for (host, path, backend) in written_backends(ingress) {
             let service = ObjectKey::new(&key.namespace, &backend.service);
             if index.get(&service).is_none() {
@@ -327,6 +323,23 @@ fn of_ingresses(view: &View, index: &ServiceIndex<'_>) -> Vec<RouteBackend> {
     found
 }
 
+/// A required backend of a route that svcnet's ingress serves. `ingress` is the route's own, or a canary.
+fn served_backend(route: &Route, has_tls: bool, ingress: &ObjectKey, backend: &Backend) -> RouteBackend {
+    RouteBackend {
+        route: ObjectRef::new("Ingress", ingress),
+        label: label(&route.host, &route.path),
+        url: Some(url(has_tls, &route.host, &route.path)),
+        service: backend.service.clone(),
+        port: backend.port.to_string(),
+        endpoints: backend.endpoints.clone().map(|endpoints| match endpoints {
+            Endpoints::Addresses(addresses) => addresses,
+            Endpoints::Name { .. } => Vec::new(),
+        }),
+        is_proxied: true,
+        is_optional: false,
+    }
+}
+
 /// An Ingress must have a backend even if it only redirects, so such Ingresses often refer to a Service that
 /// does not exist.
 fn needs_backend(view: &View, route: &Route) -> bool {
@@ -334,26 +347,31 @@ fn needs_backend(view: &View, route: &Route) -> bool {
     let redirects = settings.permanent_redirect.target.is_some()
         || settings.temporal_redirect.target.is_some()
         || settings.rewrite_target.as_ref().is_some_and(Template::is_url);
-    let annotations = view
-        .ingresses
-        .get(&route.ingress)
-        .map(|ingress| &ingress.annotations.texts);
-    let mut snippets = annotations
-        .into_iter()
-        .flatten()
-        .filter(|(name, _)| name.ends_with("-snippet"));
-    !redirects && !snippets.any(|(_, text)| text.trim_start().starts_with("return "))
+
+    let snippet_returns = view.ingresses.get(&route.ingress).is_some_and(|ingress| {
+        ingress
+            .annotations
+            .texts
+            .iter()
+            .any(|(name, text)| name.ends_with("-snippet") && text.trim_start().starts_with("return "))
+    });
+    !redirects && !snippet_returns
 }
 
 /// The addresses that svcnet writes into the status of an Ingress.
 fn own_addresses(view: &ClusterView, index: &ServiceIndex<'_>) -> BTreeSet<String> {
-    let service = index.get(&ObjectKey::new(NAMESPACE, svcnet_ingress::CONTROLLER));
-    let of_nodes = view.objects.cluster.nodes.iter().flat_map(node::addresses);
-    let addresses = service
-        .into_iter()
-        .flat_map(service::load_balancer_ips)
-        .chain(of_nodes);
-    addresses.map(|address| address.to_string()).collect()
+    let mut addresses: BTreeSet<String> = view
+        .objects
+        .cluster
+        .nodes
+        .iter()
+        .flat_map(node::addresses)
+        .map(|address| address.to_string())
+        .collect();
+    if let Some(service) = index.get(&ObjectKey::new(NAMESPACE, svcnet_ingress::CONTROLLER)) {
+        addresses.extend(service::load_balancer_ips(service).map(|address| address.to_string()));
+    }
+    addresses
 }
 
 /// Some controllers serve Ingresses without an IngressClass. They write their address into the status.
@@ -361,33 +379,46 @@ fn missing_class(view: &View, key: &ObjectKey, ingress: &Ingress, own: &BTreeSet
     let why = match &ingress.class {
         ClassName::Spec(name) if view.classes.get(&ObjectKey::new("", name)).is_none() => {
             let is_claimed = ingress.addresses.iter().any(|address| !own.contains(address));
-            (name == OWN_CLASS || !is_claimed).then(|| format!("its IngressClass {name} does not exist"))?
+            if is_claimed && name != OWN_CLASS {
+                return None;
+            }
+            format!("its IngressClass {name} does not exist")
         }
         ClassName::Spec(_) if ingress.addresses.is_empty() => view.withheld(&ingress.class)?,
         ClassName::Default if ingress.addresses.is_empty() => {
-            let mut classes = view.classes.iter().map(|(_, class)| class);
-            let may_serve =
-                classes.any(|class| class.is_default || !CONTROLLERS.contains(&class.controller.as_str()));
-            (!may_serve).then(|| "it has no class, and no IngressClass is the default".to_string())?
+            let may_serve = view
+                .classes
+                .iter()
+                .any(|(_, class)| class.is_default || !CONTROLLERS.contains(&class.controller.as_str()));
+            if may_serve {
+                return None;
+            }
+            "it has no class, and no IngressClass is the default".to_string()
         }
         ClassName::Spec(_) | ClassName::Annotation(_) | ClassName::Default => return None,
     };
 
     let cause = format!("Ingress {key} is not served: {why}");
     let finding = Finding::new(Id::IngressClassMissing, ObjectRef::new("Ingress", key), cause);
+
     Some(finding.remedy("set spec.ingressClassName to one of: kubectl get ingressclasses"))
 }
 
 /// Routes for which a node's ingress has recently generated only errors, although their objects look correct.
 fn failing(view: &ClusterView, backends: &[RouteBackend], known: &[Finding]) -> Vec<Finding> {
-    let explained = known.iter().filter(|finding| finding.is_error());
-    let explained: BTreeSet<&ObjectRef> = explained.map(|finding| &finding.object).collect();
+    let explained: BTreeSet<&ObjectRef> = known
+        .iter()
+        .filter(|finding| finding.is_error())
+        .map(|finding| &finding.object)
+        .collect();
     let existing: BTreeSet<&ObjectRef> = backends.iter().map(|backend| &backend.route).collect();
 
     let mut by_route: BTreeMap<_, (Vec<&str>, Vec<RouteResponses>)> = BTreeMap::new();
     for (node, evidence) in &view.evidence {
-        let rows = evidence.responses.iter().flat_map(|recent| &recent.routes);
-        for row in rows.filter(|row| is_failing(row)) {
+        let Some(recent) = &evidence.responses else {
+            continue;
+        };
+        for row in recent.routes.iter().filter(|row| is_failing(row)) {
             let (nodes, rows) = by_route.entry(&row.route).or_default();
             nodes.push(node);
             rows.push(row.clone());
@@ -405,7 +436,8 @@ fn failing(view: &ClusterView, backends: &[RouteBackend], known: &[Finding]) -> 
             continue;
         }
 
-        let (path, url) = (label(&id.host, &id.path), url(false, &id.host, &id.path));
+        let path = label(&id.host, &id.path);
+        let url = url(false, &id.host, &id.path);
         let error = failure.error.as_deref().unwrap_or("no details");
         let cause = format!(
             "{} {} responds {} to {path} on {}: {error}",
@@ -414,6 +446,7 @@ fn failing(view: &ClusterView, backends: &[RouteBackend], known: &[Finding]) -> 
             failure.status,
             abbreviated_list(nodes)
         );
+
         let remedy = format!("trace a request: svcnet why outside {url}");
         found.push(Finding {
             service: id.service.clone(),
@@ -433,15 +466,17 @@ fn is_failing(row: &RouteResponses) -> bool {
     let Some(latest) = row.latest().filter(|latest| latest.is_failure()) else {
         return false;
     };
+
     let is_unexplained = matches!(
         latest.origin,
         Origin::UpstreamFailed | Origin::InvalidRoute | Origin::ExternalAuth
     );
-    let mut served = row
+    let is_quiet = row
         .outcomes
         .iter()
-        .filter(|outcome| outcome.origin == Origin::Backend);
-    is_unexplained && served.all(|outcome| outcome.age_ms > QUIET_MS)
+        .filter(|outcome| outcome.origin == Origin::Backend)
+        .all(|outcome| outcome.age_ms > QUIET_MS);
+    is_unexplained && is_quiet
 }
 
 pub(super) fn label(host: &str, path: &str) -> String {
@@ -456,7 +491,10 @@ pub(super) fn url(has_tls: bool, host: &str, path: &str) -> String {
     } else {
         host.replace('*', "any")
     };
-    let is_literal = |c: &char| c.is_ascii_alphanumeric() || "/-_.~%".contains(*c);
-    let path: String = path.chars().take_while(is_literal).collect();
+
+    let path: String = path
+        .chars()
+        .take_while(|c| c.is_ascii_alphanumeric() || "/-_.~%".contains(*c))
+        .collect();
     format!("{}://{host}{path}", if has_tls { "https" } else { "http" })
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::Service;
+use svcnet_api::Fields as _;
 use svcnet_api::read::service::{self, ServicePort, TargetPort};
 use svcnet_api::types::ObjectKey;
 use svcnet_api::wellknown::NAMESPACE_SYSTEM;
@@ -18,16 +19,18 @@ use crate::host_inspection::PodState;
 
 pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Policies) -> Vec<Finding> {
     let cluster = &view.objects.cluster;
-    let without_endpoints = cluster.without_endpoints().into_iter();
-    let without_endpoints: BTreeSet<ObjectKey> = without_endpoints
+    let without_endpoints: BTreeSet<ObjectKey> = cluster
+        .without_endpoints()
+        .into_iter()
         .map(|service| ObjectKey::of(&service.metadata))
         .collect();
     let mut found = Vec::new();
 
     for service in &cluster.services {
         let key = ObjectKey::of(&service.metadata);
-        let ignored = findings::without_effect(service).into_iter();
-        found.extend(ignored.map(|reason| of_reason(Id::SettingWithoutEffect, reason)));
+        for reason in findings::without_effect(service) {
+            found.push(of_reason(Id::SettingWithoutEffect, reason));
+        }
 
         if service::external_name(service).is_some()
             || svcnet_why::cluster::is_replaced(service)
@@ -35,31 +38,40 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
         {
             continue;
         }
+
         if without_endpoints.contains(&key) {
             found.push(no_endpoints(view, service, &key));
         } else if index.has_endpoints(&key) && !service::is_headless(service) {
             let ports: Vec<Port<'_>> = service::ports(service)
                 .map(|port| (port, index.endpoints(&key, port)))
                 .collect();
-            found.extend(
-                ports
-                    .iter()
-                    .filter(|(_, endpoints)| endpoints.is_empty())
-                    .map(|(port, _)| unresolved(&key, *port)),
-            );
-            found.extend(not_listening(view, &key, &ports));
-            found.extend(denied(policies, service, &key, &ports));
+            for (port, endpoints) in &ports {
+                if endpoints.is_empty() {
+                    found.push(unresolved(&key, *port));
+                }
+            }
+
+            if let Some(finding) = not_listening(view, &key, &ports) {
+                found.push(finding);
+            }
+            if let Some(finding) = denied(policies, service, &key, &ports) {
+                found.push(finding);
+            }
         }
     }
 
     // What the pods listen on is better evidence than what they declare.
-    let closed = found
+    let closed: BTreeSet<ObjectRef> = found
         .iter()
-        .filter(|finding| finding.id == Id::ServiceNotListening);
-    let closed: BTreeSet<ObjectRef> = closed.map(|finding| finding.object.clone()).collect();
-    let undeclared = findings::undeclared_ports(cluster).into_iter();
-    let undeclared = undeclared.map(|reason| of_reason(Id::PortNotDeclared, reason));
-    found.extend(undeclared.filter(|finding| !closed.contains(&finding.object)));
+        .filter(|finding| finding.id == Id::ServiceNotListening)
+        .map(|finding| finding.object.clone())
+        .collect();
+    for reason in findings::undeclared_ports(cluster) {
+        let finding = of_reason(Id::PortNotDeclared, reason);
+        if !closed.contains(&finding.object) {
+            found.push(finding);
+        }
+    }
 
     found.extend(pods_with_link_down(view));
     found
@@ -69,7 +81,7 @@ type Port<'a> = (ServicePort<'a>, Vec<Endpoint<'a>>);
 
 /// The reason's text starts with the Service.
 fn of_reason(id: Id, reason: Reason) -> Finding {
-    let object = ObjectRef::new("Service", reason.details["service"].as_str().unwrap_or_default());
+    let object = ObjectRef::new("Service", reason.details.text("service"));
     Finding::new(id, object, reason.text).maybe_remedy(reason.hint)
 }
 
@@ -85,6 +97,7 @@ fn no_endpoints(view: &ClusterView, service: &Service, key: &ObjectKey) -> Findi
         let predicate = "has no ready endpoint: connections to it are refused";
         return Finding::of_service(Id::ServiceNoEndpoints, key, predicate);
     }
+
     let reason = findings::no_endpoints(&view.objects.cluster, service);
     Finding::of_service(Id::ServiceNoEndpoints, key, &reason.text).maybe_remedy(reason.hint)
 }
@@ -101,19 +114,25 @@ fn unresolved(key: &ObjectKey, port: ServicePort<'_>) -> Finding {
     Finding::of_service(Id::ServicePortUnresolved, key, &predicate).remedy(Id::ServicePortUnresolved.remedy())
 }
 
+fn pod_state<'a>(view: &'a ClusterView, namespace: &str, endpoint: &Endpoint<'_>) -> Option<&'a PodState> {
+    let host = view.evidence.get(endpoint.node?)?.host.as_ref()?;
+    host.pods.get(&format!("{namespace}/{}", endpoint.pod?))
+}
+
 /// Ports on which none of the inspected endpoints listens.
 fn not_listening(view: &ClusterView, key: &ObjectKey, ports: &[Port<'_>]) -> Option<Finding> {
-    let state = |endpoint: &Endpoint<'_>| -> Option<&PodState> {
-        let host = view.evidence.get(endpoint.node?)?.host.as_ref()?;
-        host.pods.get(&format!("{}/{}", key.namespace, endpoint.pod?))
-    };
-
-    let (mut closed, mut listening) = (Vec::new(), BTreeSet::new());
+    let mut closed = Vec::new();
+    let mut listening = BTreeSet::new();
     for (port, endpoints) in ports {
-        let inspected = endpoints
-            .iter()
-            .filter_map(|endpoint| Some((endpoint.address.port(), state(endpoint)?.ports(port.protocol)?)));
-        let inspected: Vec<(u16, &BTreeSet<u16>)> = inspected.collect();
+        let mut inspected: Vec<(u16, &BTreeSet<u16>)> = Vec::new();
+        for endpoint in endpoints {
+            if let Some(state) = pod_state(view, &key.namespace, endpoint)
+                && let Some(open) = state.ports(port.protocol)
+            {
+                inspected.push((endpoint.address.port(), open));
+            }
+        }
+
         if let Some((target, _)) = inspected.first()
             && inspected.iter().all(|(target, open)| !open.contains(target))
         {
@@ -133,6 +152,7 @@ fn not_listening(view: &ClusterView, key: &ObjectKey, ports: &[Port<'_>]) -> Opt
     } else {
         Id::ServicePortClosed
     };
+
     let mut predicate = format!(
         "forwards to port {} of its pods, where no process listens",
         abbreviated_list(closed)
@@ -163,6 +183,7 @@ fn denied(policies: &Policies, service: &Service, key: &ObjectKey, ports: &[Port
     } else {
         Id::ServiceDenied
     };
+
     let predicate = format!(
         "accepts no clients: NetworkPolicy {} isolates its pods, and no rule allows its ports",
         abbreviated_list(closing)
@@ -174,9 +195,13 @@ fn pods_with_link_down(view: &ClusterView) -> Vec<Finding> {
     let mut found = Vec::new();
     for (node, evidence) in &view.evidence {
         for (pod, state) in evidence.host.iter().flat_map(|host| &host.pods) {
-            let (Some(link), Some((namespace, name))) = (&state.link_down, pod.split_once('/')) else {
+            let Some(link) = &state.link_down else {
                 continue;
             };
+            let Some((namespace, name)) = pod.split_once('/') else {
+                continue;
+            };
+
             let cause = format!("the interface {link} of the pod {pod} is down");
             let remedy = format!("restart the pod: kubectl -n {namespace} delete pod {name}");
             found.push(Finding::of_node(Id::PodLinkDown, node, cause).remedy(remedy));

@@ -22,12 +22,14 @@ struct Member<'a> {
 
 pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
     let cluster = &view.objects.cluster;
-    let members = view.answered().map(|(name, report)| Member {
-        name,
-        is_server: cluster.node(name).is_some_and(|node| has_role(node, ROLE_SERVER)),
-        build: Build::reported(&report.roles),
-    });
-    let members: Vec<Member<'_>> = members.collect();
+    let members: Vec<Member<'_>> = view
+        .answered()
+        .map(|(name, report)| Member {
+            name,
+            is_server: cluster.node(name).is_some_and(|node| has_role(node, ROLE_SERVER)),
+            build: Build::reported(&report.roles),
+        })
+        .collect();
 
     // Under another Kubernetes, or if no server is a node, there is nothing to compare with.
     let servers = members.iter().filter(|member| member.is_server);
@@ -35,13 +37,20 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
         return Vec::new();
     };
 
-    let differing = members.iter().filter(|member| member.build != server.build);
-    let mut found: Vec<Finding> = differing.map(|member| of_member(member, server)).collect();
+    let mut found: Vec<Finding> = members
+        .iter()
+        .filter(|member| member.build != server.build)
+        .map(|member| of_member(member, server))
+        .collect();
+
     if let Some(build) = &server.build {
         for kubelet in cluster.nodes.iter().filter(|found| node::has_kubelet(found)) {
             let name = kubelet.metadata.name.as_deref().unwrap_or_default();
-            let info = node::system_info(kubelet);
-            found.extend(info.and_then(|info| of_kubelet(name, &info.kubelet_version, &build.kubernetes)));
+            if let Some(info) = node::system_info(kubelet)
+                && let Some(finding) = of_kubelet(name, &info.kubelet_version, &build.kubernetes)
+            {
+                found.push(finding);
+            }
         }
     }
     found
@@ -53,8 +62,10 @@ impl Member<'_> {
     }
 
     fn version(&self) -> String {
-        let earlier = || "an earlier release of svcnet".to_string();
-        self.build.as_ref().map_or_else(earlier, Build::to_string)
+        match &self.build {
+            Some(build) => build.to_string(),
+            None => "an earlier release of svcnet".to_string(),
+        }
     }
 }
 
@@ -66,6 +77,7 @@ fn of_member(member: &Member<'_>, server: &Member<'_>) -> Finding {
         server.name,
         server.version()
     );
+
     let remedy = if member.age_key() > server.age_key() {
         format!(
             "servers are upgraded first: run the newer `install.sh server` on {}",
@@ -78,6 +90,7 @@ fn of_member(member: &Member<'_>, server: &Member<'_>) -> Finding {
     } else {
         format!("run `svcnet upgrade` on {name}")
     };
+
     Finding::of_node(Id::VersionSkew, name, cause).remedy(remedy)
 }
 

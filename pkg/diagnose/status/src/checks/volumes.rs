@@ -37,6 +37,7 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
 fn orphaned(cluster: &Cluster, volumes: &[Volume], node: &str, directories: &[PathBuf]) -> Vec<Finding> {
     let known: BTreeSet<&OsStr> = volumes.iter().filter_map(directory_name).collect();
     let mut found = Vec::new();
+
     for path in directories {
         let name = path.file_name().unwrap_or_default();
         let Some(claim) = claim_of(name) else { continue };
@@ -57,9 +58,11 @@ fn orphaned(cluster: &Cluster, volumes: &[Volume], node: &str, directories: &[Pa
 fn missing(volumes: &[Volume], node: &str, directories: &[PathBuf]) -> Vec<Finding> {
     let present: BTreeSet<&OsStr> = directories.iter().filter_map(|path| path.file_name()).collect();
     let mut found = Vec::new();
+
     for volume in volumes {
-        let (Some(claim), Some(path), Some(name)) = (&volume.claim, &volume.path, directory_name(volume))
-        else {
+        let Some(claim) = &volume.claim else { continue };
+        let Some(path) = &volume.path else { continue };
+        let Some(name) = directory_name(volume) else {
             continue;
         };
         let is_here = volume.phase == Phase::Bound && volume.provisioned_on.as_deref() == Some(node);
@@ -85,9 +88,8 @@ fn is_being_provisioned(cluster: &Cluster, volumes: &[Volume], claim: &ObjectKey
         .iter()
         .flat_map(|volume| &volume.claim)
         .any(|known| known.key == *claim);
-    let mut pods = cluster.pods.iter();
     !has_volume
-        && pods.any(|found| {
+        && cluster.pods.iter().any(|found| {
             found.metadata.namespace.as_deref() == Some(claim.namespace.as_str())
                 && pod::claims(found).any(|name| name == claim.name)
         })
@@ -105,9 +107,7 @@ fn directory_name(volume: &Volume) -> Option<&OsStr> {
     Path::new(volume.path.as_ref()?).file_name()
 }
 
-/// Directories are named `VOLUME_NAMESPACE_CLAIM`.
 fn claim_of(directory: &OsStr) -> Option<ObjectKey> {
-    let (_, claim) = directory.to_str()?.strip_prefix("pvc-")?.split_once('_')?;
-    let (namespace, name) = claim.split_once('_')?;
+    let (namespace, name) = claim_directories::parse_name(directory.to_str()?)?;
     Some(ObjectKey::new(namespace, name))
 }

@@ -15,43 +15,45 @@ use crate::node_report::NodeReport;
 /// `checks::paths` compares those across nodes.
 pub(crate) fn of_roles(node: &str, host: &HostStatus) -> Vec<Finding> {
     let mut found = Vec::new();
-    let mut add = |id, cause: String| found.push(Finding::of_node(id, node, cause));
-
     if let Some(problem) = &host.problem {
-        add(
-            if host.has_answered() {
-                Id::RoleNotReady
-            } else {
-                Id::AgentDown
-            },
-            problem.clone(),
-        );
+        let id = if host.has_answered() {
+            Id::RoleNotReady
+        } else {
+            Id::AgentDown
+        };
+        found.push(Finding::of_node(id, node, problem));
     }
+
     for refusal in host.refused_watches.iter().flat_map(|refused| refused.0.values()) {
-        add(Id::WatchRefused, refusal.to_string());
+        found.push(Finding::of_node(Id::WatchRefused, node, refusal.to_string()));
     }
     for message in host.undecodable.messages() {
-        add(Id::ObjectUndecodable, message);
+        found.push(Finding::of_node(Id::ObjectUndecodable, node, message));
     }
+
     if let Some(why) = &host.no_pod_address {
-        add(
-            Id::PodAddressesExhausted,
-            format!("no free address for another pod: {why}"),
-        );
+        let cause = format!("no free address for another pod: {why}");
+        found.push(Finding::of_node(Id::PodAddressesExhausted, node, cause));
     }
     if let Some(note) = &host.leftover_token {
-        add(Id::JoinTokenLeft, note.trim_start_matches("Note: ").to_string());
+        found.push(Finding::of_node(
+            Id::JoinTokenLeft,
+            node,
+            note.trim_start_matches("Note: "),
+        ));
     }
 
     if let Some(overlay) = &host.overlay {
         found.extend(of_overlay(node, overlay));
     }
+
     if let Some(probes) = &host.probes {
-        let explained = probes
-            .faults
-            .iter()
-            .filter(|fault| silent_peers(fault).is_empty());
-        found.extend(explained.map(|fault| of_fault(node, fault)));
+        for fault in &probes.faults {
+            if silent_peers(fault).is_empty() {
+                found.push(of_fault(node, fault));
+            }
+        }
+
         for leftover in &probes.leftovers {
             let id = if leftover.breaks {
                 Id::ConflictingSoftware
@@ -83,19 +85,27 @@ pub(crate) fn of_report(node: &str, report: &NodeReport) -> Vec<Finding> {
         };
         found.push(Finding::of_node(id, node, line));
     }
-    let refused = report.refused_clients.iter();
-    found.extend(refused.map(|note| Finding::of_node(Id::UdpClientsRefused, node, note)));
+
+    if let Some(note) = &report.refused_clients {
+        found.push(Finding::of_node(Id::UdpClientsRefused, node, note));
+    }
     found
 }
 
 /// The peers of a fault whose cause the node has not found.
 pub(crate) fn silent_peers(fault: &Fault) -> Vec<&str> {
-    let subjects = fault.subjects.iter().filter(|_| fault.cause.is_none());
-    let peers = subjects.filter_map(|subject| match subject {
-        ProbeTarget::Peer { node } => Some(node.as_str()),
-        ProbeTarget::Service { .. } | ProbeTarget::Dns { .. } => None,
-    });
-    peers.collect()
+    if fault.cause.is_some() {
+        return Vec::new();
+    }
+
+    fault
+        .subjects
+        .iter()
+        .filter_map(|subject| match subject {
+            ProbeTarget::Peer { node } => Some(node.as_str()),
+            ProbeTarget::Service { .. } | ProbeTarget::Dns { .. } => None,
+        })
+        .collect()
 }
 
 /// Unlike the agent's log, this does not refer the user to the other node: the findings include that node's
@@ -118,48 +128,48 @@ fn of_fault(node: &str, fault: &Fault) -> Finding {
         None => (text.as_str(), None),
     };
 
-    let finding = |id| Finding::of_node(id, node, cause);
     match &fault.cause {
-        None => finding(Id::ProbeFailed),
-        Some(Cause::Firewall { obstacle }) => {
-            finding(Id::FirewallDrop).command(&obstacle.remedy, obstacle.keep.as_deref())
-        }
+        None => Finding::of_node(Id::ProbeFailed, node, cause),
+        Some(Cause::Firewall { obstacle }) => Finding::of_node(Id::FirewallDrop, node, cause)
+            .command(&obstacle.remedy, obstacle.keep.as_deref()),
         Some(Cause::Leftover { leftover }) => {
-            finding(Id::ConflictingSoftware).command(&leftover.remedy, None)
+            Finding::of_node(Id::ConflictingSoftware, node, cause).command(&leftover.remedy, None)
         }
-        Some(Cause::Route { .. }) => finding(Id::PodNetworkOverlap).maybe_remedy(remedy),
+        Some(Cause::Route { .. }) => {
+            Finding::of_node(Id::PodNetworkOverlap, node, cause).maybe_remedy(remedy)
+        }
         Some(Cause::SharedAddress { .. } | Cause::AddressHere { .. }) => {
-            finding(Id::NodeAddressConflict).maybe_remedy(remedy)
+            Finding::of_node(Id::NodeAddressConflict, node, cause).maybe_remedy(remedy)
         }
     }
 }
 
 fn of_overlay(node: &str, overlay: &OverlayStatus) -> Vec<Finding> {
     let mut found = Vec::new();
-    let mut add = |id, cause: String| found.push(Finding::of_node(id, node, cause));
-
     for (peer, why) in &overlay.unreachable {
-        add(
-            Id::OverlayRouteMissing,
-            format!("no route to pods of {peer}: {why}"),
-        );
+        let cause = format!("no route to pods of {peer}: {why}");
+        found.push(Finding::of_node(Id::OverlayRouteMissing, node, cause));
     }
+
     let peers = overlay.wireguard.iter().flat_map(|wireguard| &wireguard.peers);
     for (name, peer) in peers.filter(|(_, peer)| peer.is_broken()) {
         let why = peer.cause.as_deref().unwrap_or("no handshake");
         // The other nodes' findings are in the same list.
         let why = why.split(": see svcnet status").next().unwrap_or(why);
-        add(Id::WireguardNoPath, format!("no WireGuard path to {name}: {why}"));
+        let cause = format!("no WireGuard path to {name}: {why}");
+        found.push(Finding::of_node(Id::WireguardNoPath, node, cause));
     }
 
     if let Some(why) = &overlay.lacks_ipv6 {
-        add(Id::PodIpv6Unavailable, format!("no IPv6 for its pods: {why}"));
+        let cause = format!("no IPv6 for its pods: {why}");
+        found.push(Finding::of_node(Id::PodIpv6Unavailable, node, cause));
     }
     if let Some(why) = &overlay.lacks_wireguard {
-        add(Id::TrafficUnencrypted, format!("not encrypted: {why}"));
+        let cause = format!("not encrypted: {why}");
+        found.push(Finding::of_node(Id::TrafficUnencrypted, node, cause));
     }
     if let Some(disagreement) = &overlay.disagreement {
-        add(Id::PodCidrMismatch, disagreement.clone());
+        found.push(Finding::of_node(Id::PodCidrMismatch, node, disagreement));
     }
     found
 }

@@ -97,29 +97,38 @@ impl PodState {
     }
 
     fn read(netns: &Path, interface: &str) -> Option<Self> {
-        let read = || {
-            let link = Rtnl::open().ok()?.link(interface).ok()?;
-            let mut state = Self {
-                link_down: link.filter(|link| !link.up).map(|link| link.name),
-                ..Self::default()
-            };
-            for listener in listeners::list().ok()? {
-                match listener.protocol {
-                    listeners::Protocol::Tcp => state.tcp.insert(listener.port),
-                    listeners::Protocol::Udp => state.udp.insert(listener.port),
-                };
-            }
-            Some(state)
+        NetNs::open_path(netns)
+            .ok()?
+            .run(|| Self::read_current(interface))
+            .ok()?
+    }
+
+    /// Reads the network namespace of the calling thread.
+    fn read_current(interface: &str) -> Option<Self> {
+        let link = Rtnl::open().ok()?.link(interface).ok()?;
+        let mut state = Self {
+            link_down: link.filter(|link| !link.up).map(|link| link.name),
+            ..Self::default()
         };
-        NetNs::open_path(netns).ok()?.run(read).ok()?
+
+        for listener in listeners::list().ok()? {
+            match listener.protocol {
+                listeners::Protocol::Tcp => state.tcp.insert(listener.port),
+                listeners::Protocol::Udp => state.udp.insert(listener.port),
+            };
+        }
+        Some(state)
     }
 }
 
 /// Adds the handler that inspects this host for `svcnet status`.
 pub fn serve_host_inspection(routes: &Routes, ctx: &Context, cluster_cidrs: Vec<IpNet>) {
-    let (health, data_dir) = (ctx.health.clone(), ctx.data_dir.clone());
+    let health = ctx.health.clone();
+    let data_dir = ctx.data_dir.clone();
+
     routes.add(HOST, move |question: HostQuestion| {
         let roles = health.components();
+
         let mut rtnl = Rtnl::open()?;
         let mut inspection = networks(&mut rtnl)?;
         inspection.pods = pods(&data_dir, &question.pods);
@@ -135,22 +144,21 @@ pub fn serve_host_inspection(routes: &Routes, ctx: &Context, cluster_cidrs: Vec<
 }
 
 fn networks(rtnl: &mut Rtnl) -> anyhow::Result<HostInspection> {
-    let (links, addresses) = (rtnl.links()?, rtnl.addresses(None)?);
-    let mut inspection = HostInspection::default();
+    let links = rtnl.links()?;
+    let addresses = rtnl.addresses(None)?;
 
-    for link in links
-        .iter()
-        .filter(|link| link.master.is_none() && !link.loopback && !link.no_arp)
-    {
-        let is_inner = link.is_inner_bridge(&links) || matches!(link.kind, Kind::Vxlan(_));
-        if OWN_LINKS.contains(&link.name.as_str()) {
+    let mut inspection = HostInspection::default();
+    for link in &links {
+        if link.master.is_some() || link.loopback || link.no_arp || OWN_LINKS.contains(&link.name.as_str()) {
             continue;
         }
-        let own = addresses.iter().filter(|address| address.link == link.index);
-        let is_link_local = |net: &IpNet| matches!(net.addr(), IpAddr::V6(ip) if ip.is_unicast_link_local());
-        let subnets: Vec<IpNet> = own
+
+        let is_inner = link.is_inner_bridge(&links) || matches!(link.kind, Kind::Vxlan(_));
+        let subnets: Vec<IpNet> = addresses
+            .iter()
+            .filter(|address| address.link == link.index)
             .map(|address| address.net.trunc())
-            .filter(|net| !is_link_local(net))
+            .filter(|net| !is_ipv6_link_local(net.addr()))
             .collect();
 
         let has_subnet = subnets.iter().any(|net| net.prefix_len() < net.max_prefix_len());
@@ -158,6 +166,10 @@ fn networks(rtnl: &mut Rtnl) -> anyhow::Result<HostInspection> {
         inspection.networks.extend(subnets);
     }
     Ok(inspection)
+}
+
+fn is_ipv6_link_local(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V6(ip) if ip.is_unicast_link_local())
 }
 
 fn pods(data_dir: &Path, wanted: &BTreeSet<String>) -> BTreeMap<String, PodState> {
@@ -168,14 +180,21 @@ fn pods(data_dir: &Path, wanted: &BTreeSet<String>) -> BTreeMap<String, PodState
     // A restarted sandbox may leave an older lease behind; the newest one replaces it here.
     let mut leases = svcnet_cni::ipam::leases_of(data_dir);
     leases.compact_sort_by_key(|lease| lease.serial);
-    let named = leases.iter().filter_map(|lease| {
-        let pod = lease.pod.as_ref()?;
-        Some((format!("{}/{}", pod.namespace, pod.name), lease))
-    });
-    let named: BTreeMap<String, _> = named.filter(|(name, _)| wanted.contains(name)).collect();
 
-    let states = named.into_iter().take(PODS_MAX);
-    states
+    let mut named = BTreeMap::new();
+    for lease in &leases {
+        let Some(pod) = &lease.pod else {
+            continue;
+        };
+        let name = format!("{}/{}", pod.namespace, pod.name);
+        if wanted.contains(&name) {
+            named.insert(name, lease);
+        }
+    }
+
+    named
+        .into_iter()
+        .take(PODS_MAX)
         .filter_map(|(name, lease)| Some((name, PodState::read(&lease.netns, lease.attachment.ifname())?)))
         .collect()
 }

@@ -17,7 +17,7 @@ use svcnet_netlink::route::{LOCAL, MAIN, PROTOCOL_KERNEL, PROTOCOL_SVCNET};
 use svcnet_netlink::{Rtnl, rt, sysctl};
 use svcnet_overlay::{OverlayStatus, WireguardPath};
 
-use super::{Certainty, Obstacle, ObstacleKind};
+use super::{Certainty, Obstacle, ObstacleKind, is_ipv6_link_local};
 
 /// The maximum number of other programs' prefixes to test. A host with a BGP daemon may have a million
 /// routes.
@@ -57,25 +57,24 @@ pub(super) fn obstacles(
         .iter()
         .find(|link| link.name == overlay.link)
         .map(|link| link.index);
-    let addresses = rtnl.addresses(None)?.into_iter();
-    let lan: Vec<IpNet> = addresses
+    let lan: Vec<IpNet> = rtnl
+        .addresses(None)?
+        .into_iter()
         .filter(|own| Some(own.link) == uplink)
         .map(|own| own.net.trunc())
         .collect();
 
-    let relevant = || pods.iter().chain(services).chain(&lan);
     let routes = rtnl.any_routes(|route| {
-        route.table != LOCAL && relevant().any(|net| overlaps(*net, route.destination))
+        route.table != LOCAL
+            && pods
+                .iter()
+                .chain(services)
+                .chain(&lan)
+                .any(|net| overlaps(*net, route.destination))
     })?;
-    let is_to_pods = |route: &AnyRoute| {
-        let is_own =
-            route.protocol == PROTOCOL_SVCNET || route.protocol == PROTOCOL_KERNEL && is_local(route);
-        is_own
-            && route.table == MAIN
-            && route.link.is_some()
-            && pods.iter().any(|net| net.contains(&route.destination))
-    };
-    let (own, foreign): (Vec<AnyRoute>, Vec<AnyRoute>) = routes.into_iter().partition(is_to_pods);
+    let (own, foreign): (Vec<AnyRoute>, Vec<AnyRoute>) = routes
+        .into_iter()
+        .partition(|route| is_own_route_to_pods(route, pods));
     let prefixes = prefixes(&foreign, &rtnl.any_rules()?);
 
     let mut inspector = Inspector {
@@ -87,45 +86,58 @@ pub(super) fn obstacles(
     inspector.check_links(overlay);
     inspector.check_forwarding(overlay, &own);
     inspector.check_pods(&own, &prefixes)?;
+
     let peers = inspector.peers(overlay, &own)?;
     for peer in &peers {
         inspector.check_peer(*peer, overlay.address, uplink, &lan)?;
     }
 
     for (networks, certainty) in [(services, Certainty::Certain), (&lan[..], Certainty::Harmless)] {
-        for (network, (prefix, _)) in networks
-            .iter()
-            .flat_map(|net| prefixes.iter().map(move |prefix| (net, prefix)))
-        {
-            if let Some(address) = sample(*network, *prefix).filter(|address| !peers.contains(address)) {
-                inspector.check_rejection(address, certainty)?;
+        for network in networks {
+            for (prefix, _) in &prefixes {
+                if let Some(address) = sample(*network, *prefix)
+                    && !peers.contains(&address)
+                {
+                    inspector.check_rejection(address, certainty)?;
+                }
             }
         }
     }
     Ok(inspector.finish())
 }
 
+fn is_own_route_to_pods(route: &AnyRoute, pods: &[IpNet]) -> bool {
+    let is_own = route.protocol == PROTOCOL_SVCNET || route.protocol == PROTOCOL_KERNEL && is_local(route);
+    is_own
+        && route.table == MAIN
+        && route.link.is_some()
+        && pods.iter().any(|net| net.contains(&route.destination))
+}
+
 /// The prefixes that other programs' routes and rules select.
 fn prefixes(routes: &[AnyRoute], rules: &[AnyRule]) -> Vec<(IpNet, Transport)> {
     let mut found = Vec::new();
-    for rule in rules
-        .iter()
-        .filter(|rule| !rule.is_builtin() && rule.protocol != PROTOCOL_SVCNET)
-    {
+    for rule in rules {
+        if rule.is_builtin() || rule.protocol == PROTOCOL_SVCNET {
+            continue;
+        }
+
         let port = rule.ports.as_ref().map_or(SOURCE_PORT, |ports| *ports.start());
         let transport = rule.ip_protocol.map(|protocol| (protocol, SOURCE_PORT, port));
-        found.extend(
-            [rule.from, rule.to]
-                .into_iter()
-                .flatten()
-                .map(|prefix| (prefix, transport)),
-        );
+        if let Some(prefix) = rule.from {
+            found.push((prefix, transport));
+        }
+        if let Some(prefix) = rule.to {
+            found.push((prefix, transport));
+        }
     }
 
-    let routes = routes
-        .iter()
-        .filter(|route| ![PROTOCOL_SVCNET, PROTOCOL_KERNEL].contains(&route.protocol));
-    found.extend(routes.map(|route| (route.destination, None)));
+    for route in routes {
+        if route.protocol != PROTOCOL_SVCNET && route.protocol != PROTOCOL_KERNEL {
+            found.push((route.destination, None));
+        }
+    }
+
     found.truncate(PREFIXES_MAX);
     found
 }
@@ -135,8 +147,26 @@ fn sample(network: IpNet, prefix: IpNet) -> Option<IpAddr> {
     if !overlaps(network, prefix) {
         return None;
     }
-    let first = nth_host(network, FIRST_POD).filter(|first| prefix.contains(first));
-    first.or(Some(prefix.network()).filter(|start| ![network.network(), network.broadcast()].contains(start)))
+    if let Some(first) = nth_host(network, FIRST_POD)
+        && prefix.contains(&first)
+    {
+        return Some(first);
+    }
+
+    let start = prefix.network();
+    if start == network.network() || start == network.broadcast() {
+        return None;
+    }
+    Some(start)
+}
+
+/// Another sample of the same family, on this node or on a remote one.
+fn partner<'a>(samples: &[Sample<'a>], of: &Sample<'_>, on_this_node: bool) -> Option<Sample<'a>> {
+    samples.iter().copied().find(|other| {
+        other.address.is_ipv6() == of.address.is_ipv6()
+            && other.address != of.address
+            && is_local(other.route) == on_this_node
+    })
 }
 
 fn overlaps(a: IpNet, b: IpNet) -> bool {
@@ -149,6 +179,27 @@ fn is_local(route: &AnyRoute) -> bool {
 
 fn link_of(route: &AnyRoute) -> Option<u32> {
     route.link.as_ref().map(|(index, _)| *index)
+}
+
+fn has_local_pods(own: &[AnyRoute], is_ipv6: bool) -> bool {
+    own.iter()
+        .any(|route| is_local(route) && route.destination.addr().is_ipv6() == is_ipv6)
+}
+
+fn is_default_route(route: &AnyRoute) -> bool {
+    route.kind == Kind::Unicast && route.destination.prefix_len() == 0
+}
+
+fn effect(route: &AnyRoute) -> &'static str {
+    if route.kind.rejects() {
+        "rejects"
+    } else {
+        "diverts"
+    }
+}
+
+fn is_off(name: &str) -> bool {
+    read_number(name) == Some(0)
 }
 
 fn read_number(name: &str) -> Option<u8> {
@@ -172,15 +223,15 @@ impl Inspector<'_> {
         command: Option<String>,
         address: Option<IpAddr>,
     ) {
-        let is_same = |known: &&mut Obstacle| {
-            known.certainty == certainty
-                && if command.is_some() {
-                    known.command == command
-                } else {
-                    known.cause == cause
-                }
-        };
-        match self.found.iter_mut().find(is_same) {
+        let same = self.found.iter_mut().find(|known| {
+            let is_same = match &command {
+                Some(_) => known.command == command,
+                None => known.cause == cause,
+            };
+            is_same && known.certainty == certainty
+        });
+
+        match same {
             Some(known) => known.addresses.extend(address),
             None => self.found.push(Obstacle {
                 kind,
@@ -194,12 +245,14 @@ impl Inspector<'_> {
 
     /// A rule, route or link that stops packets also fails the reverse path check of their replies.
     fn finish(mut self) -> Vec<Obstacle> {
-        let is_primary = |found: &Obstacle| {
-            found.certainty == Certainty::Certain && found.kind != ObstacleKind::ReversePath
-        };
-        if self.found.iter().any(is_primary) {
+        let has_primary_cause = self
+            .found
+            .iter()
+            .any(|found| found.certainty == Certainty::Certain && found.kind != ObstacleKind::ReversePath);
+        if has_primary_cause {
             self.found.retain(|found| found.kind != ObstacleKind::ReversePath);
         }
+
         if self
             .found
             .iter()
@@ -211,13 +264,16 @@ impl Inspector<'_> {
     }
 
     fn name(&self, index: u32) -> &str {
-        let link = self.links.iter().find(|link| link.index == index);
-        link.map_or("", |link| &link.name)
+        self.links
+            .iter()
+            .find(|link| link.index == index)
+            .map_or("", |link| &link.name)
     }
 
     fn check_links(&mut self, overlay: &OverlayStatus) {
         for link in self.links.clone() {
-            let (name, is_uplink) = (&link.name, link.name == overlay.link);
+            let name = &link.name;
+            let is_uplink = link.name == overlay.link;
             let (state, command) =
                 if !link.up && (is_uplink || [BRIDGE_NAME, VXLAN_NAME].contains(&name.as_str())) {
                     ("is down", Some(format!("ip link set {name} up")))
@@ -226,28 +282,25 @@ impl Inspector<'_> {
                 } else {
                     continue;
                 };
+
             let cause = format!("the interface {name} {state}");
             self.add(ObstacleKind::LinkDown, Certainty::Certain, cause, command, None);
         }
     }
 
     fn check_forwarding(&mut self, overlay: &OverlayStatus, own: &[AnyRoute]) {
-        let has_pods = |is_ipv6| {
-            own.iter()
-                .any(|route| is_local(route) && route.destination.addr().is_ipv6() == is_ipv6)
-        };
-        let is_off = |name: &String| read_number(name) == Some(0);
         let mut names = Vec::new();
-
-        if has_pods(false) {
-            let links = own
+        if has_local_pods(own, false) {
+            let links: BTreeSet<&String> = own
                 .iter()
-                .filter_map(|route| route.link.as_ref().map(|(_, name)| name));
-            let links: BTreeSet<&String> = links.chain([&overlay.link]).collect();
-            let of_links = links
+                .filter_map(|route| route.link.as_ref().map(|(_, name)| name))
+                .chain([&overlay.link])
+                .collect();
+            names = links
                 .into_iter()
-                .map(|link| format!("net/ipv4/conf/{link}/forwarding"));
-            names.extend(of_links.filter(is_off));
+                .map(|link| format!("net/ipv4/conf/{link}/forwarding"))
+                .filter(|name| is_off(name))
+                .collect();
 
             // Writing the global parameter sets it for all links, but only the per-link values take effect.
             let global = "net/ipv4/ip_forward".to_string();
@@ -255,8 +308,10 @@ impl Inspector<'_> {
                 names = vec![global];
             }
         }
-        if has_pods(true) {
-            names.extend(Some("net/ipv6/conf/all/forwarding".to_string()).filter(is_off));
+
+        let ipv6 = "net/ipv6/conf/all/forwarding";
+        if has_local_pods(own, true) && is_off(ipv6) {
+            names.push(ipv6.to_string());
         }
 
         for name in names.iter().map(|name| dotted(name)) {
@@ -275,16 +330,18 @@ impl Inspector<'_> {
     fn check_pods(&mut self, own: &[AnyRoute], prefixes: &[(IpNet, Transport)]) -> Result<(), rt::Error> {
         let mut samples = Vec::new();
         for route in own {
-            let selected = prefixes
+            let mut candidates: BTreeSet<_> = prefixes
                 .iter()
-                .filter_map(|(prefix, transport)| Some((sample(route.destination, *prefix)?, *transport)));
-            let usual = nth_host(route.destination, FIRST_POD).map(|address| (address, None));
-            for (address, transport) in usual.into_iter().chain(selected).collect::<BTreeSet<_>>() {
+                .filter_map(|(prefix, transport)| Some((sample(route.destination, *prefix)?, *transport)))
+                .collect();
+            if let Some(address) = nth_host(route.destination, FIRST_POD) {
+                candidates.insert((address, None));
+            }
+
+            for (address, transport) in candidates {
                 // The bridge and the relays have addresses in the pod CIDR.
-                if !matches!(
-                    self.rtnl.fib_lookup(&Flow::to(address))?,
-                    Lookup::Found(NextHop { local: true, .. })
-                ) {
+                let lookup = self.rtnl.fib_lookup(&Flow::to(address))?;
+                if !matches!(lookup, Lookup::Found(NextHop { local: true, .. })) {
                     samples.push(Sample {
                         address,
                         transport,
@@ -294,23 +351,23 @@ impl Inspector<'_> {
             }
         }
 
-        let partner = |of: &Sample<'_>, local| {
-            let mut candidates = samples
-                .iter()
-                .filter(|other| other.address.is_ipv6() == of.address.is_ipv6());
-            candidates
-                .find(|other| is_local(other.route) == local && other.address != of.address)
-                .copied()
-        };
         for sample in &samples {
             self.check_flow(None, *sample, sample)?;
-            let remote = partner(sample, false).filter(|_| is_local(sample.route));
-            for other in partner(sample, true).into_iter().chain(remote) {
-                self.check_flow(Some(other), *sample, sample)?;
-                self.check_flow(Some(*sample), other, sample)?;
+            if let Some(local) = partner(&samples, sample, true) {
+                self.check_both_ways(sample, local)?;
+            }
+            if is_local(sample.route)
+                && let Some(remote) = partner(&samples, sample, false)
+            {
+                self.check_both_ways(sample, remote)?;
             }
         }
         Ok(())
+    }
+
+    fn check_both_ways(&mut self, subject: &Sample<'_>, other: Sample<'_>) -> Result<(), rt::Error> {
+        self.check_flow(Some(other), *subject, subject)?;
+        self.check_flow(Some(*subject), other, subject)
     }
 
     /// `from` is `None` for this host. `subject` is the end that is being tried.
@@ -341,17 +398,22 @@ impl Inspector<'_> {
         let Some(decision) = self.decide(&flow)? else {
             return Ok(());
         };
+
         let is_own = decision
             .route
             .as_ref()
             .is_some_and(|route| route == to.route || route.protocol == PROTOCOL_SVCNET);
+
         if !is_own {
             // A rule that selects by source is about the sender.
             let selects_source = decision
                 .rule
                 .as_ref()
                 .is_some_and(|rule| rule.from.is_some() && rule.to.is_none());
-            let address = flow.source.filter(|_| selects_source).unwrap_or(to.address);
+            let address = match flow.source {
+                Some(source) if selects_source => source,
+                _ => to.address,
+            };
             self.blame(&decision, Certainty::Certain, address);
         } else if lookup == Lookup::Rejected {
             self.blame_reverse_path(&flow, Certainty::Certain);
@@ -361,26 +423,24 @@ impl Inspector<'_> {
 
     /// The addresses to which the overlay sends.
     fn peers(&mut self, overlay: &OverlayStatus, own: &[AnyRoute]) -> Result<BTreeSet<IpAddr>, rt::Error> {
-        let direct = own.iter().filter(|route| {
-            route
-                .link
-                .as_ref()
-                .is_some_and(|(_, name)| !OWN_LINKS.contains(&name.as_str()))
-        });
-        let mut peers: BTreeSet<IpAddr> = direct.filter_map(|route| route.gateway).collect();
-
-        if let Some(vxlan) = self
-            .links
+        let mut peers: BTreeSet<IpAddr> = own
             .iter()
-            .find(|link| link.name == VXLAN_NAME && overlay.encapsulated > 0)
+            .filter(|route| {
+                route
+                    .link
+                    .as_ref()
+                    .is_some_and(|(_, name)| !OWN_LINKS.contains(&name.as_str()))
+            })
+            .filter_map(|route| route.gateway)
+            .collect();
+
+        if overlay.encapsulated > 0
+            && let Some(vxlan) = self.links.iter().find(|link| link.name == VXLAN_NAME)
         {
-            peers.extend(
-                self.rtnl
-                    .fdb(vxlan.index)?
-                    .into_iter()
-                    .map(|entry| entry.destination),
-            );
+            let entries = self.rtnl.fdb(vxlan.index)?;
+            peers.extend(entries.into_iter().map(|entry| entry.destination));
         }
+
         for peer in overlay
             .wireguard
             .iter()
@@ -393,8 +453,9 @@ impl Inspector<'_> {
                 peers.insert(endpoint.ip().to_canonical());
             }
         }
+
         // Such an address is only valid together with its link.
-        peers.retain(|peer| !matches!(peer, IpAddr::V6(ip) if ip.is_unicast_link_local()));
+        peers.retain(|peer| !is_ipv6_link_local(*peer));
         Ok(peers)
     }
 
@@ -410,6 +471,7 @@ impl Inspector<'_> {
             source: own,
             ..Flow::to(peer)
         };
+
         let hop = match self.rtnl.fib_lookup(&flow)? {
             // The probes report a peer's address on this host.
             Lookup::Found(hop) if hop.local => return Ok(()),
@@ -429,7 +491,9 @@ impl Inspector<'_> {
             }
         }
 
-        if let (Some(own), Some(_)) = (own, hop) {
+        if let Some(own) = own
+            && hop.is_some()
+        {
             let reply = Flow {
                 source: Some(peer),
                 in_link: uplink,
@@ -460,21 +524,13 @@ impl Inspector<'_> {
 
     fn decide(&mut self, flow: &Flow) -> Result<Option<Decision>, rt::Error> {
         self.explanations += 1;
-        let is_affordable = self.explanations <= EXPLANATIONS_MAX;
-        is_affordable.then(|| self.rtnl.fib_decision(flow)).transpose()
+        if self.explanations > EXPLANATIONS_MAX {
+            return Ok(None);
+        }
+        self.rtnl.fib_decision(flow).map(Some)
     }
 
     fn blame(&mut self, decision: &Decision, certainty: Certainty, address: IpAddr) {
-        let effect = |route: &AnyRoute| {
-            if route.kind.rejects() {
-                "rejects"
-            } else {
-                "diverts"
-            }
-        };
-        let is_fallback =
-            |route: &AnyRoute| route.kind == Kind::Unicast && route.destination.prefix_len() == 0;
-
         let (kind, cause, command) = match (&decision.rule, &decision.route) {
             (Some(rule), None) => (
                 ObstacleKind::Rule,
@@ -488,7 +544,7 @@ impl Inspector<'_> {
                 );
                 (ObstacleKind::Rule, cause, Some(rule.delete_command()))
             }
-            (Some(_), Some(route)) if is_fallback(route) => (
+            (Some(_), Some(route)) if is_default_route(route) => (
                 ObstacleKind::NoRoute,
                 format!("only `{route}` matches, instead of a direct route to"),
                 None,
@@ -504,20 +560,27 @@ impl Inspector<'_> {
                 None,
             ),
         };
+
         self.add(kind, certainty, cause, command, Some(address));
     }
 
     /// The kernel uses the larger of the values for all links and for the incoming one; 1 is strict, 2 is
     /// loose.
     fn blame_reverse_path(&mut self, flow: &Flow, certainty: Certainty) {
-        let Some(link) = flow.in_link.filter(|_| flow.destination.is_ipv4()) else {
+        if !flow.destination.is_ipv4() {
+            return;
+        }
+        let Some(link) = flow.in_link else {
             return;
         };
+
         let link = self.name(link).to_string();
         let names = ["all", &link].map(|link| format!("net/ipv4/conf/{link}/rp_filter"));
         let strictest = names.iter().max_by_key(|name| read_number(name));
 
-        if let Some(name) = strictest.filter(|name| read_number(name) == Some(1)) {
+        if let Some(name) = strictest
+            && read_number(name) == Some(1)
+        {
             let cause = format!(
                 "{} is 1 and replies leave through another interface, so {link} drops packets from",
                 dotted(name)

@@ -29,9 +29,13 @@ pub struct RoutingObjects {
 impl RoutingObjects {
     pub(crate) async fn read(client: &kube::Client) -> Self {
         let found = join_all(KINDS.map(|kind| may_exist(client, kind))).await;
+        if !found.contains(&true) {
+            return Self::default();
+        }
+
         let why = "the core build of svcnet cannot check Ingresses and routes";
         Self {
-            unread: found.contains(&true).then(|| why.to_string()),
+            unread: Some(why.to_string()),
         }
     }
 
