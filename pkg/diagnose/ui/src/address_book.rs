@@ -81,7 +81,12 @@ impl AddressBook {
             for cidr in node::pod_cidrs(found) {
                 // The addresses of the overlay's device, the pods' gateway, the relays and the agent.
                 addresses.extend([cidr.net().network(), cidr.gateway()]);
-                addresses.extend([cidr.relay(), cidr.agent()].into_iter().flatten());
+                if let Some(relay) = cidr.relay() {
+                    addresses.push(relay);
+                }
+                if let Some(agent) = cidr.agent() {
+                    addresses.push(agent);
+                }
                 self.pod_networks.push((cidr.net(), name.clone()));
             }
 
@@ -90,23 +95,27 @@ impl AddressBook {
                 node: name.clone(),
                 source: name,
             };
-            self.owners
-                .extend(addresses.into_iter().map(|address| (address, owner.clone())));
+            for address in addresses {
+                self.owners.insert(address, owner.clone());
+            }
         }
     }
 
     fn add_pods(&mut self, cluster: &Cluster) {
-        let pods = cluster.pods.iter();
-        for found in pods.filter(|found| !pod::is_on_host_network(found) && !pod::has_finished(found)) {
+        for found in &cluster.pods {
+            if pod::is_on_host_network(found) || pod::has_finished(found) {
+                continue;
+            }
+
             let key = ObjectKey::of(&found.metadata);
             let owner = Owner {
                 peer: Peer::new(PeerKind::Workload, &key.namespace, workload_name(found)),
                 node: pod::node_name(found).unwrap_or_default().to_string(),
                 source: key.to_string(),
             };
-            let addresses = pod::addresses(found).into_iter();
-            self.owners
-                .extend(addresses.map(|address| (address, owner.clone())));
+            for address in pod::addresses(found) {
+                self.owners.insert(address, owner.clone());
+            }
         }
     }
 
@@ -117,10 +126,13 @@ impl AddressBook {
                 let addresses = service::cluster_ips(found)
                     .chain(published_addresses(found))
                     .chain(service::external_ips(found));
-                let frontends = addresses.map(|address| (Some(address), port.number));
-                for (address, number) in frontends.chain(port.node_port.map(|number| (None, number))) {
+                for address in addresses {
                     self.frontends
-                        .insert((address, number, port.protocol), key.clone());
+                        .insert((Some(address), port.number, port.protocol), key.clone());
+                }
+                if let Some(node_port) = port.node_port {
+                    self.frontends
+                        .insert((None, node_port, port.protocol), key.clone());
                 }
             }
         }
@@ -129,11 +141,14 @@ impl AddressBook {
             let Some(name) = endpoint_slice::service(slice) else {
                 continue;
             };
+
             let key = ObjectKey::new(slice.metadata.namespace.as_deref().unwrap_or_default(), name);
             for address in endpoint_slice::endpoints(slice).filter_map(|endpoint| endpoint.address()) {
                 for (_, protocol, port) in endpoint_slice::ports(slice) {
-                    let services = self.endpoints.entry((SocketAddr::new(address, port), protocol));
-                    services.or_default().push(key.to_string());
+                    self.endpoints
+                        .entry((SocketAddr::new(address, port), protocol))
+                        .or_default()
+                        .push(key.to_string());
                 }
             }
         }
@@ -147,10 +162,14 @@ impl AddressBook {
                 node_addresses.push(*address);
                 continue;
             }
+
             // Other network plugins ignore `podCIDR`. Blocks of 256 addresses keep the query small.
             let host = IpNet::from(*address);
-            pod_networks.extend(IpNet::new(*address, host.prefix_len() - 8).map(|net| net.trunc()));
+            if let Ok(block) = IpNet::new(*address, host.prefix_len() - 8) {
+                pod_networks.insert(block.trunc());
+            }
         }
+
         FlowQuery {
             pod_networks: IpNet::aggregate(&pod_networks.into_iter().collect()),
             node_addresses,
@@ -169,6 +188,7 @@ impl AddressBook {
                 source: here.to_string(),
             });
         }
+
         let (_, node) = self.pod_networks.iter().find(|(net, _)| net.contains(&address))?;
         Some(Owner {
             peer: Peer::new(PeerKind::Unknown, "", "deleted pods"),
@@ -179,12 +199,19 @@ impl AddressBook {
 
     /// The Service with this address and port, or else with this node port.
     pub(crate) fn service_at(&self, at: SocketAddr, protocol: Protocol) -> Option<&ObjectKey> {
-        let find = |address| self.frontends.get(&(address, at.port(), protocol));
-        let is_node = || {
-            let owner = self.owners.get(&at.ip());
-            at.ip().is_loopback() || owner.is_some_and(|owner| owner.peer.kind == PeerKind::Nodes)
-        };
-        find(Some(at.ip())).or_else(|| find(None).filter(|_| is_node()))
+        if let Some(service) = self.frontends.get(&(Some(at.ip()), at.port(), protocol)) {
+            return Some(service);
+        }
+
+        let is_node = at.ip().is_loopback()
+            || self
+                .owners
+                .get(&at.ip())
+                .is_some_and(|owner| owner.peer.kind == PeerKind::Nodes);
+        if !is_node {
+            return None;
+        }
+        self.frontends.get(&(None, at.port(), protocol))
     }
 
     /// The Services that have this endpoint.

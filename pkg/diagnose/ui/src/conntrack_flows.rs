@@ -82,15 +82,19 @@ struct Aggregator {
 impl FlowTable {
     /// Reads the network namespace of the calling thread. Blocks.
     pub fn read(query: &FlowQuery) -> anyhow::Result<Self> {
-        let entries = sysctl::read("net/netfilter/nf_conntrack_count").ok();
-        let entries: u64 = entries.and_then(|text| text.trim().parse().ok()).unwrap_or(0);
+        let entries: u64 = sysctl::read("net/netfilter/nf_conntrack_count")
+            .ok()
+            .and_then(|text| text.trim().parse().ok())
+            .unwrap_or(0);
         anyhow::ensure!(
             entries <= ENTRIES_MAX,
             "conntrack has more than {ENTRIES_MAX} entries, too many to read periodically"
         );
 
-        let (mut socket, timeouts) = (Socket::open()?, EndTimeouts::read());
+        let mut socket = Socket::open()?;
+        let timeouts = EndTimeouts::read();
         let mut aggregator = Aggregator::new(query);
+
         for family in [Family::Ip, Family::Ip6] {
             if !query
                 .pod_networks
@@ -99,13 +103,15 @@ impl FlowTable {
             {
                 continue;
             }
+
             conntrack::list_of(
                 &mut socket,
                 family,
                 &Protocol::ALL.map(Protocol::number),
                 |entry| {
-                    let protocol = Protocol::from_number(entry.original.protocol);
-                    if let Some((protocol, counts)) = protocol.zip(FlowCounts::of(entry, timeouts)) {
+                    if let Some(protocol) = Protocol::from_number(entry.original.protocol)
+                        && let Some(counts) = FlowCounts::of(entry, timeouts)
+                    {
                         let ends = [
                             entry.original.source,
                             entry.original.destination,
@@ -117,6 +123,7 @@ impl FlowTable {
                 },
             )?;
         }
+
         Ok(aggregator.finish())
     }
 }
@@ -156,6 +163,7 @@ impl Aggregator {
         pod_networks.compact_sort_by_key(IpNet::network);
         let mut node_addresses = query.node_addresses.clone();
         node_addresses.compact_sort();
+
         Self {
             pod_networks,
             node_addresses,
@@ -183,21 +191,31 @@ impl Aggregator {
         protocol: Protocol,
         counts: FlowCounts,
     ) {
-        let frontend = (destination != server).then_some(destination);
+        let frontend = if destination == server {
+            None
+        } else {
+            Some(destination)
+        };
         // The host's own connections are not the cluster's traffic.
         if frontend.is_none() && !self.is_pod(client.ip()) && !self.is_pod(server.ip()) {
             return;
         }
 
         let mut flow = Flow {
-            client: Some(client.ip()).filter(|client| self.is_internal(*client)),
+            client: if self.is_internal(client.ip()) {
+                Some(client.ip())
+            } else {
+                None
+            },
             frontend,
             server: Some(server),
             protocol,
         };
         if frontend.is_none() && !self.is_internal(server.ip()) && !self.flows.contains_key(&flow) {
             self.external += 1;
-            flow.server = flow.server.filter(|_| self.external <= EXTERNAL_MAX);
+            if self.external > EXTERNAL_MAX {
+                flow.server = None;
+            }
         }
 
         if self.flows.len() < COUNTED_MAX || self.flows.contains_key(&flow) {
@@ -210,6 +228,7 @@ impl Aggregator {
     fn finish(self) -> FlowTable {
         let mut flows: Vec<_> = self.flows.into_iter().collect();
         flows.compact_sort_by_key(|(flow, counts)| (std::cmp::Reverse(counts.total()), *flow));
+
         let is_truncated = self.is_truncated || flows.len() > RETURNED_MAX;
         flows.truncate(RETURNED_MAX);
         FlowTable { flows, is_truncated }

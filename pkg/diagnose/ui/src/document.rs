@@ -3,7 +3,6 @@
 //! If `$SVCNET_PAGE_DIR` is set, a debug build reads them from there for each request, so edits need only a
 //! browser reload.
 
-use std::borrow::Cow;
 use std::path::Path;
 
 use base64::Engine as _;
@@ -45,8 +44,8 @@ pub(crate) struct Document {
 
 impl Document {
     pub(crate) fn new() -> Self {
-        let (style, script) = (joined(STYLES), format!("\"use strict\";\n{}", joined(SCRIPTS)));
-        let hash = |text: &str| STANDARD.encode(Sha256::digest(text));
+        let style = joined(STYLES);
+        let script = format!("\"use strict\";\n{}", joined(SCRIPTS));
         Self {
             // Trusted Types without a policy: the browser refuses to turn any string into markup.
             content_security_policy: format!(
@@ -62,16 +61,28 @@ impl Document {
     }
 }
 
+fn hash(text: &str) -> String {
+    STANDARD.encode(Sha256::digest(text))
+}
+
 fn joined(files: &[File]) -> String {
-    let dir = std::env::var_os("SVCNET_PAGE_DIR").filter(|_| cfg!(debug_assertions));
-    let content = |(name, built_in): &File| {
-        let edited = dir
-            .as_ref()
-            .and_then(|dir| std::fs::read_to_string(Path::new(dir).join(name)).ok());
-        edited.map_or(Cow::Borrowed(*built_in), Cow::Owned)
-    };
+    let mut text = String::new();
+    for (name, built_in) in files {
+        text += edited(name).as_deref().unwrap_or(built_in);
+    }
+
     // Browsers remove carriage returns before they compute the hash.
-    files.iter().map(content).collect::<String>().replace('\r', "")
+    text.replace('\r', "")
+}
+
+/// Reads a file from `$SVCNET_PAGE_DIR`, in a debug build.
+fn edited(name: &str) -> Option<String> {
+    if !cfg!(debug_assertions) {
+        return None;
+    }
+
+    let dir = std::env::var_os("SVCNET_PAGE_DIR")?;
+    std::fs::read_to_string(Path::new(&dir).join(name)).ok()
 }
 
 #[cfg(test)]

@@ -71,78 +71,89 @@ struct Builder<'a> {
 
 /// Collects the entry points, by Service.
 pub(crate) fn entrances(cluster: &Cluster, routing: &Routing) -> BTreeMap<String, Vec<Entrance>> {
-    let services = cluster.services.iter();
     let mut builder = Builder {
-        services: services
+        services: cluster
+            .services
+            .iter()
             .map(|service| (ObjectKey::of(&service.metadata), &**service))
             .collect(),
         entrances: BTreeMap::new(),
     };
+
     for ingress in &routing.ingresses {
         builder.add_ingress(&ObjectKey::of(&ingress.metadata), &Ingress::of(ingress));
     }
+
     let parents = Parents::of(routing);
     for route in &routing.routes {
         builder.add_route(route, &parents);
     }
-    let ready_node = cluster.nodes.iter().find(|node| node::is_ready(node));
+
+    let ready_node = cluster
+        .nodes
+        .iter()
+        .find(|node| node::is_ready(node))
+        .and_then(|node| node.metadata.name.as_deref());
     for service in &cluster.services {
-        builder.add_addresses(
-            cluster,
-            service,
-            ready_node.and_then(|node| node.metadata.name.as_deref()),
-        );
+        builder.add_addresses(cluster, service, ready_node);
     }
+
     builder.entrances
 }
 
 impl Parents {
     fn of(routing: &Routing) -> Self {
-        let gateways = routing.gateways.iter().map(|gateway| &gateway.0);
-        let sets = routing.listener_sets.iter().map(|set| &set.0);
-        Self {
-            gateways: gateways
-                .map(|object| {
-                    (
-                        ObjectKey::of(&object.metadata),
-                        Object::gateway(object, false).spec,
-                    )
-                })
-                .collect(),
-            sets: sets
-                .map(|object| {
-                    (
-                        ObjectKey::of(&object.metadata),
-                        Object::listener_set(object, false).spec,
-                    )
-                })
-                .collect(),
+        let mut gateways = HashMap::new();
+        for gateway in &routing.gateways {
+            let Gateway(object) = &**gateway;
+            gateways.insert(
+                ObjectKey::of(&object.metadata),
+                Object::gateway(object, false).spec,
+            );
         }
+
+        let mut sets = HashMap::new();
+        for set in &routing.listener_sets {
+            let ListenerSet(object) = &**set;
+            sets.insert(
+                ObjectKey::of(&object.metadata),
+                Object::listener_set(object, false).spec,
+            );
+        }
+
+        Self { gateways, sets }
     }
 
     /// The listeners of a Gateway or ListenerSet that a reference selects, each with the addresses of the
     /// Gateway.
     fn listeners(&self, parent: &Parent, kind: RouteKind) -> Vec<(&Listener, &[String])> {
         let set = parent.set.as_ref().and_then(|key| self.sets.get(key));
-        let gateway = set.map_or(parent.gateway.as_ref(), |set| set.gateway.as_ref());
-        let gateway = gateway.and_then(|key| self.gateways.get(key));
+        let gateway = set
+            .map_or(parent.gateway.as_ref(), |set| set.gateway.as_ref())
+            .and_then(|key| self.gateways.get(key));
         let addresses = gateway.map_or(&[][..], gateway_view::Gateway::current_addresses);
 
-        let all = set
-            .map(|set| &set.listeners)
-            .or(gateway.map(|gateway| &gateway.listeners));
-        let selected = all.into_iter().flatten().filter(|listener| {
-            (parent.section.is_empty() || parent.section == listener.name)
-                && parent.port.is_none_or(|port| port == listener.port)
-                && listener.route_kinds().contains(&kind)
-        });
-        selected.map(|listener| (listener, addresses)).collect()
+        let listeners = match (set, gateway) {
+            (Some(set), _) => &set.listeners,
+            (None, Some(gateway)) => &gateway.listeners,
+            (None, None) => return Vec::new(),
+        };
+        listeners
+            .iter()
+            .filter(|listener| {
+                (parent.section.is_empty() || parent.section == listener.name)
+                    && parent.port.is_none_or(|port| port == listener.port)
+                    && listener.route_kinds().contains(&kind)
+            })
+            .map(|listener| (listener, addresses))
+            .collect()
     }
 }
 
 impl Builder<'_> {
     fn add(&mut self, service: &ObjectKey, mut entrance: Entrance) {
         entrance.id = format!("{} {} {}", entrance.kind, entrance.label, entrance.origin);
+
         let all = self.entrances.entry(service.to_string()).or_default();
         match all.iter_mut().find(|known| known.id == entrance.id) {
             // Several matches of a route for one path.
@@ -159,74 +170,76 @@ impl Builder<'_> {
         let Some(service) = self.services.get(key) else {
             return Some(format!("the Service {key} does not exist"));
         };
+
         let has_port = service::ports(service).any(|known| match port {
             PortRef::Name(name) => known.name == name,
             PortRef::Number(number) => i32::from(known.number) == *number,
         });
-        (!has_port && service::external_name(service).is_none())
-            .then(|| format!("the Service {key} has no port {port}"))
+        if has_port || service::external_name(service).is_some() {
+            return None;
+        }
+        Some(format!("the Service {key} has no port {port}"))
     }
 
     fn add_ingress(&mut self, key: &ObjectKey, ingress: &Ingress) {
-        let canary = &ingress.annotations.settings.canary;
-        let mut add = |host: &str, path: &str, backend: &BackendRef| {
-            let covers =
-                |hosts: &[String]| hosts.is_empty() || hosts.iter().any(|of| gateway_view::covers(of, host));
-            let is_secure = ingress.tls.iter().any(|tls| covers(&tls.hosts));
-            let service = ObjectKey::new(&key.namespace, &backend.service);
-            let entrance = Entrance {
-                note: canary_note(canary),
-                origin: format!("Ingress {key}"),
-                addresses: ingress.addresses.clone(),
-                problem: self.missing_backend(&service, &backend.port),
-                ..web_entrance(is_secure, host, None, path)
-            };
-            self.add(&service, entrance);
-        };
         for rule in &ingress.rules {
-            rule.paths
-                .iter()
-                .for_each(|path| add(&rule.host, &path.path, &path.backend));
-            ingress
-                .default_backend
-                .iter()
-                .for_each(|backend| add(&rule.host, "/", backend));
+            for path in &rule.paths {
+                self.add_ingress_path(key, ingress, &rule.host, &path.path, &path.backend);
+            }
+            if let Some(backend) = &ingress.default_backend {
+                self.add_ingress_path(key, ingress, &rule.host, "/", backend);
+            }
         }
-        if let Some(backend) = ingress
-            .default_backend
-            .as_ref()
-            .filter(|_| ingress.rules.is_empty())
+
+        if ingress.rules.is_empty()
+            && let Some(backend) = &ingress.default_backend
         {
-            add("", "/", backend);
+            self.add_ingress_path(key, ingress, "", "/", backend);
         }
     }
 
+    fn add_ingress_path(
+        &mut self,
+        key: &ObjectKey,
+        ingress: &Ingress,
+        host: &str,
+        path: &str,
+        backend: &BackendRef,
+    ) {
+        let is_secure = ingress
+            .tls
+            .iter()
+            .any(|tls| tls.hosts.is_empty() || tls.hosts.iter().any(|name| gateway_view::covers(name, host)));
+        let service = ObjectKey::new(&key.namespace, &backend.service);
+
+        let entrance = Entrance {
+            note: canary_note(&ingress.annotations.settings.canary),
+            origin: format!("Ingress {key}"),
+            addresses: ingress.addresses.clone(),
+            problem: self.missing_backend(&service, &backend.port),
+            ..web_entrance(is_secure, host, None, path)
+        };
+        self.add(&service, entrance);
+    }
+
     fn add_route(&mut self, object: &GatewayRoute, parents: &Parents) {
-        let name = object.0.types.as_ref().map(|types| types.kind.as_str());
-        let Some(kind) = RouteKind::ALL.into_iter().find(|kind| Some(kind.name()) == name) else {
+        let Some(kind) = object.kind() else {
             return;
         };
         let route = Object::route(kind, &object.0, true);
         let origin = format!("{} {}", kind.name(), ObjectKey::of(&object.0.metadata));
         let references = &route.spec.parents;
-        let listeners = references
-            .iter()
-            .flat_map(|parent| parents.listeners(parent, kind));
-        let hosts = |listener: &Listener| match &route.spec.hostnames[..] {
-            [] => vec![listener.hostname.clone()],
-            own => own
-                .iter()
-                .filter_map(|host| narrower(host, &listener.hostname))
-                .collect(),
-        };
+
         let mut places: Vec<(Option<&Listener>, String, &[String])> = Vec::new();
-        for (listener, addresses) in listeners {
-            places.extend(
-                hosts(listener)
-                    .into_iter()
-                    .map(|host| (Some(listener), host, addresses)),
-            );
+        for (listener, addresses) in references
+            .iter()
+            .flat_map(|parent| parents.listeners(parent, kind))
+        {
+            for host in common_hosts(&route.spec.hostnames, listener) {
+                places.push((Some(listener), host, addresses));
+            }
         }
+
         // A route without a listener is still shown: its status reports the problem.
         if places.is_empty()
             && references
@@ -239,11 +252,16 @@ impl Builder<'_> {
                 &[],
             ));
         }
+
         let refusal = not_accepted(&route.status);
         for (listener, host, addresses) in &places {
             for rule in &route.spec.rules {
-                let matches = rule.matches.iter().map(Some);
-                for matched in matches.chain(rule.matches.is_empty().then_some(None)) {
+                let mut matches: Vec<Option<&Match>> = rule.matches.iter().map(Some).collect();
+                if matches.is_empty() {
+                    matches.push(None);
+                }
+
+                for matched in matches {
                     let entrance = Entrance {
                         origin: origin.clone(),
                         addresses: addresses.to_vec(),
@@ -262,13 +280,16 @@ impl Builder<'_> {
             .iter()
             .map(|backend| f64::from(backend.weight))
             .sum();
+
         for backend in &rule.backends {
             let Ok(service) = &backend.service else { continue };
             let mut entrance = entrance.clone();
+
             if rule.backends.len() > 1 {
                 let share = 100.0 * f64::from(backend.weight) / total.max(1.0);
                 entrance.note = format!("{share:.0}% {}", entrance.note).trim_end().to_string();
             }
+
             let missing = self.missing_backend(service, &PortRef::Number(backend.port));
             entrance.problem = missing.or(entrance.problem);
             self.add(service, entrance);
@@ -284,6 +305,7 @@ impl Builder<'_> {
         });
         let external = service::external_ips(service).map(|ip| ("IP", ip, None));
         let addresses: Vec<(&str, IpAddr, Option<&String>)> = announced.chain(external).collect();
+
         for port in service::ports(service) {
             for (kind, ip, node) in &addresses {
                 let label = address_label(Some(*ip), port.number, port.protocol);
@@ -298,10 +320,12 @@ impl Builder<'_> {
                 self.add(&key, entrance);
             }
         }
+
         for port in service::ports(service) {
             let Some(number) = port.node_port else {
                 continue;
             };
+
             let label = address_label(None, number, port.protocol);
             let entrance = Entrance {
                 kind: "NODE",
@@ -336,22 +360,35 @@ fn web_entrance(is_secure: bool, host: &str, port: Option<i64>, path: &str) -> E
     } else {
         ("HTTP", "http", 80)
     };
-    let port = port
-        .filter(|port| *port != usual_port)
-        .map(|port| format!(":{port}"));
-    let port = port.unwrap_or_default();
+    let port = match port {
+        Some(port) if port != usual_port => format!(":{port}"),
+        _ => String::new(),
+    };
     let (shown, example) = match host {
         "" => ("*", "any.invalid".to_string()),
         host => (host, host.replace('*', "any")),
     };
+
     // For a regular expression, use its literal prefix.
-    let is_literal = |c: &char| c.is_ascii_alphanumeric() || "/-_.~%".contains(*c);
-    let literal: String = path.chars().take_while(is_literal).collect();
+    let literal: String = path
+        .chars()
+        .take_while(|c| c.is_ascii_alphanumeric() || "/-_.~%".contains(*c))
+        .collect();
+
     Entrance {
         kind,
         label: counter(&format!("{shown}{port}"), path),
         target: Some(format!("{scheme}://{example}{port}{literal}")),
         counter: counter(host, path),
+        ..Entrance::default()
+    }
+}
+
+fn stream_entrance(kind: &'static str, host: &str, port: Option<i64>) -> Entrance {
+    let host = if host.is_empty() { "*" } else { host };
+    Entrance {
+        kind,
+        label: format!("{host}:{}", port.unwrap_or_default()),
         ..Entrance::default()
     }
 }
@@ -363,19 +400,10 @@ fn route_entrance(
     matched: Option<&Match>,
 ) -> Entrance {
     let port = listener.map(|listener| listener.port);
-    let plain = |kind| Entrance {
-        kind,
-        label: format!(
-            "{}:{}",
-            if host.is_empty() { "*" } else { host },
-            port.unwrap_or_default()
-        ),
-        ..Entrance::default()
-    };
     match kind {
-        RouteKind::Tls => plain("TLS"),
-        RouteKind::Tcp => plain("TCP"),
-        RouteKind::Udp => plain("UDP"),
+        RouteKind::Tls => stream_entrance("TLS", host, port),
+        RouteKind::Tcp => stream_entrance("TCP", host, port),
+        RouteKind::Udp => stream_entrance("UDP", host, port),
         RouteKind::Http | RouteKind::Grpc => {
             let is_secure =
                 listener.is_some_and(|listener| listener.protocol == gateway_view::Protocol::Https);
@@ -395,42 +423,64 @@ fn route_entrance(
 /// Describes the conditions of a match. Header and parameter values are omitted, because they may be
 /// passwords.
 fn conditions(matched: &Match) -> String {
-    let method = matched.method.iter().map(ToString::to_string);
-    let headers = matched.headers.iter().map(|(name, _)| format!("header {name}"));
-    let query = matched.query.iter().map(|(name, _)| format!("?{name}"));
-    method.chain(headers).chain(query).collect::<Vec<_>>().join(", ")
+    let mut conditions = Vec::new();
+    if let Some(method) = &matched.method {
+        conditions.push(method.to_string());
+    }
+    conditions.extend(matched.headers.iter().map(|(name, _)| format!("header {name}")));
+    conditions.extend(matched.query.iter().map(|(name, _)| format!("?{name}")));
+    conditions.join(", ")
 }
 
 fn canary_note(canary: &Canary) -> String {
-    let share = 100.0 * f64::from(canary.weight) / f64::from(canary.weight_total.unwrap_or(100).max(1));
-    let ways = [
-        canary.header.as_ref().map(|name| format!("header {name}")),
-        canary.cookie.as_ref().map(|name| format!("cookie {name}")),
-        (canary.weight > 0).then(|| format!("{share:.0}%")),
-    ];
-    let ways: Vec<String> = ways.into_iter().flatten().collect();
-    if canary.enabled {
-        format!("canary {}", ways.join(", "))
-    } else {
-        String::new()
+    if !canary.enabled {
+        return String::new();
     }
+
+    let mut criteria = Vec::new();
+    if let Some(name) = &canary.header {
+        criteria.push(format!("header {name}"));
+    }
+    if let Some(name) = &canary.cookie {
+        criteria.push(format!("cookie {name}"));
+    }
+    if canary.weight > 0 {
+        let share = 100.0 * f64::from(canary.weight) / f64::from(canary.weight_total.unwrap_or(100).max(1));
+        criteria.push(format!("{share:.0}%"));
+    }
+
+    format!("canary {}", criteria.join(", "))
+}
+
+/// The hosts of a route that a listener serves. A route without any inherits that of the listener.
+fn common_hosts(of_route: &[String], listener: &Listener) -> Vec<String> {
+    if of_route.is_empty() {
+        return vec![listener.hostname.clone()];
+    }
+    of_route
+        .iter()
+        .filter_map(|host| narrower(host, &listener.hostname))
+        .collect()
 }
 
 /// The host that a route and its listener have in common.
 fn narrower(of_route: &str, of_listener: &str) -> Option<String> {
-    let pairs = [(of_listener, of_route), (of_route, of_listener)].into_iter();
-    let mut covered = pairs.filter(|(wide, narrow)| gateway_view::covers(wide, narrow));
-    covered.next().map(|(_, narrow)| narrow.to_string())
+    if gateway_view::covers(of_listener, of_route) {
+        Some(of_route.to_string())
+    } else if gateway_view::covers(of_route, of_listener) {
+        Some(of_listener.to_string())
+    } else {
+        None
+    }
 }
 
 /// Why a Gateway has not accepted a route, according to its controller.
 fn not_accepted(status: &serde_json::Value) -> Option<String> {
-    let mut conditions = status
+    let refused = status
         .list("parents")
         .iter()
-        .flat_map(|parent| parent.list("conditions"));
-    let refused = conditions
-        .find(|condition| (condition.text("type"), condition.text("status")) == ("Accepted", "False"))?;
+        .flat_map(|parent| parent.list("conditions"))
+        .find(|condition| condition.text("type") == "Accepted" && condition.text("status") == "False")?;
     Some(refused.text("message").to_string())
 }
 

@@ -94,8 +94,8 @@ impl<'a> Flows<'a> {
                 "outside".to_string(),
             ),
         };
+
         // Skip NAT by other programs, such as Docker.
-        let is_pod = |peer: &Peer| matches!(peer.kind, PeerKind::Workload | PeerKind::Unknown);
         if via.is_none() && !is_pod(&from) && !is_pod(&to) {
             return;
         }
@@ -105,6 +105,7 @@ impl<'a> Flows<'a> {
             (None, Some(server)) => self.book.services_of(server, flow.protocol),
             (None, None) => &[],
         };
+
         let row = self.row((from, to, via.map(ToString::to_string), None));
         row.counts.add(counts);
         row.rate = f64::from(row.counts.recent) / RECENT.as_secs_f64();
@@ -117,10 +118,6 @@ impl<'a> Flows<'a> {
     /// A packet is dropped once, so every node's drops count.
     pub(crate) fn add_drop(&mut self, node: &str, dropped: &DroppedFlow) {
         let book = self.book;
-        let end = |address: IpAddr| match book.owner(address, node) {
-            Some(owner) => (owner.peer, owner.source),
-            None => (Peer::new(PeerKind::External, "", address), address.to_string()),
-        };
         let (from, source) = if dropped.is_from_ingress {
             let pod = format!(
                 "{}/{}-{node}",
@@ -129,15 +126,17 @@ impl<'a> Flows<'a> {
             );
             (Peer::new(PeerKind::Ingress, "", "ingress"), pod)
         } else {
-            end(dropped.client)
+            self.peer_and_source(dropped.client, node)
         };
+        let (to, _) = self.peer_and_source(dropped.server.ip(), node);
 
-        let row = self.row((from, end(dropped.server.ip()).0, None, Some(dropped.is_egress)));
+        let row = self.row((from, to, None, Some(dropped.is_egress)));
         extend(
             &mut row.services,
             book.services_of(dropped.server, dropped.protocol).iter().cloned(),
         );
         row.add_target(source, dropped.server, dropped.protocol);
+
         let denied = row.denied.get_or_insert_with(|| Denied {
             is_egress: dropped.is_egress,
             age_seconds: u64::MAX,
@@ -152,6 +151,14 @@ impl<'a> Flows<'a> {
             dropped.server.ip()
         };
         extend(&mut denied.isolated, [isolated]);
+    }
+
+    /// Returns the peer with an address, and its name as a source for `svcnet why`.
+    fn peer_and_source(&self, address: IpAddr, node: &str) -> (Peer, String) {
+        match self.book.owner(address, node) {
+            Some(owner) => (owner.peer, owner.source),
+            None => (Peer::new(PeerKind::External, "", address), address.to_string()),
+        }
     }
 
     fn row(&mut self, key: Key) -> &mut FlowRow {
@@ -174,6 +181,7 @@ impl<'a> Flows<'a> {
     pub(crate) fn finish(self) -> (BTreeMap<String, FlowRow>, bool) {
         let (mut drops, mut flows): (Vec<_>, Vec<_>) =
             self.rows.into_iter().partition(|(key, _)| key.3.is_some());
+
         // The client's node sees a connection that the server's node drops as unanswered.
         let denied: BTreeSet<_> = drops.iter().map(|(_, row)| (&row.from, &row.to)).collect();
         flows.retain(|(_, row)| {
@@ -188,21 +196,15 @@ impl<'a> Flows<'a> {
         });
 
         let is_truncated = flows.len().max(drops.len()) > ROWS_MAX;
-        let kept = flows
+        flows.truncate(ROWS_MAX);
+        drops.truncate(ROWS_MAX);
+
+        let rows = flows
             .into_iter()
-            .take(ROWS_MAX)
-            .chain(drops.into_iter().take(ROWS_MAX));
-        let keyed = kept.map(|((from, to, via, is_egress), row)| {
-            let [from, to] =
-                [from, to].map(|peer| format!("{:?} {}/{}", peer.kind, peer.namespace, peer.name));
-            let how = match is_egress {
-                Some(true) => "egress denied".to_string(),
-                Some(false) => "ingress denied".to_string(),
-                None => via.unwrap_or_default(),
-            };
-            (format!("{from} > {to} {how}"), row)
-        });
-        (keyed.collect(), is_truncated)
+            .chain(drops)
+            .map(|(key, row)| (row_id(key), row))
+            .collect();
+        (rows, is_truncated)
     }
 }
 
@@ -216,6 +218,20 @@ impl FlowRow {
             self.example = Some(example);
         }
     }
+}
+
+fn is_pod(peer: &Peer) -> bool {
+    matches!(peer.kind, PeerKind::Workload | PeerKind::Unknown)
+}
+
+fn row_id((from, to, via, is_egress): Key) -> String {
+    let [from, to] = [from, to].map(|peer| format!("{:?} {}/{}", peer.kind, peer.namespace, peer.name));
+    let how = match is_egress {
+        Some(true) => "egress denied".to_string(),
+        Some(false) => "ingress denied".to_string(),
+        None => via.unwrap_or_default(),
+    };
+    format!("{from} > {to} {how}")
 }
 
 /// Keeps the [`LISTED_MAX`] smallest items.

@@ -47,65 +47,94 @@ pub(crate) struct GatewayRoute(pub(crate) DynamicObject);
 pub(crate) struct Gateway(pub(crate) DynamicObject);
 pub(crate) struct ListenerSet(pub(crate) DynamicObject);
 
+/// An API group and its version.
+type GroupVersion = (&'static str, &'static str);
+
+const CORE: GroupVersion = ("", "v1");
+const COORDINATION: GroupVersion = ("coordination.k8s.io", "v1");
+const DISCOVERY: GroupVersion = ("discovery.k8s.io", "v1");
+const NETWORKING: GroupVersion = ("networking.k8s.io", "v1");
+const GATEWAY_API: GroupVersion = (gateway::GROUP, "v1");
+const METALLB: GroupVersion = (metallb::GROUP, metallb::VERSION);
+
+impl GatewayRoute {
+    pub(crate) fn kind(&self) -> Option<RouteKind> {
+        let name = &self.0.types.as_ref()?.kind;
+        RouteKind::ALL.into_iter().find(|kind| kind.name() == name)
+    }
+}
+
+impl Kind {
+    fn new(
+        (group, version): GroupVersion,
+        plural: &'static str,
+        purpose: WatchPriority,
+        decode: fn(&str) -> serde_json::Result<Object>,
+    ) -> Self {
+        Self {
+            plural,
+            // Request paths do not contain the name of the kind, and only routes are told apart by it.
+            resource: ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, ""), plural),
+            namespace: None,
+            decode,
+            purpose,
+        }
+    }
+
+    fn in_namespace(mut self, namespace: &'static str) -> Self {
+        self.namespace = Some(namespace);
+        self
+    }
+}
+
 fn typed<K: DeserializeOwned + Send + Sync + 'static>(json: &str) -> serde_json::Result<Object> {
     Ok(Arc::new(serde_json::from_str::<K>(json)?))
 }
 
+/// For kinds whose changes matter, but not their contents.
+fn discard(_: &str) -> serde_json::Result<Object> {
+    Ok(Arc::new(()))
+}
+
+fn decode_route(json: &str) -> serde_json::Result<Object> {
+    Ok(Arc::new(GatewayRoute(serde_json::from_str(json)?)))
+}
+
+fn decode_gateway(json: &str) -> serde_json::Result<Object> {
+    Ok(Arc::new(Gateway(serde_json::from_str(json)?)))
+}
+
+fn decode_listener_set(json: &str) -> serde_json::Result<Object> {
+    Ok(Arc::new(ListenerSet(serde_json::from_str(json)?)))
+}
+
 pub(crate) fn all() -> Vec<Kind> {
     use WatchPriority::{Background, Balancing, Essential, Optional, Shown};
-    let kind = |(group, version): (&str, &str), plural, purpose, decode| Kind {
-        plural,
-        // Request paths do not contain the name of the kind, and only routes are told apart by it.
-        resource: ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, ""), plural),
-        namespace: None,
-        decode,
-        purpose,
-    };
-    let unread = |_: &str| Ok(Arc::new(()) as Object);
-    let route = |json: &str| Ok(Arc::new(GatewayRoute(serde_json::from_str(json)?)) as Object);
-    let gateway = |json: &str| Ok(Arc::new(Gateway(serde_json::from_str(json)?)) as Object);
-    let set = |json: &str| Ok(Arc::new(ListenerSet(serde_json::from_str(json)?)) as Object);
-    let (core, networking) = (("", "v1"), ("networking.k8s.io", "v1"));
-    let gateways = (gateway::GROUP, "v1");
-    let metallb = (metallb::GROUP, metallb::VERSION);
 
     let mut kinds = vec![
-        kind(core, "services", Essential, typed::<Service> as fn(&str) -> _),
-        kind(
-            ("discovery.k8s.io", "v1"),
-            "endpointslices",
-            Essential,
-            typed::<EndpointSlice>,
-        ),
-        kind(core, "nodes", Essential, typed::<Node>),
-        kind(core, "pods", Shown, typed::<Pod>),
-        kind(networking, "networkpolicies", Shown, typed::<NetworkPolicy>),
-        kind(networking, "ingressclasses", Optional, typed::<IngressClass>),
-        kind(networking, "ingresses", Shown, typed::<Ingress>),
-        kind(gateways, GATEWAYS.plural, Optional, gateway),
-        kind(gateways, LISTENER_SETS.plural, Optional, set),
-        Kind {
-            namespace: Some(NAMESPACE_NODE_LEASE),
-            ..kind(
-                ("coordination.k8s.io", "v1"),
-                "leases",
-                Background,
-                typed::<Lease>,
-            )
-        },
-        kind(core, "namespaces", Balancing, unread),
-        Kind {
-            namespace: Some(NAMESPACE_METALLB),
-            ..kind(core, "configmaps", Balancing, unread)
-        },
-        kind(metallb, "ipaddresspools", Balancing, unread),
-        kind(metallb, "l2advertisements", Balancing, unread),
-        kind(metallb, "bgpadvertisements", Balancing, unread),
-        kind(metallb, "servicel2statuses", Balancing, unread),
+        Kind::new(CORE, "services", Essential, typed::<Service>),
+        Kind::new(DISCOVERY, "endpointslices", Essential, typed::<EndpointSlice>),
+        Kind::new(CORE, "nodes", Essential, typed::<Node>),
+        Kind::new(CORE, "pods", Shown, typed::<Pod>),
+        Kind::new(NETWORKING, "networkpolicies", Shown, typed::<NetworkPolicy>),
+        Kind::new(NETWORKING, "ingressclasses", Optional, typed::<IngressClass>),
+        Kind::new(NETWORKING, "ingresses", Shown, typed::<Ingress>),
+        Kind::new(GATEWAY_API, GATEWAYS.plural, Optional, decode_gateway),
+        Kind::new(GATEWAY_API, LISTENER_SETS.plural, Optional, decode_listener_set),
+        Kind::new(COORDINATION, "leases", Background, typed::<Lease>).in_namespace(NAMESPACE_NODE_LEASE),
+        Kind::new(CORE, "namespaces", Balancing, discard),
+        Kind::new(CORE, "configmaps", Balancing, discard).in_namespace(NAMESPACE_METALLB),
+        Kind::new(METALLB, "ipaddresspools", Balancing, discard),
+        Kind::new(METALLB, "l2advertisements", Balancing, discard),
+        Kind::new(METALLB, "bgpadvertisements", Balancing, discard),
+        Kind::new(METALLB, "servicel2statuses", Balancing, discard),
     ];
-    kinds.extend(RouteKind::ALL.map(|of| Kind {
-        resource: of.resource().into(),
-        ..kind(gateways, of.resource().plural, Optional, route)
-    }));
+
+    for route in RouteKind::ALL {
+        kinds.push(Kind {
+            resource: route.resource().into(),
+            ..Kind::new(GATEWAY_API, route.resource().plural, Optional, decode_route)
+        });
+    }
     kinds
 }

@@ -47,6 +47,7 @@ const INVENTORY_TIMEOUT: Duration = Duration::from_secs(30);
 
 const MATRIX: &str = "matrix";
 
+/// The error is a message, because the channel's values are cloned.
 type Latest = Result<Arc<Picture>, String>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,6 +94,7 @@ impl Live {
                 _ = sender.send(Err(error.to_string()));
             }
         });
+
         Self {
             pictures,
             _tasks: tasks,
@@ -106,6 +108,7 @@ impl Live {
             .changed()
             .await
             .context("cannot compute the dashboard state")?;
+
         self.pictures
             .borrow_and_update()
             .clone()
@@ -120,6 +123,7 @@ async fn follow_inventory(reader: InventoryReader, inventories: watch::Sender<Op
         if let Ok(inventory) = tokio::time::timeout(INVENTORY_TIMEOUT, reader.read()).await {
             inventories.send_replace(Some(inventory));
         }
+
         let pause = begun.elapsed() * WORKLOADS_FACTOR;
         tokio::time::sleep(pause.clamp(INVENTORY_PAUSE_MIN, INVENTORY_PAUSE_MAX)).await;
     }
@@ -131,6 +135,12 @@ struct Workloads {
     expires: Instant,
     /// Contains only what [`workloads::read`] adds.
     read: Cluster,
+}
+
+impl Workloads {
+    fn is_fresh_for(&self, services: &[Option<String>]) -> bool {
+        self.expires > Instant::now() && services.iter().all(|uid| self.services.contains(uid))
+    }
 }
 
 struct Builder {
@@ -153,6 +163,7 @@ impl Builder {
     async fn run(mut self, pictures: &watch::Sender<Latest>) -> anyhow::Result<()> {
         let mut ticks = tokio::time::interval(INTERVAL_MIN);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             let is_tick = tokio::select! {
                 () = self.watches.changed() => false,
@@ -161,6 +172,7 @@ impl Builder {
             let Some(snapshot) = self.watches.snapshot() else {
                 continue;
             };
+
             let mut took = Duration::ZERO;
             let is_stale = self
                 .workloads
@@ -176,11 +188,13 @@ impl Builder {
                 self.picture.notices = Arc::new(notices(&snapshot)?);
                 took = self.update(snapshot).await?;
             }
+
             if is_tick {
                 self.picture.traffic = Arc::new(self.samples.traffic());
                 took += self.update_observations().await?;
                 self.picture.sample += 1;
             }
+
             _ = pictures.send(Ok(Arc::new(self.picture.clone())));
             tokio::time::sleep(PAUSE_MIN.max(took * PAUSE_FACTOR)).await;
         }
@@ -196,6 +210,7 @@ impl Builder {
         {
             self.inventory = inventory;
         }
+
         let routes = routing_objects(&snapshot);
         let balancing = match self.balancing.take() {
             Some((version, known)) if version == snapshot.balancing_version || !is_reachable => {
@@ -204,21 +219,27 @@ impl Builder {
             _ => (snapshot.balancing_version, balancing::read(&self.client).await),
         };
         let balancing = self.balancing.insert(balancing).1.clone();
-        let may_list_policies = !matches!(snapshot.failure("networkpolicies"), Some(Failure::Refused(_)));
+
+        let may_list_policies = !snapshot.is_refused("networkpolicies");
         let begun = Instant::now();
         let (mut objects, routing) = spawn_blocking(move || assemble(&snapshot, balancing)).await?;
         if self.display == Display::Browser {
             objects = self.update_address_book(objects, may_list_policies).await?;
         }
         let assembling = begun.elapsed();
+
         if objects.pods_refused.is_none() {
             self.add_workloads(&mut objects.cluster, is_reachable).await;
         }
+
         self.samples.follow(
             &objects.cluster,
             !routing.ingresses.is_empty() || !routing.routes.is_empty(),
         );
-        let (reports, old, begun) = (self.samples.reports(), self.picture.clone(), Instant::now());
+
+        let reports = self.samples.reports();
+        let old = self.picture.clone();
+        let begun = Instant::now();
         let inventory = self.inventory.clone();
         self.picture =
             spawn_blocking(move || picture(objects, &routing, routes, inventory, reports, old)).await?;
@@ -230,16 +251,21 @@ impl Builder {
         objects: Objects,
         may_list_policies: bool,
     ) -> anyhow::Result<Objects> {
-        let built = spawn_blocking(move || {
+        let (objects, book, wanted) = spawn_blocking(move || {
             let is_permitted = objects.pods_refused.is_none() && may_list_policies;
-            let book = is_permitted.then(|| AddressBook::of(&objects.cluster));
+            let book = if is_permitted {
+                Some(AddressBook::of(&objects.cluster))
+            } else {
+                None
+            };
             let wanted = Wanted {
                 flows: book.as_ref().map(|book| Arc::new(book.query())),
                 has_policies: !objects.cluster.policies.is_empty(),
             };
             (objects, book, wanted)
-        });
-        let (objects, book, wanted) = built.await?;
+        })
+        .await?;
+
         self.book = book.map(Arc::new);
         self.samples.observe(wanted);
         Ok(objects)
@@ -250,8 +276,12 @@ impl Builder {
         if self.display == Display::Terminal {
             return Ok(Duration::ZERO);
         }
-        let (begun, nodes, book) = (Instant::now(), self.samples.observations(), self.book.clone());
+
+        let begun = Instant::now();
+        let nodes = self.samples.observations();
+        let book = self.book.clone();
         let observed = spawn_blocking(move || observed(&nodes, book.as_deref())).await?;
+
         self.picture.responses = Arc::new(observed.responses);
         self.picture.flows = Arc::new(observed.flows);
         self.picture.gaps = Arc::new(observed.gaps);
@@ -259,30 +289,34 @@ impl Builder {
     }
 
     async fn add_workloads(&mut self, cluster: &mut Cluster, is_reachable: bool) {
-        let services = cluster.without_endpoints().into_iter();
-        let services: Vec<_> = services.map(|service| service.metadata.uid.clone()).collect();
-        let is_fresh = |known: &Workloads| {
-            known.expires > Instant::now() && services.iter().all(|uid| known.services.contains(uid))
-        };
-        match self
-            .workloads
-            .as_ref()
-            .filter(|known| is_fresh(known) || !is_reachable)
-        {
-            _ if services.is_empty() => self.workloads = None,
-            Some(known) => copy_workloads(&known.read, cluster),
-            None => {
-                let (begun, mut read) = (Instant::now(), Cluster::default());
-                workloads::read(&self.client, cluster).await;
-                copy_workloads(cluster, &mut read);
-                let expires = Instant::now() + WORKLOADS_TTL.max(begun.elapsed() * WORKLOADS_FACTOR);
-                self.workloads = Some(Workloads {
-                    services,
-                    expires,
-                    read,
-                });
-            }
+        let services: Vec<_> = cluster
+            .without_endpoints()
+            .into_iter()
+            .map(|service| service.metadata.uid.clone())
+            .collect();
+        if services.is_empty() {
+            self.workloads = None;
+            return;
         }
+
+        if let Some(known) = &self.workloads
+            && (known.is_fresh_for(&services) || !is_reachable)
+        {
+            copy_workloads(&known.read, cluster);
+            return;
+        }
+
+        let begun = Instant::now();
+        let mut read = Cluster::default();
+        workloads::read(&self.client, cluster).await;
+        copy_workloads(cluster, &mut read);
+
+        let expires = Instant::now() + WORKLOADS_TTL.max(begun.elapsed() * WORKLOADS_FACTOR);
+        self.workloads = Some(Workloads {
+            services,
+            expires,
+            read,
+        });
     }
 }
 
@@ -325,6 +359,7 @@ fn assemble(snapshot: &Snapshot, balancing: Balancing) -> (Objects, Routing) {
         Some(Failure::Refused(why)) => Err(kube::Error::Service(why.clone().into())),
         _ => Ok(snapshot.all().map(Arc::unwrap_or_clone).collect()),
     };
+
     let lists = Lists {
         services: snapshot.all().collect(),
         slices: snapshot.all().collect(),
@@ -335,11 +370,13 @@ fn assemble(snapshot: &Snapshot, balancing: Balancing) -> (Objects, Routing) {
         announcements: Vec::new(),
         balancing,
     };
+
     // These only matter for the path of a connection.
     let settings = Settings {
         proxy: svcnet_proxy::Config::default(),
         domain: DEFAULT_CLUSTER_DOMAIN.to_string(),
     };
+
     let routing = Routing {
         ingresses: snapshot.all::<Ingress>().collect(),
         gateways: snapshot.all().collect(),
@@ -351,24 +388,30 @@ fn assemble(snapshot: &Snapshot, balancing: Balancing) -> (Objects, Routing) {
 
 /// The input of the findings about routes.
 fn routing_objects(snapshot: &Snapshot) -> RoutingObjects {
-    let is_known = |plural| !matches!(snapshot.failure(plural), Some(Failure::Refused(_)));
-    let routes = snapshot.all::<GatewayRoute>().filter_map(|route| {
-        let name = &route.0.types.as_ref()?.kind;
-        let kind = RouteKind::ALL.into_iter().find(|kind| kind.name() == name)?;
-        Some((kind, route.0.clone()))
-    });
-    let gateways = snapshot.all::<Gateway>().map(|gateway| gateway.0.clone());
-
     let mut objects = RoutingObjects::default();
     objects.ingresses = snapshot.all().collect();
-    objects.classes = is_known("ingressclasses").then(|| snapshot.all().collect());
-    objects.gateways = is_known("gateways").then(|| gateways.collect());
-    objects.routes = routes.collect();
-    if !is_known("ingresses") {
+    objects.routes = snapshot
+        .all::<GatewayRoute>()
+        .filter_map(|route| Some((route.kind()?, route.0.clone())))
+        .collect();
+
+    if !snapshot.is_refused("ingressclasses") {
+        objects.classes = Some(snapshot.all().collect());
+    }
+    if !snapshot.is_refused("gateways") {
+        objects.gateways = Some(
+            snapshot
+                .all::<Gateway>()
+                .map(|gateway| gateway.0.clone())
+                .collect(),
+        );
+    }
+
+    if snapshot.is_refused("ingresses") {
         objects.unread = Some("this user may not list Ingresses".to_string());
     } else if let Some(kind) = RouteKind::ALL
         .into_iter()
-        .find(|kind| !is_known(kind.resource().plural))
+        .find(|kind| snapshot.is_refused(kind.resource().plural))
     {
         objects.unread = Some(format!("this user may not list {}", kind.resource().plural));
     }
@@ -393,7 +436,12 @@ fn picture(
         .agents
         .iter()
         .map(|(node, report)| (node.clone(), AgentRow::of(report)));
-    let matrix = policy_matrix(cluster, old.policies.get(MATRIX));
+
+    let mut policies = BTreeMap::new();
+    if let Some(matrix) = policy_matrix(cluster, old.policies.get(MATRIX)) {
+        policies.insert(MATRIX.to_string(), matrix);
+    }
+
     Picture {
         services: Arc::new(services::services(cluster)),
         nodes: Arc::new(services::nodes(cluster)),
@@ -401,12 +449,7 @@ fn picture(
         problems: Arc::new(problems(survey.findings())),
         features: Arc::new(features.collect()),
         entrances: Arc::new(entrances),
-        policies: Arc::new(
-            matrix
-                .map(|matrix| (MATRIX.to_string(), matrix))
-                .into_iter()
-                .collect(),
-        ),
+        policies: Arc::new(policies),
         ..old
     }
 }

@@ -11,7 +11,7 @@ use axum::Router;
 use axum::extract::Request;
 use http::header::{HOST, ORIGIN};
 use http::uri::Authority;
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, HeaderName, StatusCode};
 use sha2::{Digest as _, Sha256};
 use tokio::net::TcpListener;
 
@@ -31,13 +31,15 @@ pub struct LocalServer {
 impl LocalServer {
     /// Binds to `port`. Without one, uses the default port, or any free port if that is in use.
     pub async fn bind(port: Option<u16>) -> anyhow::Result<Self> {
-        let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
         let wanted = port.unwrap_or(DEFAULT_PORT);
-        let listener = match bind(wanted).await {
-            Err(error) if error.kind() == ErrorKind::AddrInUse && port.is_none() => bind(0).await,
+        let bound = match TcpListener::bind((Ipv4Addr::LOCALHOST, wanted)).await {
+            Err(error) if error.kind() == ErrorKind::AddrInUse && port.is_none() => {
+                TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await
+            }
             bound => bound,
         };
-        let listener = listener.with_context(|| format!("cannot listen on 127.0.0.1:{wanted} (--port)"))?;
+        let listener = bound.with_context(|| format!("cannot listen on 127.0.0.1:{wanted} (--port)"))?;
+
         Ok(Self {
             address: listener.local_addr()?,
             listener,
@@ -62,34 +64,46 @@ impl LocalServer {
 
     /// Serves until the future is dropped.
     pub async fn run(self, client: kube::Client) {
-        let (key, cluster_name) = (self.key, self.cluster_name);
+        let key = self.key;
+        let cluster_name = self.cluster_name;
         let router = Router::new().fallback(async move |mut request: Request| {
             if let Some(name) = cluster_name {
                 request.extensions_mut().insert(name);
             }
+
             let path = request.uri().path().trim_start_matches('/').to_string();
             match check(request.headers(), &key, path.is_empty()) {
                 Ok(()) => respond(client, path, request).await,
                 Err(message) => error_response(StatusCode::FORBIDDEN, message),
             }
         });
+
         svcnet_runtime::serve::serve(self.listener, router).await;
     }
 }
 
+/// The value of a header; empty if it is not ASCII.
+fn header(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or_default())
+}
+
+fn is_loopback(host: Authority) -> bool {
+    ["127.0.0.1", "localhost", "[::1]"].contains(&host.host())
+}
+
 /// Validates a request. The document holds no data, and needs no key. Any port is accepted, for `ssh -L`.
 fn check(headers: &HeaderMap, key: &str, is_document: bool) -> Result<(), &'static str> {
-    let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
-    let host = text(HOST).unwrap_or_default();
-    let is_loopback = |host: Authority| ["127.0.0.1", "localhost", "[::1]"].contains(&host.host());
+    let host = header(headers, HOST).unwrap_or_default();
     if !host.parse().is_ok_and(is_loopback) {
         return Err("The dashboard is only served at 127.0.0.1 and localhost.");
     }
-    if text(ORIGIN).is_some_and(|origin| origin.strip_prefix("http://") != Some(host)) {
+
+    if header(headers, ORIGIN).is_some_and(|origin| origin.strip_prefix("http://") != Some(host)) {
         return Err("Cross-site requests are not allowed.");
     }
+
     // Compare digests, so that the timing reveals nothing about the key.
-    if !is_document && text(PAGE_HEADER).map(Sha256::digest) != Some(Sha256::digest(key)) {
+    if !is_document && header(headers, PAGE_HEADER).map(Sha256::digest) != Some(Sha256::digest(key)) {
         return Err(
             "This browser has no access key. Open the URL that `svcnet ui` or `svcnet lab ui` printed.",
         );

@@ -60,18 +60,20 @@ impl AgentRow {
             frontends: proxy.map(|proxy| proxy.frontends),
             ..Self::default()
         };
+
         if let Some(overlay) = reported(roles, "overlay") {
             row.add_overlay(overlay);
         }
-        let peers = roles
-            .get("overlay")
-            .and_then(|overlay| overlay.facts["wireguard"]["peers"].as_object());
-        if let Some(peers) = peers {
+
+        if let Some(overlay) = roles.get("overlay")
+            && let Some(Value::Object(peers)) = overlay.facts.pointer("/wireguard/peers")
+        {
             row.usual_path = None;
             for (node, peer) in peers {
                 row.path_to(node).set_wireguard(peer);
             }
         }
+
         let probes = reported::<svcnet_readiness::Facts>(roles, "probe");
         for fault in probes.unwrap_or_default().faults {
             for subject in &fault.subjects {
@@ -94,19 +96,24 @@ impl AgentRow {
             mtu: Some(overlay.mtu),
             ..NodePath::default()
         });
+
         for (node, mtu) in overlay.limited {
             let path = self.path_to(&node);
-            (path.mtu, path.limited) = (Some(mtu), true);
+            path.mtu = Some(mtu);
+            path.limited = true;
         }
         for (node, why) in overlay.unreachable {
             self.path_to(&node).problem = Some(why);
         }
-        (self.link, self.mtu) = (Some(overlay.link), Some(overlay.mtu));
+
+        self.link = Some(overlay.link);
+        self.mtu = Some(overlay.mtu);
     }
 
     fn path_to(&mut self, node: &str) -> &mut NodePath {
-        let known = self.other_paths.entry(node.to_string());
-        known.or_insert_with(|| self.usual_path.clone().unwrap_or_default())
+        self.other_paths
+            .entry(node.to_string())
+            .or_insert_with(|| self.usual_path.clone().unwrap_or_default())
     }
 
     /// `VXLAN, MTU 1500; n3: unreachable`
@@ -115,11 +122,19 @@ impl AgentRow {
         for (node, path) in &self.other_paths {
             nodes.entry(path.text()).or_default().push(node);
         }
-        let others = nodes.iter().map(|(path, nodes)| match &nodes[..] {
-            [_, _, _, _, ..] => format!("{} nodes: {path}", nodes.len()),
-            few => format!("{}: {path}", few.join(", ")),
-        });
-        let all: Vec<String> = self.usual_path.iter().map(NodePath::text).chain(others).collect();
+
+        let mut all = Vec::new();
+        if let Some(path) = &self.usual_path {
+            all.push(path.text());
+        }
+        for (path, nodes) in &nodes {
+            if nodes.len() > 3 {
+                all.push(format!("{} nodes: {path}", nodes.len()));
+            } else {
+                all.push(format!("{}: {path}", nodes.join(", ")));
+            }
+        }
+
         if all.is_empty() {
             "unknown".to_string()
         } else {
@@ -129,27 +144,35 @@ impl AgentRow {
 }
 
 impl NodePath {
+    /// Reads raw JSON, so that a kind of path from a newer agent is shown by its name.
     fn set_wireguard(&mut self, peer: &Value) {
-        let (path, cause) = (&peer["path"], peer["cause"].as_str());
-        (self.kind, self.limited) = match path.text("kind") {
-            "direct" => ("WireGuard".to_string(), self.limited),
-            "relayed" => (format!("WireGuard through {}", path.text("relay")), true),
-            "unencrypted" => ("not encrypted".to_string(), true),
-            other => (other.to_string(), true),
+        let path = peer.get("path").unwrap_or(&Value::Null);
+        let kind = path.text("kind");
+        let cause = peer.get("cause").and_then(Value::as_str);
+
+        self.kind = match kind {
+            "direct" => "WireGuard".to_string(),
+            "relayed" => format!("WireGuard through {}", path.text("relay")),
+            "unencrypted" => "not encrypted".to_string(),
+            other => other.to_string(),
         };
-        if path.text("kind") == "none" {
+        self.limited |= kind != "direct";
+        if kind == "none" {
             self.problem = Some(cause.unwrap_or("WireGuard has no path").to_string());
         }
-        self.mtu = peer["mtu"].as_u64().and_then(|mtu| mtu.try_into().ok());
+        self.mtu = peer
+            .get("mtu")
+            .and_then(Value::as_u64)
+            .and_then(|mtu| mtu.try_into().ok());
+
         // Use minutes, so that the row does not change with each report. WireGuard rekeys every two minutes.
-        let handshake = peer["handshakeSecondsAgo"]
-            .as_u64()
-            .map(|seconds| format!("handshake within {} min", seconds / 60 + 1));
-        self.detail = [handshake.as_deref().unwrap_or("no handshake")]
-            .into_iter()
-            .chain(cause)
-            .collect::<Vec<_>>()
-            .join("; ");
+        self.detail = match peer.get("handshakeSecondsAgo").and_then(Value::as_u64) {
+            Some(seconds) => format!("handshake within {} min", seconds / 60 + 1),
+            None => "no handshake".to_string(),
+        };
+        if let Some(cause) = cause {
+            self.detail += &format!("; {cause}");
+        }
     }
 
     fn text(&self) -> String {

@@ -61,7 +61,7 @@ pub(crate) fn observed(nodes: &BTreeMap<String, NodeObservations>, book: Option<
         responses: route_stats(answers),
         ..Observed::default()
     };
-    observed.gaps.extend(gap.text("responses", "Status codes"));
+    observed.add_gap("responses", "Status codes", &gap);
 
     let Some(book) = book else {
         let text = "Traffic between workloads and policy drops require permission to list pods and \
@@ -69,27 +69,40 @@ pub(crate) fn observed(nodes: &BTreeMap<String, NodeObservations>, book: Option<
         observed.gaps.insert("flows".to_string(), text.to_string());
         return observed;
     };
-    let (mut flows, mut flows_gap, mut drops_gap) = (Flows::new(book), Gap::default(), Gap::default());
+
+    let mut flows = Flows::new(book);
+    let mut flows_gap = Gap::default();
+    let mut drops_gap = Gap::default();
     for (node, answers) in nodes {
-        let table = flows_gap.check(node, answers.flows.as_ref(), |table| table.is_truncated);
-        for (flow, counts) in table.iter().flat_map(|table| &table.flows) {
-            flows.add_flow(node, flow, *counts);
+        if let Some(table) = flows_gap.check(node, answers.flows.as_ref(), |table| table.is_truncated) {
+            for (flow, counts) in &table.flows {
+                flows.add_flow(node, flow, *counts);
+            }
         }
-        let recent = drops_gap.check(node, answers.drops.as_ref(), |recent| recent.is_truncated);
-        for dropped in recent.iter().flat_map(|recent| &recent.drops) {
-            flows.add_drop(node, dropped);
+        if let Some(recent) = drops_gap.check(node, answers.drops.as_ref(), |recent| recent.is_truncated) {
+            for dropped in &recent.drops {
+                flows.add_drop(node, dropped);
+            }
         }
     }
 
     let (rows, is_truncated) = flows.finish();
     observed.flows = rows;
-    observed.gaps.extend(flows_gap.text("flows", "Connections"));
-    observed.gaps.extend(drops_gap.text("drops", "Policy drops"));
+    observed.add_gap("flows", "Connections", &flows_gap);
+    observed.add_gap("drops", "Policy drops", &drops_gap);
     if is_truncated {
         let text = format!("Only the {ROWS_MAX} busiest flows and the {ROWS_MAX} latest drops are shown.");
         observed.gaps.insert("limit".to_string(), text);
     }
     observed
+}
+
+impl Observed {
+    fn add_gap(&mut self, key: &str, subject: &str, gap: &Gap<'_>) {
+        if !gap.0.is_empty() {
+            self.gaps.insert(key.to_string(), gap.text(subject));
+        }
+    }
 }
 
 impl<'a> Gap<'a> {
@@ -110,19 +123,24 @@ impl<'a> Gap<'a> {
             Some(Err(AskError::Failed { why, .. })) => format!("are unknown: {why}"),
             Some(Err(_)) => "are unknown: the agent does not respond".to_string(),
         };
+
         self.0.entry(reason).or_default().insert(node);
         known
     }
 
-    fn text(&self, key: &str, subject: &str) -> Option<(String, String)> {
-        let sentences = self.0.iter().map(|(reason, nodes)| {
-            let names: Vec<&str> = nodes.iter().take(NAMED_MAX).copied().collect();
-            match nodes.len() - names.len() {
-                0 => format!("{subject} on {} {reason}.", names.join(", ")),
-                more => format!("{subject} on {} and {more} more {reason}.", names.join(", ")),
-            }
-        });
-        (!self.0.is_empty()).then(|| (key.to_string(), sentences.collect::<Vec<_>>().join(" ")))
+    fn text(&self, subject: &str) -> String {
+        let sentences: Vec<String> = self
+            .0
+            .iter()
+            .map(|(reason, nodes)| {
+                let names: Vec<&str> = nodes.iter().take(NAMED_MAX).copied().collect();
+                match nodes.len() - names.len() {
+                    0 => format!("{subject} on {} {reason}.", names.join(", ")),
+                    more => format!("{subject} on {} and {more} more {reason}.", names.join(", ")),
+                }
+            })
+            .collect();
+        sentences.join(" ")
     }
 }
 

@@ -66,12 +66,17 @@ impl Picture {
             ("notices", changed_rows(&old.notices, &self.notices)),
             ("policies", changed_rows(&old.policies, &self.policies)),
         ];
-        let changed = tables.into_iter().filter(|(_, rows)| !rows.is_empty());
-        let sample = (self.sample != old.sample).then(|| ("sample", self.sample.into()));
-        changed
-            .map(|(name, rows)| (name, Value::Object(rows)))
-            .chain(sample)
-            .collect()
+
+        let mut changes = Map::new();
+        for (name, rows) in tables {
+            if !rows.is_empty() {
+                changes.insert(name.to_string(), Value::Object(rows));
+            }
+        }
+        if self.sample != old.sample {
+            changes.insert("sample".to_string(), self.sample.into());
+        }
+        Value::Object(changes)
     }
 }
 
@@ -79,12 +84,19 @@ fn changed_rows<T: Serialize + PartialEq>(old: &Table<T>, new: &Table<T>) -> Map
     if Arc::ptr_eq(old, new) {
         return Map::new();
     }
-    let gone = old.keys().filter(|key| !new.contains_key(*key));
-    let changed = new.iter().filter(|(key, row)| old.get(*key) != Some(row));
-    let changed = changed.map(|(key, row)| (key.clone(), serde_json::to_value(row).unwrap_or_default()));
-    gone.map(|key| (key.clone(), Value::Null))
-        .chain(changed)
-        .collect()
+
+    let mut changes = Map::new();
+    for key in old.keys() {
+        if !new.contains_key(key) {
+            changes.insert(key.clone(), Value::Null);
+        }
+    }
+    for (key, row) in new.iter() {
+        if old.get(key) != Some(row) {
+            changes.insert(key.clone(), serde_json::to_value(row).unwrap_or_default());
+        }
+    }
+    changes
 }
 
 #[cfg(test)]

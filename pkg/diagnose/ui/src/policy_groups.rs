@@ -48,6 +48,20 @@ fn name_of<S: Serializer>(member: &Option<(ObjectKey, IpAddr)>, serializer: S) -
 }
 
 impl Group {
+    fn external(name: String, address: IpAddr) -> Self {
+        Self {
+            namespace: String::new(),
+            names: [name].into(),
+            example: address.to_string(),
+            address,
+            port: None,
+            is_ingress: false,
+            pod: None,
+            second: None,
+            signature: Signature::default(),
+        }
+    }
+
     pub(crate) fn is_isolated(&self) -> bool {
         !self.signature.isolated_by.is_empty()
     }
@@ -74,10 +88,15 @@ struct References<'a> {
 
 impl<'a> References<'a> {
     fn of(view: &'a View) -> Self {
-        let (mut all, mut known) = (Self::default(), HashSet::new());
-        let policies = view.policies.values();
-        let rules = policies.flat_map(|policy| Direction::BOTH.into_iter().filter_map(|to| policy.rules(to)));
-        for Rule { peers, ports } in rules.flatten() {
+        let mut all = Self::default();
+        let mut known = HashSet::new();
+        let rules = view
+            .policies
+            .values()
+            .flat_map(|policy| Direction::BOTH.into_iter().filter_map(|to| policy.rules(to)))
+            .flatten();
+
+        for Rule { peers, ports } in rules {
             for peer in peers.iter().flatten() {
                 match peer {
                     Peer::Pods(selector) if known.insert(selector) => all.selectors.push(selector),
@@ -85,11 +104,12 @@ impl<'a> References<'a> {
                     _ => {}
                 }
             }
-            all.port_names
-                .extend(ports.iter().flatten().filter_map(|port| match &port.at {
-                    PortMatch::Named(name) => Some(name.as_str()),
-                    _ => None,
-                }));
+
+            for port in ports.iter().flatten() {
+                if let PortMatch::Named(name) = &port.at {
+                    all.port_names.insert(name);
+                }
+            }
         }
         all
     }
@@ -107,14 +127,15 @@ impl<'a> References<'a> {
             .ports
             .iter()
             .filter(|port| self.port_names.contains(&*port.name));
+
         Signature {
             namespace: key.namespace.clone(),
             is_ingress: facts.addresses.is_empty(),
             isolated_by: isolating.map(|(policy, _)| policy.clone()).collect(),
             peers: included
                 .enumerate()
-                .filter(|(_, is)| *is)
-                .map(|(place, _)| place)
+                .filter(|(_, is_included)| *is_included)
+                .map(|(index, _)| index)
                 .collect(),
             named_ports: named.cloned().collect(),
         }
@@ -125,15 +146,21 @@ impl<'a> References<'a> {
 pub(crate) fn groups(view: &View, pods: &[Pod]) -> Vec<Group> {
     let references = References::of(view);
     let mut groups: BTreeMap<Signature, Group> = BTreeMap::new();
+
     for pod in pods {
         let key = ObjectKey::of(&pod.metadata);
         let is_ingress =
             key.namespace == svcnet_ingress::NAMESPACE && key.name.starts_with(svcnet_ingress::CONTROLLER);
-        let address = pod::addresses(pod).first().copied();
-        let address = address.filter(|_| is_ingress || !pod::is_on_host_network(pod));
-        let Some((facts, address)) = view.pods.get(&key).zip(address) else {
+        if pod::is_on_host_network(pod) && !is_ingress {
+            continue;
+        }
+        let Some(&address) = pod::addresses(pod).first() else {
             continue;
         };
+        let Some(facts) = view.pods.get(&key) else {
+            continue;
+        };
+
         let signature = references.signature(view, &key, facts, address);
         let first = Group {
             namespace: key.namespace.clone(),
@@ -148,6 +175,7 @@ pub(crate) fn groups(view: &View, pods: &[Pod]) -> Vec<Group> {
             second: None,
             signature: signature.clone(),
         };
+
         let group = groups.entry(signature).or_insert(first);
         group.names.insert(if is_ingress {
             "ingress".to_string()
@@ -158,6 +186,7 @@ pub(crate) fn groups(view: &View, pods: &[Pod]) -> Vec<Group> {
             group.second.get_or_insert((key, address));
         }
     }
+
     let mut groups: Vec<Group> = groups.into_values().collect();
     groups.compact_sort_by(|a, b| {
         (a.is_ingress, &a.namespace, &a.names).cmp(&(b.is_ingress, &b.namespace, &b.names))
@@ -169,14 +198,22 @@ pub(crate) fn groups(view: &View, pods: &[Pod]) -> Vec<Group> {
 /// The name of a pod's Deployment or other controller, or else the pod's name.
 pub(crate) fn workload_name(pod: &Pod) -> String {
     let meta = &pod.metadata;
-    let mut owners = meta.owner_references.iter().flatten();
-    let Some(owner) = owners.find(|owner| owner.controller == Some(true) && !is_node(owner)) else {
+    let Some(owner) = meta
+        .owner_references
+        .iter()
+        .flatten()
+        .find(|owner| owner.controller == Some(true) && !is_node(owner))
+    else {
         return meta.name.clone().unwrap_or_default();
     };
+
     // Operators that manage ReplicaSets like a Deployment prefix the label, as in `rollouts-pod-template-hash`.
-    let mut labels = meta.labels.iter().flatten();
-    let hash = labels.find_map(|(label, value)| label.ends_with("pod-template-hash").then_some(value));
-    let deployment = hash.and_then(|hash| owner.name.strip_suffix(hash)?.strip_suffix('-'));
+    let deployment = meta
+        .labels
+        .iter()
+        .flatten()
+        .find(|(label, _)| label.ends_with("pod-template-hash"))
+        .and_then(|(_, hash)| owner.name.strip_suffix(hash)?.strip_suffix('-'));
     deployment.unwrap_or(&owner.name).to_string()
 }
 
@@ -192,35 +229,40 @@ fn contains(block: &Block, address: IpAddr) -> bool {
 /// One group for each block, and one for all other addresses. Each has an address that is in as few other
 /// blocks as possible.
 fn outside(blocks: &[&Block]) -> Vec<Group> {
-    let nets = blocks
+    let mut candidates = vec![OTHER_ADDRESSES];
+    for block in blocks {
+        for net in block.except.iter().chain([&block.net]) {
+            candidates.extend([first_host(net), after(net.broadcast())]);
+        }
+    }
+
+    let mut groups = Vec::new();
+    for block in blocks {
+        let best = candidates
+            .iter()
+            .filter(|address| contains(block, **address))
+            .min_by_key(|address| count_containing(blocks, **address));
+        if let Some(address) = best {
+            groups.push(Group::external(block.to_string(), *address));
+        }
+    }
+
+    if let Some(address) = candidates
         .iter()
-        .flat_map(|block| block.except.iter().chain([&block.net]));
-    let edges = nets.flat_map(|net| [first_host(net), after(net.broadcast())]);
-    let candidates: Vec<IpAddr> = [OTHER_ADDRESSES].into_iter().chain(edges).collect();
-    let blocks_with = |address: &&IpAddr| blocks.iter().filter(|block| contains(block, **address)).count();
-    let named = blocks.iter().filter_map(|block| {
-        let inside = candidates.iter().filter(|address| contains(block, **address));
-        Some((block.to_string(), *inside.min_by_key(blocks_with)?))
-    });
-    let other = candidates.iter().find(|address| blocks_with(address) == 0);
-    let name = if blocks.is_empty() {
-        "any address"
-    } else {
-        "other addresses"
-    };
-    let all = named.chain(other.map(|address| (name.to_string(), *address)));
-    all.map(|(name, address)| Group {
-        namespace: String::new(),
-        names: [name].into(),
-        example: address.to_string(),
-        address,
-        port: None,
-        is_ingress: false,
-        pod: None,
-        second: None,
-        signature: Signature::default(),
-    })
-    .collect()
+        .find(|address| count_containing(blocks, **address) == 0)
+    {
+        let name = if blocks.is_empty() {
+            "any address"
+        } else {
+            "other addresses"
+        };
+        groups.push(Group::external(name.to_string(), *address));
+    }
+    groups
+}
+
+fn count_containing(blocks: &[&Block], address: IpAddr) -> usize {
+    blocks.iter().filter(|block| contains(block, address)).count()
 }
 
 fn first_host(net: &IpNet) -> IpAddr {

@@ -55,6 +55,7 @@ pub(crate) fn policy_matrix(cluster: &Cluster, last: Option<&PolicyMatrix>) -> O
     if cluster.policies.is_empty() {
         return None;
     }
+
     let view = View::of(&cluster.namespaces, &cluster.pods, &cluster.policies);
     let mut groups = groups(&view, &cluster.pods);
     let omitted = groups.len().saturating_sub(GROUPS_MAX);
@@ -62,69 +63,117 @@ pub(crate) fn policy_matrix(cluster: &Cluster, last: Option<&PolicyMatrix>) -> O
         groups.compact_sort_by_key(|group| (group.pod.is_some(), !group.is_isolated()));
         groups.truncate(GROUPS_MAX);
     }
-    let policies = view
+
+    let policies: Vec<PolicyRow> = view
         .policies
         .iter()
-        .map(|(key, policy)| policy_row(&view, key, policy));
-    let policies: Vec<PolicyRow> = policies.collect();
-    if let Some(last) = last.filter(|last| last.groups == groups && last.policies == policies) {
+        .map(|(key, policy)| policy_row(&view, key, policy))
+        .collect();
+    if let Some(last) = last
+        && last.groups == groups
+        && last.policies == policies
+    {
         return Some(PolicyMatrix {
             omitted,
             ..last.clone()
         });
     }
-    let mut places: BTreeMap<Access, usize> = BTreeMap::new();
-    let mut verdicts = Vec::new();
-    let mut cell = |from: &Group, to: &Group| {
-        let (from, to) = ends(&view, from, to)?;
-        let place = places
-            .entry(access(&view, from, to))
-            .or_insert_with_key(|access| {
-                verdicts.push(access.clone());
-                verdicts.len() - 1
-            });
-        Some(*place)
-    };
-    let cells = groups
-        .iter()
-        .map(|from| groups.iter().map(|to| cell(from, to)).collect());
+
+    let (cells, verdicts) = cells_and_verdicts(&view, &groups);
     Some(PolicyMatrix {
-        cells: cells.collect(),
-        policies,
         groups,
         omitted,
+        cells,
         verdicts,
+        policies,
     })
+}
+
+/// Evaluates each pair of groups. Cells with the same verdict share its index.
+fn cells_and_verdicts(view: &View, groups: &[Group]) -> (Vec<Vec<Option<usize>>>, Vec<Access>) {
+    let mut indexes: BTreeMap<Access, usize> = BTreeMap::new();
+    let mut verdicts = Vec::new();
+    let mut cells = Vec::with_capacity(groups.len());
+
+    for from in groups {
+        let mut row = Vec::with_capacity(groups.len());
+        for to in groups {
+            let Some((client, server)) = ends(view, from, to) else {
+                row.push(None);
+                continue;
+            };
+
+            let index = indexes
+                .entry(access(view, client, server))
+                .or_insert_with_key(|access| {
+                    verdicts.push(access.clone());
+                    verdicts.len() - 1
+                });
+            row.push(Some(*index));
+        }
+        cells.push(row);
+    }
+
+    (cells, verdicts)
 }
 
 fn ends<'a>(view: &'a View, from: &Group, to: &Group) -> Option<(ConnectionEnd<'a>, ConnectionEnd<'a>)> {
     if to.is_ingress || (from.pod.is_none() && to.pod.is_none()) {
         return None;
     }
-    let end = |pod: Option<&ObjectKey>, address: IpAddr, other: IpAddr| {
-        let pod = pod.and_then(|key| view.pods.get_key_value(key));
-        let mut own = pod.iter().flat_map(|(_, facts)| facts.addresses.iter().copied());
-        let address = own
-            .find(|own| own.is_ipv6() == other.is_ipv6())
-            .unwrap_or(address);
-        ConnectionEnd { address, pod }
-    };
-    let source = match &from.second {
+
+    let source = if from.example == to.example {
         // A pod always reaches itself.
-        _ if from.example != to.example => end(from.pod.as_ref(), from.address, to.address),
-        Some((pod, address)) => end(Some(pod), *address, to.address),
-        None => return None,
+        let (pod, address) = from.second.as_ref()?;
+        connection_end(view, Some(pod), *address, to.address)
+    } else {
+        connection_end(view, from.pod.as_ref(), from.address, to.address)
     };
-    Some((source, end(to.pod.as_ref(), to.address, source.address)))
+    let destination = connection_end(view, to.pod.as_ref(), to.address, source.address);
+    Some((source, destination))
+}
+
+/// Prefers the pod's address in the family of `other` to `address`.
+fn connection_end<'a>(
+    view: &'a View,
+    pod: Option<&ObjectKey>,
+    address: IpAddr,
+    other: IpAddr,
+) -> ConnectionEnd<'a> {
+    let pod = pod.and_then(|key| view.pods.get_key_value(key));
+    let address = pod
+        .and_then(|(_, facts)| {
+            facts
+                .addresses
+                .iter()
+                .copied()
+                .find(|own| own.is_ipv6() == other.is_ipv6())
+        })
+        .unwrap_or(address);
+    ConnectionEnd { address, pod }
+}
+
+fn names(policies: Vec<ObjectKey>) -> BTreeSet<String> {
+    policies.iter().map(ToString::to_string).collect()
+}
+
+fn range_text((protocol, first, last): (Protocol, u16, u16)) -> String {
+    match (first, last) {
+        (1, u16::MAX) => format!("all {protocol}"),
+        _ if first == last => format!("{protocol} {first}"),
+        _ => format!("{protocol} {first}-{last}"),
+    }
 }
 
 /// Evaluates the policies between two ends. All ports between two ports that rules mention are treated alike,
 /// so one evaluation per range is exact.
 fn access(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>) -> Access {
-    let evaluate = |protocol, port| view.evaluate(from, to, Target { protocol, port });
-    let names = |policies: Vec<ObjectKey>| policies.iter().map(ToString::to_string).collect();
     // Only rules without ports allow other protocols.
-    let mut denying = match evaluate(None, 0) {
+    let other_protocol = Target {
+        protocol: None,
+        port: 0,
+    };
+    let mut denying = match view.evaluate(from, to, other_protocol) {
         Verdict::Open => return Access::default(),
         Verdict::Allowed(policies) => {
             return Access {
@@ -134,12 +183,17 @@ fn access(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>) -> Access
         }
         Verdict::Denied(denied) => denied.policies,
     };
+
     let mut access = Access::default();
     let mut allowed: Vec<(Protocol, u16, u16)> = Vec::new();
     for (protocol, starts) in range_starts(view, from, to) {
         let lasts = starts.iter().skip(1).map(|next| next - 1).chain([u16::MAX]);
         for (first, last) in starts.iter().copied().zip(lasts) {
-            match evaluate(Some(protocol), first) {
+            let target = Target {
+                protocol: Some(protocol),
+                port: first,
+            };
+            match view.evaluate(from, to, target) {
                 Verdict::Allowed(policies) => access.policies.extend(names(policies)),
                 Verdict::Open => {}
                 Verdict::Denied(denied) => {
@@ -147,24 +201,21 @@ fn access(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>) -> Access
                     continue;
                 }
             }
+
             match allowed.last_mut() {
                 Some((of, _, end)) if *of == protocol && *end + 1 == first => *end = last,
                 _ => allowed.push((protocol, first, last)),
             }
         }
     }
+
     if allowed.is_empty() {
         access.policies = names(denying);
     }
     access.example = allowed
         .first()
         .map(|(protocol, first, _)| port_text(*first, *protocol));
-    let text = |(protocol, first, last): (Protocol, u16, u16)| match (first, last) {
-        (1, u16::MAX) => format!("all {protocol}"),
-        _ if first == last => format!("{protocol} {first}"),
-        _ => format!("{protocol} {first}-{last}"),
-    };
-    access.ports = Some(allowed.into_iter().map(text).collect());
+    access.ports = Some(allowed.into_iter().map(range_text).collect());
     access
 }
 
@@ -174,73 +225,85 @@ fn range_starts(
     from: ConnectionEnd<'_>,
     to: ConnectionEnd<'_>,
 ) -> BTreeMap<Protocol, BTreeSet<u16>> {
-    let ends = [(Direction::Egress, from), (Direction::Ingress, to)].into_iter();
-    let rules = ends.flat_map(|(direction, end)| {
-        let policies = end
-            .pod
-            .into_iter()
-            .flat_map(move |(key, pod)| view.isolating(key, pod, direction));
-        policies.flat_map(move |(_, policy)| policy.rules(direction).unwrap_or_default())
-    });
     let mut starts: BTreeMap<Protocol, BTreeSet<u16>> = BTreeMap::new();
-    for port in rules.flat_map(|rule| rule.ports.iter().flatten()) {
-        let starts = starts.entry(port.protocol).or_insert_with(|| [1].into());
-        let mut add = |first: u16, last: u16| starts.extend([first.max(1), last.saturating_add(1)]);
-        match &port.at {
-            PortMatch::Any => {}
-            PortMatch::Range(first, last) => add(*first, *last),
-            PortMatch::Named(_) => {
-                let declared = to.pod.iter().flat_map(|(_, pod)| &pod.ports);
-                declared.for_each(|port| add(port.number, port.number));
+    for (direction, end) in [(Direction::Egress, from), (Direction::Ingress, to)] {
+        let Some((key, pod)) = end.pod else {
+            continue;
+        };
+        let ports = view
+            .isolating(key, pod, direction)
+            .flat_map(|(_, policy)| policy.rules(direction).unwrap_or_default())
+            .flat_map(|rule| rule.ports.iter().flatten());
+
+        for port in ports {
+            let starts = starts.entry(port.protocol).or_insert_with(|| [1].into());
+            match &port.at {
+                PortMatch::Any => {}
+                PortMatch::Range(first, last) => starts.extend(boundaries(*first, *last)),
+                PortMatch::Named(_) => {
+                    for declared in to.pod.iter().flat_map(|(_, pod)| &pod.ports) {
+                        starts.extend(boundaries(declared.number, declared.number));
+                    }
+                }
             }
         }
     }
     starts
 }
 
+/// The first port of a range, and the first one after it.
+fn boundaries(first: u16, last: u16) -> [u16; 2] {
+    [first.max(1), last.saturating_add(1)]
+}
+
 fn policy_row(view: &View, key: &ObjectKey, policy: &Policy) -> PolicyRow {
-    let pods = view.pods.range(ObjectKey::new(&key.namespace, "")..);
-    let pods = pods.take_while(|(pod, _)| pod.namespace == key.namespace);
-    let rules = |direction, word| {
-        policy
-            .rules(direction)
-            .map(|rules| rules.iter().map(|rule| rule_text(rule, word)).collect())
+    let pods = view
+        .pods
+        .range(ObjectKey::new(&key.namespace, "")..)
+        .take_while(|(pod, _)| pod.namespace == key.namespace)
+        .filter(|(_, pod)| policy.selects.matches_labels(Some(&pod.labels)))
+        .count();
+    let selects = if policy.selects.is_everything() {
+        "all pods".to_string()
+    } else {
+        policy.selects.to_string()
     };
+
     PolicyRow {
         name: key.to_string(),
-        selects: match policy.selects.is_everything() {
-            true => "all pods".to_string(),
-            false => policy.selects.to_string(),
-        },
-        pods: pods
-            .filter(|(_, pod)| policy.selects.matches_labels(Some(&pod.labels)))
-            .count(),
-        ingress: rules(Direction::Ingress, "from"),
-        egress: rules(Direction::Egress, "to"),
+        selects,
+        pods,
+        ingress: rule_texts(policy, Direction::Ingress, "from"),
+        egress: rule_texts(policy, Direction::Egress, "to"),
     }
 }
 
+fn rule_texts(policy: &Policy, direction: Direction, preposition: &str) -> Option<Vec<String>> {
+    let rules = policy.rules(direction)?;
+    Some(rules.iter().map(|rule| rule_text(rule, preposition)).collect())
+}
+
 fn rule_text(rule: &Rule, preposition: &str) -> String {
-    let peer = |peer: &Peer| match peer {
-        Peer::Pods(selector) => selector.to_string(),
-        Peer::Block(block) => block.to_string(),
-    };
-    let ports = rule.ports.as_ref().map(|ports| {
-        ports
+    let ports = match &rule.ports {
+        Some(ports) => ports
             .iter()
             .map(ToString::to_string)
             .collect::<Vec<_>>()
-            .join(", ")
-    });
-    let peers = rule
-        .peers
-        .as_ref()
-        .map(|peers| peers.iter().map(peer).collect::<Vec<_>>().join(", or "));
-    let (ports, peers) = (
-        ports.as_deref().unwrap_or("all ports"),
-        peers.as_deref().unwrap_or("anywhere"),
-    );
+            .join(", "),
+        None => "all ports".to_string(),
+    };
+    let peers = match &rule.peers {
+        Some(peers) => peers.iter().map(peer_text).collect::<Vec<_>>().join(", or "),
+        None => "anywhere".to_string(),
+    };
     format!("{ports} {preposition} {peers}")
+}
+
+fn peer_text(peer: &Peer) -> String {
+    match peer {
+        Peer::Pods(selector) => selector.to_string(),
+        Peer::Block(block) => block.to_string(),
+    }
 }
 
 #[cfg(test)]

@@ -16,14 +16,15 @@ pub(crate) struct ProblemRow {
 
 /// The keys sort as the findings do: errors first, and causes before their effects.
 pub(crate) fn problems(findings: &[Finding]) -> BTreeMap<String, ProblemRow> {
-    let rows = findings.iter().map(|finding| {
+    let mut rows = BTreeMap::new();
+    for finding in findings {
         let key = format!(
             "{}{:03} {}",
             finding.severity as u8, finding.id as u16, finding.text
         );
         let Problem { kind, fault, .. } = Problem::of(finding);
         let finding = finding.clone();
-        (key, ProblemRow { finding, fault, kind })
-    });
-    rows.collect()
+        rows.insert(key, ProblemRow { finding, fault, kind });
+    }
+    rows
 }

@@ -52,6 +52,7 @@ pub fn respond(client: kube::Client, path: String, request: Request) -> BoxFutur
             "why" => why(client, request.uri.query().unwrap_or_default()).await,
             _ => error_response(StatusCode::NOT_FOUND, "Page not found."),
         };
+
         let headers = response.headers_mut();
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -96,12 +97,14 @@ fn changes(client: kube::Client, cluster_name: Option<ClusterName>) -> Response 
         );
         return error_response(StatusCode::TOO_MANY_REQUESTS, &message);
     };
+
     let viewer = Viewer {
         live: Live::start_for(client, Display::Browser),
         cluster_name,
         sent: None,
         _permit: permit,
     };
+
     let lines = futures::stream::unfold(Some(viewer), async |viewer| {
         let mut viewer = viewer?;
         let (line, viewer) = match tokio::time::timeout(HEARTBEAT, viewer.live.next()).await {
@@ -109,8 +112,10 @@ fn changes(client: kube::Client, cluster_name: Option<ClusterName>) -> Response 
             Ok(Err(error)) => (json!({ "error": error.to_string() }).to_string(), None),
             Ok(Ok(picture)) => {
                 let mut changes = picture.changes_since(viewer.sent.as_deref());
-                if let Some(ClusterName(name)) = viewer.cluster_name.take() {
-                    changes["clusterName"] = name.into();
+                if let Some(ClusterName(name)) = viewer.cluster_name.take()
+                    && let Some(fields) = changes.as_object_mut()
+                {
+                    fields.insert("clusterName".to_string(), name.into());
                 }
                 viewer.sent = Some(picture);
                 (changes.to_string(), Some(viewer))
@@ -118,6 +123,7 @@ fn changes(client: kube::Client, cluster_name: Option<ClusterName>) -> Response 
         };
         Some((Ok::<_, Infallible>(line + "\n"), viewer))
     });
+
     ([(CONTENT_TYPE, "application/jsonl")], Body::from_stream(lines)).into_response()
 }
 
@@ -126,17 +132,21 @@ async fn why(client: kube::Client, query: &str) -> Response {
         let message = format!("The query is longer than {QUERY_BYTES_MAX} bytes.");
         return error_response(StatusCode::URI_TOO_LONG, &message);
     }
-    let given = |name: &str| {
-        let mut pairs = form_urlencoded::parse(query.as_bytes());
-        pairs
-            .find(|(key, _)| key == name)
-            .map(|(_, value)| value.into_owned())
-    };
-    let (from, to) = (given("from").unwrap_or_default(), given("to").unwrap_or_default());
-    match answer(&Agents::new(client), &from, &to, given("probe").is_some()).await {
+
+    let from = parameter(query, "from").unwrap_or_default();
+    let to = parameter(query, "to").unwrap_or_default();
+    let probe = parameter(query, "probe").is_some();
+
+    match answer(&Agents::new(client), &from, &to, probe).await {
         Ok(answer) => json_response(StatusCode::OK, &answer),
         Err(error) => error_response(StatusCode::BAD_REQUEST, &svcnet_runtime::reason(&*error)),
     }
+}
+
+fn parameter(query: &str, name: &str) -> Option<String> {
+    form_urlencoded::parse(query.as_bytes())
+        .find(|(key, _)| key == name)
+        .map(|(_, value)| value.into_owned())
 }
 
 /// Runs a query, and returns the same JSON as `svcnet why -o json`.

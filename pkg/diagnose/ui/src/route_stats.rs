@@ -62,33 +62,42 @@ pub(crate) fn route_stats<'a>(
         let window_seconds = (node.window_ms as f64 / 1e3).max(1.0);
         for row in &node.routes {
             let route = &row.route;
-            let origin = || format!("{} {}/{}", route.kind, route.namespace, route.name);
-            let owner = route.service.clone().unwrap_or_else(origin);
+            let owner = match &route.service {
+                Some(service) => service.clone(),
+                None => format!("{} {}/{}", route.kind, route.namespace, route.name),
+            };
             let key = format!("{owner} {}", counter(&route.host, &route.path));
+
             let (sum, rate) = sums.entry(key).or_default();
             sum.add(row);
             *rate += row.count() as f64 / window_seconds;
         }
     }
 
-    let stats = sums
-        .into_iter()
-        .map(|(key, (sum, rate))| (key, RouteStats::of(&sum, rate)));
-    stats.collect()
+    sums.into_iter()
+        .map(|(key, (sum, rate))| (key, RouteStats::of(&sum, rate)))
+        .collect()
+}
+
+/// The most recent outcome that is a server error, or the most recent one that is not.
+fn latest(sum: &RouteResponses, is_error: bool) -> Option<&Outcome> {
+    sum.outcomes
+        .iter()
+        .filter(|outcome| (outcome.status >= 500) == is_error)
+        .min_by_key(|outcome| outcome.age_ms)
+}
+
+fn is_older(a: &Outcome, b: &Outcome) -> bool {
+    a.age_ms > b.age_ms.saturating_add(SETTLED_MS)
 }
 
 impl RouteStats {
     fn of(sum: &RouteResponses, rate: f64) -> Self {
-        let latest = |is_error: bool| {
-            let outcomes = sum
-                .outcomes
-                .iter()
-                .filter(|outcome| (outcome.status >= 500) == is_error);
-            outcomes.min_by_key(|outcome| outcome.age_ms)
-        };
-        let (count, errors) = (sum.count(), sum.server_errors());
-        let is_older = |a: &Outcome, b: &Outcome| a.age_ms > b.age_ms.saturating_add(SETTLED_MS);
-        let health = match (latest(true), latest(false)) {
+        let count = sum.count();
+        let errors = sum.server_errors();
+        let last_error = latest(sum, true);
+
+        let health = match (last_error, latest(sum, false)) {
             (None, _) => Health::Good,
             (Some(_), None) => Health::Bad,
             (Some(error), Some(other)) if is_older(other, error) => Health::Bad,
@@ -108,7 +117,7 @@ impl RouteStats {
             health,
             codes: codes.collect(),
             latency_ms: [0.5, 0.95, 0.99].map(|quantile| sum.latency.quantile_ms(quantile)),
-            last_error: latest(true).map(|outcome| LastError {
+            last_error: last_error.map(|outcome| LastError {
                 status: outcome.status,
                 age_seconds: outcome.age_ms / 1000,
                 text: outcome.error.clone(),

@@ -85,11 +85,13 @@ impl Samples {
             task.abort();
         }
         while self.tasks.try_join_next().is_some() {}
+
         let mut answers = self.shared.lock();
         answers.evidence.retain(|name, _| nodes.contains_key(name));
         answers.reports.retain(|name, _| nodes.contains_key(name));
         answers.traffic.retain(|name, _| nodes.contains_key(name));
         answers.observations.retain(|name, _| nodes.contains_key(name));
+
         let mut delay = Duration::ZERO;
         for name in nodes.keys() {
             self.by_node.entry(name.clone()).or_insert_with(|| {
@@ -103,7 +105,9 @@ impl Samples {
                 self.tasks.spawn(sampler.run(delay))
             });
         }
-        (answers.nodes, answers.has_routes) = (nodes, has_routes);
+
+        answers.nodes = nodes;
+        answers.has_routes = has_routes;
     }
 
     pub(crate) fn observe(&self, wanted: Wanted) {
@@ -113,11 +117,13 @@ impl Samples {
     /// Returns an entry for every node.
     pub(crate) fn observations(&self) -> BTreeMap<String, NodeObservations> {
         let answers = self.shared.lock();
-        let of_node = |node: &String| answers.observations.get(node).cloned().unwrap_or_default();
         answers
             .nodes
             .keys()
-            .map(|node| (node.clone(), of_node(node)))
+            .map(|node| {
+                let known = answers.observations.get(node).cloned();
+                (node.clone(), known.unwrap_or_default())
+            })
             .collect()
     }
 
@@ -133,12 +139,11 @@ impl Samples {
 
     pub(crate) fn traffic(&self) -> BTreeMap<String, ServiceTraffic> {
         let answers = self.shared.lock();
-        traffic(
-            answers
-                .traffic
-                .values()
-                .map(|(connections, requests)| (&connections[..], requests)),
-        )
+        let nodes = answers
+            .traffic
+            .values()
+            .map(|(connections, requests)| (&connections[..], requests));
+        traffic(nodes)
     }
 }
 
@@ -158,6 +163,7 @@ impl Sampler {
             if sample == 0 {
                 self.report().await;
             }
+
             let error = self
                 .shared
                 .lock()
@@ -168,6 +174,7 @@ impl Sampler {
                 self.sample_traffic().await;
             }
             self.observe(sample == 0, error.as_ref()).await;
+
             let nodes = u32::try_from(self.shared.lock().nodes.len()).unwrap_or(u32::MAX);
             let rest = (begun.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX);
             pause = match error {
@@ -181,6 +188,7 @@ impl Sampler {
     async fn report(&self) {
         let inquiry = self.shared.lock().nodes.get(&self.node).cloned();
         let (report, evidence) = inquiry.unwrap_or_default().ask(&self.agents, &self.node).await;
+
         let mut answers = self.shared.lock();
         answers.evidence.insert(self.node.clone(), evidence);
         if report.is_err() {
@@ -208,7 +216,7 @@ impl Sampler {
             known = NodeObservations::failed(error);
         } else {
             known.responses = Some(self.query_role("ingress", RESPONSES, has_routes).await);
-            if let Some(query) = wanted.flows.filter(|_| with_flows) {
+            if with_flows && let Some(query) = wanted.flows {
                 known.flows = Some(self.agents.post(&self.node, FLOWS, &*query).await.map(Arc::new));
                 known.drops = Some(self.query_role("policy", DROPS, wanted.has_policies).await);
             }
@@ -228,6 +236,7 @@ impl Sampler {
             Some(Ok(report)) => report.roles.contains_key(role),
             _ => true,
         };
+
         if !is_needed || !has_role {
             return Ok(Arc::default());
         }
@@ -239,15 +248,23 @@ impl Sampler {
     async fn sample_traffic(&mut self) {
         let connections = self.agents.get(&self.node, answers::CONNECTIONS).await;
         let has_routes = self.shared.lock().has_routes;
-        let counts: Option<RequestCounts> = match has_routes {
-            true => self.agents.get(&self.node, REQUESTS).await.ok(),
-            false => None,
+        let counts: Option<RequestCounts> = if has_routes {
+            self.agents.get(&self.node, REQUESTS).await.ok()
+        } else {
+            None
         };
+
         let requests = counts.map(|counts| (Instant::now(), counts));
-        let both = requests.as_ref().zip(self.requests.as_ref());
-        let rates = both.map(|((now, counts), (then, earlier))| counts.rates_since(earlier, *now - *then));
+        let rates = if let Some((now, counts)) = &requests
+            && let Some((then, earlier)) = &self.requests
+        {
+            counts.rates_since(earlier, *now - *then)
+        } else {
+            RequestRates::default()
+        };
         self.requests = requests;
-        let sample = (connections.unwrap_or_default(), rates.unwrap_or_default());
+
+        let sample = (connections.unwrap_or_default(), rates);
         self.shared.lock().traffic.insert(self.node.clone(), sample);
     }
 }

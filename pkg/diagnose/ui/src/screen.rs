@@ -42,7 +42,7 @@ fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-fn few<T: AsRef<str>>(names: impl IntoIterator<Item = T>, limit: usize) -> String {
+fn abbreviated_list<T: AsRef<str>>(names: impl IntoIterator<Item = T>, limit: usize) -> String {
     let mut names = names.into_iter();
     let named: Vec<String> = names
         .by_ref()
@@ -56,7 +56,8 @@ fn few<T: AsRef<str>>(names: impl IntoIterator<Item = T>, limit: usize) -> Strin
 }
 
 fn rate_text(rate: f64) -> String {
-    format!("{rate:.*}", usize::from(rate > 0.0 && rate < 10.0))
+    let decimals = if rate > 0.0 && rate < 10.0 { 1 } else { 0 };
+    format!("{rate:.decimals$}")
 }
 
 pub(crate) fn summary(picture: &Picture) -> String {
@@ -64,51 +65,20 @@ pub(crate) fn summary(picture: &Picture) -> String {
         0 => "No problems".to_string(),
         faults => count(faults, "problem"),
     };
-    let (services, nodes) = (picture.services.len(), picture.nodes.len());
-    format!(
-        "{problems} among {} on {}",
-        count(services, "Service"),
-        count(nodes, "node")
-    )
+    let services = count(picture.services.len(), "Service");
+    let nodes = count(picture.nodes.len(), "node");
+    format!("{problems} among {services} on {nodes}")
 }
 
 /// Renders the picture. Sentences are wrapped at `width`; table rows may be longer.
 pub(crate) fn lines(picture: &Picture, width: usize) -> Vec<Line> {
     let mut lines = vec![Line::new(Style::Bold, &summary(picture))];
     if picture.agents.values().any(|agent| agent.error.is_none()) {
-        let all = picture.traffic.values();
-        let open: usize = all.clone().map(|traffic| traffic.connections.open).sum();
-        let rate = all
-            .clone()
-            .fold(0.0, |sum, traffic| sum + traffic.connections.rate);
-        let requests = all.fold(0.0, |sum, traffic| sum + traffic.requests);
-        let (open, rate, requests) = (
-            count(open, "open connection"),
-            rate_text(rate),
-            rate_text(requests),
-        );
-        lines.push(Line::new(
-            Style::Dim,
-            &format!("{open}, {rate} connections/s, {requests} requests/s"),
-        ));
+        lines.push(Line::new(Style::Dim, &traffic_summary(picture)));
     }
-    let problems = picture.problems.values().map(|ProblemRow { finding, .. }| {
-        let (style, mark) = match finding.severity {
-            Severity::Error => (Style::Fault, "✕ "),
-            Severity::Warning => (Style::Warning, "! "),
-            Severity::Note => (Style::Dim, "· "),
-        };
-        (style, mark, format!("{} [{}]", finding.text, finding.id))
-    });
-    let notices = picture
-        .notices
-        .values()
-        .map(|text| (Style::Warning, "! ", text.clone()));
-    let sentences = notices
-        .chain(problems)
-        .flat_map(|(style, mark, text)| wrapped(style, mark, &text, width));
+
     for part in [
-        sentences.collect(),
+        problems(picture, width),
         nodes(picture),
         features(picture),
         services(picture),
@@ -121,8 +91,46 @@ pub(crate) fn lines(picture: &Picture, width: usize) -> Vec<Line> {
     lines
 }
 
+fn traffic_summary(picture: &Picture) -> String {
+    let mut open = 0;
+    let mut connections = 0.0;
+    let mut requests = 0.0;
+    for traffic in picture.traffic.values() {
+        open += traffic.connections.open;
+        connections += traffic.connections.rate;
+        requests += traffic.requests;
+    }
+
+    format!(
+        "{}, {} connections/s, {} requests/s",
+        count(open, "open connection"),
+        rate_text(connections),
+        rate_text(requests)
+    )
+}
+
+/// The notices, followed by the findings.
+fn problems(picture: &Picture, width: usize) -> Vec<Line> {
+    let mut lines = Vec::new();
+    for notice in picture.notices.values() {
+        lines.extend(wrapped(Style::Warning, "! ", notice, width));
+    }
+
+    for ProblemRow { finding, .. } in picture.problems.values() {
+        let (style, mark) = match finding.severity {
+            Severity::Error => (Style::Fault, "✕ "),
+            Severity::Warning => (Style::Warning, "! "),
+            Severity::Note => (Style::Dim, "· "),
+        };
+        let text = format!("{} [{}]", finding.text, finding.id);
+        lines.extend(wrapped(style, mark, &text, width));
+    }
+    lines
+}
+
 fn wrapped(style: Style, mark: &str, text: &str, width: usize) -> Vec<Line> {
-    let (mut lines, mut line) = (Vec::new(), mark.to_string());
+    let mut lines = Vec::new();
+    let mut line = mark.to_string();
     for word in text.split_whitespace() {
         if line.chars().count() + word.chars().count() > width && line.chars().count() > 2 {
             lines.push(Line::new(style, line.trim_end()));
@@ -130,15 +138,18 @@ fn wrapped(style: Style, mark: &str, text: &str, width: usize) -> Vec<Line> {
         }
         line.extend([word, " "]);
     }
+
     lines.push(Line::new(style, line.trim_end()));
     lines
 }
 
 fn table<const N: usize>(head: [&str; N], rows: Vec<(Style, [String; N])>) -> Vec<Line> {
-    let all = [(Style::Dim, head.map(str::to_string))].into_iter().chain(rows);
-    let (styles, rows): (Vec<Style>, Vec<[String; N]>) = all
-        .map(|(style, cells)| (style, cells.map(|cell| Line::new(style, &cell).text)))
-        .unzip();
+    let (styles, rows): (Vec<Style>, Vec<[String; N]>) =
+        std::iter::once((Style::Dim, head.map(str::to_string)))
+            .chain(rows)
+            .map(|(style, cells)| (style, cells.map(|cell| Line::new(style, &cell).text)))
+            .unzip();
+
     let text = svcnet_text::table(&rows);
     styles
         .into_iter()
@@ -152,11 +163,15 @@ fn style(is_broken: bool) -> Style {
 }
 
 fn nodes(picture: &Picture) -> Vec<Line> {
-    let faults = picture.problems.values().filter(|problem| problem.fault);
-    let faulty: BTreeSet<&String> = faults
+    let faulty: BTreeSet<&String> = picture
+        .problems
+        .values()
+        .filter(|problem| problem.fault)
         .filter_map(|problem| problem.finding.node.as_ref())
         .collect();
-    let rows = picture.nodes.iter().map(|(name, node)| {
+
+    let mut rows = Vec::new();
+    for (name, node) in picture.nodes.iter() {
         let paths = picture.agents.get(name).map(AgentRow::paths_text);
         let state = if node.ready { "Ready" } else { "NotReady" };
         let cells = [
@@ -166,12 +181,10 @@ fn nodes(picture: &Picture) -> Vec<Line> {
             &node.pods.to_string(),
             paths.as_deref().unwrap_or("-"),
         ];
-        (
-            style(!node.ready || faulty.contains(name)),
-            cells.map(str::to_string),
-        )
-    });
-    let mut rows: Vec<_> = rows.collect();
+        let is_broken = !node.ready || faulty.contains(name);
+        rows.push((style(is_broken), cells.map(str::to_string)));
+    }
+
     rows.compact_sort_by_key(|(style, _)| *style != Style::Fault);
     table(["NODE", "STATE", "ADDRESS", "PODS", "PATHS TO OTHER NODES"], rows)
 }
@@ -180,6 +193,7 @@ fn features(picture: &Picture) -> Vec<Line> {
     if picture.features.is_empty() {
         return Vec::new();
     }
+
     let rows = picture
         .features
         .values()
@@ -188,12 +202,16 @@ fn features(picture: &Picture) -> Vec<Line> {
 }
 
 fn services(picture: &Picture) -> Vec<Line> {
-    let faults = picture.problems.values().filter(|problem| problem.fault);
-    let faulty: BTreeSet<&String> = faults
+    let faulty: BTreeSet<&String> = picture
+        .problems
+        .values()
+        .filter(|problem| problem.fault)
         .filter_map(|problem| problem.finding.service.as_ref())
         .collect();
+
     let mut services: Vec<(&String, &ServiceRow)> = picture.services.iter().collect();
     services.compact_sort_by_key(|(key, _)| (!faulty.contains(key), !picture.entrances.contains_key(*key)));
+
     let rows = services.into_iter().map(|(key, service)| {
         let entrances = picture.entrances.get(key).into_iter().flatten();
         let traffic = picture.traffic.get(key);
@@ -202,10 +220,11 @@ fn services(picture: &Picture) -> Vec<Line> {
             traffic.map_or(0, |traffic| traffic.connections.open).to_string(),
             rate_text(traffic.map_or(0.0, |traffic| traffic.connections.rate + traffic.requests)),
             endpoints_text(service),
-            few(entrances.map(|entrance| &entrance.label), NAMED_MAX),
+            abbreviated_list(entrances.map(|entrance| &entrance.label), NAMED_MAX),
         ];
         (style(faulty.contains(key)), cells)
     });
+
     table(
         ["SERVICE", "OPEN", "RATE", "ENDPOINTS", "FROM OUTSIDE"],
         rows.collect(),
@@ -214,16 +233,21 @@ fn services(picture: &Picture) -> Vec<Line> {
 
 /// `2/3 on n1, n2`
 fn endpoints_text(service: &ServiceRow) -> String {
-    let all = service.endpoints.iter();
-    let ready = all
-        .clone()
+    let ready = service
+        .endpoints
+        .iter()
         .filter(|endpoint| endpoint.state == EndpointState::Ready)
         .count();
-    let nodes: BTreeSet<&String> = all.filter_map(|endpoint| endpoint.node.as_ref()).collect();
+    let nodes: BTreeSet<&String> = service
+        .endpoints
+        .iter()
+        .filter_map(|endpoint| endpoint.node.as_ref())
+        .collect();
+
     match service.endpoints.len() {
         0 => service.served_by.clone().unwrap_or_else(|| "none".to_string()),
         total if nodes.is_empty() => format!("{ready}/{total}"),
-        total => format!("{ready}/{total} on {}", few(nodes, NAMED_MAX)),
+        total => format!("{ready}/{total} on {}", abbreviated_list(nodes, NAMED_MAX)),
     }
 }
 

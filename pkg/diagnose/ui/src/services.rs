@@ -92,21 +92,32 @@ pub(crate) fn services(cluster: &Cluster) -> BTreeMap<String, ServiceRow> {
         let owner = ObjectKey::new(namespace, endpoint_slice::service(slice).unwrap_or_default());
         slices.entry(owner).or_default().push(slice);
     }
-    let nodes = cluster.nodes.iter();
-    let node_at: HashMap<IpAddr, &str> = nodes
-        .flat_map(|node| node::addresses(node).zip(node.metadata.name.as_deref().into_iter().cycle()))
-        .collect();
-    let row = |service: &Service| {
+
+    let mut node_at: HashMap<IpAddr, &str> = HashMap::new();
+    for node in &cluster.nodes {
+        if let Some(name) = node.metadata.name.as_deref() {
+            node_at.extend(node::addresses(node).map(|address| (address, name)));
+        }
+    }
+
+    let mut rows = BTreeMap::new();
+    for service in &cluster.services {
         let key = ObjectKey::of(&service.metadata);
         let endpoints = endpoints(slices.get(&key).map_or(&[], Vec::as_slice), &node_at);
-        (key.to_string(), service_row(service, &key, endpoints))
-    };
-    cluster.services.iter().map(|service| row(service)).collect()
+        rows.insert(key.to_string(), service_row(service, &key, endpoints));
+    }
+    rows
 }
 
 fn service_row(service: &Service, key: &ObjectKey, endpoints: Vec<Endpoint>) -> ServiceRow {
     let external_name = service::external_name(service).map(str::to_string);
     let is_dns = *key == ObjectKey::new(NAMESPACE_SYSTEM, "kube-dns") && endpoints.is_empty();
+    let served_by = match &external_name {
+        Some(name) => Some(name.clone()),
+        None if is_dns => Some("each node itself".to_string()),
+        None => None,
+    };
+
     let ports = service::ports(service).map(|port| Port {
         name: port.name.to_string(),
         port: port.number,
@@ -117,28 +128,40 @@ fn service_row(service: &Service, key: &ObjectKey, endpoints: Vec<Endpoint>) -> 
         },
     });
     let selector = service::selector(service).map(|labels| {
-        let pairs = labels.iter().map(|(key, value)| format!("{key}={value}"));
-        pairs.collect::<Vec<_>>().join(", ")
+        let pairs: Vec<String> = labels
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"))
+            .collect();
+        pairs.join(", ")
     });
-    let settings = [
-        service::affinity_seconds(service)
-            .map(|seconds| format!("sessionAffinity: ClientIP for {seconds} s")),
-        service::is_internal_local(service).then(|| "internalTrafficPolicy: Local".to_string()),
-        service::is_external_local(service).then(|| "externalTrafficPolicy: Local".to_string()),
-        service::traffic_distribution(service).map(|how| format!("trafficDistribution: {how}")),
-    ];
+
     ServiceRow {
         type_: type_of(service),
         addresses: service::cluster_ips(service).collect(),
         ports: ports.collect(),
         endpoints,
         selector,
-        served_by: external_name
-            .clone()
-            .or_else(|| is_dns.then(|| "each node itself".to_string())),
+        served_by,
         external_name,
-        settings: settings.into_iter().flatten().collect(),
+        settings: settings(service),
     }
+}
+
+fn settings(service: &Service) -> Vec<String> {
+    let mut settings = Vec::new();
+    if let Some(seconds) = service::affinity_seconds(service) {
+        settings.push(format!("sessionAffinity: ClientIP for {seconds} s"));
+    }
+    if service::is_internal_local(service) {
+        settings.push("internalTrafficPolicy: Local".to_string());
+    }
+    if service::is_external_local(service) {
+        settings.push("externalTrafficPolicy: Local".to_string());
+    }
+    if let Some(how) = service::traffic_distribution(service) {
+        settings.push(format!("trafficDistribution: {how}"));
+    }
+    settings
 }
 
 fn type_of(service: &Service) -> &'static str {
@@ -164,6 +187,7 @@ fn endpoints(slices: &[&EndpointSlice], node_at: &HashMap<IpAddr, &str>) -> Vec<
             let Some(address) = endpoint.address() else {
                 continue;
             };
+
             let name = endpoint.pod.map_or_else(|| address.to_string(), str::to_string);
             let known = all.entry(name).or_insert_with(|| Endpoint {
                 pod: endpoint.pod.map(str::to_string),
@@ -179,6 +203,7 @@ fn endpoints(slices: &[&EndpointSlice], node_at: &HashMap<IpAddr, &str>) -> Vec<
                     (false, false) => EndpointState::NotReady,
                 },
             });
+
             if let Err(place) = known.addresses.binary_search(&address) {
                 known.addresses.insert(place, address);
             }
@@ -188,25 +213,29 @@ fn endpoints(slices: &[&EndpointSlice], node_at: &HashMap<IpAddr, &str>) -> Vec<
 }
 
 pub(crate) fn nodes(cluster: &Cluster) -> BTreeMap<String, NodeRow> {
-    let rows = cluster.nodes.iter().map(|node| {
+    let mut rows = BTreeMap::new();
+    for node in &cluster.nodes {
         let row = NodeRow {
             ready: node::is_ready(node),
             address: node::internal_ips(node)
-                .take(1)
+                .next()
                 .map(|ip| ip.to_string())
-                .collect(),
+                .unwrap_or_default(),
             pod_cidrs: node::pod_cidrs(node).iter().map(ToString::to_string).collect(),
             pods: 0,
             pod: None,
         };
-        (node.metadata.name.clone().unwrap_or_default(), row)
-    });
-    let mut rows: BTreeMap<String, NodeRow> = rows.collect();
+        rows.insert(node.metadata.name.clone().unwrap_or_default(), row);
+    }
+
     for pod in cluster.pods.iter().filter(|pod| !pod::is_on_host_network(pod)) {
-        let row = pod::node_name(pod).and_then(|name| rows.get_mut(name));
-        let Some((row, address)) = row.zip(pod::addresses(pod).first().copied()) else {
+        let Some(row) = pod::node_name(pod).and_then(|name| rows.get_mut(name)) else {
             continue;
         };
+        let Some(&address) = pod::addresses(pod).first() else {
+            continue;
+        };
+
         row.pods += 1;
         let port = pod::ports(pod).find(|port| port.protocol == Protocol::Tcp);
         let target = std::net::SocketAddr::new(address, port.map_or(80, |port| port.number));

@@ -34,25 +34,28 @@ pub async fn watch(client: kube::Client, format: WatchFormat) -> anyhow::Result<
     let live = Live::start(client);
     let has_screen =
         io::stdout().is_terminal() && std::env::var_os("TERM").is_some_and(|name| name != "dumb");
-    let ended = match format {
+    let result = match format {
         WatchFormat::Text if has_screen => fill_screen(live).await,
         _ => print_changes(live, format).await,
     };
-    match ended {
-        Err(error)
-            if error
-                .downcast_ref::<io::Error>()
-                .is_some_and(|e| e.kind() == io::ErrorKind::BrokenPipe) =>
-        {
-            Ok(())
-        }
-        ended => ended,
+
+    match result {
+        Err(error) if is_broken_pipe(&error) => Ok(()),
+        result => result,
     }
 }
 
+fn is_broken_pipe(error: &anyhow::Error) -> bool {
+    error
+        .downcast_ref::<io::Error>()
+        .is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
+}
+
 async fn print_changes(mut live: Live, format: WatchFormat) -> anyhow::Result<()> {
-    let (mut known, mut known_summary) = (BTreeMap::<String, Option<Finding>>::new(), String::new());
+    let mut known: BTreeMap<String, Option<Finding>> = BTreeMap::new();
+    let mut known_summary = String::new();
     let mut known_features = Table::<String>::default();
+
     loop {
         let picture = live.next().await?;
         let findings = picture
@@ -74,18 +77,19 @@ async fn print_changes(mut live: Live, format: WatchFormat) -> anyhow::Result<()
             };
             print_event(format, event, text, finding.as_ref())?;
         }
-        for state in picture
-            .features
-            .keys()
-            .filter(|state| !known_features.contains_key(*state))
-        {
-            print_event(format, "feature", state, None)?;
+
+        for state in picture.features.keys() {
+            if !known_features.contains_key(state) {
+                print_event(format, "feature", state, None)?;
+            }
         }
-        known_features = picture.features.clone();
         if summary != known_summary {
             print_event(format, "summary", &summary, None)?;
         }
-        (known, known_summary) = (now, summary);
+
+        known = now;
+        known_summary = summary;
+        known_features = picture.features.clone();
     }
 }
 
@@ -99,10 +103,10 @@ fn print_event(format: WatchFormat, event: &str, text: &str, finding: Option<&Fi
             format!("{time}  {event:7}  {}{id}", Line::new(Style::Plain, text).text)
         }
         WatchFormat::Json => {
-            let mut object = json!({"time": time, "event": event, "text": text});
-            if let Some(finding) = finding {
-                object["finding"] = json!(finding);
-            }
+            let object = match finding {
+                Some(finding) => json!({"time": time, "event": event, "text": text, "finding": finding}),
+                None => json!({"time": time, "event": event, "text": text}),
+            };
             object.to_string()
         }
     };
@@ -113,20 +117,25 @@ async fn fill_screen(mut live: Live) -> anyhow::Result<()> {
     let mut resized = signal(SignalKind::window_change())?;
     let mut terminated = signal(SignalKind::terminate())?;
     let mut interrupted = signal(SignalKind::interrupt())?;
+
     let screen = Screen::enter()?;
     let mut keys = screen.keys();
-    let (mut picture, mut top) = (None::<Arc<Picture>>, 0_usize);
+
+    let mut picture: Option<Arc<Picture>> = None;
+    let mut top = 0_usize;
     loop {
-        let size = terminal_size::terminal_size().map(|(width, height)| (width.0.into(), height.0.into()));
-        let (width, height) = size.unwrap_or(DEFAULT_SIZE);
+        let (width, height) = terminal_size::terminal_size()
+            .map_or(DEFAULT_SIZE, |(width, height)| (width.0.into(), height.0.into()));
         let lines = match &picture {
             Some(picture) => screen::lines(picture, width),
             None => vec![Line::new(Style::Dim, "Reading the cluster…")],
         };
+
         // The last row lists the key bindings.
         let rows = height.saturating_sub(1);
         top = top.min(lines.len().saturating_sub(rows));
         draw(&lines, top, rows, width)?;
+
         tokio::select! {
             next = live.next() => picture = Some(next?),
             Some(key) = keys.recv() => match &key[..] {
@@ -148,17 +157,20 @@ async fn fill_screen(mut live: Live) -> anyhow::Result<()> {
 
 fn draw(lines: &[Line], top: usize, rows: usize, width: usize) -> io::Result<()> {
     let has_colours = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    let keys = match lines.len() > rows {
-        true => format!(
+    let help = if lines.len() > rows {
+        format!(
             "lines {}-{} of {}   ↑ ↓ space: scroll   q: quit",
             top + 1,
             top + rows,
             lines.len()
-        ),
-        false => "q: quit".to_string(),
+        )
+    } else {
+        "q: quit".to_string()
     };
-    let (blank, keys) = (Line::new(Style::Plain, ""), Line::new(Style::Dim, &keys));
+    let keys = Line::new(Style::Dim, &help);
+    let blank = Line::new(Style::Plain, "");
     let shown = lines.iter().skip(top).chain(std::iter::repeat(&blank)).take(rows);
+
     let mut frame = String::new();
     for (row, line) in shown.chain([&keys]).enumerate() {
         let code = match line.style {
@@ -171,6 +183,7 @@ fn draw(lines: &[Line], top: usize, rows: usize, width: usize) -> io::Result<()>
         let text: String = line.text.chars().take(width).collect();
         frame += &format!("\x1b[{};1H\x1b[K\x1b[{code}m{text}\x1b[0m", row + 1);
     }
+
     let mut out = io::stdout().lock();
     out.write_all(frame.as_bytes())?;
     out.flush()
@@ -190,6 +203,7 @@ impl Screen {
             raw.local_flags -= LocalFlags::ICANON | LocalFlags::ECHO | LocalFlags::ISIG;
             tcsetattr(io::stdin(), SetArg::TCSANOW, &raw)?;
         }
+
         let screen = Self { settings };
         io::stdout().write_all(ENTER.as_bytes())?;
         Ok(screen)
@@ -198,24 +212,34 @@ impl Screen {
     /// A byte, or an escape sequence, for each key.
     fn keys(&self) -> mpsc::Receiver<Vec<u8>> {
         let (sender, receiver) = mpsc::channel(16);
-        // Use a thread, not a task: the runtime would wait for the blocking read at exit.
-        let read = move || {
-            let mut buffer = [0; 64];
-            while let Ok(length @ 1..) = io::stdin().read(&mut buffer) {
-                let mut rest = &buffer[..length];
-                while let Some((first, after)) = rest.split_first() {
-                    let last = after.iter().skip(1).position(|byte| *byte >= b'@');
-                    let length = last.filter(|_| *first == 0x1b).map_or(1, |last| last + 3);
-                    _ = sender.blocking_send(rest[..length].to_vec());
-                    rest = &rest[length..];
-                }
-            }
-        };
         if self.settings.is_some() {
-            std::thread::spawn(read);
+            // Use a thread, not a task: the runtime would wait for the blocking read at exit.
+            std::thread::spawn(move || read_keys(&sender));
         }
         receiver
     }
+}
+
+fn read_keys(keys: &mpsc::Sender<Vec<u8>>) {
+    let mut buffer = [0; 64];
+    while let Ok(length @ 1..) = io::stdin().read(&mut buffer) {
+        let mut rest = &buffer[..length];
+        while !rest.is_empty() {
+            let (key, after) = rest.split_at(key_length(rest));
+            _ = keys.blocking_send(key.to_vec());
+            rest = after;
+        }
+    }
+}
+
+/// The length of the first key in `input`: a complete escape sequence, or else one byte.
+fn key_length(input: &[u8]) -> usize {
+    if let [0x1b, _, parameters @ ..] = input
+        && let Some(last) = parameters.iter().position(|byte| *byte >= b'@')
+    {
+        return last + 3;
+    }
+    1
 }
 
 impl Drop for Screen {

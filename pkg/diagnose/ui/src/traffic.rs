@@ -47,44 +47,61 @@ impl RequestCounts {
         let series = metrics
             .lines()
             .filter_map(|line| line.strip_prefix(REQUESTS_METRIC)?.rsplit_once("} "));
+
         for (labels, count) in series {
             let labels = parse_labels(labels);
-            let label = |name| labels.get(name).map_or("", String::as_str);
-            if !label("service").is_empty() {
-                let service = format!("{}/{}", label("exported_namespace"), label("service"));
-                let known = counts
-                    .entry(service)
-                    .or_default()
-                    .entry(counter(label("host"), label("path")));
-                *known.or_default() += count.parse().unwrap_or(0.0);
+            let service = label(&labels, "service");
+            if service.is_empty() {
+                continue;
             }
+
+            let service = format!("{}/{service}", label(&labels, "exported_namespace"));
+            let entrance = counter(label(&labels, "host"), label(&labels, "path"));
+            let total = counts.entry(service).or_default().entry(entrance).or_default();
+            *total += count.parse().unwrap_or(0.0);
         }
         Self(counts)
     }
 
     /// Computes the rates. A counter that has decreased was reset by a restart, and gives no rate.
     pub(crate) fn rates_since(&self, earlier: &Self, elapsed: Duration) -> RequestRates {
-        let all = self
-            .0
-            .iter()
-            .flat_map(|(service, counts)| counts.iter().map(move |count| (service, count)));
-        let rates = all.filter_map(|(service, (entrance, count))| {
-            let before = earlier.0.get(service).and_then(|counts| counts.get(entrance));
-            let added = count - before.unwrap_or(&0.0);
-            (added > 0.0).then(|| ((service.clone(), entrance.clone()), added / elapsed.as_secs_f64()))
-        });
-        RequestRates(rates.collect())
+        let mut rates = Vec::new();
+        for (service, counts) in &self.0 {
+            for (entrance, count) in counts {
+                let before = earlier.0.get(service).and_then(|counts| counts.get(entrance));
+                let added = count - before.unwrap_or(&0.0);
+                if added > 0.0 {
+                    rates.push(((service.clone(), entrance.clone()), added / elapsed.as_secs_f64()));
+                }
+            }
+        }
+        RequestRates(rates)
     }
+}
+
+/// The value of a label; empty if it is missing.
+fn label<'a>(labels: &'a HashMap<&str, String>, name: &str) -> &'a str {
+    labels.get(name).map_or("", String::as_str)
 }
 
 /// `a="1",b="with \" and \\"`
 fn parse_labels(mut text: &str) -> HashMap<&str, String> {
     let mut labels = HashMap::new();
     while let Some((name, rest)) = text.split_once("=\"") {
-        let (mut value, mut chars) = (String::new(), rest.chars());
-        while let Some(next) = chars.next().filter(|next| *next != '"') {
-            value.extend(if next == '\\' { chars.next() } else { Some(next) });
+        let mut value = String::new();
+        let mut chars = rest.chars();
+        while let Some(next) = chars.next() {
+            match next {
+                '"' => break,
+                '\\' => {
+                    if let Some(escaped) = chars.next() {
+                        value.push(escaped);
+                    }
+                }
+                other => value.push(other),
+            }
         }
+
         labels.insert(name.trim_start_matches(','), value);
         text = chars.as_str();
     }
@@ -107,6 +124,7 @@ pub(crate) fn traffic<'a>(
                 load.rate += row.recent as f64 / RECENT.as_secs_f64();
             }
         }
+
         for ((service, entrance), rate) in &requests.0 {
             let service = all.entry(service.clone()).or_default();
             service.requests += rate;

@@ -43,6 +43,7 @@ impl Failure {
             watcher::Error::WatchError(status) => return Some(Self::Unreachable(status.message)),
             watcher::Error::NoResourceVersion => return Some(Self::Unreachable(error.to_string())),
         };
+
         Some(match error {
             kube::Error::Api(status) if status.code == 404 => Self::NotServed,
             kube::Error::Api(status) if matches!(status.code, 401 | 403) => Self::Refused(status.message),
@@ -69,8 +70,7 @@ pub(crate) struct Snapshot {
 impl Snapshot {
     /// Returns the objects of type `T`, ordered by key.
     pub(crate) fn all<T: Any + Send + Sync>(&self) -> impl Iterator<Item = Arc<T>> {
-        let listings = self.listings.iter();
-        listings.flat_map(|listing| {
+        self.listings.iter().flat_map(|listing| {
             listing
                 .objects
                 .values()
@@ -79,11 +79,15 @@ impl Snapshot {
     }
 
     pub(crate) fn failure(&self, plural: &str) -> Option<&Failure> {
-        let mut listings = self.listings.iter();
-        listings
-            .find(|listing| listing.kind.plural == plural)?
-            .failure
-            .as_ref()
+        let listing = self
+            .listings
+            .iter()
+            .find(|listing| listing.kind.plural == plural)?;
+        listing.failure.as_ref()
+    }
+
+    pub(crate) fn is_refused(&self, plural: &str) -> bool {
+        matches!(self.failure(plural), Some(Failure::Refused(_)))
     }
 }
 
@@ -120,6 +124,7 @@ impl Watches {
             }),
             changed: Notify::new(),
         });
+
         let watches = kinds.into_iter().enumerate().map(|(index, kind)| Watch {
             client: client.clone(),
             shared: shared.clone(),
@@ -140,9 +145,11 @@ impl Watches {
     /// `None` until each kind is listed, or has failed.
     pub(crate) fn snapshot(&self) -> Option<Snapshot> {
         let snapshot = self.shared.lock();
-        let mut listings = snapshot.listings.iter();
-        let is_complete = listings.all(|listing| listing.is_listed || listing.failure.is_some());
-        is_complete.then(|| snapshot.clone())
+        let is_complete = snapshot
+            .listings
+            .iter()
+            .all(|listing| listing.is_listed || listing.failure.is_some());
+        if is_complete { Some(snapshot.clone()) } else { None }
     }
 }
 
@@ -170,12 +177,13 @@ impl Watch {
                 }
                 listing.failure = Some(failure);
             });
-            tokio::time::sleep(if is_transient {
+
+            let pause = if is_transient {
                 RETRY_UNREACHABLE
             } else {
                 RETRY_REFUSED
-            })
-            .await;
+            };
+            tokio::time::sleep(pause).await;
         }
     }
 
@@ -184,13 +192,13 @@ impl Watch {
     async fn follow(&self) -> watcher::Result<()> {
         let mut events = watch_text(self.client.clone(), &self.kind.resource, self.kind.namespace);
         let mut listed = BTreeMap::new();
+
         while let Some(event) = events.try_next().await? {
             match event {
                 Event::Init => listed.clear(),
                 Event::InitApply(json) => {
                     let (key, object) = self.decode(&json);
-                    let last_good = || self.shared.lock().listings[self.index].objects.get(&key).cloned();
-                    if let Some(object) = object.or_else(last_good) {
+                    if let Some(object) = object.or_else(|| self.last_good(&key)) {
                         listed.insert(key, object);
                     }
                 }
@@ -213,6 +221,10 @@ impl Watch {
         Ok(())
     }
 
+    fn last_good(&self, key: &ObjectKey) -> Option<Object> {
+        self.shared.lock().listings[self.index].objects.get(key).cloned()
+    }
+
     /// Returns no object if it is undecodable. It then keeps its last good state, and the agents report it.
     fn decode(&self, json: &str) -> (ObjectKey, Option<Object>) {
         let mut object: Value = serde_json::from_str(json).unwrap_or_default();
@@ -222,10 +234,9 @@ impl Watch {
             object["apiVersion"] = resource.api_version.as_str().into();
             object["kind"] = resource.kind.as_str().into();
         }
-        (
-            key(&object),
-            lenient::decode(&object.to_string(), self.kind.decode).ok(),
-        )
+
+        let decoded = lenient::decode(&object.to_string(), self.kind.decode).ok();
+        (key(&object), decoded)
     }
 
     fn update(&self, change: impl FnOnce(&mut Listing)) {
@@ -233,7 +244,10 @@ impl Watch {
         let listing = &mut snapshot.listings[self.index];
         let was_listed = listing.is_listed;
         change(listing);
-        snapshot.balancing_version += u64::from(self.kind.purpose == WatchPriority::Balancing);
+
+        if self.kind.purpose == WatchPriority::Balancing {
+            snapshot.balancing_version += 1;
+        }
         if self.kind.purpose != WatchPriority::Background || !was_listed {
             self.shared.changed.notify_one();
         }
