@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use futures::future::join_all;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -87,6 +87,9 @@ pub(crate) struct Attempts {
     pub(crate) attempts: Vec<Attempt>,
 }
 
+/// An agent's response to an attempt. The error is sent as its message.
+pub(crate) type AttemptResult = Result<Reply, String>;
+
 /// Adds the handlers.
 pub fn serve(routes: &Routes, config: Config) {
     let Config {
@@ -98,6 +101,7 @@ pub fn serve(routes: &Routes, config: Config) {
         Some(flags) => start(&pod, flags, &pods).map(|()| true),
         None => Ok(false),
     });
+
     let dir = data_dir.clone();
     routes.add_for_administrators(LISTEN, move |pod: TestPod| listen(&pod, &dir));
     routes.add_for_administrators(CONNECT, move |attempts: Attempts| connect(&attempts, &data_dir));
@@ -105,9 +109,10 @@ pub fn serve(routes: &Routes, config: Config) {
 
 impl TestPod {
     fn check(&self) -> anyhow::Result<()> {
-        let is_valid = [&self.namespace, &self.name].map(|name| names::dns_subdomain(name).is_empty());
+        let is_valid =
+            names::dns_subdomain(&self.namespace).is_empty() && names::dns_subdomain(&self.name).is_empty();
         ensure!(
-            self.namespace.starts_with(NAMESPACE_PREFIX) && is_valid == [true; 2],
+            self.namespace.starts_with(NAMESPACE_PREFIX) && is_valid,
             "{}/{} is not a test pod",
             self.namespace,
             self.name
@@ -124,18 +129,26 @@ impl TestPod {
 /// Runs `svcnet pod run`, which exits when its Pod is deleted.
 fn start(pod: &TestPod, flags: &[OsString], pods: &Arc<Semaphore>) -> anyhow::Result<()> {
     pod.check()?;
-    let permit = pods.clone().try_acquire_owned().ok();
-    let permit = permit.context("too many tests are running on this node")?;
-    let program = std::env::current_exe().ok().filter(|path| path.exists());
-    let mut command = std::process::Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
+    let Ok(permit) = pods.clone().try_acquire_owned() else {
+        bail!("too many tests are running on this node");
+    };
+
+    let program = std::env::current_exe()
+        .ok()
+        .filter(|path| path.exists())
+        .unwrap_or_else(|| "/proc/self/exe".into());
+    let mut command = std::process::Command::new(program);
     command
         .arg0("svcnet")
-        .args(["pod", "run", &pod.name, "--namespace", &pod.namespace]);
-    command.arg(format!("--label={LABEL_ROLE}={}", pod.role.name()));
-    command.args(flags).stdin(Stdio::null());
+        .args(["pod", "run", &pod.name, "--namespace", &pod.namespace])
+        .arg(format!("--label={LABEL_ROLE}={}", pod.role.name()))
+        .args(flags)
+        .stdin(Stdio::null());
+
     let mut child = tokio::process::Command::from(command)
         .spawn()
         .context("start svcnet pod run")?;
+
     svcnet_runtime::task::spawn(async move {
         let _permit = permit;
         if timeout(LIFETIME, child.wait()).await.is_err() {
@@ -152,7 +165,9 @@ fn start(pod: &TestPod, flags: &[OsString], pods: &Arc<Semaphore>) -> anyhow::Re
 fn listen(pod: &TestPod, data_dir: &Path) -> anyhow::Result<()> {
     let netns = pod.netns(data_dir)?;
     let server = netns.run(Server::bind)?.context("listen in the pod")?;
-    let (pod, data_dir) = (pod.clone(), data_dir.to_path_buf());
+
+    let pod = pod.clone();
+    let data_dir = data_dir.to_path_buf();
     svcnet_runtime::task::spawn(timeout(LIFETIME, async move {
         let gone = async {
             while pod.netns(&data_dir).is_ok() {
@@ -167,21 +182,28 @@ fn listen(pod: &TestPod, data_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn connect(request: &Attempts, data_dir: &Path) -> anyhow::Result<Vec<Result<Reply, String>>> {
+fn connect(request: &Attempts, data_dir: &Path) -> anyhow::Result<Vec<AttemptResult>> {
     ensure!(
         request.attempts.len() <= ATTEMPTS_MAX,
         "more than {ATTEMPTS_MAX} attempts"
     );
+
     let netns = match &request.from {
         Some(pod) => pod.netns(data_dir)?,
         None => NetNs::current()?,
     };
+
     let prepared = netns.run(|| request.attempts.iter().map(prepare).collect::<Vec<_>>())?;
     let attempts = prepared.into_iter().map(async |prepared| match prepared? {
         PreparedRequest::Done => Ok(Reply::default()),
         PreparedRequest::Socket(client, to, duration) => client.exchange(to, duration).await,
     });
-    Ok(Handle::current().block_on(join_all(attempts)))
+    let results = Handle::current().block_on(join_all(attempts));
+
+    Ok(results
+        .into_iter()
+        .map(|result| result.map_err(|error| error.to_string()))
+        .collect())
 }
 
 enum PreparedRequest {
@@ -190,7 +212,7 @@ enum PreparedRequest {
 }
 
 /// The part of an attempt that needs a thread in the client's network namespace.
-fn prepare(attempt: &Attempt) -> Result<PreparedRequest, String> {
+fn prepare(attempt: &Attempt) -> anyhow::Result<PreparedRequest> {
     let (client, to, duration) = match *attempt {
         Attempt::Tcp(to) => (Client::tcp(to), to, None),
         Attempt::Udp(to) => (Client::udp(to), to, None),
@@ -198,27 +220,21 @@ fn prepare(attempt: &Attempt) -> Result<PreparedRequest, String> {
         Attempt::Dns { server, ref expected } => {
             return match query_dns(of_cluster(server)?, expected) {
                 DnsAnswer::Answered(found) if found == expected.addresses => Ok(PreparedRequest::Done),
-                DnsAnswer::Answered(found) => Err(format!(
-                    "the DNS answer is {found:?}, expected {:?}",
-                    expected.addresses
-                )),
-                DnsAnswer::Silent { why, .. } => Err(why),
+                DnsAnswer::Answered(found) => {
+                    bail!("the DNS answer is {found:?}, expected {:?}", expected.addresses)
+                }
+                DnsAnswer::Silent { why, .. } => bail!(why),
             };
         }
     };
+
     of_cluster(to.ip())?;
-    Ok(PreparedRequest::Socket(
-        client.map_err(|error| error.to_string())?,
-        to,
-        duration,
-    ))
+    Ok(PreparedRequest::Socket(client?, to, duration))
 }
 
-fn of_cluster(ip: IpAddr) -> Result<IpAddr, String> {
+fn of_cluster(ip: IpAddr) -> anyhow::Result<IpAddr> {
     let ip = ip.to_canonical();
-    if !is_remote_unicast(ip) {
-        return Err(format!("{ip} is not a cluster address"));
-    }
+    ensure!(is_remote_unicast(ip), "{ip} is not a cluster address");
     Ok(ip)
 }
 

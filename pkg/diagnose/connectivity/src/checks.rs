@@ -8,8 +8,8 @@ use serde::Serialize;
 use svcnet_overlay::wireguard::Path;
 use svcnet_why::trace::DnsExpected;
 
-use crate::agent::{Attempt, PodRole};
-use crate::sockets::{GUARDED_PORT, PORT, Reply};
+use crate::agent::{Attempt, AttemptResult, PodRole};
+use crate::sockets::{GUARDED_PORT, PORT};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -105,7 +105,7 @@ pub(crate) struct Check {
 
 impl Check {
     /// Why the result is unexpected, if it is.
-    pub(crate) fn failure(&self, result: &Result<Reply, String>) -> Option<String> {
+    pub(crate) fn failure(&self, result: &AttemptResult) -> Option<String> {
         match (self.expected, result) {
             (Expected::NoAnswer, Ok(_)) => {
                 Some("connected, although the NetworkPolicy denies it".to_string())
@@ -189,60 +189,76 @@ impl Targets {
     /// The checks of one kind. Only `PodToPod` covers every pair of nodes. The others connect each node to
     /// the next, so their number grows linearly.
     pub(crate) fn checks(&self, kind: CheckKind) -> Vec<Check> {
-        let next = self.sites.iter().cycle().skip(1);
-        let ring = self.sites.iter().zip(next);
-        ring.flat_map(|(site, next)| self.checks_from(kind, site, next))
+        let successors = self.sites.iter().cycle().skip(1);
+        self.sites
+            .iter()
+            .zip(successors)
+            .flat_map(|(site, next)| self.checks_from(kind, site, next))
             .collect()
     }
 
     /// Whether some nodes are not expected to reach each other's node ports.
     pub(crate) fn spans_networks(&self) -> bool {
-        let reaches_all = |site: &TestNode| self.sites.iter().all(|other| site.reaches(other));
-        !self.sites.iter().all(reaches_all)
+        self.sites
+            .iter()
+            .any(|site| self.sites.iter().any(|other| !site.reaches(other)))
     }
 
     fn checks_from(&self, kind: CheckKind, site: &TestNode, next: &TestNode) -> Vec<Check> {
-        let (pod, host) = (site.source(Some(PodRole::Client)), site.source(None));
-        let from_both = |to: &str, addresses| -> Vec<Check> {
-            let each = |at| [&pod, &host].map(|from| tcp_and_udp(from.clone(), to, at, Expected::Answer));
-            at(addresses, PORT).flat_map(each).flatten().collect()
-        };
+        let pod = site.source(Some(PodRole::Client));
+        let host = site.source(None);
+
+        let mut checks = Vec::new();
         match kind {
-            CheckKind::PodToPod => self
-                .sites
-                .iter()
-                .flat_map(|other| pod_to_pod(site, other))
-                .collect(),
-            CheckKind::NodeToPod => {
-                let check = |at| tcp(host.clone(), &next.server_name(), at, Expected::Answer);
-                at(&next.server, PORT).map(check).collect()
+            CheckKind::PodToPod => {
+                for other in &self.sites {
+                    checks.extend(pod_to_pod(site, other));
+                }
             }
-            CheckKind::Service => from_both("the Service", &self.cluster_ips),
-            CheckKind::Dns => self
-                .dns_servers
-                .iter()
-                .map(|server| self.dns(&pod, *server))
-                .collect(),
+            CheckKind::NodeToPod => {
+                for address in at(&next.server, PORT) {
+                    checks.push(tcp(host.clone(), &next.server_name(), address, Expected::Answer));
+                }
+            }
+            CheckKind::Service => {
+                for address in at(&self.cluster_ips, PORT) {
+                    for from in [&pod, &host] {
+                        checks.extend(tcp_and_udp(
+                            from.clone(),
+                            "the Service",
+                            address,
+                            Expected::Answer,
+                        ));
+                    }
+                }
+            }
+            CheckKind::Dns => {
+                for server in &self.dns_servers {
+                    checks.push(self.dns(&pod, *server));
+                }
+            }
             CheckKind::NodePort => {
                 let next = self.first_reachable(site, next);
-                let served = self
-                    .cluster_ips
-                    .iter()
-                    .filter_map(|ip| of_family(&next.addresses, *ip));
-                let served = served.filter_map(|ip| Some(SocketAddr::new(ip, self.node_port?)));
                 let to = format!("the node port of {}", next.node);
-                let each = |at| [&pod, &host].map(|from| tcp(from.clone(), &to, at, Expected::Answer));
-                served.flat_map(each).collect()
+                for address in self.node_port_addresses(next) {
+                    for from in [&pod, &host] {
+                        checks.push(tcp(from.clone(), &to, address, Expected::Answer));
+                    }
+                }
             }
             CheckKind::LoadBalancer => {
-                let to = "the LoadBalancer address";
-                let each = |at| [&pod, &host].map(|from| tcp(from.clone(), to, at, Expected::Answer));
                 let mut addresses = self.load_balancer.addresses.clone();
                 if self.load_balancer.is_on_nodes {
                     let next = self.first_reachable(site, next);
                     addresses.retain(|address| next.addresses.contains(address));
                 }
-                at(&addresses, PORT).flat_map(each).collect()
+
+                let to = "the LoadBalancer address";
+                for address in at(&addresses, PORT) {
+                    for from in [&pod, &host] {
+                        checks.push(tcp(from.clone(), to, address, Expected::Answer));
+                    }
+                }
             }
             CheckKind::Policy => {
                 let rules = [
@@ -250,20 +266,41 @@ impl Targets {
                     (PodRole::Client, GUARDED_PORT, Expected::NoAnswer),
                     (PodRole::Server, GUARDED_PORT, Expected::Answer),
                 ];
-                let checks = rules.into_iter().flat_map(|(role, port, expected)| {
-                    at(&next.server, port)
-                        .map(move |at| tcp(site.source(Some(role)), &next.server_name(), at, expected))
-                });
-                checks.collect()
+                for (role, port, expected) in rules {
+                    for address in at(&next.server, port) {
+                        checks.push(tcp(
+                            site.source(Some(role)),
+                            &next.server_name(),
+                            address,
+                            expected,
+                        ));
+                    }
+                }
             }
         }
+        checks
+    }
+
+    /// The node port on a node, in each family of the Service.
+    fn node_port_addresses(&self, node: &TestNode) -> Vec<SocketAddr> {
+        let Some(port) = self.node_port else {
+            return Vec::new();
+        };
+        self.cluster_ips
+            .iter()
+            .filter_map(|ip| of_family(&node.addresses, *ip))
+            .map(|ip| SocketAddr::new(ip, port))
+            .collect()
     }
 
     /// The first node of the ring, starting at `next`, whose own addresses `site` is expected to reach.
     fn first_reachable<'a>(&'a self, site: &'a TestNode, next: &TestNode) -> &'a TestNode {
-        let rest = self.sites.iter().skip_while(|other| *other != next);
-        let mut ring = rest.chain(&self.sites);
-        ring.find(|other| site.reaches(other)).unwrap_or(site)
+        self.sites
+            .iter()
+            .skip_while(|other| *other != next)
+            .chain(&self.sites)
+            .find(|other| site.reaches(other))
+            .unwrap_or(site)
     }
 
     fn dns(&self, from: &Source, server: IpAddr) -> Check {
@@ -282,21 +319,25 @@ impl Targets {
 
 /// Checks pod-to-pod traffic, which must preserve the client's address.
 fn pod_to_pod(from: &TestNode, to: &TestNode) -> Vec<Check> {
-    let each = |at: SocketAddr| {
-        let expected = Expected::SeenAs(of_family(&from.client, at.ip())?);
-        Some(tcp_and_udp(
-            from.source(Some(PodRole::Client)),
-            &to.server_name(),
-            at,
-            expected,
-        ))
-    };
-    at(&to.server, PORT).filter_map(each).flatten().collect()
+    let mut checks = Vec::new();
+    for address in at(&to.server, PORT) {
+        if let Some(client) = of_family(&from.client, address.ip()) {
+            let source = from.source(Some(PodRole::Client));
+            checks.extend(tcp_and_udp(
+                source,
+                &to.server_name(),
+                address,
+                Expected::SeenAs(client),
+            ));
+        }
+    }
+    checks
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sockets::Reply;
 
     fn targets(nodes: u8) -> Targets {
         let site = |n: u8| TestNode {

@@ -39,6 +39,13 @@ const DELETE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The longest node name that is used in a pod's name. Longer names are hashed.
 const NODE_NAME_MAX: usize = 48;
 
+/// The outcome of requesting a LoadBalancer address.
+pub(crate) enum Assignment {
+    Assigned(LoadBalancer),
+    /// With the reason.
+    Unassigned(String),
+}
+
 pub(crate) struct Fixture {
     client: kube::Client,
     pub(crate) namespace: String,
@@ -58,8 +65,9 @@ impl Fixture {
         let namespaces = Api::<Namespace>::all(self.client.clone());
         let earlier = namespaces
             .list_leniently(&ListParams::default().labels(LABEL_TEST))
-            .await;
-        for namespace in earlier.context("list namespaces")? {
+            .await
+            .context("list namespaces")?;
+        for namespace in earlier {
             let age = namespace
                 .creation_timestamp()
                 .map(|at| Timestamp::now().duration_since(at.0));
@@ -70,9 +78,12 @@ impl Fixture {
                     .await;
             }
         }
+
         let object = json!({"metadata": {"name": self.namespace, "labels": {LABEL_TEST: "true"}}});
-        let created = create::<Namespace>(&self.client, object).await;
-        created.context("create the test namespace, which requires an administrator's kubeconfig")?;
+        create::<Namespace>(&self.client, object)
+            .await
+            .context("create the test namespace, which requires an administrator's kubeconfig")?;
+
         let ports = json!([
             {"name": "tcp", "port": PORT, "protocol": "TCP"},
             {"name": "udp", "port": PORT, "protocol": "UDP"},
@@ -88,22 +99,22 @@ impl Fixture {
                 "selector": {LABEL_ROLE: PodRole::Server.name()},
             },
         });
-        let created = create::<Service>(&self.client, object).await;
-        created
-            .map(drop)
-            .with_context(|| format!("create the Service {name}"))
+        create::<Service>(&self.client, object)
+            .await
+            .with_context(|| format!("create the Service {name}"))?;
+        Ok(())
     }
 
     pub(crate) fn pod(&self, node: &str, role: PodRole) -> TestPod {
-        let hash = || {
-            node.bytes().fold(0_u64, |hash, byte| {
+        let name = if node.len() <= NODE_NAME_MAX {
+            format!("{}-{node}", role.name())
+        } else {
+            let hash = node.bytes().fold(0_u64, |hash, byte| {
                 hash.wrapping_mul(31).wrapping_add(byte.into())
-            })
+            });
+            format!("{}-{hash:x}", role.name())
         };
-        let name = match node.len() {
-            ..=NODE_NAME_MAX => format!("{}-{node}", role.name()),
-            _ => format!("{}-{:x}", role.name(), hash()),
-        };
+
         TestPod {
             namespace: self.namespace.clone(),
             name,
@@ -138,11 +149,11 @@ impl Fixture {
 
     pub(crate) async fn pods(&self) -> anyhow::Result<Vec<Pod>> {
         let pods = Api::<Pod>::namespaced(self.client.clone(), &self.namespace);
-        Ok(pods
+        let list = pods
             .list_leniently(&ListParams::default())
             .await
-            .context("list the test's pods")?
-            .items)
+            .context("list the test's pods")?;
+        Ok(list.items)
     }
 
     /// The addresses of a pod, once it is ready.
@@ -151,7 +162,12 @@ impl Fixture {
         let found = pods
             .iter()
             .find(|found| found.metadata.name.as_ref() == Some(&name))?;
-        Some(pod::addresses(found)).filter(|addresses| pod::is_ready(found) && !addresses.is_empty())
+
+        let addresses = pod::addresses(found);
+        if !pod::is_ready(found) || addresses.is_empty() {
+            return None;
+        }
+        Some(addresses)
     }
 
     pub(crate) async fn service(&self, name: &str) -> anyhow::Result<Service> {
@@ -163,7 +179,7 @@ impl Fixture {
     }
 
     /// Creates a LoadBalancer Service, and returns its addresses or why it has none.
-    pub(crate) async fn load_balancer(&self) -> anyhow::Result<Result<LoadBalancer, String>> {
+    pub(crate) async fn load_balancer(&self) -> anyhow::Result<Assignment> {
         self.create_service(LOAD_BALANCER, "LoadBalancer", json!([{"port": PORT}]))
             .await?;
 
@@ -184,43 +200,48 @@ impl Fixture {
             let is_overdue = begun.elapsed() > ADDRESS_TIMEOUT;
             let is_complete = !known.is_on_nodes || is_overdue || changed.elapsed() > NODES_SETTLE;
             if !known.addresses.is_empty() && is_complete {
-                return Ok(Ok(known));
+                return Ok(Assignment::Assigned(known));
             }
+
+            let mut refusal = svcnet_api::metallb::refusal(&found);
             // The nodes' refusal is not final: it also covers the time until the first one decides.
-            match (
-                svcnet_api::metallb::refusal(&found),
-                node_addresses::refusal(&found),
-            ) {
-                (Some(why), _) => return Ok(Err(format!("no LoadBalancer address: {why}"))),
-                (_, Some(why)) if is_overdue => return Ok(Err(format!("no LoadBalancer address: {why}"))),
-                _ if is_overdue => {
-                    let seconds = ADDRESS_TIMEOUT.as_secs();
-                    return Ok(Err(format!("no LoadBalancer address within {seconds} s")));
-                }
-                _ => sleep(POLL).await,
+            if refusal.is_none() && is_overdue {
+                refusal = node_addresses::refusal(&found);
             }
+            if let Some(why) = refusal {
+                return Ok(Assignment::Unassigned(format!("no LoadBalancer address: {why}")));
+            }
+            if is_overdue {
+                let seconds = ADDRESS_TIMEOUT.as_secs();
+                return Ok(Assignment::Unassigned(format!(
+                    "no LoadBalancer address within {seconds} s"
+                )));
+            }
+
+            sleep(POLL).await;
         }
     }
 
     /// Lets clients reach only the servers' first port, and servers only the second.
     pub(crate) async fn create_policy(&self) -> anyhow::Result<()> {
-        let with = |role: PodRole| json!({"matchLabels": {LABEL_ROLE: role.name()}});
-        let rule =
-            |role, port: u16| json!({"from": [{"podSelector": with(role)}], "ports": [{"port": port}]});
         let object = json!({
             "metadata": {"name": SERVICE, "namespace": self.namespace},
             "spec": {
-                "podSelector": with(PodRole::Server),
-                "ingress": [rule(PodRole::Client, PORT), rule(PodRole::Server, GUARDED_PORT)],
+                "podSelector": selector(PodRole::Server),
+                "ingress": [ingress_rule(PodRole::Client, PORT), ingress_rule(PodRole::Server, GUARDED_PORT)],
             },
         });
-        let created = create::<NetworkPolicy>(&self.client, object).await;
-        created.map(drop).context("create the NetworkPolicy")
+        create::<NetworkPolicy>(&self.client, object)
+            .await
+            .context("create the NetworkPolicy")?;
+        Ok(())
     }
 
     /// Deletes the namespace, if it exists, and waits until it is gone.
     pub(crate) async fn delete(&self) -> anyhow::Result<()> {
-        let (namespaces, name) = (Api::<Namespace>::all(self.client.clone()), &self.namespace);
+        let namespaces = Api::<Namespace>::all(self.client.clone());
+        let name = &self.namespace;
+
         let deleting = async {
             if namespaces.get_opt(name).await?.is_some() {
                 namespaces.delete(name, &DeleteParams::default()).await?;
@@ -230,13 +251,22 @@ impl Fixture {
             }
             anyhow::Ok(())
         };
-        let deleted = tokio::time::timeout(DELETE_TIMEOUT, deleting).await;
-        let deleted =
-            deleted.unwrap_or_else(|_| Err(anyhow::Error::msg("timed out waiting for its deletion")));
-        deleted.with_context(|| {
-            format!("the namespace {name} was left behind (kubectl delete namespace {name})")
-        })
+
+        tokio::time::timeout(DELETE_TIMEOUT, deleting)
+            .await
+            .unwrap_or_else(|_| Err(anyhow::Error::msg("timed out waiting for its deletion")))
+            .with_context(|| {
+                format!("the namespace {name} was left behind (kubectl delete namespace {name})")
+            })
     }
+}
+
+fn selector(role: PodRole) -> Value {
+    json!({"matchLabels": {LABEL_ROLE: role.name()}})
+}
+
+fn ingress_rule(from: PodRole, port: u16) -> Value {
+    json!({"from": [{"podSelector": selector(from)}], "ports": [{"port": port}]})
 }
 
 /// Builds a Pod that meets the `restricted` Pod Security Standard.

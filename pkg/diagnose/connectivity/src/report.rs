@@ -92,14 +92,16 @@ impl Report {
             .max()
             .unwrap_or(0)
             .max("FAILED".len());
+
         write!(
             f,
             "\nThroughput of one TCP connection in Gbit/s (rows: source, columns: destination):\n{:width$}",
             ""
         )?;
-        self.nodes
-            .iter()
-            .try_for_each(|node| write!(f, "   {node:>width$}"))?;
+        for node in &self.nodes {
+            write!(f, "   {node:>width$}")?;
+        }
+
         for row in self.throughput.chunk_by(|a, b| a.from == b.from) {
             write!(f, "\n{:width$}", row[0].from)?;
             for pair in row {
@@ -109,6 +111,7 @@ impl Report {
                 }
             }
         }
+
         writeln!(f)
     }
 }
@@ -116,45 +119,44 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut rows = vec![["CHECK", "RESULT", "PASSED", "NOTE"].map(str::to_string)];
-        rows.extend(self.checks.iter().map(|result| {
+        for result in &self.checks {
             let passed = match result.passed + result.failures.len() {
                 0 => "-".to_string(),
                 total => format!("{}/{total}", result.passed),
             };
             let note = result.note.clone().unwrap_or_default();
-            [result.kind.name().into(), result.verdict().into(), passed, note]
-        }));
+            rows.push([result.kind.name().into(), result.verdict().into(), passed, note]);
+        }
         f.write_str(&table(&rows))?;
+
         if !self.throughput.is_empty() {
             self.write_throughput(f)?;
         }
+
         for result in self.checks.iter().filter(|result| !result.failures.is_empty()) {
             writeln!(f, "\n{}:", result.kind.name())?;
-            for Failure {
-                from,
-                to,
-                error,
-                cause,
-            } in result.failures.iter().take(LISTED_MAX)
-            {
-                writeln!(f, "  from {from} to {to}: {error}")?;
-                cause
-                    .iter()
-                    .try_for_each(|cause| writeln!(f, "    why: {cause}"))?;
+            for failure in result.failures.iter().take(LISTED_MAX) {
+                writeln!(f, "  from {} to {}: {}", failure.from, failure.to, failure.error)?;
+                if let Some(cause) = &failure.cause {
+                    writeln!(f, "    why: {cause}")?;
+                }
             }
             if let Some(more @ 1..) = result.failures.len().checked_sub(LISTED_MAX) {
                 writeln!(f, "  and {more} more; -o json lists all")?;
             }
         }
+
         if !self.untested_nodes.is_empty() {
             writeln!(f, "\nNOT TESTED (use --nodes to exclude nodes):")?;
         }
         for (node, why) in &self.untested_nodes {
             writeln!(f, "  {node}: {why}")?;
         }
+
         if let Some(error) = &self.cleanup_error {
             writeln!(f, "\nNOT CLEANED UP: {error}")?;
         }
+
         let passed: usize = self.checks.iter().map(|result| result.passed).sum();
         let failed: usize = self.checks.iter().map(|result| result.failures.len()).sum();
         let plural = if self.nodes.len() == 1 { "" } else { "s" };

@@ -11,6 +11,7 @@ use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 use svcnet_agent_api::Agents;
 use svcnet_api::read::{node, service};
+use svcnet_api::types::Pod;
 use svcnet_api::wellknown::{DEFAULT_CLUSTER_DOMAIN, NAMESPACE_SYSTEM};
 use svcnet_overlay::OverlayStatus;
 use svcnet_runtime::lenient::Lenient as _;
@@ -19,9 +20,9 @@ use svcnet_why::Outcome;
 use svcnet_why::gather::{LocalNode, answer, domain};
 use tokio::time::sleep;
 
-use crate::agent::{ATTEMPTS_MAX, Attempt, Attempts, CONNECT, LISTEN, PodRole};
+use crate::agent::{ATTEMPTS_MAX, Attempt, AttemptResult, Attempts, CONNECT, LISTEN, PodRole};
 use crate::checks::{Check, CheckKind, Expected, LoadBalancer, Source, Targets, TestNode};
-use crate::fixture::{Fixture, POLL, SERVICE};
+use crate::fixture::{Assignment, Fixture, POLL, SERVICE};
 use crate::report::{Failure, KindResult, Report, Throughput};
 use crate::sockets::{Client, PORT, Reply};
 
@@ -62,22 +63,22 @@ pub async fn run(
         report: Report::default(),
     };
     let (nodes, roles) = test.choose_nodes().await?;
-    let ended = tokio::select! {
-        ended = test.run(nodes, &roles) => ended,
+
+    let outcome = tokio::select! {
+        outcome = test.run(nodes, &roles) => outcome,
         () = interrupted => Err(anyhow::Error::msg("interrupted")),
     };
+
     progress(&format!("deleting the namespace {}", test.fixture.namespace));
-    let left = test
-        .fixture
-        .delete()
-        .await
-        .err()
-        .map(|error| format!("{error:#}"));
-    if let (Err(_), Some(left)) = (&ended, &left) {
-        progress(left);
+    if let Err(error) = test.fixture.delete().await {
+        let message = format!("{error:#}");
+        if outcome.is_err() {
+            progress(&message);
+        }
+        test.report.cleanup_error = Some(message);
     }
-    ended?;
-    test.report.cleanup_error = left;
+
+    outcome?;
     test.report.conclude();
     Ok(test.report)
 }
@@ -93,8 +94,11 @@ struct Test<'a> {
 impl Test<'_> {
     async fn nodes(&self) -> anyhow::Result<Vec<Node>> {
         let all = Api::<Node>::all(self.agents.client().clone());
-        let list = all.list_leniently(&ListParams::default()).await;
-        Ok(list.context("list the nodes")?.items)
+        let list = all
+            .list_leniently(&ListParams::default())
+            .await
+            .context("list the nodes")?;
+        Ok(list.items)
     }
 
     /// The nodes whose agents can take part, and the roles of the first one.
@@ -107,31 +111,40 @@ impl Test<'_> {
         {
             bail!("node {unknown:?} not found (--nodes)");
         }
+
         nodes.retain(|node| wanted.is_empty() || wanted.contains(&node.name_any()));
-        let ask = async |node: &Node| {
-            let roles: Status = self.agents.get(&node.name_any(), "/status").await?;
-            ensure!(roles.contains_key("cni"), "the node uses another CNI plugin");
-            ensure!(node::is_ready(node), "the node is not ready: see svcnet status");
-            Ok(roles)
-        };
-        let answers: Vec<anyhow::Result<Status>> =
-            stream::iter(&nodes).map(ask).buffered(PARALLEL).collect().await;
-        let (mut chosen, mut first) = (Vec::new(), None);
+
+        let answers: Vec<anyhow::Result<Status>> = stream::iter(&nodes)
+            .map(|node| self.roles_of(node))
+            .buffered(PARALLEL)
+            .collect()
+            .await;
+
+        let mut chosen = Vec::new();
+        let mut first = None;
         for (node, answer) in nodes.into_iter().zip(answers) {
             match answer {
                 Ok(roles) => {
                     first.get_or_insert(roles);
                     chosen.push(node);
                 }
-                Err(error) => {
-                    _ = self
-                        .report
-                        .untested_nodes
-                        .insert(node.name_any(), error.to_string())
-                }
+                Err(error) => self.exclude(node.name_any(), error.to_string()),
             }
         }
+
         Ok((chosen, first.with_context(|| self.no_node())?))
+    }
+
+    /// Queries the roles of a node's agent. Fails if the node cannot take part.
+    async fn roles_of(&self, node: &Node) -> anyhow::Result<Status> {
+        let roles: Status = self.agents.get(&node.name_any(), "/status").await?;
+        ensure!(roles.contains_key("cni"), "the node uses another CNI plugin");
+        ensure!(node::is_ready(node), "the node is not ready: see svcnet status");
+        Ok(roles)
+    }
+
+    fn exclude(&mut self, node: String, why: String) {
+        self.report.untested_nodes.insert(node, why);
     }
 
     fn no_node(&self) -> String {
@@ -151,6 +164,7 @@ impl Test<'_> {
         let sites = self.start_sites(&nodes).await?;
         self.report.nodes = sites.iter().map(|site| site.node.clone()).collect();
         let mut targets = self.targets(sites, roles).await?;
+
         for kind in CheckKind::ALL {
             let result = match self.prepare(kind, &mut targets, roles).await? {
                 Some(why) => KindResult::skipped(kind, &why),
@@ -159,6 +173,7 @@ impl Test<'_> {
             (self.progress)(&format!("{}: {}", kind.name(), result.verdict()));
             self.report.checks.push(result);
         }
+
         if let Some(duration) = self.options.throughput {
             self.measure(&targets.sites, duration).await;
         }
@@ -167,53 +182,56 @@ impl Test<'_> {
 
     /// Starts the pods and their servers. A node on which that fails is excluded.
     async fn start_sites(&mut self, nodes: &[Node]) -> anyhow::Result<Vec<TestNode>> {
-        let (fixture, agents) = (&self.fixture, self.agents);
-        let start = |node| fixture.start_pods(agents, node, &self.options.image);
-        let started: Vec<anyhow::Result<()>> =
-            stream::iter(nodes).map(start).buffered(PARALLEL).collect().await;
+        let started: Vec<anyhow::Result<()>> = stream::iter(nodes)
+            .map(|node| self.fixture.start_pods(self.agents, node, &self.options.image))
+            .buffered(PARALLEL)
+            .collect()
+            .await;
+
         let mut waiting = Vec::new();
         for (node, started) in nodes.iter().zip(started) {
             match started {
                 Ok(()) => waiting.push(node),
-                Err(error) => {
-                    _ = self
-                        .report
-                        .untested_nodes
-                        .insert(node.name_any(), format!("{error:#}"))
-                }
+                Err(error) => self.exclude(node.name_any(), format!("{error:#}")),
             }
         }
+
         let begun = Instant::now();
         let found = loop {
-            let pods = fixture.pods().await?;
-            let site = |found: &&Node| {
-                let name = found.name_any();
-                Some(TestNode {
-                    addresses: node::internal_ips(found).collect(),
-                    paths: BTreeMap::new(),
-                    client: fixture.addresses(&pods, &name, PodRole::Client)?,
-                    server: fixture.addresses(&pods, &name, PodRole::Server)?,
-                    node: name,
-                })
-            };
-            let found: Vec<Option<TestNode>> = waiting.iter().map(site).collect();
+            let pods = self.fixture.pods().await?;
+            let found: Vec<Option<TestNode>> =
+                waiting.iter().map(|node| self.ready_site(node, &pods)).collect();
             if found.iter().all(Option::is_some) || begun.elapsed() > self.options.start_timeout {
                 break found;
             }
             sleep(POLL).await;
         };
+
         let mut sites = Vec::new();
         for (node, site) in waiting.iter().map(|node| node.name_any()).zip(found) {
             match self.listen(&node, site).await {
                 Ok(site) => sites.push(site),
-                Err(why) => _ = self.report.untested_nodes.insert(node, why),
+                Err(error) => self.exclude(node, error.to_string()),
             }
         }
+
         ensure!(!sites.is_empty(), self.no_node());
         Ok(sites)
     }
 
-    async fn listen(&self, node: &str, site: Option<TestNode>) -> Result<TestNode, String> {
+    /// `None` until both pods of the node are ready.
+    fn ready_site(&self, node: &Node, pods: &[Pod]) -> Option<TestNode> {
+        let name = node.name_any();
+        Some(TestNode {
+            addresses: node::internal_ips(node).collect(),
+            paths: BTreeMap::new(),
+            client: self.fixture.addresses(pods, &name, PodRole::Client)?,
+            server: self.fixture.addresses(pods, &name, PodRole::Server)?,
+            node: name,
+        })
+    }
+
+    async fn listen(&self, node: &str, site: Option<TestNode>) -> anyhow::Result<TestNode> {
         let server = self.fixture.pod(node, PodRole::Server);
         let Some(site) = site else {
             let target = format!("{}.{}:{PORT}", SERVICE, server.namespace);
@@ -221,12 +239,11 @@ impl Test<'_> {
                 .why(&format!("{}/{}", server.namespace, server.name), &target)
                 .await;
             let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
-            return Err(format!(
-                "timed out waiting for its pods to become ready (--start-timeout, --image){cause}"
-            ));
+            bail!("timed out waiting for its pods to become ready (--start-timeout, --image){cause}");
         };
-        let listening = self.agents.post::<()>(node, LISTEN, &server).await;
-        listening.map(|()| site).map_err(|error| error.to_string())
+
+        self.agents.post::<()>(node, LISTEN, &server).await?;
+        Ok(site)
     }
 
     async fn targets(&self, sites: Vec<TestNode>, roles: &Status) -> anyhow::Result<Targets> {
@@ -234,12 +251,15 @@ impl Test<'_> {
         let mut dns_servers = LocalNode::of_roles("", "".as_ref(), roles.clone()).dns;
         if dns_servers.is_empty() {
             let services = Api::<Service>::namespaced(self.agents.client().clone(), NAMESPACE_SYSTEM);
-            let other = services
+            let kube_dns = services
                 .get_leniently("kube-dns")
                 .await
                 .context("get the Service kube-dns")?;
-            dns_servers.extend(other.iter().flat_map(service::cluster_ips));
+            if let Some(kube_dns) = &kube_dns {
+                dns_servers.extend(service::cluster_ips(kube_dns));
+            }
         }
+
         let domain = domain(roles).unwrap_or_else(|| DEFAULT_CLUSTER_DOMAIN.to_string());
         Ok(Targets {
             sites,
@@ -258,24 +278,27 @@ impl Test<'_> {
         targets: &mut Targets,
         roles: &Status,
     ) -> anyhow::Result<Option<String>> {
-        let skip = |why: &str| Ok(Some(why.to_string()));
+        if self.options.skip.contains(&kind) {
+            return Ok(Some("--skip".to_string()));
+        }
+
         match kind {
-            _ if self.options.skip.contains(&kind) => return skip("--skip"),
-            CheckKind::Dns if targets.dns_servers.is_empty() => return skip("the cluster has no DNS"),
+            CheckKind::Dns if targets.dns_servers.is_empty() => {
+                return Ok(Some("the cluster has no DNS".to_string()));
+            }
             CheckKind::Policy if !roles.contains_key("policy") => {
-                return skip("the policy role is not running");
+                return Ok(Some("the policy role is not running".to_string()));
             }
             CheckKind::Policy => self.fixture.create_policy().await?,
             // The paths of a new node are known only once its pods have reached the others.
             CheckKind::NodePort => {
-                let sites = stream::iter(&mut targets.sites);
-                sites
+                stream::iter(&mut targets.sites)
                     .for_each_concurrent(PARALLEL, |site| self.read_paths(site))
                     .await;
             }
             CheckKind::LoadBalancer => match self.fixture.load_balancer().await? {
-                Ok(load_balancer) => targets.load_balancer = load_balancer,
-                Err(why) => return skip(&why),
+                Assignment::Assigned(load_balancer) => targets.load_balancer = load_balancer,
+                Assignment::Unassigned(why) => return Ok(Some(why)),
             },
             _ => {}
         }
@@ -286,14 +309,21 @@ impl Test<'_> {
     async fn read_paths(&self, site: &mut TestNode) {
         let roles: Status = self.agents.get(&site.node, "/status").await.unwrap_or_default();
         let wireguard = reported::<OverlayStatus>(&roles, "overlay").and_then(|overlay| overlay.wireguard);
-        let peers = wireguard.into_iter().flat_map(|wireguard| wireguard.peers);
-        site.paths = peers.map(|(node, peer)| (node, peer.path)).collect();
+        site.paths = match wireguard {
+            Some(wireguard) => wireguard
+                .peers
+                .into_iter()
+                .map(|(node, peer)| (node, peer.path))
+                .collect(),
+            None => BTreeMap::new(),
+        };
     }
 
     async fn check(&self, kind: CheckKind, targets: &Targets) -> KindResult {
         let mut pending = targets.checks(kind);
         let total = pending.len();
         let mut errors = Vec::new();
+
         for round in 0..ROUNDS {
             if round > 0 && !pending.is_empty() {
                 (self.progress)(&format!("{}: retrying {} of {total}", kind.name(), pending.len()));
@@ -301,8 +331,14 @@ impl Test<'_> {
             }
             (pending, errors) = self.failing(pending).await.into_iter().unzip();
         }
-        let earlier = self.report.checks.iter().flat_map(|result| &result.failures);
-        let mut explanations = EXPLAINED_MAX.saturating_sub(earlier.count());
+
+        let earlier_failures: usize = self
+            .report
+            .checks
+            .iter()
+            .map(|result| result.failures.len())
+            .sum();
+        let mut explanations = EXPLAINED_MAX.saturating_sub(earlier_failures);
         let mut failures = Vec::new();
         for (check, error) in pending.into_iter().zip(errors) {
             let mut cause = None;
@@ -310,14 +346,14 @@ impl Test<'_> {
                 explanations -= 1;
                 cause = self.cause(&check).await;
             }
-            let (from, to) = (check.from.to_string(), check.to);
             failures.push(Failure {
-                from,
-                to,
+                from: check.from.to_string(),
+                to: check.to,
                 error,
                 cause,
             });
         }
+
         let note = match targets.load_balancer.addresses.first() {
             Some(address) if kind == CheckKind::LoadBalancer => Some(probe_from_this_host(*address).await),
             _ if kind == CheckKind::NodePort && targets.spans_networks() => {
@@ -325,6 +361,7 @@ impl Test<'_> {
             }
             _ => None,
         };
+
         KindResult {
             kind,
             passed: total - failures.len(),
@@ -339,39 +376,38 @@ impl Test<'_> {
         for check in checks {
             by_source.entry(check.from.clone()).or_default().push(check);
         }
+
         let batches = by_source.values().flat_map(|checks| checks.chunks(ATTEMPTS_MAX));
-        let try_batch = async |checks: &[Check]| -> Vec<(Check, String)> {
-            let attempts = checks.iter().map(|check| check.attempt.clone()).collect();
-            match self.connect(&checks[0].from, attempts).await {
-                Ok(results) => {
-                    let results = checks.iter().zip(&results);
-                    results
-                        .filter_map(|(check, result)| Some((check.clone(), check.failure(result)?)))
-                        .collect()
-                }
-                Err(why) => checks
-                    .iter()
-                    .map(|check| (check.clone(), format!("skipped: {why}")))
-                    .collect(),
-            }
-        };
         stream::iter(batches)
-            .map(try_batch)
+            .map(|batch| self.failing_in_batch(batch))
             .buffered(PARALLEL)
             .concat()
             .await
     }
 
-    async fn connect(
-        &self,
-        from: &Source,
-        attempts: Vec<Attempt>,
-    ) -> anyhow::Result<Vec<Result<Reply, String>>> {
+    /// Like [`Self::failing`], for checks that have the same source and fit into one request.
+    async fn failing_in_batch(&self, checks: &[Check]) -> Vec<(Check, String)> {
+        let attempts = checks.iter().map(|check| check.attempt.clone()).collect();
+        match self.connect(&checks[0].from, attempts).await {
+            Ok(results) => checks
+                .iter()
+                .zip(&results)
+                .filter_map(|(check, result)| Some((check.clone(), check.failure(result)?)))
+                .collect(),
+            Err(why) => checks
+                .iter()
+                .map(|check| (check.clone(), format!("skipped: {why}")))
+                .collect(),
+        }
+    }
+
+    async fn connect(&self, from: &Source, attempts: Vec<Attempt>) -> anyhow::Result<Vec<AttemptResult>> {
         let request = Attempts {
             from: from.pod.map(|role| self.fixture.pod(&from.node, role)),
             attempts,
         };
         let results: Vec<_> = self.agents.post(&from.node, CONNECT, &request).await?;
+
         ensure!(
             results.len() == request.attempts.len(),
             "the agent returned too few results"
@@ -380,20 +416,23 @@ impl Test<'_> {
     }
 
     async fn cause(&self, check: &Check) -> Option<String> {
+        if check.expected == Expected::NoAnswer {
+            return None;
+        }
+
         let target = match &check.attempt {
-            _ if check.expected == Expected::NoAnswer => return None,
             Attempt::Tcp(at) | Attempt::Throughput(at, _) => at.to_string(),
             Attempt::Udp(at) => format!("{at}/udp"),
             Attempt::Dns { expected, .. } => format!("{}:{PORT}", expected.name),
         };
-        let pod = check
-            .from
-            .pod
-            .map(|role| self.fixture.pod(&check.from.node, role));
-        let source = pod.map_or_else(
-            || check.from.node.clone(),
-            |pod| format!("{}/{}", pod.namespace, pod.name),
-        );
+        let source = match check.from.pod {
+            Some(role) => {
+                let pod = self.fixture.pod(&check.from.node, role);
+                format!("{}/{}", pod.namespace, pod.name)
+            }
+            None => check.from.node.clone(),
+        };
+
         self.why(&source, &target).await
     }
 
@@ -413,12 +452,14 @@ impl Test<'_> {
         let pairs = sites
             .iter()
             .flat_map(|from| sites.iter().map(move |to| (from, to)));
+        let total = sites.len() * sites.len();
         for (index, (from, to)) in pairs.enumerate() {
-            let (number, total) = (index + 1, sites.len() * sites.len());
+            let number = index + 1;
             (self.progress)(&format!(
                 "throughput {number}/{total}: {} to {}",
                 from.node, to.node
             ));
+
             let attempts = to
                 .server
                 .first()
@@ -426,6 +467,7 @@ impl Test<'_> {
             let results = self
                 .connect(&from.source(Some(PodRole::Client)), Vec::from_iter(attempts))
                 .await;
+
             self.report.throughput.push(Throughput {
                 from: from.node.clone(),
                 to: to.node.clone(),
@@ -440,14 +482,8 @@ impl Test<'_> {
 /// note.
 async fn probe_from_this_host(address: IpAddr) -> String {
     let to = SocketAddr::new(address, PORT);
-    let attempt = async || {
-        Client::tcp(to)
-            .map_err(|error| error.to_string())?
-            .exchange(to, None)
-            .await
-    };
-    let result = match attempt().await {
-        Err(_) => attempt().await,
+    let result = match exchange(to).await {
+        Err(_) => exchange(to).await,
         answered => answered,
     };
     match result {
@@ -456,4 +492,8 @@ async fn probe_from_this_host(address: IpAddr) -> String {
             format!("{address} IS NOT REACHABLE FROM THIS MACHINE, which may be in another network: {why}")
         }
     }
+}
+
+async fn exchange(to: SocketAddr) -> anyhow::Result<Reply> {
+    Client::tcp(to)?.exchange(to, None).await
 }

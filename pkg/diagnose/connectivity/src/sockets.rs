@@ -8,6 +8,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, anyhow, bail};
 use serde::{Deserialize, Serialize};
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -46,13 +47,8 @@ pub(crate) struct Server {
 impl Server {
     /// Opens the ports in the network namespace of the calling thread.
     pub(crate) fn bind() -> io::Result<Self> {
-        let listen = |port| -> io::Result<Socket> {
-            let socket = bound(Type::STREAM, port)?;
-            socket.listen(1024)?;
-            Ok(socket)
-        };
         Ok(Self {
-            tcp: [listen(PORT)?, listen(GUARDED_PORT)?],
+            tcp: [listening(PORT)?, listening(GUARDED_PORT)?],
             udp: bound(Type::DGRAM, PORT)?,
         })
     }
@@ -63,6 +59,12 @@ impl Server {
         let udp = UdpSocket::from_std(self.udp.into())?;
         tokio::try_join!(accept(first?), accept(second?), answer(udp)).map(drop)
     }
+}
+
+fn listening(port: u16) -> io::Result<Socket> {
+    let socket = bound(Type::STREAM, port)?;
+    socket.listen(1024)?;
+    Ok(socket)
 }
 
 /// Binds to all addresses of both families, or only IPv4 if the kernel lacks IPv6.
@@ -77,6 +79,7 @@ fn bound(kind: Type, port: u16) -> io::Result<Socket> {
             Ipv4Addr::UNSPECIFIED.into(),
         ),
     };
+
     socket.set_nonblocking(true)?;
     socket.bind(&SocketAddr::new(any, port).into())?;
     Ok(socket)
@@ -94,6 +97,7 @@ async fn accept(listener: TcpListener) -> io::Result<()> {
         if connections.len() >= CONNECTIONS_MAX {
             continue;
         }
+
         connections.spawn(timeout(DURATION_MAX + 2 * STEP_TIMEOUT, async move {
             stream.write_all(greeting(from).as_bytes()).await?;
             let mut reader = BufReader::with_capacity(CHUNK, &mut stream);
@@ -139,10 +143,11 @@ impl Client {
 
     /// Connects and reads the greeting. With a duration, also sends over TCP for that long and measures the
     /// rate.
-    pub(crate) async fn exchange(self, to: SocketAddr, duration: Option<Duration>) -> Result<Reply, String> {
+    pub(crate) async fn exchange(self, to: SocketAddr, duration: Option<Duration>) -> anyhow::Result<Reply> {
         match self {
             Self::Tcp(socket) => {
-                transfer(with_timeout("no response", socket.connect(to)).await?, duration).await
+                let stream = with_timeout("no response", socket.connect(to)).await?;
+                transfer(stream, duration).await
             }
             Self::Udp(socket) => {
                 let exchange = async {
@@ -159,22 +164,31 @@ impl Client {
     }
 }
 
-async fn transfer(mut stream: TcpStream, duration: Option<Duration>) -> Result<Reply, String> {
+async fn transfer(mut stream: TcpStream, duration: Option<Duration>) -> anyhow::Result<Reply> {
     const STALLED: &str = "connected, but large packets are lost";
-    let mut reply = parse_greeting(&with_timeout("connected, but no greeting", line(&mut stream)).await?)?;
-    let (begun, chunk, mut sent) = (Instant::now(), vec![0; CHUNK], 0);
+
+    let greeting = with_timeout("connected, but no greeting", line(&mut stream)).await?;
+    let mut reply = parse_greeting(&greeting)?;
+
+    let begun = Instant::now();
+    let chunk = vec![0; CHUNK];
+    let mut sent = 0;
     while sent == 0 || begun.elapsed() < duration.unwrap_or_default() {
         with_timeout(STALLED, stream.write_all(&chunk)).await?;
         sent += CHUNK;
     }
+
     with_timeout(STALLED, stream.shutdown()).await?;
     let received = with_timeout(STALLED, line(&mut stream)).await?;
     if received.trim().parse() != Ok(sent) {
-        return Err(format!("the server did not acknowledge all {sent} bytes"));
+        bail!("the server did not acknowledge all {sent} bytes");
     }
+
     #[expect(clippy::cast_precision_loss, reason = "no measurement sends 2^52 bytes")]
     let rate = 8.0 * sent as f64 / begun.elapsed().as_secs_f64();
-    reply.bits_per_second = duration.map(|_| rate);
+    if duration.is_some() {
+        reply.bits_per_second = Some(rate);
+    }
     Ok(reply)
 }
 
@@ -187,12 +201,13 @@ async fn line(stream: &mut TcpStream) -> io::Result<String> {
     Ok(line)
 }
 
-fn parse_greeting(line: &str) -> Result<Reply, String> {
+fn parse_greeting(line: &str) -> anyhow::Result<Reply> {
     let address = line
         .strip_prefix(MARK)
-        .and_then(|address| address.trim().parse().ok());
+        .and_then(|address| address.trim().parse().ok())
+        .context("the response did not come from the test server")?;
     Ok(Reply {
-        seen_as: Some(address.ok_or("the response did not come from the test server")?),
+        seen_as: Some(address),
         bits_per_second: None,
     })
 }
@@ -201,12 +216,13 @@ fn parse_greeting(line: &str) -> Result<Reply, String> {
 async fn with_timeout<T>(
     timeout_message: &str,
     step: impl Future<Output = io::Result<T>>,
-) -> Result<T, String> {
-    let result = timeout(STEP_TIMEOUT, step).await;
-    let result = result.map_err(|_| format!("{timeout_message} ({} s)", STEP_TIMEOUT.as_secs()))?;
+) -> anyhow::Result<T> {
+    let Ok(result) = timeout(STEP_TIMEOUT, step).await else {
+        bail!("{timeout_message} ({} s)", STEP_TIMEOUT.as_secs());
+    };
     result.map_err(|error| match error.kind() {
-        io::ErrorKind::ConnectionRefused => "connection refused".to_string(),
-        _ => error.to_string(),
+        io::ErrorKind::ConnectionRefused => anyhow!("connection refused"),
+        _ => error.into(),
     })
 }
 
@@ -223,7 +239,7 @@ mod tests {
             .unwrap()
             .exchange(to, Some(Duration::from_millis(20)))
             .await;
-        assert_eq!(reply.clone().unwrap().seen_as, Some(to.ip()));
+        assert_eq!(reply.as_ref().unwrap().seen_as, Some(to.ip()));
         assert!(reply.unwrap().bits_per_second.unwrap() > 0.0);
     }
 
@@ -238,7 +254,7 @@ mod tests {
         };
         let (reply, got) = tokio::join!(Client::tcp(to).unwrap().exchange(to, None), other);
         assert_eq!(
-            reply.unwrap_err(),
+            reply.unwrap_err().to_string(),
             "the response did not come from the test server"
         );
         assert_eq!(got, 0);
