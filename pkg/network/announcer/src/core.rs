@@ -1,6 +1,7 @@
 //! The announcer without clock and sockets: its inputs are the time, the desired state, the links and
 //! received frames, its outputs messages and operations. Tests connect many of these in simulated time.
 
+mod candidacy;
 mod frames;
 
 use std::collections::BTreeSet;
@@ -8,20 +9,18 @@ use std::net::IpAddr;
 use std::time::Instant;
 
 use ipnet::IpNet;
-use svcnet_netlink::packet::Mac;
 
 pub(crate) use self::frames::{FrameKind, ReceivedFrame};
 use crate::desired::{Desired, Links, NotAnnounced};
+use crate::earliest;
 use crate::links::{AnnouncingLink, selected};
 use crate::membership::{Membership, Timing};
-use crate::message::{CandidateList, Message, ReceiverHealth};
+use crate::message::{Message, ReceiverHealth};
 use crate::plan::{AnnouncedAddresses, Host, Operation, Slot};
 use crate::roles::{Fitness, Roles};
 use crate::segments::Segments;
-use crate::standby::{BestAlternative, Standby};
+use crate::standby::Standby;
 use crate::tenure::{INTERIM, Possession, Ranks, Tenures};
-use crate::view::NodeFault;
-use crate::{earliest, networks};
 
 /// The maximum number of operations in one step, so that heartbeats and replies are not delayed.
 const OPERATIONS_PER_STEP: usize = 256;
@@ -429,172 +428,6 @@ impl Core {
                 owner: owner.to_string(),
             }),
             _ => Err(NotAnnounced::Probing),
-        }
-    }
-
-    /// Decides which addresses this node leaves to others because it is unready.
-    fn update_standby(&mut self, now: Instant) {
-        let mut standby = std::mem::take(&mut self.standby);
-        // A node that resumes its holdings was serving a moment ago.
-        let is_starting = self.membership.is_settling() && self.tenures.is_empty();
-        standby.set_fault(now, self.fault(), is_starting);
-
-        let addresses = self
-            .desired
-            .addresses
-            .keys()
-            .copied()
-            .filter(|address| self.candidacy(*address).is_ok());
-        standby.decide(
-            now,
-            addresses,
-            |address| self.best_alternative(address),
-            |address| self.owns(address),
-        );
-        self.standby = standby;
-    }
-
-    /// Why this node is unready, according to the API or to peers with a newer version of its Node.
-    fn fault(&self) -> Option<NodeFault> {
-        let own = self
-            .desired
-            .health
-            .get(self.membership.me())
-            .copied()
-            .unwrap_or_default();
-        match self.membership.own_health() {
-            Some(report) if report.revision > own.revision => {
-                if report.is_ready {
-                    None
-                } else {
-                    Some(own.fault.unwrap_or(NodeFault::NotReady))
-                }
-            }
-            _ => own.fault,
-        }
-    }
-
-    fn is_ready(&self, node: &str) -> bool {
-        self.desired
-            .health
-            .get(node)
-            .is_none_or(|health| health.fault.is_none())
-    }
-
-    /// The best of the other nodes that could announce the address.
-    fn best_alternative(&self, address: IpAddr) -> BestAlternative {
-        let mut competitors = self.membership.competitors(address).peekable();
-        if competitors.peek().is_some() {
-            return if competitors.any(|node| self.is_ready(node)) {
-                BestAlternative::Ready
-            } else {
-                BestAlternative::Unready
-            };
-        }
-
-        let desired = self.desired.addresses.get(&address);
-        // Until it has heard from its peers, this node leaves them any addresses that they may hold. Without
-        // probes, it could not detect whether another node answers.
-        if self.membership.is_settling() && !self.desired.peers.is_empty() {
-            BestAlternative::Ready
-        } else if self.probe && desired.is_some_and(|desired| desired.has_alternative) {
-            BestAlternative::Silent
-        } else {
-            BestAlternative::None
-        }
-    }
-
-    /// The links that this node could announce the address on.
-    fn candidacy(&self, address: IpAddr) -> Result<&Links, NotAnnounced> {
-        let desired = self
-            .desired
-            .addresses
-            .get(&address)
-            .ok_or(NotAnnounced::NoService)?;
-        let links = desired.verdict.as_ref().map_err(Clone::clone)?;
-
-        if selected(&self.links, links).next().is_none() {
-            return Err(NotAnnounced::NoLink);
-        }
-        Ok(links)
-    }
-
-    /// Whether this node can serve an address that it is a candidate for, by its own observations.
-    fn fitness(&self, address: IpAddr) -> Fitness {
-        let Some(desired) = self.desired.addresses.get(&address) else {
-            return Fitness::Unfit;
-        };
-
-        let is_kept = self.tenures.has(address)
-            && !self.last_resort.contains(&address)
-            && (self.won.contains(&address) || !self.membership.is_taken_over(address));
-        let roles = if is_kept {
-            Fitness::Fit
-        } else {
-            self.roles.fitness(desired.is_ingress)
-        };
-
-        match &desired.verdict {
-            Ok(links) if self.segments.is_cut_off(address, links) => roles.max(Fitness::LastResort),
-            _ => roles,
-        }
-    }
-
-    fn candidacies(&self) -> CandidateList {
-        let candidate: BTreeSet<IpAddr> = self
-            .desired
-            .addresses
-            .keys()
-            .copied()
-            .filter(|a| self.candidacy(*a).is_ok() && self.standby.competes(*a))
-            .filter(|a| self.fitness(*a) == Fitness::Fit)
-            .filter(|a| self.is_on_network(*a) || !self.membership.has_rival_on_network(*a))
-            .collect();
-        CandidateList::new(candidate)
-    }
-
-    fn is_on_network(&self, address: IpAddr) -> bool {
-        self.segments.networks().any(|network| network.contains(&address))
-    }
-
-    /// The link addresses for heartbeats: the links' MAC addresses, and their encoded networks that contain
-    /// LoadBalancer addresses.
-    fn macs(&self) -> Vec<Mac> {
-        let networks: BTreeSet<IpNet> = self
-            .segments
-            .networks()
-            .filter(|network| self.has_address_in(network))
-            .collect();
-        let networks = networks.into_iter().map(networks::encode);
-        self.links.iter().map(|link| link.mac).chain(networks).collect()
-    }
-
-    fn has_address_in(&self, network: &IpNet) -> bool {
-        self.desired
-            .addresses
-            .range(network.network()..=network.broadcast())
-            .next()
-            .is_some()
-    }
-
-    fn has_won(&self, now: Instant, address: IpAddr) -> bool {
-        if self.candidacy(address).is_err() || self.membership.is_settling() {
-            return false;
-        }
-        if let Some(owner) = self.membership.owner(address) {
-            return owner == self.membership.me();
-        }
-
-        // No node competes. An impaired node takes the address, unless another one already has.
-        let is_free = self.membership.holder(address).is_none_or(|(node, rank)| {
-            let own = self.membership.own_rank(address);
-            own.is_some_and(|own| (own, node) > (rank, self.membership.me()))
-        });
-        match self.fitness(address) {
-            Fitness::Unfit => false,
-            _ if !self.standby.competes(address) => self.standby.is_reserve(now, address),
-            Fitness::Fit => false,
-            Fitness::LastResort => is_free,
         }
     }
 }

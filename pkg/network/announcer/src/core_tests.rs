@@ -7,6 +7,7 @@ use proptest::prelude::*;
 
 use super::simulation::*;
 use super::*;
+use crate::view::NodeFault;
 
 /// Addresses stay with their holders.
 #[path = "holder_tests.rs"]

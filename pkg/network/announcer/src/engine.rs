@@ -1,18 +1,19 @@
 //! Runs the core with sockets and a clock, on its own thread, so that no other work of the process delays
 //! heartbeats and replies.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod report;
+
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use ipnet::IpNet;
-use k8s_openapi::api::core::v1::Service;
 use svcnet_api::wellknown::ANNOTATION_HEARTBEATS;
 use svcnet_handover::Handover;
 use svcnet_netlink::monitor::{Group, Monitor};
 use svcnet_netlink::{Rtnl, rt};
-use svcnet_runtime::events::{Recorder, reference};
+use svcnet_runtime::events::Recorder;
 use svcnet_runtime::servers::MovedNodes;
 use svcnet_runtime::{Component, Health};
 use tokio::sync::{mpsc, watch};
@@ -21,19 +22,17 @@ use tokio_util::sync::CancellationToken;
 use crate::apply::{Frame, Ports};
 use crate::config::Config;
 use crate::core::{Core, FrameKind};
-use crate::desired::{Desired, Target};
+use crate::desired::Desired;
 use crate::heartbeats::{self, HeartbeatSocket};
 use crate::inspect::{Inspections, Request};
 use crate::links::{self, AnnouncingLink};
 use crate::membership::Timing;
 use crate::message::{DATAGRAM_LENGTH_MAX, Message};
 use crate::metrics::{self, AddressMetrics, Counted};
-use crate::plan::Operation;
-use crate::publish;
 use crate::resume::HoldingsFile;
 use crate::roles::Roles;
 use crate::rules::{DesiredRules, ObservedRules};
-use crate::statuses::{self, Statuses};
+use crate::statuses::Statuses;
 use crate::trust::{TrustedKeys, Untrusted};
 
 /// Delay before retrying to open a socket or to list the links.
@@ -431,140 +430,6 @@ impl Running {
                 self.retry_at = Some(Instant::now() + RETRY);
             }
         }
-    }
-
-    /// Reports an operation in logs, metrics and Events.
-    fn report(&mut self, operation: &Operation) {
-        if let Operation::Announce(slot) = operation {
-            self.metrics.count(slot.address, Counted::Gratuitous);
-        }
-
-        let Operation::Report(slot, conflict) = operation else {
-            tracing::debug!(%operation, "applied");
-            return;
-        };
-
-        let address = slot.address;
-        let link = self
-            .core
-            .links()
-            .iter()
-            .find(|link| link.index == slot.link)
-            .map(|link| link.name.as_str());
-        tracing::warn!(%address, link, reason = %conflict, "address in use");
-        self.metrics.count(address, Counted::Conflict);
-        self.notify(address, true, "AddressInUse", &format!("{address} is {conflict}"));
-    }
-
-    /// Reports the addresses that this node has started or stopped to announce.
-    fn report_changes(&mut self, announced: &BTreeMap<IpAddr, String>) {
-        let node = &self.engine.node;
-        self.reported.retain(|address| {
-            let is_announced = announced.contains_key(address);
-            if !is_announced {
-                let reason = self.core.status(*address).err().map(|r| r.to_string());
-                tracing::info!(%address, reason, "no longer announcing");
-                self.metrics.release(*address);
-            }
-            is_announced
-        });
-
-        for &address in announced.keys() {
-            if let Some(desired) = self.core.desired().addresses.get(&address) {
-                self.metrics.announce(address, &desired.services);
-            }
-            if !self.reported.insert(address) {
-                continue;
-            }
-
-            let links = self.core.status(address).ok().map(ToString::to_string);
-            tracing::info!(%address, links, "announcing");
-            metrics::takeover();
-            // Use MetalLB's message.
-            let message = format!("announcing from node {node:?} with protocol \"layer2\"");
-            self.notify(address, false, "nodeAssigned", &message);
-        }
-    }
-
-    fn services(&self, address: IpAddr) -> &[Target] {
-        match self.core.desired().addresses.get(&address) {
-            Some(desired) => &desired.services,
-            None => &[],
-        }
-    }
-
-    fn notify(&self, address: IpAddr, warning: bool, reason: &'static str, message: &str) {
-        for service in self.services(address) {
-            let about = reference::<Service>(&service.key, &*service.uid);
-            if warning {
-                self.engine.recorder.warning(about, reason, message);
-            } else {
-                self.engine.recorder.normal(about, reason, message);
-            }
-        }
-    }
-
-    fn publish(&mut self) {
-        // Rules and statuses stay as they are until it is clear whether an interrupted tenure continues.
-        if self.core.is_resuming() {
-            return;
-        }
-
-        let mut announced = BTreeMap::new();
-        let mut statuses = Statuses::new();
-        for (address, desired) in &self.core.desired().addresses {
-            let Ok(links) = self.core.status(*address) else {
-                continue;
-            };
-
-            let names: Vec<String> = desired.services.iter().map(|s| s.key.to_string()).collect();
-            announced.insert(*address, names.join(", "));
-
-            // As in MetalLB, report the links of a Service's first address.
-            for service in &desired.services {
-                statuses
-                    .entry(service.key.clone())
-                    .or_insert_with(|| statuses::interfaces(links));
-            }
-        }
-
-        self.report_changes(&announced);
-        publish(&self.engine.statuses, Some(statuses));
-        self.publish_rules(announced);
-    }
-
-    fn publish_rules(&mut self, announced: BTreeMap<IpAddr, String>) {
-        let rules = DesiredRules {
-            announced,
-            takeovers: self.core.tenures().contested().collect(),
-            awaits_use: self.core.awaits_use(),
-        };
-
-        let takeovers = self.core.tenures().takeovers();
-        let is_known = takeovers.is_empty()
-            || self
-                .engine
-                .rules
-                .borrow()
-                .as_ref()
-                .is_some_and(|before| before.takeovers.is_superset(takeovers));
-        if !is_known && !self.engine.rules.is_closed() {
-            self.core.delay_claims(Some(Instant::now() + RULES_WAIT_MAX));
-        }
-
-        publish(&self.engine.rules, Some(rules));
-    }
-
-    fn log_peers(&mut self) {
-        let alive: BTreeSet<Box<str>> = self.core.membership().alive().map(Into::into).collect();
-        for node in alive.difference(&self.alive) {
-            tracing::info!(node = %node, "peer is up");
-        }
-        for node in self.alive.difference(&alive) {
-            tracing::info!(node = %node, "peer is down or deleted");
-        }
-
-        self.alive = alive;
     }
 }
 

@@ -5,13 +5,13 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use svcnet_api::types::ObjectKey;
-use svcnet_netlink::packet::BROADCAST;
+use svcnet_netlink::packet::{BROADCAST, Mac};
 
 use super::*;
 use crate::desired::{Address, Target};
 use crate::holdings::Versions;
 use crate::message::Body;
-use crate::view::NodeHealth;
+use crate::view::{NodeFault, NodeHealth};
 
 /// The index of the link that carries heartbeats.
 pub(super) const ETH0: u32 = 2;
