@@ -51,9 +51,11 @@ pub fn apply(
     let Some(link) = rt.link(&host_name(attachment))? else {
         return Ok(());
     };
+
     if let Some(rate) = bandwidth.ingress {
         rt.limit_link(link.index, bucket(rate, mtu))?;
     }
+
     if let Some(rate) = bandwidth.egress {
         let name = ifb_name(attachment);
         // An unfinished ADD may have left both.
@@ -65,6 +67,7 @@ pub fn apply(
             rt.redirect_ingress(link.index, ifb.index)?;
         }
     }
+
     Ok(())
 }
 
@@ -79,23 +82,25 @@ pub fn delete(rt: &mut Rtnl, attachment: &Attachment) -> Result<(), rt::Error> {
 /// The limits that the kernel applies to an attachment. The burst is not read back; it is reported as the
 /// maximum of one second.
 pub(crate) fn observe(rt: &mut Rtnl, attachment: &Attachment) -> Result<Bandwidth, rt::Error> {
-    let mut rate_on = |name: String| {
-        let Some(link) = rt.link(&name)? else {
-            return Ok(None);
-        };
-        let root = rt.qdiscs(link.index)?.into_iter().find(|qdisc| qdisc.root);
-        let rate_bits = root
-            .and_then(|root| root.rate_bytes)
-            .map(|bytes| bytes.saturating_mul(8));
-        Ok(rate_bits.map(|rate_bits| Rate {
-            rate_bits,
-            burst_bits: rate_bits,
-        }))
-    };
     Ok(Bandwidth {
-        ingress: rate_on(host_name(attachment))?,
-        egress: rate_on(ifb_name(attachment))?,
+        ingress: observe_rate(rt, &host_name(attachment))?,
+        egress: observe_rate(rt, &ifb_name(attachment))?,
     })
+}
+
+fn observe_rate(rt: &mut Rtnl, name: &str) -> Result<Option<Rate>, rt::Error> {
+    let Some(link) = rt.link(name)? else {
+        return Ok(None);
+    };
+
+    let root = rt.qdiscs(link.index)?.into_iter().find(|qdisc| qdisc.root);
+    let rate_bits = root
+        .and_then(|root| root.rate_bytes)
+        .map(|bytes| bytes.saturating_mul(8));
+    Ok(rate_bits.map(|rate_bits| Rate {
+        rate_bits,
+        burst_bits: rate_bits,
+    }))
 }
 
 /// Describes missing and wrong limits.
@@ -109,9 +114,11 @@ pub fn check(
         (bandwidth.ingress, host_name(attachment), "to"),
         (bandwidth.egress, ifb_name(attachment), "from"),
     ];
+
     let mut wrong = Vec::new();
     for (rate, name, direction) in ends {
         let Some(rate) = rate else { continue };
+
         let wanted = bucket(rate, mtu).rate_bytes;
         let qdiscs = match rt.link(&name)? {
             Some(link) => rt.qdiscs(link.index)?,
@@ -124,6 +131,7 @@ pub fn check(
             ));
         }
     }
+
     Ok(wrong)
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::IpAddr;
 
 use ipnet::IpNet;
 use svcnet_api::types::{MacAddr, PodCidr};
@@ -11,10 +10,11 @@ use svcnet_netlink::addr::Address;
 use svcnet_netlink::link::{Change, Kind, Link, Port};
 use svcnet_netlink::rt::{Answer, Shared, Socket};
 use svcnet_netlink::sysctls::Sysctls;
-use svcnet_netlink::{Rtnl, rt, sysctl};
+use svcnet_netlink::{Rtnl, rt};
 
 pub use crate::compat::bridge::*;
-use crate::link::mac_of;
+use crate::link::{is_link_local, mac_of};
+use crate::other_bridges::is_on;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Desired {
@@ -94,12 +94,14 @@ impl fmt::Display for Operation {
 
 /// The bridge for a node with these pod networks and ports.
 pub fn desired(cidrs: &[PodCidr], mtu: u32, ports: BTreeSet<String>) -> Desired {
-    let address = |cidr: &PodCidr| IpNet::new(cidr.gateway(), cidr.net().prefix_len()).ok();
     let mac = cidrs.first().map(|cidr| mac_of(cidr.gateway()));
     Desired {
         mac: mac.unwrap_or(MacAddr::new([2, 0, 0, 0, 0, 1])),
         mtu,
-        addresses: cidrs.iter().filter_map(address).collect(),
+        addresses: cidrs
+            .iter()
+            .filter_map(|cidr| IpNet::new(cidr.gateway(), cidr.net().prefix_len()).ok())
+            .collect(),
         ports,
     }
 }
@@ -112,49 +114,47 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Vec<Operation> {
         .copied()
         .map(Operation::StopFilter)
         .collect();
-    // A new bridge has neither addresses nor ports.
-    let (mut addresses, mut plugged) = (&BTreeSet::new(), &BTreeSet::new());
-    match &observed.link {
+
+    let (addresses, plugged) = match &observed.link {
         Some(link) if link.is_bridge => {
-            if (link.mac, link.mtu, link.up) != (Some(mac), mtu, true) {
+            if link.mac != Some(mac) || link.mtu != mtu || !link.up {
                 ops.push(Operation::ChangeLink { mac, mtu });
             }
-            (addresses, plugged) = (&observed.addresses, &observed.plugged);
+            (&observed.addresses, &observed.plugged)
         }
         other => {
-            ops.extend(other.as_ref().map(|_| Operation::DeleteLink));
+            if other.is_some() {
+                ops.push(Operation::DeleteLink);
+            }
             // An MTU set at creation would follow the smallest MTU of the ports.
             ops.extend([Operation::AddLink { mac }, Operation::ChangeLink { mac, mtu }]);
+            // A new bridge has neither addresses nor ports.
+            (&BTreeSet::new(), &BTreeSet::new())
+        }
+    };
+
+    for address in addresses.difference(&desired.addresses) {
+        ops.push(Operation::DeleteAddress(*address));
+    }
+    for address in desired.addresses.difference(addresses) {
+        ops.push(Operation::SetAddress(*address));
+    }
+    for port in desired.ports.difference(plugged) {
+        if observed.present.contains(port) {
+            ops.push(Operation::Plug(port.clone()));
         }
     }
-    ops.extend(
-        addresses
-            .difference(&desired.addresses)
-            .copied()
-            .map(Operation::DeleteAddress),
-    );
-    ops.extend(
-        desired
-            .addresses
-            .difference(addresses)
-            .copied()
-            .map(Operation::SetAddress),
-    );
-    let unplugged = desired
-        .ports
-        .difference(plugged)
-        .filter(|port| observed.present.contains(*port));
-    ops.extend(unplugged.cloned().map(Operation::Plug));
+
     ops
 }
 
 pub fn observe<'a, S: Socket>(rt: &'a mut Rtnl<S>, desired: &'a Desired) -> Answer<'a, S, Observed> {
     rt.run(|mut rt| async move {
-        let is_on = |name: &&str| sysctl::read(name).is_ok_and(|value| value != "0");
         let mut observed = Observed {
-            filters: BRIDGE_FILTERS.into_iter().filter(is_on).collect(),
+            filters: BRIDGE_FILTERS.into_iter().filter(|name| is_on(name)).collect(),
             ..Observed::default()
         };
+
         let links = rt.links().await?;
         let bridge = links.iter().find(|l| l.name == BRIDGE_NAME);
         for link in links.iter().filter(|l| desired.ports.contains(&l.name)) {
@@ -164,6 +164,7 @@ pub fn observe<'a, S: Socket>(rt: &'a mut Rtnl<S>, desired: &'a Desired) -> Answ
                 observed.plugged.insert(link.name.clone());
             }
         }
+
         if let Some(bridge) = bridge {
             observed.addresses = addresses(&mut rt, bridge).await?.collect();
             observed.link = Some(ObservedLink {
@@ -173,6 +174,7 @@ pub fn observe<'a, S: Socket>(rt: &'a mut Rtnl<S>, desired: &'a Desired) -> Answ
                 up: bridge.up,
             });
         }
+
         Ok(observed)
     })
 }
@@ -187,10 +189,14 @@ pub fn networks_in_use<S: Socket>(rt: &mut Rtnl<S>) -> Answer<'_, S, Vec<IpNet>>
         else {
             return Ok(Vec::new());
         };
-        let is_pod = |link: &Link| link.master == Some(bridge.index) && link.name != PROBE_NAME;
-        if !links.iter().any(is_pod) {
+
+        let has_pods = links
+            .iter()
+            .any(|link| link.master == Some(bridge.index) && link.name != PROBE_NAME);
+        if !has_pods {
             return Ok(Vec::new());
         }
+
         Ok(addresses(&mut rt, bridge).await?.map(|net| net.trunc()).collect())
     })
 }
@@ -200,13 +206,11 @@ async fn addresses(
     rt: &mut Rtnl<Shared>,
     link: &Link,
 ) -> Result<impl Iterator<Item = IpNet> + use<>, rt::Error> {
-    let is_link_local = |ip: IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
-    let addresses = rt
-        .addresses(Some(link.index))
-        .await?
+    let addresses = rt.addresses(Some(link.index)).await?;
+    Ok(addresses
         .into_iter()
-        .map(|address| address.net);
-    Ok(addresses.filter(move |net| !is_link_local(net.addr())))
+        .map(|address| address.net)
+        .filter(|net| !is_link_local(net.addr())))
 }
 
 /// Applies the operations. `sysctls` records the host's original parameters.
@@ -269,6 +273,7 @@ async fn apply_op(rt: &mut Rtnl<Shared>, op: &Operation, sysctls: &Sysctls) -> R
             }
         }
     }
+
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::protocol::{AddResult, CniError, Command, Invocation, PodRef, Version, code};
+use crate::protocol::{AddResult, CniError, Command, Context as _, Invocation, PodRef, Version, code};
 
 /// The request timeout. A daemon that takes longer has lost the request.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -56,19 +56,16 @@ impl Client {
     }
 
     pub fn call(&self, invocation: &Invocation) -> Result<Value, Error> {
-        let path = || self.socket.clone();
-        let away = |source| Error::Away { path: path(), source };
-        let broken = |source| Error::Broken { path: path(), source };
-        let mut stream = UnixStream::connect(&self.socket).map_err(away)?;
-        let mut exchange = || -> io::Result<Answer> {
-            stream.set_read_timeout(Some(TIMEOUT))?;
-            stream.write_all(&serde_json::to_vec(invocation)?)?;
-            stream.shutdown(Shutdown::Write)?;
-            let mut answer = Vec::new();
-            stream.read_to_end(&mut answer)?;
-            Ok(serde_json::from_slice(&answer)?)
-        };
-        match exchange().map_err(broken)? {
+        let stream = UnixStream::connect(&self.socket).map_err(|source| Error::Away {
+            path: self.socket.clone(),
+            source,
+        })?;
+        let answer = exchange(stream, invocation).map_err(|source| Error::Broken {
+            path: self.socket.clone(),
+            source,
+        })?;
+
+        match answer {
             Answer::Result(value) => Ok(value),
             Answer::Error(error) => Err(error.into()),
         }
@@ -77,9 +74,9 @@ impl Client {
     /// Attaches a container through its interface `eth0`, like CNI ADD.
     pub fn add(&self, container: &str, netns: &Path, pod: Option<&PodRef>) -> Result<AddResult, Error> {
         let answer = self.call(&invocation(Command::Add, container, netns, pod))?;
-        let unreadable =
-            |e| CniError::new(code::DECODE, "failed to decode the svcnet agent's response").because(e);
-        Ok(serde_json::from_value(answer).map_err(unreadable)?)
+        let result = serde_json::from_value(answer)
+            .context(code::DECODE, "failed to decode the svcnet agent's response")?;
+        Ok(result)
     }
 
     /// Detaches a container, if it is attached.
@@ -87,6 +84,16 @@ impl Client {
         self.call(&invocation(Command::Del, container, netns, pod))
             .map(drop)
     }
+}
+
+fn exchange(mut stream: UnixStream, invocation: &Invocation) -> io::Result<Answer> {
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.write_all(&serde_json::to_vec(invocation)?)?;
+    stream.shutdown(Shutdown::Write)?;
+
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer)?;
+    Ok(serde_json::from_slice(&answer)?)
 }
 
 fn invocation(command: Command, container: &str, netns: &Path, pod: Option<&PodRef>) -> Invocation {
@@ -97,12 +104,17 @@ fn invocation(command: Command, container: &str, netns: &Path, pod: Option<&PodR
             args += &format!(";K8S_POD_UID={uid}");
         }
     }
+
     Invocation {
         command,
         container_id: container.to_string(),
         netns: netns.display().to_string(),
         ifname: "eth0".to_string(),
         args,
-        config: json!({ "cniVersion": Version::V1_1_0.as_str(), "name": "svcnet-programs", "type": crate::conflist::PLUGIN }),
+        config: json!({
+            "cniVersion": Version::V1_1_0.as_str(),
+            "name": "svcnet-programs",
+            "type": crate::conflist::PLUGIN,
+        }),
     }
 }

@@ -1,5 +1,6 @@
 //! Installs the network configuration and the plugin for container runtimes.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, symlink};
@@ -51,43 +52,61 @@ pub fn text(socket: &Path, data_dir: &Path) -> String {
 /// file by name. Excludes Multus, which delegates to the next network, and configurations that call svcnet's
 /// plugin.
 pub(crate) fn competing_configs(dir: &Path) -> Vec<PathBuf> {
-    let files = fs::read_dir(dir).into_iter().flatten().flatten();
-    let paths = files.map(|file| file.path()).filter(|path| {
-        let extension = path.extension().and_then(|extension| extension.to_str());
-        let is_config = extension.is_some_and(|extension| ["conf", "conflist", "json"].contains(&extension));
-        let name = path.file_name().and_then(|name| name.to_str());
-        is_config && name.is_some_and(|name| name < FILE_NAME && name != OLD_DRAFT)
-    });
-    let is_competing = |path: &PathBuf| {
-        let text = fs::read(path).unwrap_or_default();
-        let config: Value = serde_json::from_slice(&text).unwrap_or_default();
-        let plugins = config["plugins"].as_array().into_iter().flatten();
-        let mut types = plugins
-            .chain([&config])
-            .filter_map(|plugin| plugin["type"].as_str());
-        !types.any(|plugin| plugin.starts_with("multus") || plugin == PLUGIN)
-    };
-    let mut competing: Vec<PathBuf> = paths.filter(is_competing).collect();
+    let mut competing: Vec<PathBuf> = files_in(dir)
+        .filter(|path| precedes_ours(path) && !delegates_to_us(path))
+        .collect();
     competing.compact_sort();
     competing
 }
 
+/// Whether runtimes read this file as a configuration before svcnet's.
+fn precedes_ours(path: &Path) -> bool {
+    let extension = path.extension().and_then(OsStr::to_str);
+    let name = path.file_name().and_then(OsStr::to_str);
+    matches!(extension, Some("conf" | "conflist" | "json"))
+        && name.is_some_and(|name| name < FILE_NAME && name != OLD_DRAFT)
+}
+
+/// Whether the configuration calls Multus or svcnet's plugin.
+fn delegates_to_us(path: &Path) -> bool {
+    let text = fs::read(path).unwrap_or_default();
+    let config: Value = serde_json::from_slice(&text).unwrap_or_default();
+
+    let plugins = config.get("plugins").and_then(Value::as_array);
+    plugins
+        .into_iter()
+        .flatten()
+        .chain([&config])
+        .filter_map(|plugin| plugin.get("type")?.as_str())
+        .any(|plugin| plugin.starts_with("multus") || plugin == PLUGIN)
+}
+
+/// The entries of a directory, ignoring errors.
+fn files_in(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|file| file.path())
+}
+
 /// The configurations that [`install_config`] has renamed, each with its original name.
 pub fn set_aside(dir: &Path) -> Vec<(PathBuf, PathBuf)> {
-    let files = fs::read_dir(dir).into_iter().flatten().flatten();
-    let pairs = files.filter_map(|file| {
-        let path = file.path();
-        let original = path.to_str()?.strip_suffix(SET_ASIDE)?.into();
-        Some((path, original))
-    });
-    let mut pairs: Vec<_> = pairs.collect();
+    let mut pairs: Vec<_> = files_in(dir)
+        .filter_map(|path| {
+            let original = path.to_str()?.strip_suffix(SET_ASIDE)?.into();
+            Some((path, original))
+        })
+        .collect();
     pairs.compact_sort();
     pairs
 }
 
 /// Writes the configuration, if it changes, and renames those of other networks that runtimes would prefer.
 pub fn install_config(dir: &Path, socket: &Path, data_dir: &Path) -> anyhow::Result<()> {
-    write_config(dir, socket, data_dir)?;
+    let config = dir.join(FILE_NAME);
+    write_config(dir, &config, &text(socket, data_dir)).with_context(|| install(&config))?;
+
     for path in competing_configs(dir) {
         let mut renamed = path.clone().into_os_string();
         renamed.push(SET_ASIDE);
@@ -101,76 +120,78 @@ pub fn install_config(dir: &Path, socket: &Path, data_dir: &Path) -> anyhow::Res
             Err(error) => return Err(error).with_context(|| install(&path)),
         }
     }
+
     Ok(())
 }
 
-fn write_config(dir: &Path, socket: &Path, data_dir: &Path) -> anyhow::Result<()> {
-    let path = dir.join(FILE_NAME);
-    let text = text(socket, data_dir);
-    let write = || -> io::Result<()> {
-        remove(&dir.join(OLD_DRAFT))?;
-        if fs::read_to_string(&path).is_ok_and(|current| current == text) {
-            return Ok(());
-        }
-        // Runtimes notice only renames within the directory, so write it that way. libcni ignores the
-        // temporary file's extension.
-        svcnet_files::replace(&path, text.as_bytes(), READABLE)
-    };
-    write().with_context(|| install(&path))
+fn write_config(dir: &Path, path: &Path, text: &str) -> io::Result<()> {
+    remove(&dir.join(OLD_DRAFT))?;
+    if fs::read_to_string(path).is_ok_and(|current| current == text) {
+        return Ok(());
+    }
+
+    // Runtimes notice only renames within the directory, so write it that way. libcni ignores the
+    // temporary file's extension.
+    svcnet_files::replace(path, text.as_bytes(), READABLE)
 }
 
 /// Installs the plugin: a symbolic link to this program, which acts as the plugin when it runs under that
 /// name. Also installs `loopback`, which runtimes call for each container, unless another program has
 /// installed it.
 pub fn install_plugin(dir: &Path) -> anyhow::Result<()> {
-    let link = |name: &str, replace: bool| {
-        let path = dir.join(name);
-        let link = || -> io::Result<()> {
-            let program = std::env::current_exe()?;
-            let exists = fs::symlink_metadata(&path).is_ok();
-            if (exists && !replace) || fs::read_link(&path).is_ok_and(|to| to == program) {
-                return Ok(());
-            }
-            fs::create_dir_all(dir)?;
-            let draft = draft(&path);
-            remove(&draft)?;
-            symlink(program, &draft)?;
-            rename(&draft, &path)
-        };
-        link().with_context(|| install(&path))
-    };
+    let plugin = dir.join(PLUGIN);
+    let loopback = dir.join(loopback::NAME);
     // If `loopback` is ours, it is updated with the program, as in an upgrade.
-    let own = fs::read_link(dir.join(PLUGIN)).ok();
-    let loopback_is_ours = own.is_some() && fs::read_link(dir.join(loopback::NAME)).ok() == own;
-    link(PLUGIN, true)?;
-    link(loopback::NAME, loopback_is_ours)
+    let loopback_is_ours = has_same_target(&plugin, &loopback);
+
+    link_program(dir, &plugin, true).with_context(|| install(&plugin))?;
+    link_program(dir, &loopback, loopback_is_ours).with_context(|| install(&loopback))
+}
+
+fn link_program(dir: &Path, path: &Path, replace: bool) -> io::Result<()> {
+    let program = std::env::current_exe()?;
+    let exists = fs::symlink_metadata(path).is_ok();
+    if (exists && !replace) || fs::read_link(path).is_ok_and(|to| to == program) {
+        return Ok(());
+    }
+
+    fs::create_dir_all(dir)?;
+    let draft = draft(path);
+    remove(&draft)?;
+    symlink(program, &draft)?;
+    rename(&draft, path)
 }
 
 /// Installs a copy of this program as the plugin, for hosts without the program itself. The rename does not
 /// disturb running plugins. `loopback` is another name of the copy, unless another program has installed it.
 pub fn copy_plugin(dir: &Path) -> anyhow::Result<()> {
-    let [plugin, loopback] = [PLUGIN, loopback::NAME].map(|name| dir.join(name));
+    let plugin = dir.join(PLUGIN);
+    let loopback = dir.join(loopback::NAME);
     let loopback_is_ours = fs::symlink_metadata(&loopback).is_err() || is_same(&loopback, &plugin);
-    let copy = || -> io::Result<()> {
-        fs::create_dir_all(dir)?;
-        let draft = draft(&plugin);
-        remove(&draft)?;
-        // Copying preserves the file mode.
-        fs::copy(std::env::current_exe()?, &draft)?;
-        fs::File::open(&draft)?.sync_all()?;
-        rename(&draft, &plugin)
-    };
-    copy().with_context(|| install(&plugin))?;
-    if !loopback_is_ours {
-        return Ok(());
+
+    copy_program(dir, &plugin).with_context(|| install(&plugin))?;
+    if loopback_is_ours {
+        replace_with_hard_link(&plugin, &loopback).with_context(|| install(&loopback))?;
     }
-    let link = || -> io::Result<()> {
-        let draft = draft(&loopback);
-        remove(&draft)?;
-        fs::hard_link(&plugin, &draft)?;
-        rename(&draft, &loopback)
-    };
-    link().with_context(|| install(&loopback))
+    Ok(())
+}
+
+fn copy_program(dir: &Path, path: &Path) -> io::Result<()> {
+    fs::create_dir_all(dir)?;
+    let draft = draft(path);
+    remove(&draft)?;
+
+    // Copying preserves the file mode.
+    fs::copy(std::env::current_exe()?, &draft)?;
+    fs::File::open(&draft)?.sync_all()?;
+    rename(&draft, path)
+}
+
+fn replace_with_hard_link(original: &Path, link: &Path) -> io::Result<()> {
+    let draft = draft(link);
+    remove(&draft)?;
+    fs::hard_link(original, &draft)?;
+    rename(&draft, link)
 }
 
 fn install(path: &Path) -> String {
@@ -179,13 +200,22 @@ fn install(path: &Path) -> String {
 
 /// Whether two names refer to the same file or program.
 fn is_same(a: &Path, b: &Path) -> bool {
-    let file = |path| {
-        fs::symlink_metadata(path)
-            .map(|file| (file.dev(), file.ino()))
-            .ok()
-    };
-    let target = |path| fs::read_link(path).ok();
-    (file(a).is_some() && file(a) == file(b)) || (target(a).is_some() && target(a) == target(b))
+    has_same_inode(a, b) || has_same_target(a, b)
+}
+
+fn has_same_inode(a: &Path, b: &Path) -> bool {
+    match (fs::symlink_metadata(a), fs::symlink_metadata(b)) {
+        (Ok(a), Ok(b)) => a.dev() == b.dev() && a.ino() == b.ino(),
+        _ => false,
+    }
+}
+
+/// Whether both are symbolic links to the same path.
+fn has_same_target(a: &Path, b: &Path) -> bool {
+    match (fs::read_link(a), fs::read_link(b)) {
+        (Ok(a), Ok(b)) => a == b,
+        _ => false,
+    }
 }
 
 /// The files that [`install_config`], [`install_plugin`] and [`copy_plugin`] create in these directories,
@@ -197,7 +227,9 @@ pub fn installed(conf_dir: &Path, bin_dir: &Path) -> Vec<PathBuf> {
     if fs::read_to_string(&conf).is_ok_and(|text| text.contains(PLUGIN)) {
         found.push(conf);
     }
-    let [program, loopback] = [PLUGIN, loopback::NAME].map(|name| bin_dir.join(name));
+
+    let program = bin_dir.join(PLUGIN);
+    let loopback = bin_dir.join(loopback::NAME);
     let drafts = [
         conf_dir.join(OLD_DRAFT),
         draft(&conf_dir.join(FILE_NAME)),
@@ -211,11 +243,15 @@ pub fn installed(conf_dir: &Path, bin_dir: &Path) -> Vec<PathBuf> {
             .into_iter()
             .filter(|draft| fs::symlink_metadata(draft).is_ok()),
     );
+
     if fs::symlink_metadata(&program).is_ok() {
         let loopback_is_ours = is_same(&loopback, &program);
         found.push(program);
-        found.extend(Some(loopback).filter(|_| loopback_is_ours));
+        if loopback_is_ours {
+            found.push(loopback);
+        }
     }
+
     found
 }
 

@@ -74,8 +74,10 @@ impl Runtime {
 
     /// The first of [`SOCKETS`] that exists.
     pub fn find() -> Option<Self> {
-        let found = SOCKETS.iter().find(|path| Path::new(path).exists());
-        found.map(Self::new)
+        SOCKETS
+            .iter()
+            .find(|path| Path::new(path).exists())
+            .map(Self::new)
     }
 
     /// The labels of a pod's sandbox, without those that the kubelet adds for itself. None while the runtime
@@ -84,6 +86,7 @@ impl Runtime {
         let request = PodSandboxStatusRequest {
             pod_sandbox_id: sandbox.to_string(),
         };
+
         match self.call("RuntimeService/PodSandboxStatus", &request).await {
             Ok(PodSandboxStatusResponse { status }) => {
                 let mut labels = status.unwrap_or_default().labels;
@@ -106,19 +109,19 @@ impl Runtime {
     }
 
     async fn exchange<T: Message + Default>(&self, method: &str, request: &impl Message) -> Result<T, Error> {
-        let stream = UnixStream::connect(&self.socket).await;
-        let stream = stream.map_err(|source| Error::Connect {
-            path: self.socket.clone(),
-            source,
-        })?;
-        let failed = |source| Error::Http {
-            method: method.to_string(),
-            source,
-        };
+        let stream = UnixStream::connect(&self.socket)
+            .await
+            .map_err(|source| Error::Connect {
+                path: self.socket.clone(),
+                source,
+            })?;
         let io = TokioIo::new(stream);
         let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), io)
             .await
-            .map_err(failed)?;
+            .map_err(|source| Error::Http {
+                method: method.to_string(),
+                source,
+            })?;
 
         let driver = svcnet_runtime::task::spawn(connection);
         let response = async {
@@ -130,8 +133,9 @@ impl Runtime {
                 .await
                 .map_err(grpc::Error::Transport)?;
             grpc::Reader::new(response, RESPONSE_BYTES_MAX)?.unary().await
-        };
-        let response = response.await;
+        }
+        .await;
+
         driver.abort();
         response.map_err(|error| call_error(method, error))
     }

@@ -33,12 +33,17 @@ impl IsolatedContainer<'_> {
 
 impl<'a> From<&'a Lease> for IsolatedContainer<'a> {
     fn from(lease: &'a Lease) -> Self {
-        let own = lease.addresses.first().map(|first| mac_of(*first));
+        let mac = if lease.unpinned {
+            None
+        } else {
+            lease.runtime.mac.or(lease.addresses.first().copied().map(mac_of))
+        };
+
         Self {
             attachment: &lease.attachment,
             pod: lease.pod.as_ref(),
             addresses: &lease.addresses,
-            mac: lease.runtime.mac.or(own).filter(|_| !lease.unpinned),
+            mac,
             late: false,
         }
     }

@@ -90,8 +90,10 @@ pub(crate) fn placeholder(host_name: &str, ifname: &str) -> Option<Attachment> {
 
 /// The hash of a [`placeholder`]; `None` for other attachments.
 pub(crate) fn placeholder_hash(attachment: &Attachment) -> Option<&str> {
-    let hash = attachment.container().strip_prefix(PLACEHOLDER_PREFIX);
-    hash.filter(|hash| is_hash(hash))
+    attachment
+        .container()
+        .strip_prefix(PLACEHOLDER_PREFIX)
+        .filter(|hash| is_hash(hash))
 }
 
 /// The part of a link's name that comes from [`hash_of`].
@@ -105,6 +107,7 @@ pub(crate) fn hash_of(attachment: &Attachment) -> String {
     if let Some(hash) = placeholder_hash(attachment) {
         return hash.to_string();
     }
+
     let digest = Sha256::digest(format!("{}@{}", attachment.container(), attachment.ifname()));
     digest
         .iter()
@@ -139,6 +142,10 @@ fn hashed_mac(bytes: &[u8]) -> MacAddr {
     MacAddr::local_from(digest.first_chunk().unwrap_or(&[0; 6]))
 }
 
+pub(crate) fn is_link_local(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V6(address) if address.is_unicast_link_local())
+}
+
 /// The default route.
 pub(crate) fn default_route(gateway: IpAddr) -> IpNet {
     match gateway {
@@ -157,17 +164,21 @@ impl PodLink {
         cidrs: &[PodCidr],
         mtu: u32,
     ) -> Self {
-        let with_gateway = |address: &IpAddr| {
-            let cidr = cidrs.iter().find(|c| c.contains(*address));
-            cidr.map(|c| (*address, c.gateway()))
-        };
+        let with_gateways = addresses
+            .iter()
+            .filter_map(|address| {
+                let cidr = cidrs.iter().find(|cidr| cidr.contains(*address))?;
+                Some((*address, cidr.gateway()))
+            })
+            .collect();
         let mac = mac.or_else(|| addresses.first().map(|a| mac_of(*a)));
+
         Self {
             host_name: host_name(attachment),
             ifname: attachment.ifname().to_string(),
             mac: mac.unwrap_or(MacAddr::new([2, 0, 0, 0, 0, 1])),
             mtu,
-            addresses: addresses.iter().filter_map(with_gateway).collect(),
+            addresses: with_gateways,
         }
     }
 
@@ -186,6 +197,7 @@ impl PodLink {
                 ..route
             }));
         }
+
         routes
     }
 }
@@ -196,6 +208,7 @@ pub fn add(rt: &mut Rtnl, netns: &NetNs, link: &PodLink) -> Result<CreatedLink, 
     let mut pod = Rtnl::open_in(netns)?;
     let bridge = rt.link(BRIDGE_NAME)?.ok_or(Error::NoBridge)?;
     drop_queued_packets(rt, link, &bridge)?;
+
     if let Err(error) = add_pair(rt, netns, link, &bridge) {
         if !error.is_exists() {
             return Err(error.into());
@@ -206,10 +219,12 @@ pub fn add(rt: &mut Rtnl, netns: &NetNs, link: &PodLink) -> Result<CreatedLink, 
         rt.delete_link_named(&link.host_name)?;
         add_pair(rt, netns, link, &bridge)?;
     }
+
     if let Err(error) = open(rt, &mut pod, netns, link) {
         let _ = rt.delete_link_named(&link.host_name);
         return Err(error);
     }
+
     Ok(CreatedLink {
         bridge_mac: bridge.mac.map(MacAddr::new),
         host_mac: host_mac(&link.host_name),
@@ -259,11 +274,13 @@ fn open(rt: &mut Rtnl, pod: &mut Rtnl, netns: &NetNs, link: &PodLink) -> Result<
         hairpin: false,
     };
     rt.open_port(&link.host_name, isolated)?;
+
     let Some(end) = pod.link(&link.ifname)? else {
         return Err(netns::Error::NotANamespace(netns.path().to_path_buf()).into());
     };
     pod.set_loopback_up()?;
     pod.change_link(end.index, &Change::up())?;
+
     for (address, _) in &link.addresses {
         pod.replace_address(Address {
             link: end.index,
@@ -273,6 +290,7 @@ fn open(rt: &mut Rtnl, pod: &mut Rtnl, netns: &NetNs, link: &PodLink) -> Result<
     for route in link.routes(end.index) {
         pod.replace_route(route)?;
     }
+
     Ok(())
 }
 
@@ -285,15 +303,18 @@ pub fn delete(rt: &mut Rtnl, attachment: &Attachment) -> Result<(), rt::Error> {
     if rt.link(&name)?.is_none() {
         return Ok(());
     }
+
     let mut deleter = Rtnl::open()?;
     let deleted = name.clone();
     let deleting = thread::spawn(move || deleter.delete_link_named(&deleted));
+
     while !deleting.is_finished() {
         if rt.link(&name)?.is_none() {
             return Ok(());
         }
         thread::sleep(DELETION_POLL);
     }
+
     match deleting.join() {
         Ok(result) => result,
         Err(payload) => std::panic::resume_unwind(payload),
@@ -341,32 +362,41 @@ pub fn check(rt: &mut Rtnl, netns: &NetNs, link: &PodLink) -> Result<Vec<LinkMis
             }
         }
     }
+
     let mut pod = Rtnl::open_in(netns)?;
     let Some(end) = pod.link(&link.ifname)? else {
         wrong.push(LinkMismatch::NoPodLink(link.ifname.clone()));
         return Ok(wrong);
     };
+
     if !end.up {
         wrong.push(LinkMismatch::Down(end.name));
     }
     if end.mac != Some(link.mac.octets()) {
         wrong.push(LinkMismatch::Mac(link.mac));
     }
+
     let addresses = pod.addresses(Some(end.index))?;
-    let is_missing = |address: &IpAddr| !addresses.iter().any(|has| has.net.addr() == *address);
-    let wanted = link.addresses.iter().map(|(address, _)| *address);
-    wrong.extend(wanted.filter(is_missing).map(LinkMismatch::NoAddress));
+    for (address, _) in &link.addresses {
+        if !addresses.iter().any(|observed| observed.net.addr() == *address) {
+            wrong.push(LinkMismatch::NoAddress(*address));
+        }
+    }
+
     let filter = RouteFilter {
         link: Some(end.index),
         protocol: None,
     };
     let routes = pod.routes(filter)?;
-    let same = |a: &Route, b: &Route| (a.destination, a.gateway) == (b.destination, b.gateway);
-    let missing = link
-        .routes(end.index)
-        .into_iter()
-        .filter(|wanted| !routes.iter().any(|r| same(r, wanted)));
-    wrong.extend(missing.map(|route| LinkMismatch::NoRoute(route.destination)));
+    for desired in link.routes(end.index) {
+        let exists = routes
+            .iter()
+            .any(|route| route.destination == desired.destination && route.gateway == desired.gateway);
+        if !exists {
+            wrong.push(LinkMismatch::NoRoute(desired.destination));
+        }
+    }
+
     Ok(wrong)
 }
 

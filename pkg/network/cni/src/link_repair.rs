@@ -34,6 +34,7 @@ pub(crate) fn repair_host_end(rt: &mut Rtnl, host: &Link) -> Result<bool, Error>
         ..Change::down()
     };
     rt.change_link(host.index, &attach)?;
+
     let isolated = Port {
         isolated: true,
         hairpin: false,
@@ -54,6 +55,7 @@ pub(crate) fn repair_pod_end(
     if host.peer_netns.is_none() || rt.id_of(netns)? != host.peer_netns {
         return Ok(false);
     }
+
     let mut pod = Rtnl::open_in(netns)?;
     let links = pod.links()?;
     let Some(end) = links
@@ -67,12 +69,11 @@ pub(crate) fn repair_pod_end(
     }
 
     let mut restored = 0;
-    for down in links
-        .iter()
-        .filter(|other| !other.up && (other.loopback || other.index == index))
-    {
-        pod.change_link(down.index, &Change::up())?;
-        restored += 1;
+    for other in &links {
+        if !other.up && (other.loopback || other.index == index) {
+            pod.change_link(other.index, &Change::up())?;
+            restored += 1;
+        }
     }
 
     let desired: Vec<IpNet> = link
@@ -96,6 +97,7 @@ pub(crate) fn repair_pod_end(
     if is_customized(netns, end, &pod.links()?, &observed)? {
         return Ok(restored > 0);
     }
+
     for route in link.routes(index) {
         if !observed
             .iter()
@@ -105,15 +107,20 @@ pub(crate) fn repair_pod_end(
             restored += 1;
         }
     }
+
     Ok(restored > 0)
 }
 
 /// Whether something else manages the namespace: it has other active links, policy routing, rejecting routes
 /// or packet sockets.
 fn is_customized(netns: &NetNs, end: &Link, links: &[Link], routes: &[AnyRoute]) -> Result<bool, Error> {
-    let is_other_link = |link: &Link| link.up && !link.loopback && link.index != end.index;
-    let is_plain = |route: &AnyRoute| route.table == LOCAL || route.table == MAIN && route.is_unicast();
-    if end.master.is_some() || links.iter().any(is_other_link) || !routes.iter().all(is_plain) {
+    let has_other_links = links
+        .iter()
+        .any(|link| link.up && !link.loopback && link.index != end.index);
+    let has_plain_routes = routes
+        .iter()
+        .all(|route| route.table == LOCAL || route.table == MAIN && route.is_unicast());
+    if end.master.is_some() || has_other_links || !has_plain_routes {
         return Ok(true);
     }
 

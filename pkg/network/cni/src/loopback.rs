@@ -2,6 +2,7 @@
 //! every network and fail without it, so pods would not start on a host without the reference plugins.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::Path;
 
 use ipnet::IpNet;
 use serde_json::Value;
@@ -18,24 +19,21 @@ pub(crate) const NAME: &str = "loopback";
 /// Handles a call without the daemon.
 pub(crate) fn serve(request: &Request) -> Result<Value, CniError> {
     let path = request.netns.clone().unwrap_or_default();
-    let failed = |e: rt::Error| CniError::new(code::KERNEL, "failed to set lo up").because(e);
-    let open = || {
-        let netns = NetNs::open_path(&path).context(code::CONTAINER_GONE, "failed to open netns")?;
-        Rtnl::open_in(&netns).map_err(failed)
-    };
+
     match request.command {
         Command::Add => {
-            let mut rt = open()?;
+            let mut rt = open(&path)?;
             rt.set_loopback_up().map_err(failed)?;
             if let Some(previous) = &request.config.prev_result {
                 return Ok(previous.clone());
             }
+
             let addresses = rt.addresses(Some(LOOPBACK)).map_err(failed)?;
             let has_v6 = addresses.iter().any(|a| a.net.addr() == Ipv6Addr::LOCALHOST);
             let result = result(path.display().to_string(), has_v6);
             Ok(result.render(request.config.version, None))
         }
-        Command::Check => match open()?.link_at(LOOPBACK).map_err(failed)? {
+        Command::Check => match open(&path)?.link_at(LOOPBACK).map_err(failed)? {
             Some(lo) if lo.up => Ok(Value::Null),
             _ => Err(
                 CniError::new(code::CHECK, "the container's network has changed since ADD")
@@ -44,7 +42,7 @@ pub(crate) fn serve(request: &Request) -> Result<Value, CniError> {
         },
         Command::Del => {
             // If the namespace no longer exists, neither does the link.
-            if let Ok(mut rt) = open() {
+            if let Ok(mut rt) = open(&path) {
                 rt.change_link(LOOPBACK, &Change::down()).map_err(failed)?;
             }
             Ok(Value::Null)
@@ -53,14 +51,29 @@ pub(crate) fn serve(request: &Request) -> Result<Value, CniError> {
     }
 }
 
-fn result(netns: String, has_v6: bool) -> AddResult {
-    let address = |address: IpAddr, prefix| IpConfig {
+fn open(path: &Path) -> Result<Rtnl, CniError> {
+    let netns = NetNs::open_path(path).context(code::CONTAINER_GONE, "failed to open netns")?;
+    Rtnl::open_in(&netns).map_err(failed)
+}
+
+fn failed(error: rt::Error) -> CniError {
+    CniError::new(code::KERNEL, "failed to set lo up").because(error)
+}
+
+fn ip_config(address: IpAddr, prefix: u8) -> IpConfig {
+    IpConfig {
         interface: Some(0),
         address: IpNet::new(address, prefix).unwrap_or(IpNet::from(address)),
         gateway: None,
-    };
-    let mut ips = vec![address(Ipv4Addr::LOCALHOST.into(), 8)];
-    ips.extend(has_v6.then(|| address(Ipv6Addr::LOCALHOST.into(), 128)));
+    }
+}
+
+fn result(netns: String, has_v6: bool) -> AddResult {
+    let mut ips = vec![ip_config(Ipv4Addr::LOCALHOST.into(), 8)];
+    if has_v6 {
+        ips.push(ip_config(Ipv6Addr::LOCALHOST.into(), 128));
+    }
+
     AddResult {
         interfaces: vec![Interface {
             name: "lo".to_string(),

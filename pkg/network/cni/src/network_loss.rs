@@ -34,23 +34,37 @@ pub fn pods_without_network(
     links: &BTreeSet<String>,
     networks: &[IpNet],
 ) -> BTreeMap<String, NetworkLoss> {
-    let leases = ipam::leases_of(data_dir).into_iter();
-    let lost = leases.filter(|lease| lease.netns.exists()).filter_map(|lease| {
-        let loss = loss(&lease, links, networks)?;
-        let pod = lease.pod.map(|pod| format!("{}/{}", pod.namespace, pod.name));
-        Some((pod.unwrap_or_else(|| lease.attachment.to_string()), loss))
-    });
-    lost.collect()
+    let mut pods = BTreeMap::new();
+    for lease in ipam::leases_of(data_dir) {
+        if lease.netns.exists()
+            && let Some(loss) = loss(&lease, links, networks)
+        {
+            let name = match &lease.pod {
+                Some(pod) => format!("{}/{}", pod.namespace, pod.name),
+                None => lease.attachment.to_string(),
+            };
+            pods.insert(name, loss);
+        }
+    }
+
+    pods
 }
 
 fn loss(lease: &Lease, links: &BTreeSet<String>, networks: &[IpNet]) -> Option<NetworkLoss> {
     if !links.contains(&link::host_name(&lease.attachment)) {
         return Some(NetworkLoss::Link);
     }
+
+    let is_inside = lease
+        .addresses
+        .iter()
+        .all(|address| networks.iter().any(|network| network.contains(address)));
     // Other networks have their own ranges.
-    let is_inside = |address| networks.iter().any(|network| network.contains(address));
-    let is_former = lease.network == crate::conflist::NETWORK && !lease.addresses.iter().all(is_inside);
-    is_former.then_some(NetworkLoss::Range)
+    if lease.network == crate::conflist::NETWORK && !is_inside {
+        return Some(NetworkLoss::Range);
+    }
+
+    None
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ pub(crate) fn is_host_filtering() -> bool {
     PARAMETERS.iter().any(|(_, name)| is_on(name))
 }
 
-fn is_on(name: &str) -> bool {
+pub(crate) fn is_on(name: &str) -> bool {
     sysctl::read(name).is_ok_and(|value| value != "0")
 }
 
@@ -48,6 +48,7 @@ pub(crate) async fn keep_filters(rt: &mut Rtnl<Shared>, sysctls: &Sysctls) -> an
     if families.is_empty() {
         return Ok(Vec::new());
     }
+
     let ops = plan(&families, &rt.bridge_filters().await?);
     for op in &ops {
         sysctls.note(&bridge_filter::note(&op.bridge, op.family), "0")?;
@@ -57,34 +58,37 @@ pub(crate) async fn keep_filters(rt: &mut Rtnl<Shared>, sysctls: &Sysctls) -> an
             other => other?,
         }
     }
+
     Ok(ops)
 }
 
 /// The families for which the host filters bridged packets.
 fn families(former: &BTreeMap<String, String>, is_on: impl Fn(&str) -> bool) -> Vec<Family> {
-    let was_on = |name: &str| former.get(name).is_some_and(|value| value != "0");
-    let filtered = PARAMETERS.iter().filter(|(_, name)| is_on(name) || was_on(name));
-    filtered.map(|(family, _)| *family).collect()
+    PARAMETERS
+        .iter()
+        .filter(|(_, name)| is_on(name) || former.get(*name).is_some_and(|value| value != "0"))
+        .map(|(family, _)| *family)
+        .collect()
 }
 
 fn plan(families: &[Family], bridges: &[BridgeFilter]) -> Vec<Operation> {
     let mut ops = Vec::new();
     for bridge in bridges.iter().filter(|bridge| bridge.name != BRIDGE_NAME) {
-        let filters = |family: &Family| match family {
-            Family::Ip => bridge.ip,
-            Family::Ip6 => bridge.ip6,
-        };
-        ops.extend(
-            families
-                .iter()
-                .filter(|family| !filters(family))
-                .map(|family| Operation {
+        for &family in families {
+            let is_filtered = match family {
+                Family::Ip => bridge.ip,
+                Family::Ip6 => bridge.ip6,
+            };
+            if !is_filtered {
+                ops.push(Operation {
                     index: bridge.index,
                     bridge: bridge.name.clone(),
-                    family: *family,
-                }),
-        );
+                    family,
+                });
+            }
+        }
     }
+
     ops
 }
 

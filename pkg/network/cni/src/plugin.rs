@@ -34,6 +34,7 @@ pub fn main() -> ExitCode {
         Ok(_) => run(|name| env::var(name).ok(), &stdin),
         Err(e) => Err(CniError::new(code::IO, "failed to read the network configuration").because(e)),
     };
+
     let (text, exit) = match answer {
         Ok(Value::Null) => (String::new(), ExitCode::SUCCESS),
         Ok(value) => (format!("{value}\n"), ExitCode::SUCCESS),
@@ -42,6 +43,7 @@ pub fn main() -> ExitCode {
             ExitCode::FAILURE,
         ),
     };
+
     // This only fails if the runtime has exited.
     let _ = io::stdout().lock().write_all(text.as_bytes());
     exit
@@ -50,28 +52,36 @@ pub fn main() -> ExitCode {
 /// The CNI version in which to report errors.
 fn version_of(stdin: &[u8]) -> String {
     let config: Value = serde_json::from_slice(stdin).unwrap_or_default();
-    config["cniVersion"]
-        .as_str()
+    string_field(&config, "cniVersion")
         .unwrap_or(Version::V1_0_0.as_str())
         .to_string()
+}
+
+/// A field of a configuration that has not been validated.
+fn string_field<'a>(config: &'a Value, key: &str) -> Option<&'a str> {
+    config.get(key)?.as_str()
 }
 
 /// Handles a call, and returns the value to print, or null for none.
 pub fn run(env: impl Fn(&str) -> Option<String>, stdin: &[u8]) -> Result<Value, CniError> {
     let invocation = Invocation::from_env(&env, stdin)?;
-    let text = |key: &str| invocation.config.get(key).and_then(Value::as_str);
     if invocation.command == Command::Version {
-        let version = text("cniVersion").unwrap_or(Version::V1_1_0.as_str());
+        let version = string_field(&invocation.config, "cniVersion").unwrap_or(Version::V1_1_0.as_str());
         return Ok(json!({ "cniVersion": version, "supportedVersions": Version::ALL.map(Version::as_str) }));
     }
+
     let request = invocation.parse()?;
-    if text("type") == Some(loopback::NAME) {
+    if string_field(&invocation.config, "type") == Some(loopback::NAME) {
         return loopback::serve(&request);
     }
+
     let paths = Paths::of(&invocation.config, &env);
-    if let (Command::Del, Some(attachment)) = (request.command, &request.attachment) {
+    if request.command == Command::Del
+        && let Some(attachment) = &request.attachment
+    {
         return delete(&invocation, attachment, &paths);
     }
+
     match call(&Client::new(&paths.socket), &invocation) {
         Ok(value) => Ok(value),
         Err(Error::Refused(error)) => Err(error),
@@ -105,14 +115,20 @@ struct Paths {
 
 impl Paths {
     fn of(config: &Value, env: impl Fn(&str) -> Option<String>) -> Self {
-        let path = |key: &str| config.get(key).and_then(Value::as_str).map(PathBuf::from);
-        let dir = |name: &str, default: &str| PathBuf::from(env(name).unwrap_or_else(|| default.to_string()));
-        match (path("socket"), path("dataDir")) {
-            (Some(socket), data_dir) => Self { socket, data_dir },
-            (None, data_dir) => Self {
-                socket: socket_path(&dir("SVCNET_RUN_DIR", DEFAULT_RUN_DIR)),
-                data_dir: Some(data_dir.unwrap_or_else(|| dir("SVCNET_DATA_DIR", DEFAULT_DATA_DIR))),
-            },
+        let data_dir = string_field(config, "dataDir").map(PathBuf::from);
+        if let Some(socket) = string_field(config, "socket") {
+            return Self {
+                socket: socket.into(),
+                data_dir,
+            };
+        }
+
+        let run_dir = env("SVCNET_RUN_DIR").map_or(DEFAULT_RUN_DIR.into(), PathBuf::from);
+        let data_dir =
+            data_dir.unwrap_or_else(|| env("SVCNET_DATA_DIR").map_or(DEFAULT_DATA_DIR.into(), PathBuf::from));
+        Self {
+            socket: socket_path(&run_dir),
+            data_dir: Some(data_dir),
         }
     }
 }
@@ -124,10 +140,14 @@ impl Paths {
 /// because their link and namespace no longer exist.
 fn delete(invocation: &Invocation, attachment: &Attachment, paths: &Paths) -> Result<Value, CniError> {
     let client = Client::new(&paths.socket);
-    let dir = paths.data_dir.as_deref().map(leases_dir);
-    let dir = dir.filter(|dir| dir.exists());
+    let dir = paths
+        .data_dir
+        .as_deref()
+        .map(leases_dir)
+        .filter(|dir| dir.exists());
     let deadline = Instant::now() + LEASES_TIMEOUT;
     let mut backoff = Backoff::new(LEASES_POLL_FIRST, LEASES_POLL_MAX);
+
     loop {
         let away = match client.call(invocation) {
             Ok(value) => return Ok(value),

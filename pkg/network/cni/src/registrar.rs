@@ -17,8 +17,7 @@ use std::time::{Duration, Instant};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, Preconditions};
-use kube::core::Status;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use svcnet_api::types::Pod;
 use svcnet_api::wellknown::{
     ANNOTATION_ALIASES, ANNOTATION_NOT_FOR_KUBELETS, ANNOTATION_RUNTIME_UID, LABEL_CREATED_BY,
@@ -67,7 +66,7 @@ enum DesiredPod {
         by_kubelet: bool,
     },
     /// The pod has terminated. If the daemon created its Pod object, it deletes it.
-    Ended { uid: Option<String> },
+    Terminated { uid: Option<String> },
 }
 
 /// The pending reports.
@@ -80,11 +79,11 @@ pub(crate) struct Registrar {
 struct Inner {
     /// A new report replaces the pending one of the same pod.
     pending: Mutex<BTreeMap<Key, Pending>>,
-    more: Notify,
+    changed: Notify,
 }
 
 struct Pending {
-    wanted: DesiredPod,
+    desired: DesiredPod,
     /// The backoff after the API server rejects this pod.
     backoff: Backoff,
     due: Instant,
@@ -94,7 +93,7 @@ impl Registrar {
     /// Reports the addresses of a lease, if it belongs to a pod.
     pub(crate) fn register(&self, lease: &Lease, host: Option<IpAddr>) {
         let Some(pod) = &lease.pod else { return };
-        let wanted = DesiredPod::Running {
+        let desired = DesiredPod::Running {
             uid: pod.uid.clone(),
             addresses: lease.addresses.clone(),
             host,
@@ -103,23 +102,23 @@ impl Registrar {
             aliases: lease.runtime.aliases.clone(),
             by_kubelet: lease.runtime.by_kubelet,
         };
-        self.put(pod, wanted);
+        self.put(pod, desired);
     }
 
     /// Reports that a pod has terminated.
     pub(crate) fn unregister(&self, pod: &PodRef) {
-        self.put(pod, DesiredPod::Ended { uid: pod.uid.clone() });
+        self.put(pod, DesiredPod::Terminated { uid: pod.uid.clone() });
     }
 
-    fn put(&self, pod: &PodRef, wanted: DesiredPod) {
+    fn put(&self, pod: &PodRef, desired: DesiredPod) {
         let pending = Pending {
-            wanted,
+            desired,
             backoff: Backoff::default(),
             due: Instant::now(),
         };
         self.pending()
             .insert((pod.namespace.clone(), pod.name.clone()), pending);
-        self.inner.more.notify_one();
+        self.inner.changed.notify_one();
     }
 
     fn pending(&self) -> MutexGuard<'_, BTreeMap<Key, Pending>> {
@@ -131,17 +130,18 @@ impl Registrar {
     pub(crate) async fn run(self, reporter: Reporter, running: Vec<Key>, shutdown: CancellationToken) {
         let work = async {
             let mut backoff = Backoff::default();
-            while let Err(error) = reporter.remove_ended(&running).await {
+            while let Err(error) = reporter.remove_terminated(&running).await {
                 self.wait(&mut backoff, &error).await;
             }
+
             loop {
                 let Some(next) = self.report_due(&reporter, &mut backoff).await else {
-                    self.inner.more.notified().await;
+                    self.inner.changed.notified().await;
                     continue;
                 };
                 tokio::select! {
                     () = tokio::time::sleep_until(next.into()) => {}
-                    () = self.inner.more.notified() => {}
+                    () = self.inner.changed.notified() => {}
                 }
             }
         };
@@ -151,16 +151,17 @@ impl Registrar {
     /// Sends the reports that are due, and returns the time of the next one.
     async fn report_due(&self, reporter: &Reporter, backoff: &mut Backoff) -> Option<Instant> {
         let now = Instant::now();
-        let due: Vec<(Key, DesiredPod)> = {
-            let pending = self.pending();
-            let due = pending.iter().filter(|(_, entry)| entry.due <= now);
-            due.map(|(key, entry)| (key.clone(), entry.wanted.clone()))
-                .collect()
-        };
-        for (key, wanted) in due {
-            match reporter.report(&key, &wanted).await {
-                Ok(()) => self.done(&key, &wanted),
-                Err(error) if is_pod_rejection(&error) => self.refused(&key, &wanted, &error),
+        let due: Vec<(Key, DesiredPod)> = self
+            .pending()
+            .iter()
+            .filter(|(_, entry)| entry.due <= now)
+            .map(|(key, entry)| (key.clone(), entry.desired.clone()))
+            .collect();
+
+        for (key, desired) in due {
+            match reporter.report(&key, &desired).await {
+                Ok(()) => self.done(&key, &desired),
+                Err(error) if is_pod_rejection(&error) => self.refused(&key, &desired, &error),
                 // The other reports would fail too.
                 Err(error) => {
                     self.wait(backoff, &error).await;
@@ -171,21 +172,24 @@ impl Registrar {
                 tracing::info!("pod address registration recovered");
             }
         }
+
         self.pending().values().map(|entry| entry.due).min()
     }
 
-    fn done(&self, key: &Key, wanted: &DesiredPod) {
+    fn done(&self, key: &Key, desired: &DesiredPod) {
         let mut pending = self.pending();
-        if pending.get(key).is_some_and(|entry| entry.wanted == *wanted) {
+        if pending.get(key).is_some_and(|entry| entry.desired == *desired) {
             pending.remove(key);
         }
     }
 
-    fn refused(&self, key: &Key, wanted: &DesiredPod, error: &kube::Error) {
+    fn refused(&self, key: &Key, desired: &DesiredPod, error: &kube::Error) {
         let mut pending = self.pending();
-        let Some(entry) = pending.get_mut(key).filter(|entry| entry.wanted == *wanted) else {
+        let Some(entry) = pending.get_mut(key) else { return };
+        if entry.desired != *desired {
             return;
-        };
+        }
+
         entry.due = Instant::now() + entry.backoff.next_jittered_delay();
         if entry.backoff.should_log(&error.to_string()) {
             let (namespace, name) = key;
@@ -196,20 +200,24 @@ impl Registrar {
 
     async fn wait(&self, backoff: &mut Backoff, error: &kube::Error) {
         // The messages of connection errors vary between attempts.
-        let news = match error {
+        let message = match error {
             kube::Error::Api(status) => status.message.as_str(),
             _ => "unreachable",
         };
-        if backoff.should_log(news) {
+        if backoff.should_log(message) {
             tracing::warn!(reason = reason(error), "cannot register pod addresses, retrying");
         }
+
         tokio::time::sleep(backoff.next_jittered_delay()).await;
     }
 }
 
 /// Whether the API has rejected this pod rather than this agent.
 fn is_pod_rejection(error: &kube::Error) -> bool {
-    matches!(error, kube::Error::Api(status) if (400..500).contains(&status.code) && ![401, 408, 429].contains(&status.code))
+    let kube::Error::Api(status) = error else {
+        return false;
+    };
+    (400..500).contains(&status.code) && ![401, 408, 429].contains(&status.code)
 }
 
 /// Sends reports to the API, with labels from the container runtime.
@@ -222,11 +230,12 @@ pub(crate) struct Reporter {
 }
 
 impl Reporter {
-    async fn report(&self, key: &Key, wanted: &DesiredPod) -> Result<(), kube::Error> {
+    async fn report(&self, key: &Key, desired: &DesiredPod) -> Result<(), kube::Error> {
         let (namespace, name) = key;
         let api: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
         let pod = api.get_opt(name).await?;
-        match wanted {
+
+        match desired {
             DesiredPod::Running {
                 uid,
                 addresses,
@@ -237,7 +246,7 @@ impl Reporter {
                 let status = match pod {
                     Some(pod) => {
                         if is_ours(&pod) && runtime_uid(&pod) != uid.as_deref() {
-                            self.label_later(api.clone(), &pod.metadata, wanted);
+                            self.label_later(api.clone(), &pod.metadata, desired);
                         }
                         if !is_same(&pod, uid.as_ref()) {
                             tracing::debug!(object.ns = %namespace, object.name = %name, "a newer pod has \
@@ -248,19 +257,20 @@ impl Reporter {
                     }
                     None if self.has_kubelet || *by_kubelet => None,
                     None => {
-                        match create::<Pod>(&self.client, self.object(key, wanted)).await {
+                        match create::<Pod>(&self.client, self.object(key, desired)).await {
                             // Another client has created it first: the next attempt updates its object.
                             Err(kube::Error::Api(e)) if e.code == 409 && e.reason == "AlreadyExists" => {}
-                            created => self.label_later(api.clone(), &created?, wanted),
+                            created => self.label_later(api.clone(), &created?, desired),
                         }
                         Some(running_status(addresses, *host))
                     }
                 };
+
                 let Some(status) = status else { return Ok(()) };
                 let patch = Patch::Merge(json!({ "status": status }));
                 ignore_gone(api.patch_status(name, &PatchParams::default(), &patch).await)
             }
-            DesiredPod::Ended { uid } => match pod {
+            DesiredPod::Terminated { uid } => match pod {
                 Some(pod) if is_ours(&pod) && is_same(&pod, uid.as_ref()) => {
                     let preconditions = Preconditions {
                         uid: pod.metadata.uid,
@@ -278,31 +288,42 @@ impl Reporter {
     }
 
     /// Deletes the objects of terminated pods.
-    async fn remove_ended(&self, running: &[Key]) -> Result<(), kube::Error> {
+    async fn remove_terminated(&self, running: &[Key]) -> Result<(), kube::Error> {
         let all: Api<Pod> = Api::all(self.client.clone());
         let ours = ListParams::default()
             .labels(&format!("{LABEL_CREATED_BY}=cni"))
             .fields(&format!("spec.nodeName={}", self.node));
+
         for pod in all.list_leniently(&ours).await? {
             let meta = pod.metadata;
             let key = (meta.namespace.unwrap_or_default(), meta.name.unwrap_or_default());
             if !running.contains(&key) {
-                self.report(&key, &DesiredPod::Ended { uid: meta.uid }).await?;
+                self.report(&key, &DesiredPod::Terminated { uid: meta.uid })
+                    .await?;
             }
         }
+
         Ok(())
     }
 
-    fn object(&self, (namespace, name): &Key, wanted: &DesiredPod) -> Value {
-        let DesiredPod::Running { labels, aliases, .. } = wanted else {
+    fn object(&self, (namespace, name): &Key, desired: &DesiredPod) -> Value {
+        let DesiredPod::Running { labels, aliases, .. } = desired else {
             return Value::Null;
         };
+
         let mut labels = labels.clone();
         labels.insert(LABEL_CREATED_BY.to_string(), "cni".to_string());
-        let mut object = json!({
+        let mut annotations = BTreeMap::from([(ANNOTATION_NOT_FOR_KUBELETS, "true".to_string())]);
+        if !aliases.is_empty() {
+            annotations.insert(ANNOTATION_ALIASES, aliases.join(","));
+        }
+
+        json!({
             "metadata": {
-                "namespace": namespace, "name": name, "labels": labels,
-                "annotations": { ANNOTATION_NOT_FOR_KUBELETS: "true" },
+                "namespace": namespace,
+                "name": name,
+                "labels": labels,
+                "annotations": annotations,
             },
             "spec": {
                 "nodeName": self.node,
@@ -310,22 +331,19 @@ impl Reporter {
                 // this name, so a kubelet that starts here later pulls nothing.
                 "containers": [{ "name": "unknown", "image": "(unknown)" }],
             },
-        });
-        if !aliases.is_empty() {
-            object["metadata"]["annotations"][ANNOTATION_ALIASES] = aliases.join(",").into();
-        }
-        object
+        })
     }
 
     /// Adds the runtime's labels to an object that the daemon has created, and then the runtime's uid. The
     /// runtime knows the labels only when the sandbox runs, a moment after ADD.
-    fn label_later(&self, api: Api<Pod>, pod: &ObjectMeta, wanted: &DesiredPod) {
-        let DesiredPod::Running { uid, container, .. } = wanted.clone() else {
+    fn label_later(&self, api: Api<Pod>, pod: &ObjectMeta, desired: &DesiredPod) {
+        let DesiredPod::Running { uid, container, .. } = desired.clone() else {
             return;
         };
         let runtime = self.runtime.clone();
         let name = pod.name.clone().unwrap_or_default();
         let object_uid = pod.uid.clone();
+
         svcnet_runtime::task::spawn(async move {
             let labels = match &runtime {
                 Some(runtime) => labels_of(runtime, &container).await,
@@ -334,10 +352,12 @@ impl Reporter {
             if labels.is_empty() && uid.is_none() {
                 return;
             }
+
             let annotations = uid.map_or_else(|| json!({}), |uid| json!({ ANNOTATION_RUNTIME_UID: uid }));
             // The uid prevents patching a newer pod with the same name.
             let metadata = json!({ "uid": object_uid, "labels": labels, "annotations": annotations });
             let patch = Patch::Merge(json!({ "metadata": metadata }));
+
             let mut backoff = Backoff::default();
             while let Err(error) = ignore_gone(api.patch(&name, &PatchParams::default(), &patch).await) {
                 tracing::debug!(%error, "cannot set a pod's labels from the container runtime, retrying");
@@ -362,6 +382,7 @@ async fn labels_of(runtime: &cri::Runtime, container: &str) -> BTreeMap<String, 
         }
         delay = LABEL_DELAY_MAX.min(delay * 2);
     }
+
     BTreeMap::new()
 }
 
@@ -377,32 +398,39 @@ fn runtime_uid(pod: &Pod) -> Option<&str> {
 
 /// Whether the daemon has created the object.
 pub(crate) fn is_ours(pod: &Pod) -> bool {
-    let labels = pod.metadata.labels.as_ref();
-    labels
+    pod.metadata
+        .labels
+        .as_ref()
         .and_then(|labels| labels.get(LABEL_CREATED_BY))
         .is_some_and(|value| value == "cni")
 }
 
-fn addresses_status(addresses: &[IpAddr], host: Option<IpAddr>) -> Value {
-    let list: Vec<Value> = addresses.iter().map(|ip| json!({ "ip": ip })).collect();
-    let mut status = json!({ "podIP": addresses.first(), "podIPs": list });
+fn addresses_status(addresses: &[IpAddr], host: Option<IpAddr>) -> Map<String, Value> {
+    let pod_ips = addresses.iter().map(|ip| json!({ "ip": ip })).collect();
+
+    let mut status = Map::new();
+    status.insert("podIP".into(), json!(addresses.first()));
+    status.insert("podIPs".into(), pod_ips);
     if let Some(host) = host {
-        status["hostIP"] = json!(host);
-        status["hostIPs"] = json!([{ "ip": host }]);
+        status.insert("hostIP".into(), json!(host));
+        status.insert("hostIPs".into(), json!([{ "ip": host }]));
     }
     status
 }
 
 /// The complete status of a pod without a kubelet.
-fn running_status(addresses: &[IpAddr], host: Option<IpAddr>) -> Value {
+fn running_status(addresses: &[IpAddr], host: Option<IpAddr>) -> Map<String, Value> {
     let mut status = addresses_status(addresses, host);
-    status["phase"] = json!("Running");
-    status["conditions"] = json!([{ "type": "Ready", "status": "True" }]);
+    status.insert("phase".into(), json!("Running"));
+    status.insert(
+        "conditions".into(),
+        json!([{ "type": "Ready", "status": "True" }]),
+    );
     status
 }
 
 /// The status to patch; `None` if the object is up to date.
-fn changed_status(pod: &Pod, addresses: &[IpAddr], host: Option<IpAddr>) -> Option<Value> {
+fn changed_status(pod: &Pod, addresses: &[IpAddr], host: Option<IpAddr>) -> Option<Map<String, Value>> {
     let status = pod.status.clone().unwrap_or_default();
     let current: Vec<String> = status
         .pod_ips
@@ -410,11 +438,12 @@ fn changed_status(pod: &Pod, addresses: &[IpAddr], host: Option<IpAddr>) -> Opti
         .into_iter()
         .map(|ip| ip.ip)
         .collect();
-    let wanted: Vec<String> = addresses.iter().map(IpAddr::to_string).collect();
+    let desired: Vec<String> = addresses.iter().map(IpAddr::to_string).collect();
     let host_is_current = host.is_none_or(|h| status.host_ip == Some(h.to_string()));
-    if current == wanted && status.pod_ip.as_ref() == wanted.first() && host_is_current {
+    if current == desired && status.pod_ip.as_ref() == desired.first() && host_is_current {
         return None;
     }
+
     Some(if is_ours(pod) {
         running_status(addresses, host)
     } else {
@@ -424,9 +453,9 @@ fn changed_status(pod: &Pod, addresses: &[IpAddr], host: Option<IpAddr>) -> Opti
 
 /// Ignores errors for objects that were deleted or replaced.
 fn ignore_gone<T>(result: Result<T, kube::Error>) -> Result<(), kube::Error> {
-    let is_gone = |e: &Status| e.code == 404 || (e.code == 409 && e.reason == "Conflict");
     match result {
-        Err(kube::Error::Api(error)) if is_gone(&error) => Ok(()),
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+        Err(kube::Error::Api(status)) if status.code == 409 && status.reason == "Conflict" => Ok(()),
         other => other.map(drop),
     }
 }

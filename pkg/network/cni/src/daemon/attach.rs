@@ -1,7 +1,6 @@
 //! ADD: reserves an address, enforces policies, creates the link, sets limits and maps host ports. If a step
 //! fails, the previous ones are rolled back.
 
-use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use svcnet_netlink::Rtnl;
 use svcnet_netlink::netns::NetNs;
 use svcnet_runtime::resolv_conf::ResolvConf;
 use tokio::runtime::Handle;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
 use super::serve::{Network, Server, lock, not_ready_error};
@@ -34,36 +33,35 @@ impl Server {
         let sets = network.range_sets(&request.config)?;
         let path = request.netns.as_deref().unwrap_or(Path::new(""));
         let netns = NetNs::open_path(path).context(code::CONTAINER_GONE, "failed to open netns")?;
+
         let _lock = self.container_locks.lock(attachment.container());
         let mut rt = Rtnl::open().map_err(failed)?;
         self.clear_unfinished(&mut rt, &netns, &network, attachment)?;
+
         let pod = request
             .pod
             .as_ref()
             .map(|pod| self.pod_for_lease(pod, request.runtime.by_kubelet));
         let (lease, unsynced) = self.reserve(attachment, &sets, path, pod.as_ref(), request)?;
         let pod_link = pod_link(&lease, &network);
+
         // Sync to disk while the kernel creates the link.
         let syncing = spawn_blocking(|| unsynced.sync());
-        let made = self.set_up(&mut rt, &netns, &lease, &pod_link);
-        // A join error means that the runtime is shutting down and the lease may not be on disk.
-        let synced = match Handle::current().block_on(syncing) {
-            Ok(synced) => synced.map_err(|error| error.to_string()),
-            Err(error) => Err(error.to_string()),
-        };
-        let synced = synced.context(code::IO, "failed to write the lease");
-        let made = match made.and_then(|made| synced.map(|()| made)) {
-            Ok(made) => made,
-            Err(error) => {
-                if let Err(undoing) = self.detach(&mut rt, attachment) {
-                    tracing::warn!(%attachment, error = %undoing, "cannot roll back a failed attachment");
+        let created = self.set_up(&mut rt, &netns, &lease, &pod_link);
+        let synced = wait_for_sync(syncing).context(code::IO, "failed to write the lease");
+        let created = match (created, synced) {
+            (Ok(created), Ok(())) => created,
+            (Err(error), _) | (_, Err(error)) => {
+                if let Err(error) = self.detach(&mut rt, attachment) {
+                    tracing::warn!(%attachment, %error, "cannot roll back a failed attachment");
                 }
                 return Err(error);
             }
         };
+
         self.registrar.register(&lease, network.host);
         tracing::info!(%attachment, address = ?lease.addresses, "container attached");
-        let result = self.result(&lease, &pod_link, &made, path);
+        let result = self.result(&lease, &pod_link, &created, path);
         Ok(result.render(request.config.version, request.config.prev_result.as_ref()))
     }
 
@@ -79,12 +77,14 @@ impl Server {
         let Some(lease) = self.ipam().get(attachment).cloned() else {
             return Ok(());
         };
+
         let complete = link::check(rt, netns, &pod_link(&lease, network)).is_ok_and(|wrong| wrong.is_empty());
         // A link repair also completes the link of an interrupted ADD, whose caller has no result yet.
         let was_repaired = lock(&self.repaired).remove(attachment);
         if complete && !was_repaired {
             return Err(exists(&link::Error::Exists(attachment.ifname().to_string())));
         }
+
         link::delete(rt, attachment).map_err(failed)?;
         bandwidth::delete(rt, attachment).map_err(failed)
     }
@@ -105,26 +105,31 @@ impl Server {
             runtime: &request.runtime,
             unpinned: !request.config.macspoofchk,
         };
+
         let refused = match self.try_reserve(&request, sets) {
             Err(error) if matches!(error.code, code::EXHAUSTED | code::ADDRESS | code::PORT_TAKEN) => error,
             other => return other,
         };
+
         // The address or port may belong to a container that no longer exists. The address may also be the
         // agent's own.
         let vanished = self.release_vanished().unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot release addresses of containers that no longer exist");
             0
         });
+
         // Hold the lock, so that the agent does not reclaim its address before the container has it.
         let mut probe = lock(&self.probe_namespace);
-        let gave_up = refused.code != code::PORT_TAKEN
+        let is_probe_deleted = refused.code != code::PORT_TAKEN
             && self.delete_probe(&mut probe).unwrap_or_else(|error| {
                 tracing::warn!(%error, "cannot release the agent's own address");
                 false
             });
-        if vanished == 0 && !gave_up {
+
+        if vanished == 0 && !is_probe_deleted {
             return Err(refused);
         }
+
         self.try_reserve(&request, sets)
     }
 
@@ -145,25 +150,14 @@ impl Server {
                     .because(why),
             );
         }
-        let refused = |error: ipam::Error| {
-            let code = match error {
-                ipam::Error::Exhausted { .. } => code::EXHAUSTED,
-                ipam::Error::Taken { .. } | ipam::Error::NotAll(_) => code::ADDRESS,
-                ipam::Error::Locked(_) | ipam::Error::File { .. } | ipam::Error::NotALease { .. } => code::IO,
-            };
-            CniError::new(code, error.to_string())
-        };
-        // The lease of an interrupted ADD may be from the node's previous pod CIDR, or have other settings.
-        let is_stale = |lease: &Lease| {
-            let is_inside = |address: &IpAddr| sets.iter().any(|set| set.contains(*address));
-            !lease.addresses.iter().all(is_inside)
-                || lease.runtime != *request.runtime
-                || lease.unpinned != request.unpinned
-        };
-        if ipam.get(request.attachment).is_some_and(is_stale) {
-            ipam.release(request.attachment).map_err(refused)?;
+
+        if ipam
+            .get(request.attachment)
+            .is_some_and(|lease| is_stale(lease, request, sets))
+        {
+            ipam.release(request.attachment).map_err(ipam_error)?;
         }
-        ipam.reserve(request, sets).map_err(refused)
+        ipam.reserve(request, sets).map_err(ipam_error)
     }
 
     fn set_up(
@@ -174,84 +168,118 @@ impl Server {
         pod_link: &PodLink,
     ) -> Result<CreatedLink, CniError> {
         if let Some(isolation) = &self.isolation {
-            let is_late = |pod: &PodRef| !isolation.knows(pod) && self.is_unknown(pod);
             let subject = IsolatedContainer {
-                late: lease.pod.as_ref().is_some_and(is_late),
+                late: lease.pod.as_ref().is_some_and(|pod| self.is_unknown(pod)),
                 ..IsolatedContainer::from(lease)
             };
             isolation
                 .enforce(subject)
                 .context(code::ISOLATION, "failed to isolate the container")?;
         }
-        let made = link::add(rt, netns, pod_link).map_err(|error| match error {
+
+        let created = link::add(rt, netns, pod_link).map_err(|error| match error {
             link::Error::Exists(_) => exists(&error),
             other => failed(other),
         })?;
-        let limited = bandwidth::apply(rt, &lease.attachment, &lease.runtime.bandwidth, pod_link.mtu);
-        limited.context(code::KERNEL, "failed to limit the bandwidth")?;
+        bandwidth::apply(rt, &lease.attachment, &lease.runtime.bandwidth, pod_link.mtu)
+            .context(code::KERNEL, "failed to limit the bandwidth")?;
         self.map_ports_of(lease)?;
-        Ok(made)
+        Ok(created)
     }
 
     /// The pod reference to store in the lease. With a kubelet, svcnet creates no Pod object for a pod that
     /// is not in the API. Without a uid, the policy role does not wait for one, and applies NetworkPolicies
     /// once a Pod of that name exists.
     fn pod_for_lease(&self, pod: &PodRef, by_kubelet: bool) -> PodRef {
-        let is_known = || {
-            self.isolation
-                .as_ref()
-                .is_some_and(|isolation| isolation.knows(pod))
-        };
-        let has_no_object = (self.has_kubelet || by_kubelet) && !is_known() && self.is_unknown(pod);
-        PodRef {
-            uid: pod.uid.clone().filter(|_| !has_no_object),
-            ..pod.clone()
+        let mut stored = pod.clone();
+        if (self.has_kubelet || by_kubelet) && self.is_unknown(pod) {
+            stored.uid = None;
         }
+        stored
     }
 
     /// Whether a pod is missing from the API. If the API server does not respond, the pod is assumed to
     /// exist.
     fn is_unknown(&self, pod: &PodRef) -> bool {
+        if self
+            .isolation
+            .as_ref()
+            .is_some_and(|isolation| isolation.knows(pod))
+        {
+            return false;
+        }
         let Some(uid) = &pod.uid else { return false };
+
         let known = timeout(LOOKUP_TIMEOUT, registrar::is_known(&self.client, pod, uid));
         !Handle::current().block_on(known).unwrap_or(true)
     }
 
-    fn result(&self, lease: &Lease, link: &PodLink, made: &CreatedLink, netns: &Path) -> AddResult {
-        let interface = |name: &str, mac: Option<MacAddr>, sandbox: Option<&Path>| Interface {
-            name: name.to_string(),
-            mac: mac.map(|m| m.to_string()).unwrap_or_default(),
-            mtu: Some(link.mtu),
-            sandbox: sandbox.map(|p| p.display().to_string()),
-        };
-        let cluster_dns = || {
-            let namespace = lease.pod.as_ref().map_or("default", |p| p.namespace.as_str());
-            let dns = Dns::of_pod(&self.cluster_dns, namespace, &self.cluster_domain);
-            if self.cluster_dns.is_empty() {
-                return dns;
-            }
-            dns.with_search_of(&ResolvConf::read(&self.resolv_conf).unwrap_or_default())
-        };
-        let ip = |(address, gateway): &(IpAddr, IpAddr)| IpConfig {
-            interface: Some(2),
-            address: IpNet::from(*address),
-            gateway: Some(*gateway),
-        };
-        let route = |(_, gateway): &(IpAddr, IpAddr)| Route {
-            dst: default_route(*gateway),
-            gw: Some(*gateway),
-        };
+    fn result(&self, lease: &Lease, link: &PodLink, created: &CreatedLink, netns: &Path) -> AddResult {
+        let interfaces = vec![
+            interface(BRIDGE_NAME, created.bridge_mac, link.mtu, None),
+            interface(&link.host_name, Some(created.host_mac), link.mtu, None),
+            interface(&link.ifname, Some(link.mac), link.mtu, Some(netns)),
+        ];
+
+        let mut ips = Vec::new();
+        let mut routes = Vec::new();
+        for &(address, gateway) in &link.addresses {
+            ips.push(IpConfig {
+                interface: Some(2),
+                address: IpNet::from(address),
+                gateway: Some(gateway),
+            });
+            routes.push(Route {
+                dst: default_route(gateway),
+                gw: Some(gateway),
+            });
+        }
+
         AddResult {
-            interfaces: vec![
-                interface(BRIDGE_NAME, made.bridge_mac, None),
-                interface(&link.host_name, Some(made.host_mac), None),
-                interface(&link.ifname, Some(link.mac), Some(netns)),
-            ],
-            ips: link.addresses.iter().map(ip).collect(),
-            routes: link.addresses.iter().map(route).collect(),
-            dns: lease.runtime.dns.clone().unwrap_or_else(cluster_dns),
+            interfaces,
+            ips,
+            routes,
+            dns: lease
+                .runtime
+                .dns
+                .clone()
+                .unwrap_or_else(|| self.default_dns(lease)),
         }
     }
+
+    /// The resolver settings of a container whose runtime passes none.
+    fn default_dns(&self, lease: &Lease) -> Dns {
+        let namespace = lease.pod.as_ref().map_or("default", |pod| pod.namespace.as_str());
+        let dns = Dns::of_pod(&self.cluster_dns, namespace, &self.cluster_domain);
+        if self.cluster_dns.is_empty() {
+            return dns;
+        }
+
+        dns.with_search_of(&ResolvConf::read(&self.resolv_conf).unwrap_or_default())
+    }
+}
+
+fn interface(name: &str, mac: Option<MacAddr>, mtu: u32, sandbox: Option<&Path>) -> Interface {
+    Interface {
+        name: name.to_string(),
+        mac: mac.map(|mac| mac.to_string()).unwrap_or_default(),
+        mtu: Some(mtu),
+        sandbox: sandbox.map(|path| path.display().to_string()),
+    }
+}
+
+/// A join error means that the runtime is shutting down and the lease may not be on disk.
+fn wait_for_sync(syncing: JoinHandle<Result<(), ipam::Error>>) -> anyhow::Result<()> {
+    Ok(Handle::current().block_on(syncing)??)
+}
+
+/// The lease of an interrupted ADD may be from the node's previous pod CIDR, or have other settings.
+fn is_stale(lease: &Lease, request: &AddressRequest<'_>, sets: &[RangeSet]) -> bool {
+    let is_inside = lease
+        .addresses
+        .iter()
+        .all(|address| sets.iter().any(|set| set.contains(*address)));
+    !is_inside || lease.runtime != *request.runtime || lease.unpinned != request.unpinned
 }
 
 /// The link of a lease on this node.
@@ -264,6 +292,15 @@ pub(super) fn pod_link(lease: &Lease, network: &Network) -> PodLink {
         &network.cidrs,
         network.mtu,
     )
+}
+
+fn ipam_error(error: ipam::Error) -> CniError {
+    let code = match error {
+        ipam::Error::Exhausted { .. } => code::EXHAUSTED,
+        ipam::Error::Taken { .. } | ipam::Error::NotAll(_) => code::ADDRESS,
+        ipam::Error::Locked(_) | ipam::Error::File { .. } | ipam::Error::NotALease { .. } => code::IO,
+    };
+    CniError::new(code, error.to_string())
 }
 
 fn failed(error: impl ToString) -> CniError {

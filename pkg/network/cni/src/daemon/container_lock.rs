@@ -25,6 +25,7 @@ impl ContainerLocks {
             if let Some(lock) = self.try_lock(container) {
                 return lock;
             }
+
             let containers = lock(&self.containers);
             drop(
                 self.released

@@ -22,6 +22,7 @@ impl Server {
         let _lock = self.container_locks.lock(attachment.container());
         let mut rt = Rtnl::open().context(code::KERNEL, "failed to detach the container")?;
         let lease = self.detach(&mut rt, attachment)?;
+
         let pod = lease.as_ref().and_then(|l| l.pod.as_ref());
         if let Some(pod) = pod.or(request.pod.as_ref()) {
             self.registrar.unregister(pod);
@@ -29,6 +30,7 @@ impl Server {
         if let Some(lease) = lease {
             tracing::info!(%attachment, address = ?lease.addresses, "container detached");
         }
+
         Ok(())
     }
 
@@ -36,14 +38,18 @@ impl Server {
     /// container gets it earlier.
     pub(super) fn detach(&self, rt: &mut Rtnl, attachment: &Attachment) -> Result<Option<Lease>, CniError> {
         link::delete(rt, attachment).context(code::KERNEL, "failed to delete the link")?;
+
         let lease = self.ipam().get(attachment).cloned();
         // Without a lease it is unknown whether there were limits.
         if lease.as_ref().is_none_or(|l| !l.runtime.bandwidth.is_unlimited()) {
             bandwidth::delete(rt, attachment).context(code::KERNEL, "failed to delete the link")?;
         }
-        if let (Some(isolation), Some(lease)) = (&self.isolation, &lease) {
+        if let Some(isolation) = &self.isolation
+            && let Some(lease) = &lease
+        {
             isolation.release(IsolatedContainer::from(lease));
         }
+
         self.unmap_and_release(attachment, lease.as_ref())?;
         lock(&self.repaired).remove(attachment);
         Ok(lease)
@@ -52,11 +58,16 @@ impl Server {
     /// Cleans up after containers that no longer exist. It ignores the caller's list: several runtimes may
     /// share the network, and a container that is not in the list may belong to another one.
     pub(super) fn gc(&self) -> Result<(), CniError> {
-        let freed = self.release_vanished().map(drop);
-        freed.and_then(|()| self.delete_orphans()).context(
+        self.clean_up().context(
             code::KERNEL,
             "failed to clean up after containers that no longer exist",
         )
+    }
+
+    /// Removes leases without containers, and links without leases.
+    pub(super) fn clean_up(&self) -> anyhow::Result<()> {
+        self.release_vanished()?;
+        self.delete_orphans()
     }
 
     /// Releases the leases of containers whose namespace and link are gone, as after a reboot, or after a
@@ -65,6 +76,7 @@ impl Server {
         let mut rt = Rtnl::open()?;
         let links: HashSet<String> = rt.links()?.into_iter().map(|l| l.name).collect();
         let leases: Vec<Lease> = self.ipam().leases().cloned().collect();
+
         let mut count = 0;
         for lease in leases {
             let attachment = &lease.attachment;
@@ -75,6 +87,7 @@ impl Server {
             if !is_gone(&lease) && !written.is_some_and(|written| is_of_earlier_boot(&lease, written)) {
                 continue;
             }
+
             // A request in progress handles the container itself.
             let Some(_lock) = self.container_locks.try_lock(attachment.container()) else {
                 continue;
@@ -83,12 +96,15 @@ impl Server {
             if !same || rt.link(&link::host_name(attachment))?.is_some() {
                 continue;
             }
+
             match self.detach(&mut rt, attachment) {
                 Ok(_) => {
                     count += 1;
                     tracing::info!(%attachment, address = ?lease.addresses, "released the address of a \
                         container that no longer exists");
-                    lease.pod.iter().for_each(|pod| self.registrar.unregister(pod));
+                    if let Some(pod) = &lease.pod {
+                        self.registrar.unregister(pod);
+                    }
                 }
                 Err(error) => {
                     tracing::warn!(%attachment, %error, "cannot release the address of a container that no \
@@ -96,6 +112,7 @@ impl Server {
                 }
             }
         }
+
         Ok(count)
     }
 
@@ -109,24 +126,31 @@ impl Server {
 
     /// Deletes our links that have no lease: ADD writes the lease first, so they are orphaned. The link of a
     /// running container is kept: it has no address from which to rebuild its lease.
-    pub(super) fn delete_orphans(&self) -> anyhow::Result<()> {
+    fn delete_orphans(&self) -> anyhow::Result<()> {
         let mut rt = Rtnl::open()?;
         let links = rt.links()?;
         let bridge = links.iter().find(|l| l.name == BRIDGE_NAME).map(|l| l.index);
-        let is_port = |l: &Link| link::is_host_name(&l.name) && bridge.is_some() && l.master == bridge;
-        let live: Vec<&Link> = links.iter().filter(|l| is_port(l) && l.lower_up).collect();
+
+        let live: Vec<&Link> = links
+            .iter()
+            .filter(|link| is_container_port(link, bridge) && link.lower_up)
+            .collect();
         for link in live.iter().map(|l| &l.name) {
             let has_lease = self.ipam().leases().any(|l| has_link(l, link));
             if !has_lease && lock(&self.unleased).insert(link.clone()) {
                 tracing::warn!(%link, "the link of a running container has neither a lease nor an address");
             }
         }
-        let is_left = |l: &&Link| {
-            let suffix = link::hash_in(&l.name);
-            let serves_live = || live.iter().any(|live| live.name.ends_with(suffix));
-            (is_port(l) && !l.lower_up) || (bandwidth::is_ifb_name(&l.name) && !serves_live())
-        };
-        for link in links.iter().filter(is_left) {
+
+        for link in &links {
+            let suffix = link::hash_in(&link.name);
+            let is_dead_port = is_container_port(link, bridge) && !link.lower_up;
+            let is_unused_ifb =
+                bandwidth::is_ifb_name(&link.name) && !live.iter().any(|live| live.name.ends_with(suffix));
+            if !is_dead_port && !is_unused_ifb {
+                continue;
+            }
+
             // While we hold the leases, no ADD can reserve an address and create a link of that name.
             let ipam = self.ipam();
             if ipam.leases().any(|l| has_link(l, &link.name)) {
@@ -135,8 +159,14 @@ impl Server {
             tracing::info!(link = %link.name, "deleting the link of a container that no longer exists");
             rt.delete_link(link.index)?;
         }
+
         Ok(())
     }
+}
+
+/// `bridge` is the index of the bridge.
+fn is_container_port(link: &Link, bridge: Option<u32>) -> bool {
+    link::is_host_name(&link.name) && bridge.is_some() && link.master == bridge
 }
 
 fn has_link(lease: &Lease, name: &str) -> bool {
@@ -182,9 +212,11 @@ pub(crate) fn detach_without_daemon(
 ) -> Result<(), CniError> {
     delete_links(rt, attachment)?;
     let Some(leases) = leases else { return Ok(()) };
+
     let lease = leases
         .release(&leases.resolve(attachment))
         .context(code::IO, "failed to release the address")?;
+
     match lease {
         Some(lease) if !lease.runtime.port_mappings.is_empty() => {
             hostport::forget(&lease.addresses).context(code::KERNEL, "failed to unmap host ports")

@@ -83,6 +83,7 @@ impl CniDaemon {
         let ipam = open_leases(&leases_dir(&ctx.data_dir))?;
         let component = ctx.health.component("cni");
         let server = Arc::new(Server::new(ipam, &config, ctx.client.clone(), component.clone()));
+
         let maintainer = BridgeMaintainer {
             node_name: ctx.node_name.clone(),
             data_dir: ctx.data_dir.clone(),
@@ -100,6 +101,7 @@ impl CniDaemon {
             socket_error: None,
             server: Arc::clone(&server),
         };
+
         Ok(Self {
             nodes,
             shutdown: ctx.shutdown.clone(),
@@ -136,9 +138,11 @@ impl CniDaemon {
         let mut monitor = ChangeMonitor::open(&topics)?;
         let mut repairs = Repairs::new(Arc::clone(&self.server));
         self.server.recover_leases().context("rebuild lost leases")?;
+
         let socket = self.maintainer.socket.clone();
         let mut listener =
             LocalSocket::open(&socket).with_context(|| format!("listen on {}", socket.display()))?;
+
         self.start_reporting();
         self.spawn(repair::keep_host_ports(Arc::clone(&self.server)));
         self.maintainer.reconcile();
@@ -157,7 +161,9 @@ impl CniDaemon {
                 }
                 events = monitor.next() => {
                     let events = events.context("watch the network")?;
-                    events.iter().for_each(|event| repairs.take(event));
+                    for event in &events {
+                        repairs.take(event);
+                    }
                     if events.iter().any(|e| self.maintainer.concerns(e)) {
                         next_pass = next_pass.min(Instant::now() + SETTLE);
                     }
@@ -192,6 +198,7 @@ impl CniDaemon {
                 },
             }
         }
+
         listener.close();
         // Otherwise the namespace would be deleted shortly afterwards, when the process exits.
         let _ = self.server.delete_probe_namespace();
@@ -211,6 +218,7 @@ impl CniDaemon {
         let server = Arc::clone(&self.server);
         // It may have to wait for a role that is still starting.
         svcnet_runtime::task::spawn_blocking(move || server.restore_isolation());
+
         let config = &self.maintainer.config;
         let reporter = Reporter {
             client: self.server.client.clone(),
@@ -222,11 +230,14 @@ impl CniDaemon {
                 .or_else(cri::Runtime::find),
             has_kubelet: config.has_kubelet,
         };
-        let (server, shutdown) = (Arc::clone(&self.server), self.shutdown.clone());
+
+        let server = Arc::clone(&self.server);
+        let shutdown = self.shutdown.clone();
         self.spawn(async move {
             // The registrar deletes the Pod objects that no lease refers to.
             recover::identify_pods(&server, &reporter.node).await;
-            let (registrar, pods) = (server.registrar.clone(), server.pods());
+            let registrar = server.registrar.clone();
+            let pods = server.pods();
             drop(server);
             registrar.run(reporter, pods, shutdown).await;
         });
@@ -240,10 +251,10 @@ impl CniDaemon {
 
 /// A plugin may briefly use the leases while the daemon is down.
 fn open_leases(dir: &Path) -> Result<Ipam, ipam::Error> {
-    let give_up = std::time::Instant::now() + LOCK_TIMEOUT;
+    let deadline = std::time::Instant::now() + LOCK_TIMEOUT;
     loop {
         match Ipam::open(dir) {
-            Err(ipam::Error::Locked(_)) if std::time::Instant::now() < give_up => thread::sleep(SETTLE),
+            Err(ipam::Error::Locked(_)) if std::time::Instant::now() < deadline => thread::sleep(SETTLE),
             other => return other,
         }
     }
@@ -257,10 +268,12 @@ async fn serve(mut stream: UnixStream, server: Arc<Server>) {
             (&mut stream).take(CALL_BYTES_MAX).read_to_end(&mut call),
         )
         .await??;
+
         // Kernel and disk operations block briefly.
         let answer = svcnet_runtime::task::spawn_blocking(move || server.answer(&call)).await?;
         stream.write_all(&answer).await
     };
+
     if let Err(error) = exchange.await {
         tracing::warn!(%error, "lost the connection to the CNI plugin");
     }
@@ -306,19 +319,26 @@ impl OwnNode {
 impl BridgeMaintainer {
     /// Handles a Node change, and returns whether it affects this node's pod networks.
     fn take(&mut self, change: Change<Node>) -> bool {
-        let is_own = |node: &&Arc<Node>| node.metadata.name.as_deref() == Some(&self.node_name);
         let next = match &change {
-            Change::Reset(nodes) => nodes.iter().find(is_own).map(|n| OwnNode::of(n)),
-            Change::Apply(node) if is_own(&node) => Some(OwnNode::of(node)),
+            Change::Reset(nodes) => nodes
+                .iter()
+                .find(|node| self.is_own(node))
+                .map(|node| OwnNode::of(node)),
+            Change::Apply(node) if self.is_own(node) => Some(OwnNode::of(node)),
             // Pods keep their networks when the Node is deleted, because it may be created again.
             Change::Apply(_) | Change::Delete(_) => return false,
         };
+
         let first = self.own.is_none();
         let changed = next.is_some() && next != self.own;
         if next.is_some() {
             self.own = next;
         }
         changed || first
+    }
+
+    fn is_own(&self, node: &Node) -> bool {
+        node.metadata.name.as_deref() == Some(&self.node_name)
     }
 
     fn concerns(&self, notification: &Notification) -> bool {
@@ -331,18 +351,21 @@ impl BridgeMaintainer {
             Notification::BridgeEntryDeleted(link) => return Some(*link) == self.bridge,
             _ => return false,
         };
+
         match event {
             Event::Lost | Event::Address(..) => true,
-            Event::Link(happened, l) => {
-                let is_loose_port =
-                    *happened == ChangeKind::Set && l.up && l.master.is_none() && l.name.starts_with("veth");
-                let is_lost_probe =
-                    l.name == PROBE_NAME && (*happened == ChangeKind::Deleted || !link_repair::is_plugged(l));
+            Event::Link(change, link) => {
+                let is_loose_port = *change == ChangeKind::Set
+                    && link.up
+                    && link.master.is_none()
+                    && link.name.starts_with("veth");
+                let is_lost_probe = link.name == PROBE_NAME
+                    && (*change == ChangeKind::Deleted || !link_repair::is_plugged(link));
                 // Every new bridge must get its own filter settings.
-                l.kind == Kind::Bridge
-                    || l.name == BRIDGE_NAME
+                link.kind == Kind::Bridge
+                    || link.name == BRIDGE_NAME
                     || is_lost_probe
-                    || self.underlay.as_ref().is_none_or(|name| *name == l.name)
+                    || self.underlay.as_ref().is_none_or(|name| *name == link.name)
                     || is_loose_port
             }
             Event::Route(..) | Event::LocalDeleted(_) | Event::Neighbour(..) | Event::Fdb(..) => false,
@@ -360,6 +383,7 @@ impl BridgeMaintainer {
             self.component.ready();
             return RESYNC;
         };
+
         let text = reason(&*error);
         if self.backoff.should_log(&text) {
             // Every new node waits for a pod CIDR.
@@ -369,22 +393,24 @@ impl BridgeMaintainer {
                 tracing::warn!(reason = %text, "cannot set up this node's pod network");
             }
         }
+
         self.server.set_not_ready(&text);
         self.component.not_ready(text);
         self.backoff.next_jittered_delay()
     }
 
-    /// Removes leases without containers, and links without leases.
     fn reconcile(&self) {
-        let freed = self.server.release_vanished().map(drop);
-        if let Err(error) = freed.and_then(|()| self.server.delete_orphans()) {
+        if let Err(error) = self.server.clean_up() {
             tracing::warn!(%error, "cannot clean up after containers that no longer exist");
         }
     }
 
     async fn try_pass(&mut self) -> anyhow::Result<()> {
-        let own = self.own.clone().filter(|own| !own.cidrs.is_empty());
-        let mut own = own.with_context(|| format!("waiting for a pod CIDR for node {}", self.node_name))?;
+        let mut own = match &self.own {
+            Some(own) if !own.cidrs.is_empty() => own.clone(),
+            _ => bail!("waiting for a pod CIDR for node {}", self.node_name),
+        };
+
         let (mtu, lacks_ipv6) = self.mtu().await?;
         if let Some(why) = lacks_ipv6 {
             // The overlay reports this problem. Pods still work with IPv4 alone.
@@ -393,6 +419,7 @@ impl BridgeMaintainer {
                 return Err(why.into());
             }
         }
+
         let ports = self.server.attachments().iter().map(link::host_name).collect();
         let desired = bridge::desired(&own.cidrs, mtu, ports);
         let kept = other_bridges::keep_filters(&mut self.rt, &self.sysctls).await;
@@ -400,6 +427,7 @@ impl BridgeMaintainer {
             tracing::info!(%op, "enabled iptables filtering on another bridge, because svcnet disables the host-wide \
                  setting");
         }
+
         let observed = bridge::observe(&mut self.rt, &desired).await?;
         let ops = bridge::plan(&desired, &observed);
         if !ops.is_empty() {
@@ -409,8 +437,10 @@ impl BridgeMaintainer {
             }
             tracing::info!(plan.ops = ops.len(), "bridge changed");
         }
+
         self.restore_implicit(&desired).await?;
         self.server.verify_host_ports(EmptyTables::Remove)?;
+
         let network = Network {
             cidrs: own.cidrs,
             mtu,
@@ -418,10 +448,12 @@ impl BridgeMaintainer {
         };
         self.server.set_network(network.clone());
         self.install()?;
+
         // A failure is not fatal: pods do not depend on the probe namespace.
         if let Err(error) = self.server.update_probe_namespace(&network) {
             tracing::debug!(%error, "probing the pod network from the host itself");
         }
+
         match &self.socket_error {
             Some(why) => bail!(
                 "the CNI plugin cannot reach the agent: listen on {}: {why}",
@@ -438,6 +470,7 @@ impl BridgeMaintainer {
         self.rt
             .restore_bridge_entry(link.index, desired.mac.octets())
             .await?;
+
         let restored = self
             .rt
             .restore_implicit(&link, |net| desired.addresses.contains(&net))
@@ -445,6 +478,7 @@ impl BridgeMaintainer {
         if restored > 0 {
             tracing::info!(plan.ops = restored, "restored routes of the bridge");
         }
+
         Ok(())
     }
 
@@ -463,19 +497,16 @@ impl BridgeMaintainer {
             }
             return true;
         }
-        let lacks = |dir: &Option<PathBuf>, name: &str| {
-            dir.as_ref()
-                .is_some_and(|dir| fs::symlink_metadata(dir.join(name)).is_err())
-        };
-        self.in_place
-            && (lacks(&self.config.cni_conf_dir, conflist::FILE_NAME)
-                || lacks(&self.config.cni_bin_dir, conflist::PLUGIN)
-                || self
-                    .config
-                    .cni_conf_dir
-                    .as_ref()
-                    .is_some_and(|dir| !conflist::competing_configs(dir).is_empty())
-                || other_bridges::is_host_filtering())
+        if !self.in_place {
+            return false;
+        }
+
+        let conf_dir = self.config.cni_conf_dir.as_deref();
+        let bin_dir = self.config.cni_bin_dir.as_deref();
+        conf_dir.is_some_and(|dir| lacks_file(dir, conflist::FILE_NAME))
+            || bin_dir.is_some_and(|dir| lacks_file(dir, conflist::PLUGIN))
+            || conf_dir.is_some_and(|dir| !conflist::competing_configs(dir).is_empty())
+            || other_bridges::is_host_filtering()
     }
 
     /// The MTU of pods, and why it is too small for IPv6, if so.
@@ -487,6 +518,7 @@ impl BridgeMaintainer {
                 if self.has_wireguard {
                     return Ok(underlay.with_wireguard(wanted));
                 }
+
                 let encapsulates = !self.config.direct;
                 let mtu = if encapsulates {
                     underlay.pod_mtu(wanted)
@@ -511,4 +543,8 @@ impl BridgeMaintainer {
         }
         Ok(())
     }
+}
+
+fn lacks_file(dir: &Path, name: &str) -> bool {
+    fs::symlink_metadata(dir.join(name)).is_err()
 }

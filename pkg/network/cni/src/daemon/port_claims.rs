@@ -28,12 +28,14 @@ impl Server {
                 .collect();
             let ledger = arbiter.claim_blocking(Role::Cni, claims.into_iter().collect());
             let waiting: BTreeSet<&Claim> = waiting(&ledger).map(|entry| &entry.claim).collect();
+
             for lease in &mut leases {
                 let holder = holder(lease, self.has_kubelet);
                 let mappings = &mut lease.runtime.port_mappings;
                 mappings.retain(|mapping| !waiting.contains(&claim(&holder, mapping)));
             }
         }
+
         hostport::desired(leases.iter())
     }
 
@@ -44,18 +46,16 @@ impl Server {
         };
 
         let ledger = arbiter.ledger();
-        for (mapping, claim) in lease
-            .runtime
-            .port_mappings
-            .iter()
-            .zip(claims(lease, self.has_kubelet))
-        {
+        let holder = holder(lease, self.has_kubelet);
+        for mapping in &lease.runtime.port_mappings {
+            let claim = claim(&holder, mapping);
             let entry = waiting(&ledger).find(|entry| entry.claim == claim);
             if let Some(refusal) = entry.and_then(|entry| entry.refusal.as_ref()) {
                 let error = CniError::new(code::PORT_TAKEN, format!("host port {mapping} is already in use"));
                 return Err(error.because(refusal));
             }
         }
+
         Ok(())
     }
 }
@@ -78,6 +78,7 @@ pub(super) async fn follow_arbiter(server: Arc<Server>) {
                 tracing::warn!(%error, "cannot update the host ports: retrying within a minute");
             }
         }
+
         known = entries;
     }
 }

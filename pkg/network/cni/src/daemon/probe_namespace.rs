@@ -30,23 +30,29 @@ impl Server {
     pub(super) fn update_probe_namespace(&self, network: &Network) -> Result<(), link::Error> {
         let rt = &mut Rtnl::open()?;
         let mut current = lock(&self.probe_namespace);
-        let is_current =
-            |current: &ProbeNamespace| (&current.cidrs, current.mtu) == (&network.cidrs, network.mtu);
-        if current.as_ref().is_some_and(is_current) && is_plugged_in(rt)? {
+        let is_current = current
+            .as_ref()
+            .is_some_and(|current| current.cidrs == network.cidrs && current.mtu == network.mtu);
+        if is_current && is_plugged_in(rt)? {
             return Ok(());
         }
         self.delete_link(rt, &mut current)?;
-        let hold = |cidr: &PodCidr| {
-            let address = self.ipam().hold(&RangeSet::whole(*cidr), cidr.agent()?)?;
-            Some((address, cidr.gateway()))
-        };
-        let addresses: Vec<(IpAddr, IpAddr)> = network.cidrs.iter().filter_map(hold).collect();
+
+        let mut addresses = Vec::new();
+        for cidr in &network.cidrs {
+            if let Some(preferred) = cidr.agent()
+                && let Some(address) = self.ipam().hold(&RangeSet::whole(*cidr), preferred)
+            {
+                addresses.push((address, cidr.gateway()));
+            }
+        }
         let own: Vec<IpAddr> = addresses.iter().map(|(address, _)| *address).collect();
         let Some(first) = own.first() else {
             // No address is free for the probe namespace.
             self.probe_source.send_replace(Some(ProbeSource::host()));
             return Ok(());
         };
+
         let link = PodLink {
             host_name: PROBE_NAME.to_string(),
             ifname: "eth0".to_string(),
@@ -54,8 +60,7 @@ impl Server {
             mtu: network.mtu,
             addresses,
         };
-        let made = NetNs::unnamed().map_err(link::Error::from);
-        match made.and_then(|netns| link::add(rt, &netns, &link).map(|_| netns)) {
+        match create_namespace(rt, &link) {
             Ok(netns) => {
                 *current = Some(ProbeNamespace {
                     cidrs: network.cidrs.clone(),
@@ -67,7 +72,9 @@ impl Server {
                 Ok(())
             }
             Err(error) => {
-                own.iter().for_each(|address| self.ipam().unhold(*address));
+                for address in own {
+                    self.ipam().unhold(address);
+                }
                 self.probe_source.send_replace(Some(ProbeSource::host()));
                 Err(error)
             }
@@ -84,6 +91,7 @@ impl Server {
         if current.is_none() {
             return Ok(false);
         }
+
         self.delete_link(&mut Rtnl::open()?, current)?;
         self.probe_source.send_replace(Some(ProbeSource::host()));
         Ok(true)
@@ -94,17 +102,24 @@ impl Server {
         if let Some(previous) = current.as_ref() {
             rt.delete_link_named(PROBE_NAME)?;
             let mut ipam = self.ipam();
-            previous
-                .addresses
-                .iter()
-                .for_each(|address| ipam.unhold(*address));
+            for address in &previous.addresses {
+                ipam.unhold(*address);
+            }
         }
+
         *current = None;
         Ok(())
     }
 }
 
+fn create_namespace(rt: &mut Rtnl, link: &PodLink) -> Result<NetNs, link::Error> {
+    let netns = NetNs::unnamed()?;
+    link::add(rt, &netns, link)?;
+    Ok(netns)
+}
+
 fn is_plugged_in(rt: &mut Rtnl) -> Result<bool, link::Error> {
-    let (bridge, own) = (rt.link(BRIDGE_NAME)?, rt.link(PROBE_NAME)?);
+    let bridge = rt.link(BRIDGE_NAME)?;
+    let own = rt.link(PROBE_NAME)?;
     Ok(own.is_some_and(|own| link_repair::is_plugged(&own) && own.master == bridge.map(|b| b.index)))
 }

@@ -25,7 +25,7 @@ use svcnet_sort::CompactSort as _;
 
 use super::serve::Server;
 use crate::ipam::{Lease, RECOVERED};
-use crate::link::{self, mac_of};
+use crate::link::{self, is_link_local, mac_of};
 use crate::protocol::{PodRef, RuntimeConfig};
 use crate::{bandwidth, conflist, hostport, registrar};
 
@@ -42,20 +42,26 @@ impl Server {
             .iter()
             .find(|link| link.name == BRIDGE_NAME)
             .map(|link| link.index);
+
         let leased: BTreeSet<String> = self.attachments().iter().map(link::host_name).collect();
-        let is_unleased = |link: &&Link| link::is_host_end(link, bridge) && !leased.contains(&link.name);
-        let unleased: Vec<&Link> = links.iter().filter(is_unleased).collect();
+        let unleased: Vec<&Link> = links
+            .iter()
+            .filter(|link| link::is_host_end(link, bridge) && !leased.contains(&link.name))
+            .collect();
         if unleased.is_empty() {
             return Ok(());
         }
 
-        let gateways = bridge.map(|bridge| rt.addresses(Some(bridge))).transpose()?;
-        let networks: Vec<IpNet> = gateways
-            .into_iter()
-            .flatten()
-            .map(|gateway| gateway.net)
-            .collect();
+        let networks: Vec<IpNet> = match bridge {
+            Some(bridge) => rt
+                .addresses(Some(bridge))?
+                .iter()
+                .map(|gateway| gateway.net)
+                .collect(),
+            None => Vec::new(),
+        };
         let paths = namespace_paths(&mut rt);
+
         for host in unleased {
             let Some(mut lease) = self.lease_in_kernel(&mut rt, host, &networks)? else {
                 continue;
@@ -71,6 +77,7 @@ impl Server {
                 tracing::warn!(%error, "cannot write a rebuilt lease: the next start rebuilds it again");
             }
         }
+
         Ok(())
     }
 
@@ -95,6 +102,7 @@ impl Server {
             }
             Err(error) => return Err(error.into()),
         };
+
         let mac = end.mac.map(MacAddr::new);
         let mut addresses = pod_addresses(&observed, mac, networks);
 
@@ -106,8 +114,11 @@ impl Server {
             .find(|named| link::host_name(named) == host.name)
             .cloned();
         drop(ipam);
-        let attachment = named.or_else(|| link::placeholder(&host.name, &end.name));
-        let (Some(attachment), Some(first)) = (attachment, addresses.first()) else {
+
+        let Some(attachment) = named.or_else(|| link::placeholder(&host.name, &end.name)) else {
+            return Ok(None);
+        };
+        let Some(first) = addresses.first() else {
             return Ok(None);
         };
 
@@ -130,23 +141,17 @@ impl Server {
     }
 
     fn unidentified(&self) -> Vec<Lease> {
-        let ipam = self.ipam();
-        let leases = ipam
+        self.ipam()
             .leases()
-            .filter(|lease| lease.serial == RECOVERED && lease.pod.is_none());
-        leases.cloned().collect()
+            .filter(|lease| lease.serial == RECOVERED && lease.pod.is_none())
+            .cloned()
+            .collect()
     }
 
     /// Identifies the pod of each rebuilt lease, if exactly one of these pods has its address.
     fn identify(&self, pods: &[Pod]) {
         for mut lease in self.unidentified() {
-            let has_address = |pod: &&Pod| {
-                !pod::has_finished(pod)
-                    && pod::addresses(pod)
-                        .iter()
-                        .any(|address| lease.addresses.contains(address))
-            };
-            let owners: Vec<&Pod> = pods.iter().filter(has_address).collect();
+            let owners: Vec<&Pod> = pods.iter().filter(|pod| has_address_of(pod, &lease)).collect();
             let [owner] = owners[..] else { continue };
 
             // The first address is the pod's primary one.
@@ -177,6 +182,7 @@ impl Server {
                 tracing::warn!(%error, "cannot write a rebuilt lease: the next start rebuilds it again");
             }
         }
+
         self.restore_isolation();
     }
 }
@@ -187,10 +193,12 @@ pub(super) async fn identify_pods(server: &Arc<Server>, node: &str) {
     let api: Api<Pod> = Api::all(server.client.clone());
     let on_node = ListParams::default().fields(&format!("spec.nodeName={node}"));
     let mut backoff = Backoff::default();
+
     while !server.unidentified().is_empty() {
         match api.list_leniently(&on_node).await {
             Ok(pods) => {
-                let (server, pods): (_, Vec<Pod>) = (Arc::clone(server), pods.into_iter().collect());
+                let server = Arc::clone(server);
+                let pods: Vec<Pod> = pods.into_iter().collect();
                 // Fails only while the runtime shuts down.
                 _ = svcnet_runtime::task::spawn_blocking(move || server.identify(&pods)).await;
                 return;
@@ -206,13 +214,21 @@ pub(super) async fn identify_pods(server: &Arc<Server>, node: &str) {
     }
 }
 
+fn has_address_of(pod: &Pod, lease: &Lease) -> bool {
+    !pod::has_finished(pod)
+        && pod::addresses(pod)
+            .iter()
+            .any(|address| lease.addresses.contains(address))
+}
+
 /// The addresses that the daemon may have assigned to a link, starting with the one that its MAC address is
 /// derived from.
 fn pod_addresses(observed: &[IpNet], mac: Option<MacAddr>, networks: &[IpNet]) -> Vec<IpAddr> {
-    let single = observed
+    let mut addresses: Vec<IpAddr> = observed
         .iter()
-        .filter(|net| net.prefix_len() == net.max_prefix_len());
-    let mut addresses: Vec<IpAddr> = single.map(IpNet::addr).collect();
+        .filter(|net| net.prefix_len() == net.max_prefix_len())
+        .map(IpNet::addr)
+        .collect();
     // Sandboxes such as gVisor remove the addresses from the link.
     if let Some([0x0a, 0x58, a, b, c, d]) = mac.map(MacAddr::octets)
         && !addresses.contains(&IpAddr::from([a, b, c, d]))
@@ -232,10 +248,6 @@ fn pod_addresses(observed: &[IpNet], mac: Option<MacAddr>, networks: &[IpNet]) -
     addresses
 }
 
-fn is_link_local(address: IpAddr) -> bool {
-    matches!(address, IpAddr::V6(address) if address.is_unicast_link_local())
-}
-
 /// Maps the ID of each peer network namespace to a path. A bind mount is preferred to a process, whose pid
 /// may be reused.
 fn namespace_paths(rt: &mut Rtnl) -> BTreeMap<i32, PathBuf> {
@@ -246,16 +258,21 @@ fn namespace_paths(rt: &mut Rtnl) -> BTreeMap<i32, PathBuf> {
             [_, path, "nsfs", ..] => Some(PathBuf::from(path)),
             _ => None,
         });
-    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let processes = processes.filter(|entry| entry.file_name().to_string_lossy().parse::<u32>().is_ok());
+    let processes = fs::read_dir("/proc")
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(|entry| entry.file_name().to_string_lossy().parse::<u32>().is_ok())
+        .map(|process| process.path().join("ns/net"));
 
     let mut paths = BTreeMap::new();
-    for path in mounts.chain(processes.map(|process| process.path().join("ns/net"))) {
+    for path in mounts.chain(processes) {
         if let Ok(netns) = NetNs::open_path(&path)
             && let Ok(Some(id)) = rt.id_of(&netns)
         {
             paths.entry(id).or_insert(path);
         }
     }
+
     paths
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::changes::{Notification, PeerDeletion, PeerMonitor};
-use svcnet_netlink::link::{Change, Link};
+use svcnet_netlink::link::Change;
 use svcnet_netlink::monitor::{ChangeKind, Event};
 use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::nft::TableMonitor;
@@ -84,11 +84,13 @@ impl Repairs {
             Notification::Event(Event::Link(change, link)) => (*change, link),
             _ => return,
         };
+
         let is_intact = match &link.name {
             name if link::is_host_name(name) => link.lower_up && link_repair::is_plugged(link),
             name if bandwidth::is_ifb_name(name) => link.up,
             _ => return,
         };
+
         if change == ChangeKind::Deleted || !is_intact {
             self.suspects.hashes.insert(link::hash_in(&link.name).to_string());
             self.schedule(SETTLE);
@@ -102,7 +104,7 @@ impl Repairs {
 
     /// Waits for the next step, and runs it. Cancel safe.
     pub(super) async fn step(&mut self) {
-        let due = self.due.filter(|_| self.running.is_none());
+        let due = if self.running.is_some() { None } else { self.due };
         tokio::select! {
             deletion = if_any(self.peers.as_mut().map(PeerMonitor::next)) => match deletion {
                 Ok(PeerDeletion::In(netns)) => {
@@ -116,7 +118,8 @@ impl Repairs {
                 }
             },
             () = if_any(due.map(sleep_until)) => {
-                let (server, suspects) = (Arc::clone(&self.server), std::mem::take(&mut self.suspects));
+                let server = Arc::clone(&self.server);
+                let suspects = std::mem::take(&mut self.suspects);
                 self.due = None;
                 self.running = Some(spawn_blocking(move || server.repair_links(&suspects)));
             }
@@ -142,6 +145,7 @@ impl Repairs {
                 Some(format!("{error:#}"))
             }
         };
+
         let delay = match reason {
             Some(reason) => self
                 .backoff
@@ -159,15 +163,18 @@ impl Server {
         let Some(network) = self.network() else {
             return Ok(failures);
         };
+
         let mut rt = Rtnl::open()?;
         let mut hashes = suspects.hashes.clone();
         if !suspects.namespaces.is_empty() {
-            let is_suspect = |link: &Link| {
-                link.peer_netns
+            for link in rt.links()? {
+                if link
+                    .peer_netns
                     .is_some_and(|id| suspects.namespaces.contains(&id))
-            };
-            let links = rt.links()?.into_iter().filter(is_suspect);
-            hashes.extend(links.map(|link| link::hash_in(&link.name).to_string()));
+                {
+                    hashes.insert(link::hash_in(&link.name).to_string());
+                }
+            }
         }
 
         for attachment in self.attachments() {
@@ -175,6 +182,7 @@ impl Server {
             if !suspects.all && !hashes.contains(&hash) {
                 continue;
             }
+
             let Some(_lock) = self.container_locks.try_lock(attachment.container()) else {
                 failures.insert(hash, None);
                 continue;
@@ -182,6 +190,7 @@ impl Server {
             let Some(lease) = self.ipam().get(&attachment).cloned() else {
                 continue;
             };
+
             match self.repair_link(&mut rt, &lease, &network) {
                 Ok(false) => {}
                 Ok(true) => {
@@ -191,6 +200,7 @@ impl Server {
                 Err(error) => _ = failures.insert(hash, Some(format!("{attachment}: {error:#}"))),
             }
         }
+
         Ok(failures)
     }
 
@@ -211,9 +221,11 @@ impl Server {
             (None, _) => return Ok(false),
         };
 
-        let (attachment, limits) = (&lease.attachment, &lease.runtime.bandwidth);
+        let attachment = &lease.attachment;
+        let limits = &lease.runtime.bandwidth;
         if limits.egress.is_some()
-            && let Some(ifb) = rt.link(&bandwidth::ifb_name(attachment))?.filter(|ifb| !ifb.up)
+            && let Some(ifb) = rt.link(&bandwidth::ifb_name(attachment))?
+            && !ifb.up
         {
             rt.change_link(ifb.index, &Change::up())?;
             is_repaired = true;
@@ -222,6 +234,7 @@ impl Server {
             bandwidth::apply(rt, attachment, limits, desired.mtu)?;
             is_repaired = true;
         }
+
         Ok(is_repaired)
     }
 
@@ -231,28 +244,32 @@ impl Server {
         if lease.netns.starts_with("/proc") || netns.id()? == NetNs::current()?.id()? {
             return Ok(false);
         }
+
         let ipam = self.ipam();
-        let is_successor = |other: &Lease| {
-            other.netns == lease.netns
-                && other.attachment.ifname() == lease.attachment.ifname()
-                && other.serial > lease.serial
-        };
         let created = fs::metadata(&lease.netns).and_then(|file| file.modified());
         let is_older =
             created.is_ok_and(|created| ipam.written_at(&lease.attachment).is_some_and(|at| created <= at));
-        Ok(is_older && !ipam.leases().any(is_successor))
+        let has_successor = ipam.leases().any(|other| {
+            other.netns == lease.netns
+                && other.attachment.ifname() == lease.attachment.ifname()
+                && other.serial > lease.serial
+        });
+
+        Ok(is_older && !has_successor)
     }
 
     fn recreate(&self, rt: &mut Rtnl, lease: &Lease, netns: &NetNs, desired: &PodLink) -> anyhow::Result<()> {
         if Rtnl::open_in(netns)?.link(&desired.ifname)?.is_some() {
             bail!("the container has another interface named {}", desired.ifname);
         }
+
         // The lease may be from an ADD that was interrupted before its policies were enforced.
         if let Some(isolation) = &self.isolation {
             isolation
                 .enforce(IsolatedContainer::from(lease))
                 .map_err(|reason| anyhow!(reason))?;
         }
+
         link::add(rt, netns, desired)?;
         bandwidth::apply(rt, &lease.attachment, &lease.runtime.bandwidth, desired.mtu)?;
         Ok(())
@@ -266,7 +283,8 @@ pub(super) async fn keep_host_ports(server: Arc<Server>) {
     let mut monitor = match TableMonitor::open(hostport::TABLE) {
         Ok(monitor) => monitor,
         Err(error) => {
-            return tracing::warn!(%error, "cannot watch the host port tables: checking them once a minute");
+            tracing::warn!(%error, "cannot watch the host port tables: checking them once a minute");
+            return;
         }
     };
 

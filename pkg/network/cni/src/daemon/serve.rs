@@ -40,6 +40,10 @@ pub(super) struct Network {
 }
 
 impl Network {
+    fn contains(&self, address: IpAddr) -> bool {
+        self.cidrs.iter().any(|cidr| cidr.net().contains(&address))
+    }
+
     /// The range sets of a configuration on this node.
     pub(super) fn range_sets(&self, config: &NetConf) -> Result<Vec<RangeSet>, CniError> {
         RangeSet::of(&config.range_sets, &self.cidrs).context(code::CONFIG, "invalid network configuration")
@@ -123,21 +127,25 @@ impl Server {
     /// Called when the pod network is ready.
     pub(super) fn set_network(&self, network: Network) {
         *lock(&self.not_ready_reason) = None;
+
         let mut current = lock(&self.network);
         if current.as_ref() == Some(&network) {
             return;
         }
         *current = Some(network.clone());
         drop(current);
+
         // The API server may have missed some reports.
         let ipam = self.ipam();
-        ipam.leases()
-            .for_each(|lease| self.registrar.register(lease, network.host));
-        let is_inside = |address: &IpAddr| network.cidrs.iter().any(|cidr| cidr.net().contains(address));
-        let cut_off = ipam
+        for lease in ipam.leases() {
+            self.registrar.register(lease, network.host);
+        }
+
+        let cut_off: Vec<String> = ipam
             .leases()
-            .filter(|lease| !lease.addresses.iter().all(is_inside));
-        let cut_off: Vec<String> = cut_off.map(|lease| lease.attachment.to_string()).collect();
+            .filter(|lease| !lease.addresses.iter().all(|address| network.contains(*address)))
+            .map(|lease| lease.attachment.to_string())
+            .collect();
         if !cut_off.is_empty() {
             tracing::warn!(
                 containers = cut_off.join(", "),
@@ -163,15 +171,18 @@ impl Server {
 
     /// Namespace and name of all pods with a lease.
     pub(super) fn pods(&self) -> Vec<(String, String)> {
-        let ipam = self.ipam();
-        let pods = ipam.leases().filter_map(|l| l.pod.as_ref());
-        pods.map(|p| (p.namespace.clone(), p.name.clone())).collect()
+        self.ipam()
+            .leases()
+            .filter_map(|lease| lease.pod.as_ref())
+            .map(|pod| (pod.namespace.clone(), pod.name.clone()))
+            .collect()
     }
 
     /// Syncs the host ports with the leases, including changes by other programs.
     pub(super) fn verify_host_ports(&self, empty: EmptyTables) -> Result<(), hostport::Error> {
         let mut host_ports = lock(&self.host_ports);
         host_ports.invalidate();
+
         let desired = self.claim_host_ports(None);
         if !desired.is_empty() {
             self.ports_mapped.notify_one();
@@ -184,6 +195,7 @@ impl Server {
         if lease.runtime.port_mappings.is_empty() {
             return Ok(());
         }
+
         let mut host_ports = lock(&self.host_ports);
         let desired = self.claim_host_ports(None);
         self.check_held(lease)?;
@@ -197,19 +209,22 @@ impl Server {
         attachment: &Attachment,
         lease: Option<&Lease>,
     ) -> Result<(), CniError> {
-        let mapped = lease.filter(|l| !l.runtime.port_mappings.is_empty());
         // Hold the lock until the lease is deleted: otherwise another request could map its ports again.
-        let mut host_ports = mapped.map(|_| lock(&self.host_ports));
-        if let Some(host_ports) = &mut host_ports {
+        let mut host_ports;
+        if lease.is_some_and(|lease| !lease.runtime.port_mappings.is_empty()) {
+            host_ports = lock(&self.host_ports);
             let desired = self.claim_host_ports(Some(attachment));
-            sync(host_ports, &desired, EmptyTables::Keep)
+            sync(&mut host_ports, &desired, EmptyTables::Keep)
                 .context(code::KERNEL, "failed to unmap host ports")?;
             if host_ports.has_empty() {
                 self.table_emptied.notify_one();
             }
         }
-        let released = self.ipam().release(attachment);
-        let released = released.context(code::IO, "failed to release the address")?;
+
+        let released = self
+            .ipam()
+            .release(attachment)
+            .context(code::IO, "failed to release the address")?;
         if released.is_some() {
             self.report_exhausted(None);
         }
@@ -226,12 +241,13 @@ impl Server {
             Ok(request) => (Some(request.command), self.serve(&request)),
             Err(error) => (None, Err(error)),
         };
+
         let elapsed = start.elapsed();
-        let label = command.map_or_else(|| "invalid".to_string(), |c| format!("{c:?}").to_uppercase());
+        let label = command.map_or("invalid", Command::as_str);
         let failure = answer.as_ref().err().map_or(0, |e| e.code).to_string();
-        metrics::counter!("svcnet_cni_requests_total", "command" => label.clone(), "code" => failure)
-            .increment(1);
+        metrics::counter!("svcnet_cni_requests_total", "command" => label, "code" => failure).increment(1);
         metrics::histogram!("svcnet_cni_request_duration_seconds", "command" => label).record(elapsed);
+
         let answer = match answer {
             Ok(value) => Answer::Result(value),
             Err(error) => {
@@ -247,6 +263,7 @@ impl Server {
             .attachment
             .as_ref()
             .map(|named| self.ipam().resolve(named));
+
         match (&attachment, request.command) {
             (Some(attachment), Command::Add) => {
                 let added = self.add(attachment, request);
@@ -268,6 +285,7 @@ impl Server {
                 return Err(CniError::new(code::ENVIRONMENT, text));
             }
         }
+
         Ok(Value::Null)
     }
 
@@ -282,13 +300,17 @@ impl Server {
         }
     }
 
+    fn is_ready(&self) -> bool {
+        self.network().is_some() && lock(&self.not_ready_reason).is_none()
+    }
+
     /// Whether the pod network is ready. A lack of free addresses is not an error here: it would make the
     /// whole node unready, including its running pods. ADD reports it.
     fn status(&self, config: &NetConf) -> Result<(), CniError> {
-        let works = || self.network().is_some() && lock(&self.not_ready_reason).is_none();
-        while !works() && self.started.elapsed() < START_MAX {
+        while !self.is_ready() && self.started.elapsed() < START_MAX {
             thread::sleep(START_POLL);
         }
+
         let network = self.network().ok_or_else(|| not_ready_error(code::UNAVAILABLE))?;
         if let Some(why) = lock(&self.not_ready_reason).clone() {
             let has_containers = self.ipam().leases().next().is_some();
@@ -299,6 +321,7 @@ impl Server {
             };
             return Err(CniError::new(code, "this node's pod network is not ready").because(why));
         }
+
         network.range_sets(config).map(drop)
     }
 }
@@ -313,6 +336,7 @@ fn sync(
         tracing::info!(plan.ops = plan.0.len(), "host ports changed");
         tracing::debug!(%plan, "applied");
     }
+
     Ok(())
 }
 

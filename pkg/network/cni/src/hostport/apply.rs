@@ -72,18 +72,22 @@ impl HostPorts {
             Some(socket) => socket,
             None => Socket::open()?,
         };
+
         // If another program has changed a table, the kernel rejects a plan that is based on the cached
         // state.
-        let (plan, held) =
-            match cached.and_then(|held| self.try_sync(&mut socket, desired, &held, empty).ok()) {
-                Some(done) => done,
-                None => {
-                    let observed = self.observe(&mut socket)?;
-                    // An intact table may have lost its route, or its bridge.
-                    desired.keys().copied().try_for_each(prepare_loopback)?;
-                    self.try_sync(&mut socket, desired, &observed, empty)?
+        let synced = cached.and_then(|held| self.try_sync(&mut socket, desired, &held, empty).ok());
+        let (plan, held) = match synced {
+            Some(synced) => synced,
+            None => {
+                let observed = self.observe(&mut socket)?;
+                // An intact table may have lost its route, or its bridge.
+                for family in desired.keys() {
+                    prepare_loopback(*family)?;
                 }
-            };
+                self.try_sync(&mut socket, desired, &observed, empty)?
+            }
+        };
+
         self.held = Some(held);
         self.socket = Some(socket);
         Ok(plan)
@@ -94,15 +98,18 @@ impl HostPorts {
         if self.addresses.is_none() && !desired.is_empty() {
             self.addresses = Some(host_addresses(&self.reserved)?);
         }
+
         let addresses = self.addresses.clone().unwrap_or_default();
-        let contents = |(family, ports): (&Family, _)| (*family, table::contents(*family, ports, &addresses));
-        Ok(desired.iter().map(contents).collect())
+        Ok(desired
+            .iter()
+            .map(|(family, ports)| (*family, table::contents(*family, ports, &addresses)))
+            .collect())
     }
 
     /// Whether a table holds no port.
     pub fn has_empty(&self) -> bool {
-        let is_empty = |held: &Option<Contents>| held.as_ref().is_some_and(|contents| contents.0.is_empty());
-        self.held.iter().flat_map(Observed::values).any(is_empty)
+        let Some(held) = &self.held else { return false };
+        held.values().flatten().any(|contents| contents.0.is_empty())
     }
 
     fn try_sync(
@@ -142,6 +149,7 @@ impl HostPorts {
                 Operation::Change(change) => batch.change(&table, change),
             }
         }
+
         socket.commit(batch)?;
         delete_udp_flows(socket, plan)
     }
@@ -152,11 +160,15 @@ impl HostPorts {
 fn host_addresses(reserved: &[IpAddr]) -> Result<BTreeSet<IpAddr>, Error> {
     let mut rt = Rtnl::open()?;
     let ipvs = rt.link(IPVS_LINK)?.map(|link| link.index);
-    let all = rt.addresses(None)?.into_iter();
-    let own = all
+
+    let addresses = rt
+        .addresses(None)?
+        .into_iter()
         .filter(|address| Some(address.link) != ipvs)
-        .map(|address| address.net.addr());
-    Ok(own.filter(|address| !reserved.contains(address)).collect())
+        .map(|address| address.net.addr())
+        .filter(|address| !reserved.contains(address))
+        .collect();
+    Ok(addresses)
 }
 
 /// Removes the mappings to containers that no longer exist, for a plugin that runs without the agent. The
@@ -164,17 +176,22 @@ fn host_addresses(reserved: &[IpAddr]) -> Result<BTreeSet<IpAddr>, Error> {
 pub fn forget(addresses: &[IpAddr]) -> Result<(), Error> {
     let mut socket = Socket::open()?;
     let observed = observe(&mut socket, |_, _| Ok(true))?;
+
     let mut desired = BTreeMap::new();
     for (family, held) in &observed {
         let mut left = held.clone().unwrap_or_default();
-        let is_gone = |address: Option<IpAddr>| address.is_some_and(|address| addresses.contains(&address));
-        left.0.retain(|(set, key), value| match &**set {
-            HAIRPIN => !is_gone(Fields(key).ip(*family == Family::Ip6)),
-            _ => !is_gone(Target::read(*family, value).map(|to| to.address)),
+        left.0.retain(|(set, key), value| {
+            let container = match &**set {
+                HAIRPIN => Fields(key).ip(*family == Family::Ip6),
+                _ => Target::read(*family, value).map(|to| to.address),
+            };
+            container.is_none_or(|address| !addresses.contains(&address))
         });
+
         let ports = left.clone();
         left.0
             .retain(|(set, key), _| set != LOOPBACK || ports.0.contains_key(&(PORTS.into(), key.clone())));
+
         if left
             .0
             .values()
@@ -183,6 +200,7 @@ pub fn forget(addresses: &[IpAddr]) -> Result<(), Error> {
             desired.insert(*family, left);
         }
     }
+
     let (plan, _) = plan(&desired, &observed, EmptyTables::Remove);
     HostPorts::new(&[]).apply(&mut socket, &plan)
 }
@@ -193,54 +211,64 @@ pub fn missing<'a>(
     reserved: &[IpAddr],
 ) -> Result<Vec<(Frontend, Target)>, Error> {
     let observed = HostPorts::new(reserved).observe(&mut Socket::open()?)?;
+
     let mut missing = Vec::new();
     for (family, ports) in desired(leases) {
         let held = observed.get(&family).and_then(Option::as_ref);
-        let is_held = |(port, to): &(Frontend, Target)| {
-            held.is_some_and(|held| held.maps(port.map(), port.key(), to.value()))
-        };
-        missing.extend(ports.into_iter().filter(|mapping| !is_held(mapping)));
+        for (port, to) in ports {
+            if !held.is_some_and(|held| held.maps(port.map(), port.key(), to.value())) {
+                missing.push((port, to));
+            }
+        }
     }
+
     Ok(missing)
 }
 
 /// The ports that the kernel maps to a container with these addresses.
 pub(crate) fn mappings_to(addresses: &[IpAddr]) -> Result<Vec<PortMapping>, Error> {
-    let is_readable =
-        |socket: &mut Socket, family| Ok(socket.sets(&table::table(family))?.iter().any(|set| set == PORTS));
     let observed = match Socket::open() {
         Err(error) if error.is_unsupported() => Observed::new(),
-        socket => observe(&mut socket?, is_readable)?,
+        socket => observe(&mut socket?, has_ports_map)?,
     };
 
     let mut found = BTreeSet::new();
     for (family, contents) in &observed {
         for (slot, value) in contents.iter().flat_map(|contents| &contents.0) {
-            let target = Target::read(*family, value).filter(|target| addresses.contains(&target.address));
-            found.extend(Frontend::read(*family, slot).zip(target).and_then(mapping));
+            if let Some(target) = Target::read(*family, value)
+                && addresses.contains(&target.address)
+                && let Some(frontend) = Frontend::read(*family, slot)
+                && let Some(mapping) = mapping(frontend, target)
+            {
+                found.insert(mapping);
+            }
         }
     }
 
     // A port that is open in each family of the container has no hostIP.
-    let on_all = |mapping: PortMapping, address: &IpAddr| PortMapping {
-        host_ip: Some(all_of_family(*address)),
-        ..mapping
-    };
-    let merged = found.iter().map(|mapping| {
-        let is_everywhere = addresses
-            .iter()
-            .all(|address| found.contains(&on_all(*mapping, address)));
-        PortMapping {
-            host_ip: mapping
-                .host_ip
-                .filter(|ip| matches!(ip, HostIp::One(_)) || !is_everywhere),
-            ..*mapping
+    let mut merged = BTreeSet::new();
+    for mut mapping in found.iter().copied() {
+        let is_everywhere = addresses.iter().all(|address| {
+            found.contains(&PortMapping {
+                host_ip: Some(all_of_family(*address)),
+                ..mapping
+            })
+        });
+        if is_everywhere && !matches!(mapping.host_ip, Some(HostIp::One(_))) {
+            mapping.host_ip = None;
         }
-    });
-    Ok(merged.collect::<BTreeSet<_>>().into_iter().collect())
+        merged.insert(mapping);
+    }
+
+    Ok(merged.into_iter().collect())
 }
 
-fn mapping((frontend, target): (Frontend, Target)) -> Option<PortMapping> {
+fn has_ports_map(socket: &mut Socket, family: Family) -> Result<bool, nft::Error> {
+    let sets = socket.sets(&table::table(family))?;
+    Ok(sets.iter().any(|set| set == PORTS))
+}
+
+fn mapping(frontend: Frontend, target: Target) -> Option<PortMapping> {
     Some(PortMapping {
         host_port: NonZeroU16::new(frontend.port)?,
         container_port: NonZeroU16::new(target.port)?,
@@ -280,6 +308,7 @@ fn observe(
             Err(error) => return Err(error.into()),
         }
     }
+
     Ok(observed)
 }
 
@@ -306,18 +335,15 @@ fn prepare_loopback(family: Family) -> Result<(), Error> {
 /// existing flow would keep going to the old target.
 fn delete_udp_flows(socket: &mut Socket, plan: &Plan) -> Result<(), Error> {
     for family in [Family::Ip, Family::Ip6] {
-        let ops = plan.0.iter().filter(|(of, _)| *of == family);
-        let changed = ops.filter_map(|(_, op)| match op {
-            Operation::Change(Change::Delete(slot) | Change::Add(slot, _)) => Frontend::read(family, slot),
-            _ => None,
-        });
-        let udp = changed.filter(|port| port.protocol == Protocol::Udp);
-        let ports: BTreeSet<u16> = udp.map(|port| port.port).collect();
+        let ports = changed_udp_ports(plan, family);
         if ports.is_empty() {
             continue;
         }
-        let to_changed = |e: &conntrack::Entry| ports.contains(&e.original.destination.port());
-        for entry in conntrack::list(socket, family, conntrack::UDP, to_changed)? {
+
+        let entries = conntrack::list(socket, family, conntrack::UDP, |entry| {
+            ports.contains(&entry.original.destination.port())
+        })?;
+        for entry in entries {
             // Flows that are only forwarded by this host are not ours.
             let to = Packet::to(entry.original.destination.ip());
             if Rtnl::open()?.way_of(to)? == RouteLookup::Here {
@@ -325,5 +351,19 @@ fn delete_udp_flows(socket: &mut Socket, plan: &Plan) -> Result<(), Error> {
             }
         }
     }
+
     Ok(())
+}
+
+fn changed_udp_ports(plan: &Plan, family: Family) -> BTreeSet<u16> {
+    plan.0
+        .iter()
+        .filter(|(of, _)| *of == family)
+        .filter_map(|(_, op)| match op {
+            Operation::Change(Change::Delete(slot) | Change::Add(slot, _)) => Frontend::read(family, slot),
+            _ => None,
+        })
+        .filter(|frontend| frontend.protocol == Protocol::Udp)
+        .map(|frontend| frontend.port)
+        .collect()
 }

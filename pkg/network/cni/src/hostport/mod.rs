@@ -53,6 +53,7 @@ pub type Desired = BTreeMap<Family, Ports>;
 pub fn desired<'a>(leases: impl Iterator<Item = &'a Lease>) -> Desired {
     let mut leases: Vec<&Lease> = leases.filter(|l| !l.runtime.port_mappings.is_empty()).collect();
     leases.compact_sort_by_key(|l| l.serial);
+
     let mut desired = Desired::new();
     for lease in leases {
         for address in first_of_each_family(&lease.addresses) {
@@ -65,6 +66,7 @@ pub fn desired<'a>(leases: impl Iterator<Item = &'a Lease>) -> Desired {
             }
         }
     }
+
     desired
 }
 
@@ -75,6 +77,7 @@ fn frontend(mapping: &PortMapping, container: IpAddr) -> Option<Frontend> {
         (Some(HostIp::One(ip)), v4) if ip.is_ipv4() == v4 => Some(ip),
         (Some(_), _) => return None,
     };
+
     Some(Frontend {
         address,
         protocol: mapping.protocol,
@@ -83,8 +86,9 @@ fn frontend(mapping: &PortMapping, container: IpAddr) -> Option<Frontend> {
 }
 
 fn first_of_each_family(addresses: &[IpAddr]) -> impl Iterator<Item = IpAddr> {
-    let first = |v4: bool| addresses.iter().copied().find(move |a| a.is_ipv4() == v4);
-    [first(true), first(false)].into_iter().flatten()
+    let v4 = addresses.iter().copied().find(IpAddr::is_ipv4);
+    let v6 = addresses.iter().copied().find(IpAddr::is_ipv6);
+    v4.into_iter().chain(v6)
 }
 
 /// The first requested port that another pod already has, and that pod's lease. A new sandbox may take over
@@ -93,17 +97,31 @@ pub fn conflict<'a>(
     request: &AddressRequest<'_>,
     others: impl Iterator<Item = &'a Lease>,
 ) -> Option<(PortMapping, &'a Lease)> {
-    let same_pod = |other: &Lease| match (request.pod, &other.pod) {
-        (Some(a), Some(b)) => (&a.namespace, &a.name) == (&b.namespace, &b.name),
+    for other in others {
+        if other.attachment == *request.attachment || is_same_pod(request, other) {
+            continue;
+        }
+
+        for mapping in &request.runtime.port_mappings {
+            if other
+                .runtime
+                .port_mappings
+                .iter()
+                .any(|theirs| overlap(mapping, theirs))
+            {
+                return Some((*mapping, other));
+            }
+        }
+    }
+
+    None
+}
+
+fn is_same_pod(request: &AddressRequest<'_>, lease: &Lease) -> bool {
+    match (request.pod, &lease.pod) {
+        (Some(a), Some(b)) => a.namespace == b.namespace && a.name == b.name,
         _ => false,
-    };
-    let mut of_other_pods = others.filter(|o| o.attachment != *request.attachment && !same_pod(o));
-    of_other_pods.find_map(|other| {
-        let theirs = &other.runtime.port_mappings;
-        let wanted = &request.runtime.port_mappings;
-        let taken = wanted.iter().find(|m| theirs.iter().any(|t| overlap(m, t)))?;
-        Some((*taken, other))
-    })
+    }
 }
 
 /// Whether both mappings would be open on the same address. A port with a hostIP takes precedence over one
@@ -115,7 +133,7 @@ fn overlap(a: &PortMapping, b: &PortMapping) -> bool {
         (Some(HostIp::All4), Some(HostIp::All6)) | (Some(HostIp::All6), Some(HostIp::All4)) => false,
         _ => true,
     };
-    same_place && (a.host_port, a.protocol) == (b.host_port, b.protocol)
+    same_place && a.host_port == b.host_port && a.protocol == b.protocol
 }
 
 #[cfg(test)]

@@ -42,13 +42,12 @@ pub fn plan(
     observed: &Observed,
     empty: EmptyTables,
 ) -> (Plan, Observed) {
-    let (mut ops, mut after) = (
-        Vec::new(),
-        desired
-            .iter()
-            .map(|(f, c)| (*f, Some(c.clone())))
-            .collect::<Observed>(),
-    );
+    let mut ops = Vec::new();
+    let mut after: Observed = desired
+        .iter()
+        .map(|(family, contents)| (*family, Some(contents.clone())))
+        .collect();
+
     for family in [Family::Ip, Family::Ip6] {
         let nothing = Contents::default();
         let wanted = desired.get(&family).unwrap_or(&nothing);
@@ -56,22 +55,24 @@ pub fn plan(
         if desired.contains_key(&family) && !matches!(held, Some(Some(_))) {
             ops.push((family, Operation::MakeTable));
         }
+
         // Ports are deleted one by one even if the table is deleted, because the plan must show which flows
         // to delete.
         let changes = wanted.changes_from(held.and_then(Option::as_ref).unwrap_or(&nothing));
-        ops.extend(
-            changes
-                .into_iter()
-                .map(|change| (family, Operation::Change(change))),
-        );
-        match held {
-            Some(held) if !desired.contains_key(&family) => match empty {
+        for change in changes {
+            ops.push((family, Operation::Change(change)));
+        }
+
+        if let Some(held) = held
+            && !desired.contains_key(&family)
+        {
+            match empty {
                 EmptyTables::Keep => _ = after.insert(family, held.as_ref().map(|_| nothing)),
                 EmptyTables::Remove => ops.push((family, Operation::RemoveTable)),
-            },
-            _ => {}
+            }
         }
     }
+
     (Plan(ops), after)
 }
 

@@ -22,7 +22,7 @@ use svcnet_api::types::Protocol;
 use svcnet_api::wellknown::BRIDGE_NAME;
 use svcnet_netlink::nft::{
     Chain, ChainKind, Concat, Contents, DataType, ElementKey, Family, Field, Fields, Hook, MapOf,
-    PRIORITY_DSTNAT, PRIORITY_RAW, PRIORITY_SRCNAT, Rule, Ruleset, Set, Table, Value,
+    PRIORITY_DSTNAT, PRIORITY_RAW, PRIORITY_SRCNAT, Rule, Ruleset, Set, Table, Value, Verdict,
 };
 
 use super::{Frontend, Ports, Target};
@@ -45,6 +45,8 @@ pub(super) const SETS: [&str; 5] = [PORTS, ADDRESS_PORTS, ADDRESSES, HAIRPIN, LO
 pub(crate) const LOOPBACK_SOURCE: Ipv6Addr = Ipv6Addr::new(0xfd73, 0x7663, 0x6e65, 0, 0, 0, 0, 2);
 
 const DISPATCH: &str = "host-ports";
+const LOOPBACK_OUTPUT: &str = "loopback-output";
+const LOOPBACK_INPUT: &str = "loopback-input";
 
 pub(super) const fn table(family: Family) -> Table {
     Table::new(family, TABLE)
@@ -54,7 +56,9 @@ pub(super) const fn table(family: Family) -> Table {
 pub(super) fn ruleset(family: Family, reserved: &[IpAddr]) -> Ruleset {
     let port_key = &[Field::L4Proto, Field::Dport];
     let address_key = &[Field::Daddr, Field::L4Proto, Field::Dport];
-    let (before, nat) = (PRIORITY_DSTNAT - 10, PRIORITY_DSTNAT + 1);
+    let before = PRIORITY_DSTNAT - 10;
+    let nat = PRIORITY_DSTNAT + 1;
+
     let mut ruleset = sets(Ruleset::new(table(family), "svcnet host ports"), family)
         .chain(Chain::base("prerouting", ChainKind::Nat, Hook::Prerouting, nat))
         .chain(Chain::base("output", ChainKind::Nat, Hook::Output, nat))
@@ -66,15 +70,22 @@ pub(super) fn ruleset(family: Family, reserved: &[IpAddr]) -> Ruleset {
         ))
         .chain(Chain::base("guard", ChainKind::Filter, Hook::Prerouting, before))
         .chain(Chain::regular(DISPATCH));
+
     for chain in ["prerouting", "output"] {
-        let rule = Rule::new(chain).to_this_host().jump(DISPATCH);
-        ruleset = ruleset.rule(rule.comment("to an address of this host"));
+        let rule = Rule::new(chain)
+            .to_this_host()
+            .jump(DISPATCH)
+            .comment("to an address of this host");
+        ruleset = ruleset.rule(rule);
     }
     for address in reserved.iter().filter(|a| Family::of(**a) == family) {
-        let rule = Rule::new(DISPATCH).daddr(IpNet::from(*address));
-        let rule = rule.verdict(svcnet_netlink::nft::Verdict::Return);
-        ruleset = ruleset.rule(rule.comment("no host ports on the cluster's DNS address"));
+        let rule = Rule::new(DISPATCH)
+            .daddr(IpNet::from(*address))
+            .verdict(Verdict::Return)
+            .comment("no host ports on the cluster's DNS address");
+        ruleset = ruleset.rule(rule);
     }
+
     ruleset = ruleset
         .rule(
             Rule::new(DISPATCH)
@@ -93,6 +104,7 @@ pub(super) fn ruleset(family: Family, reserved: &[IpAddr]) -> Ruleset {
                 .masquerade()
                 .comment("hairpin: a container connects to itself"),
         );
+
     loopback(ruleset, family)
 }
 
@@ -103,6 +115,7 @@ fn sets(ruleset: Ruleset, family: Family) -> Ruleset {
         Family::Ip => (&[Ipv4], &[Ipv4, Proto, Port], &[Ipv4, Port], &[Ipv4, Ipv4]),
         Family::Ip6 => (&[Ipv6], &[Ipv6, Proto, Port], &[Ipv6, Port], &[Ipv6, Ipv6]),
     };
+
     let ports = Set::map(PORTS, &[Proto, Port], MapOf::Data(target));
     let address_ports = Set::map(ADDRESS_PORTS, address_key, MapOf::Data(target));
     let ruleset = ruleset
@@ -110,6 +123,7 @@ fn sets(ruleset: Ruleset, family: Family) -> Ruleset {
         .set(address_ports.comment("hostIP . host port : container"))
         .set(Set::of(ADDRESSES, address).comment("addresses of this host"))
         .set(Set::of(HAIRPIN, pair).comment("containers, each with itself"));
+
     match family {
         Family::Ip => ruleset,
         Family::Ip6 => ruleset.set(Set::of(LOOPBACK, &[Proto, Port]).comment("ports on ::1")),
@@ -117,17 +131,15 @@ fn sets(ruleset: Ruleset, family: Family) -> Ruleset {
 }
 
 fn loopback(ruleset: Ruleset, family: Family) -> Ruleset {
-    let masquerade = |source: IpNet| {
-        let rule = Rule::new("postrouting").saddr(source).out_link(BRIDGE_NAME);
-        rule.masquerade()
-            .comment("containers cannot reply to loopback addresses")
-    };
     match family {
         Family::Ip => {
             let loopback = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8));
             let guard = Rule::new("guard").in_link(BRIDGE_NAME).daddr(loopback).drop();
-            let to_loopback = Rule::new(DISPATCH).daddr(loopback);
-            let to_loopback = to_loopback.dnat_map(family, &[Field::L4Proto, Field::Dport], PORTS);
+            let to_loopback =
+                Rule::new(DISPATCH)
+                    .daddr(loopback)
+                    .dnat_map(family, &[Field::L4Proto, Field::Dport], PORTS);
+
             // The bridge has route_localnet set, which allows the replies.
             ruleset
                 .rule(to_loopback.comment("ports without a hostIP, on loopback"))
@@ -135,27 +147,44 @@ fn loopback(ruleset: Ruleset, family: Family) -> Ruleset {
                 .rule(guard.comment("no access to loopback from containers"))
         }
         Family::Ip6 => {
-            let (local, source) = (
-                IpNet::from(IpAddr::from(Ipv6Addr::LOCALHOST)),
-                IpNet::from(IpAddr::from(LOOPBACK_SOURCE)),
-            );
-            let (out, back) = ("loopback-output", "loopback-input");
-            let place = Rule::new(out).saddr(local).daddr(local);
-            let place = place.in_set(family, &[Field::L4Proto, Field::Dport], LOOPBACK);
-            let put_back = Rule::new(back).saddr(local).daddr(source);
+            let local = IpNet::from(IpAddr::from(Ipv6Addr::LOCALHOST));
+            let source = IpNet::from(IpAddr::from(LOOPBACK_SOURCE));
+            let substitute = Rule::new(LOOPBACK_OUTPUT)
+                .saddr(local)
+                .daddr(local)
+                .in_set(family, &[Field::L4Proto, Field::Dport], LOOPBACK)
+                .set_saddr(LOOPBACK_SOURCE);
+            let restore = Rule::new(LOOPBACK_INPUT)
+                .saddr(local)
+                .daddr(source)
+                .set_daddr(Ipv6Addr::LOCALHOST);
+
             ruleset
-                .chain(Chain::base(out, ChainKind::Filter, Hook::Output, PRIORITY_RAW))
                 .chain(Chain::base(
-                    back,
+                    LOOPBACK_OUTPUT,
+                    ChainKind::Filter,
+                    Hook::Output,
+                    PRIORITY_RAW,
+                ))
+                .chain(Chain::base(
+                    LOOPBACK_INPUT,
                     ChainKind::Filter,
                     Hook::Input,
                     PRIORITY_SRCNAT + 10,
                 ))
                 .rule(masquerade(source))
-                .rule(place.set_saddr(LOOPBACK_SOURCE).comment("host ports on ::1"))
-                .rule(put_back.set_daddr(Ipv6Addr::LOCALHOST).comment("replies to ::1"))
+                .rule(substitute.comment("host ports on ::1"))
+                .rule(restore.comment("replies to ::1"))
         }
     }
+}
+
+fn masquerade(source: IpNet) -> Rule {
+    Rule::new("postrouting")
+        .saddr(source)
+        .out_link(BRIDGE_NAME)
+        .masquerade()
+        .comment("containers cannot reply to loopback addresses")
 }
 
 /// The elements for these ports; `addresses` are the host's own.
@@ -168,9 +197,11 @@ pub(super) fn contents(family: Family, ports: &Ports, addresses: &BTreeSet<IpAdd
             contents.add(LOOPBACK, port.key());
         }
     }
+
     for address in addresses.iter().filter(|address| Family::of(**address) == family) {
         contents.add(ADDRESSES, Concat::new().ip(*address));
     }
+
     contents
 }
 
@@ -196,6 +227,7 @@ impl Frontend {
             ADDRESS_PORTS => Some(fields.ip(family == Family::Ip6)?),
             _ => return None,
         };
+
         let number = fields.proto()?;
         let all = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
         Some(Self {
@@ -223,8 +255,13 @@ impl Target {
 
 /// An element's set and key as text.
 pub(super) fn slot_text(family: Family, slot: &ElementKey) -> String {
-    let address = || Fields(&slot.1).ip(family == Family::Ip6);
-    let key = Frontend::read(family, slot).map(|port| port.to_string());
-    let key = key.or_else(|| Some(address()?.to_string()));
-    format!("{} {}", slot.0, key.unwrap_or_default())
+    let (set, key) = slot;
+    if let Some(frontend) = Frontend::read(family, slot) {
+        return format!("{set} {frontend}");
+    }
+
+    match Fields(key).ip(family == Family::Ip6) {
+        Some(address) => format!("{set} {address}"),
+        None => format!("{set} "),
+    }
 }

@@ -176,9 +176,13 @@ pub fn leases_of(data_dir: &Path) -> Vec<Lease> {
         .into_iter()
         .flatten()
         .flatten();
-    let is_lease = |name: &str| name != LAST && !name.starts_with('.');
+
     files
-        .filter(|file| file.file_name().to_str().is_some_and(is_lease))
+        .filter(|file| {
+            file.file_name()
+                .to_str()
+                .is_some_and(|name| name != LAST && !name.starts_with('.'))
+        })
         // The file may be deleted in the meantime.
         .filter_map(|file| serde_json::from_slice(&fs::read(file.path()).ok()?).ok())
         .collect()
@@ -190,15 +194,17 @@ impl Ipam {
         let dir = dir.into();
         let leases_dir = dir.join("leases");
         fs::create_dir_all(&leases_dir).map_err(at("create", &leases_dir))?;
+
         let lock_path = dir.join("lock");
         let file = OpenOptions::new()
             .write(true)
             .create(true)
             .truncate(false)
-            .open(&lock_path);
-        let file = file.map_err(at("open", &lock_path))?;
+            .open(&lock_path)
+            .map_err(at("open", &lock_path))?;
         let lock =
             Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|_| Error::Locked(dir.clone()))?;
+
         let mut ipam = Self {
             dir: leases_dir,
             _lock: lock,
@@ -223,6 +229,7 @@ impl Ipam {
                 fs::remove_file(&path).map_err(at("remove", &path))?;
                 continue;
             }
+
             let lease = match read_lease(&path, name) {
                 Ok(lease) => lease,
                 Err(error) => {
@@ -230,14 +237,16 @@ impl Ipam {
                     if let Err(error) = fs::remove_file(&path) {
                         tracing::warn!(%error, lease = name, "cannot delete a damaged lease file");
                     }
-                    let named = name
-                        .split_once('@')
-                        .and_then(|(id, ifname)| Attachment::new(id, ifname).ok());
-                    self.damaged.extend(named);
+                    if let Some((id, ifname)) = name.split_once('@')
+                        && let Ok(attachment) = Attachment::new(id, ifname)
+                    {
+                        self.damaged.push(attachment);
+                    }
                     continue;
                 }
             };
-            self.note_last(&lease);
+
+            self.update_last(&lease);
             if name == LAST {
                 self.last_in_file = lease.serial;
             } else {
@@ -245,10 +254,11 @@ impl Ipam {
                 self.leases.insert(lease.attachment.clone(), lease);
             }
         }
+
         Ok(())
     }
 
-    fn note_last(&mut self, lease: &Lease) {
+    fn update_last(&mut self, lease: &Lease) {
         if self.last.as_ref().is_none_or(|last| last.serial < lease.serial) {
             self.last = Some(lease.clone());
         }
@@ -304,6 +314,7 @@ impl Ipam {
         if let Some(lease) = self.leases.get(request.attachment) {
             return Ok((lease.clone(), self.unsynced(request.attachment)?));
         }
+
         let addresses = self.choose(&request.runtime.ips, sets)?;
         let lease = Lease {
             serial: self.last.as_ref().map_or(0, |last| last.serial) + 1,
@@ -316,12 +327,14 @@ impl Ipam {
             unpinned: request.unpinned,
         };
         let unsynced = self.write(&lease)?;
+
         self.taken.extend(&lease.addresses);
         for address in &lease.addresses {
             self.released.remove(address);
         }
-        self.note_last(&lease);
+        self.update_last(&lease);
         self.leases.insert(lease.attachment.clone(), lease.clone());
+
         Ok((lease, unsynced))
     }
 
@@ -340,14 +353,15 @@ impl Ipam {
                         owner: self.owner(address).cloned(),
                     });
                 }
-                Some(address) => Some(address),
-                None => self.next_free(set),
+                Some(address) => address,
+                None => self.next_free(set).ok_or_else(|| Error::Exhausted {
+                    index,
+                    set: set.to_string(),
+                })?,
             };
-            addresses.push(address.ok_or_else(|| Error::Exhausted {
-                index,
-                set: set.to_string(),
-            })?);
+            addresses.push(address);
         }
+
         if requested.is_empty() {
             Ok(addresses)
         } else {
@@ -356,17 +370,25 @@ impl Ipam {
     }
 
     fn next_free(&self, set: &RangeSet) -> Option<IpAddr> {
-        let last = self.last.iter().flat_map(|l| &l.addresses).copied();
-        let after = last.into_iter().find(|a| set.contains(*a));
-        let unused = |a: IpAddr| self.is_taken(a) || self.released.contains_key(&a);
-        let longest_free = || {
-            let free = self
-                .released
-                .iter()
-                .filter(|(a, _)| set.contains(**a) && !self.is_taken(**a));
-            free.min_by_key(|(_, when)| **when).map(|(a, _)| *a)
-        };
-        set.next_free(after, unused).or_else(longest_free)
+        let after = self
+            .last
+            .iter()
+            .flat_map(|lease| &lease.addresses)
+            .copied()
+            .find(|address| set.contains(*address));
+
+        set.next_free(after, |address| {
+            self.is_taken(address) || self.released.contains_key(&address)
+        })
+        .or_else(|| self.least_recently_released(set))
+    }
+
+    fn least_recently_released(&self, set: &RangeSet) -> Option<IpAddr> {
+        self.released
+            .iter()
+            .filter(|(address, _)| set.contains(**address) && !self.is_taken(**address))
+            .min_by_key(|(_, when)| **when)
+            .map(|(address, _)| *address)
     }
 
     fn is_taken(&self, address: IpAddr) -> bool {
@@ -405,10 +427,10 @@ impl Ipam {
     }
 
     fn owner(&self, address: IpAddr) -> Option<&Attachment> {
-        let mut leases = self.leases.values();
-        leases
-            .find(|l| l.addresses.contains(&address))
-            .map(|l| &l.attachment)
+        self.leases
+            .values()
+            .find(|lease| lease.addresses.contains(&address))
+            .map(|lease| &lease.attachment)
     }
 
     /// Returns a sync handle for a lease that a killed process may not have synced.
@@ -420,16 +442,18 @@ impl Ipam {
 
     fn write(&self, lease: &Lease) -> Result<Unsynced, Error> {
         let path = self.path(&lease.attachment);
-        let draft = self.dir.join(format!(".{}", file_name(&lease.attachment)));
-        let write = || -> io::Result<File> {
-            fs::create_dir_all(&self.dir)?;
-            let mut file = File::create(&draft)?;
-            file.write_all(&serde_json::to_vec(lease)?)?;
-            fs::rename(&draft, &path)?;
-            Ok(file)
-        };
-        let file = write().map_err(at("write", &path))?;
+        let file = self.write_file(lease, &path).map_err(at("write", &path))?;
         Ok(Unsynced { file, path })
+    }
+
+    fn write_file(&self, lease: &Lease, path: &Path) -> io::Result<File> {
+        fs::create_dir_all(&self.dir)?;
+
+        let draft = self.dir.join(format!(".{}", file_name(&lease.attachment)));
+        let mut file = File::create(&draft)?;
+        file.write_all(&serde_json::to_vec(lease)?)?;
+        fs::rename(&draft, path)?;
+        Ok(file)
     }
 
     /// Frees an attachment's addresses, and returns its old lease. After an error they stay assigned.
@@ -437,33 +461,40 @@ impl Ipam {
         let Some(lease) = self.leases.get(attachment) else {
             return Ok(None);
         };
+
         let path = self.path(attachment);
-        // Another program may have deleted the file.
-        let unless_missing = |result: io::Result<()>| match result {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            other => other,
-        };
         if lease.serial > self.last_in_file {
             unless_missing(fs::rename(&path, self.dir.join(LAST))).map_err(at("rename", &path))?;
             self.last_in_file = lease.serial;
         } else {
             unless_missing(fs::remove_file(&path)).map_err(at("remove", &path))?;
         }
+
         let lease = self.leases.remove(attachment);
         for address in lease.iter().flat_map(|l| &l.addresses) {
             self.taken.remove(address);
             self.releases += 1;
             self.released.insert(*address, self.releases);
         }
+
         if self.released.len() > RELEASED_MAX {
             let oldest = self.releases.saturating_sub(RELEASED_MAX as u64);
             self.released.retain(|_, when| *when > oldest);
         }
+
         Ok(lease)
     }
 
     fn path(&self, attachment: &Attachment) -> PathBuf {
         self.dir.join(file_name(attachment))
+    }
+}
+
+/// Another program may have deleted the file.
+fn unless_missing(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
     }
 }
 
@@ -476,6 +507,7 @@ fn read_lease(path: &Path, name: &str) -> Result<Lease, Error> {
             Err(serde::de::Error::custom("it belongs to another container"))
         }
     });
+
     let path = path.to_path_buf();
     lease.map_err(|source| Error::NotALease { path, source })
 }

@@ -24,6 +24,10 @@ impl Range {
     fn contains(&self, address: IpAddr) -> bool {
         self.cidr.contains(address) && (self.first..=self.last).contains(&number(address))
     }
+
+    fn is_ipv4(&self) -> bool {
+        self.cidr.net().addr().is_ipv4()
+    }
 }
 
 /// Ranges of one family, from which an attachment gets a single address.
@@ -48,18 +52,19 @@ impl RangeSet {
         if conf.is_empty() {
             return Ok(cidrs.iter().copied().map(Self::whole).collect());
         }
+
         let mut sets = Vec::with_capacity(conf.len());
         for (index, ranges) in conf.iter().enumerate() {
             let set = ranges
                 .iter()
                 .map(|conf| range(conf, cidrs))
                 .collect::<Result<Vec<Range>, _>>()?;
-            let is_v4 = |range: &Range| range.cidr.net().addr().is_ipv4();
-            if set.is_empty() || set.iter().any(|range| is_v4(range) != is_v4(&set[0])) {
+            if set.is_empty() || set.iter().any(|range| range.is_ipv4() != set[0].is_ipv4()) {
                 bail!("ipam.ranges: range set {index} is empty, or mixes address families");
             }
             sets.push(Self(set));
         }
+
         Ok(sets)
     }
 
@@ -71,15 +76,17 @@ impl RangeSet {
     /// link's), the gateway, or the last address (the relays', and the IPv4 broadcast address). Checks at
     /// most one address more than are taken.
     pub(super) fn next_free(&self, after: Option<IpAddr>, taken: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
-        let after =
-            after.and_then(|after| Some((self.0.iter().position(|range| range.contains(after))?, after)));
-        let (index, start) = after.map_or((0, None), |(index, after)| (index, Some(number(after))));
+        let position = after.and_then(|after| self.0.iter().position(|range| range.contains(after)));
+        let (index, start) = match position {
+            Some(index) => (index, after.map(number)),
+            None => (0, None),
+        };
         let current = self.0.get(index)?;
-        let whole = |range: &Range| (range.cidr, range.first..=range.last);
+
         let rest = start.map_or(current.first, |n| n.saturating_add(1));
+        let others = self.0[index + 1..].iter().chain(&self.0[..index]);
         std::iter::once((current.cidr, rest..=current.last))
-            .chain(self.0[index + 1..].iter().map(whole))
-            .chain(self.0[..index].iter().map(whole))
+            .chain(others.map(|range| (range.cidr, range.first..=range.last)))
             .chain([(current.cidr, current.first..=start.unwrap_or(0))])
             .flat_map(|(cidr, numbers)| numbers.map(move |n| address(cidr, n)))
             .find(|address| !taken(*address))
@@ -89,8 +96,12 @@ impl RangeSet {
 /// Formats the set as host-local does.
 impl fmt::Display for RangeSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let shown = |range: &Range| format!("{}-{}", range.shown_first, address(range.cidr, range.last));
-        f.write_str(&self.0.iter().map(shown).collect::<Vec<_>>().join(","))
+        let ranges: Vec<String> = self
+            .0
+            .iter()
+            .map(|range| format!("{}-{}", range.shown_first, address(range.cidr, range.last)))
+            .collect();
+        f.write_str(&ranges.join(","))
     }
 }
 
@@ -104,19 +115,25 @@ fn range(conf: &RangeConf, cidrs: &[PodCidr]) -> anyhow::Result<Range> {
             networks.join(", ")
         );
     };
+
     let right = cidr.gateway();
-    if let Some(wrong) = conf.gateway.filter(|gateway| *gateway != right) {
+    if let Some(wrong) = conf.gateway
+        && wrong != right
+    {
         bail!("ipam.ranges: the gateway of {subnet} is {right} on this node, not {wrong}");
     }
+
     let start = conf.range_start.unwrap_or(subnet.network());
     let end = conf.range_end.unwrap_or(subnet.broadcast());
     // Only the reserved addresses of the whole network are excluded, not those of the subnet.
     let (lowest, highest) = bounds(cidr);
-    let (first, last) = (number(start).max(lowest), number(end).min(highest));
+    let first = number(start).max(lowest);
+    let last = number(end).min(highest);
     ensure!(
         subnet.contains(&start) && subnet.contains(&end) && first <= last,
         "ipam.ranges: {start}-{end} is not a range within {subnet}"
     );
+
     let is_whole = conf.range_start.is_none() && subnet == cidr.net();
     Ok(Range {
         cidr,

@@ -16,12 +16,17 @@ impl Args {
         let mut namespace = None;
         let mut name = None;
         let mut uid = None;
+
         for pair in text.split(';').filter(|p| !p.trim().is_empty()) {
             let Some((key, value)) = pair.split_once('=') else {
                 return Err(CniError::new(code::ENVIRONMENT, "CNI_ARGS: invalid pair")
                     .because(format_args!("{pair:?}")));
             };
-            let value = Some(value.to_string()).filter(|v| !v.is_empty());
+            let value = if value.is_empty() {
+                None
+            } else {
+                Some(value.to_string())
+            };
             match key.trim() {
                 "K8S_POD_NAMESPACE" => namespace = value,
                 "K8S_POD_NAME" => name = value,
@@ -31,6 +36,7 @@ impl Args {
                 _ => {}
             }
         }
+
         // podman sets a name only.
         let namespace = namespace.unwrap_or_else(|| "default".to_string());
         args.pod = name.map(|name| PodRef { namespace, name, uid });
@@ -39,7 +45,9 @@ impl Args {
 
     /// The addresses of `IP`, which are separated by commas.
     pub(super) fn ips(&self) -> Vec<String> {
-        let list = self.ip.iter().flat_map(|text| text.split(','));
-        list.map(str::to_string).collect()
+        match &self.ip {
+            Some(list) => list.split(',').map(str::to_string).collect(),
+            None => Vec::new(),
+        }
     }
 }

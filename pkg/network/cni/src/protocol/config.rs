@@ -67,14 +67,18 @@ impl NetConf {
             .context(code::DECODE, "failed to decode the network configuration")?;
         // The specification's default.
         let version = given.cni_version.as_deref().unwrap_or("0.1.0").parse()?;
-        let name = given.name.filter(|name| !name.is_empty());
-        let name = name.ok_or_else(|| CniError::new(code::CONFIG, "missing network name"))?;
+
+        let name = given.name.unwrap_or_default();
+        if name.is_empty() {
+            return Err(CniError::new(code::CONFIG, "missing network name"));
+        }
         if !is_name(&name) {
             return Err(
                 CniError::new(code::CONFIG, "invalid characters found in network name")
                     .because(format_args!("name: {name:?}")),
             );
         }
+
         Ok(Self {
             version,
             name,

@@ -71,11 +71,11 @@ impl CniError {
 
     /// The JSON to print.
     pub fn render(&self, version: &str) -> Value {
-        let mut value = json!({ "cniVersion": version, "code": self.code, "msg": self.msg });
-        if !self.details.is_empty() {
-            value["details"] = json!(self.details);
+        if self.details.is_empty() {
+            json!({ "cniVersion": version, "code": self.code, "msg": self.msg })
+        } else {
+            json!({ "cniVersion": version, "code": self.code, "msg": self.msg, "details": self.details })
         }
-        value
     }
 }
 

@@ -37,6 +37,18 @@ impl Command {
         })
     }
 
+    /// The value of `CNI_COMMAND`.
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Add => "ADD",
+            Self::Del => "DEL",
+            Self::Check => "CHECK",
+            Self::Gc => "GC",
+            Self::Status => "STATUS",
+            Self::Version => "VERSION",
+        }
+    }
+
     /// The first version with this command.
     fn since(self) -> Version {
         match self {
@@ -70,8 +82,7 @@ pub struct Invocation {
 impl Invocation {
     /// Reads a call from the environment and standard input.
     pub fn from_env(env: impl Fn(&str) -> Option<String>, stdin: &[u8]) -> Result<Self, CniError> {
-        let value = |name: &str| env(name).unwrap_or_default();
-        let command = value("CNI_COMMAND");
+        let command = env("CNI_COMMAND").unwrap_or_default();
         if command.is_empty() {
             return Err(CniError::new(
                 code::ENVIRONMENT,
@@ -80,18 +91,20 @@ impl Invocation {
         }
         let command = Command::parse(&command)
             .ok_or_else(|| CniError::new(code::ENVIRONMENT, format!("unknown CNI_COMMAND: {command}")))?;
+
         let config = if stdin.iter().all(u8::is_ascii_whitespace) && command == Command::Version {
             Value::Object(serde_json::Map::default())
         } else {
             serde_json::from_slice(stdin)
                 .context(code::DECODE, "failed to decode the network configuration")?
         };
+
         Ok(Self {
             command,
-            container_id: value("CNI_CONTAINERID"),
-            netns: value("CNI_NETNS"),
-            ifname: value("CNI_IFNAME"),
-            args: value("CNI_ARGS"),
+            container_id: env("CNI_CONTAINERID").unwrap_or_default(),
+            netns: env("CNI_NETNS").unwrap_or_default(),
+            ifname: env("CNI_IFNAME").unwrap_or_default(),
+            args: env("CNI_ARGS").unwrap_or_default(),
             config,
         })
     }
@@ -101,26 +114,23 @@ impl Invocation {
         if config.version < self.command.since() {
             return Err(CniError::new(
                 code::VERSION,
-                format!(
-                    "config version does not allow {}",
-                    format!("{:?}", self.command).to_uppercase()
-                ),
+                format!("config version does not allow {}", self.command.as_str()),
             )
             .because(format_args!("it came with version {}", self.command.since())));
         }
+
         let needs_attachment = matches!(self.command, Command::Add | Command::Del | Command::Check);
         let needs_netns = matches!(self.command, Command::Add | Command::Check);
-        let missing: Vec<&str> = [
-            (
-                "CNI_CONTAINERID",
-                needs_attachment && self.container_id.is_empty(),
-            ),
-            ("CNI_NETNS", needs_netns && self.netns.is_empty()),
-            ("CNI_IFNAME", needs_attachment && self.ifname.is_empty()),
-        ]
-        .into_iter()
-        .filter_map(|(name, missing)| missing.then_some(name))
-        .collect();
+        let mut missing = Vec::new();
+        if needs_attachment && self.container_id.is_empty() {
+            missing.push("CNI_CONTAINERID");
+        }
+        if needs_netns && self.netns.is_empty() {
+            missing.push("CNI_NETNS");
+        }
+        if needs_attachment && self.ifname.is_empty() {
+            missing.push("CNI_IFNAME");
+        }
         if !missing.is_empty() {
             let list = missing.join(",");
             return Err(CniError::new(
@@ -128,15 +138,19 @@ impl Invocation {
                 format!("required env variables [{list}] missing"),
             ));
         }
-        let attachment = needs_attachment
-            .then(|| Attachment::new(&self.container_id, &self.ifname))
-            .transpose()?;
+
+        let attachment = if needs_attachment {
+            Some(Attachment::new(&self.container_id, &self.ifname)?)
+        } else {
+            None
+        };
         let args = Args::parse(&self.args)?;
         // DEL must not fail because of invalid settings.
         let runtime = match self.command {
             Command::Add | Command::Check => RuntimeConfig::parse(&self.config, &args)?,
             _ => RuntimeConfig::default(),
         };
+
         Ok(Request {
             command: self.command,
             attachment,
@@ -193,6 +207,7 @@ impl Attachment {
             CniError::new(code::ENVIRONMENT, "invalid interface name")
                 .because(format_args!("CNI_IFNAME: {e}"))
         })?;
+
         Ok(Self {
             container: container.to_string(),
             ifname,

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use svcnet_runtime::resolv_conf::ResolvConf;
 
 use super::Version;
@@ -70,6 +70,7 @@ impl Dns {
         if servers.is_empty() {
             return Self::default();
         }
+
         Self {
             nameservers: servers.iter().map(IpAddr::to_string).collect(),
             domain: None,
@@ -104,6 +105,7 @@ impl Dns {
         if !self.options.is_empty() {
             text += &format!("options {}\n", self.options.join(" "));
         }
+
         text
     }
 }
@@ -111,19 +113,20 @@ impl Dns {
 impl AddResult {
     /// The JSON of a version, appended to the result of the previous plugin in the chain.
     pub fn render(&self, version: Version, previous: Option<&Value>) -> Value {
-        let listed = |field: &str| {
-            let list = previous.and_then(|p| p.get(field)).and_then(Value::as_array);
-            list.cloned().unwrap_or_default()
-        };
-        let (mut interfaces, mut ips, mut routes) = (listed("interfaces"), listed("ips"), listed("routes"));
+        let mut interfaces = previous_list(previous, "interfaces");
+        let mut ips = previous_list(previous, "ips");
+        let mut routes = previous_list(previous, "routes");
+
         let before = interfaces.len();
         interfaces.extend(self.interfaces.iter().map(|i| i.render(version)));
         ips.extend(self.ips.iter().map(|ip| ip.render(version, before)));
         routes.extend(self.routes.iter().map(Route::render));
+
         let dns = match previous.and_then(|p| p.get("dns")) {
             Some(previous) if self.dns == Dns::default() => previous.clone(),
             _ => json!(self.dns),
         };
+
         json!({
             "cniVersion": version.as_str(),
             "interfaces": interfaces,
@@ -134,41 +137,57 @@ impl AddResult {
     }
 }
 
+/// A list in the result of the previous plugin.
+fn previous_list(previous: Option<&Value>, field: &str) -> Vec<Value> {
+    match previous.and_then(|result| result.get(field)) {
+        Some(Value::Array(items)) => items.clone(),
+        _ => Vec::new(),
+    }
+}
+
 impl Interface {
     fn render(&self, version: Version) -> Value {
-        let mut value = json!({ "name": self.name, "mac": self.mac });
+        let mut fields = Map::new();
+        fields.insert("name".into(), json!(self.name));
+        fields.insert("mac".into(), json!(self.mac));
         if let Some(sandbox) = &self.sandbox {
-            value["sandbox"] = json!(sandbox);
+            fields.insert("sandbox".into(), json!(sandbox));
         }
-        if let Some(mtu) = self.mtu.filter(|_| version >= Version::V1_1_0) {
-            value["mtu"] = json!(mtu);
+        if let Some(mtu) = self.mtu
+            && version >= Version::V1_1_0
+        {
+            fields.insert("mtu".into(), json!(mtu));
         }
-        value
+
+        Value::Object(fields)
     }
 }
 
 impl IpConfig {
     fn render(&self, version: Version, interfaces_before: usize) -> Value {
-        let mut value = json!({ "address": self.address.to_string() });
+        let mut fields = Map::new();
+        fields.insert("address".into(), json!(self.address.to_string()));
         if let Some(interface) = self.interface {
-            value["interface"] = json!(interfaces_before + interface);
+            fields.insert("interface".into(), json!(interfaces_before + interface));
         }
         if let Some(gateway) = self.gateway {
-            value["gateway"] = json!(gateway);
+            fields.insert("gateway".into(), json!(gateway));
         }
         if version < Version::V1_0_0 {
-            value["version"] = json!(if self.address.addr().is_ipv4() { "4" } else { "6" });
+            let family = if self.address.addr().is_ipv4() { "4" } else { "6" };
+            fields.insert("version".into(), json!(family));
         }
-        value
+
+        Value::Object(fields)
     }
 }
 
 impl Route {
     fn render(&self) -> Value {
-        let mut value = json!({ "dst": self.dst.to_string() });
-        if let Some(gw) = self.gw {
-            value["gw"] = json!(gw);
+        let dst = self.dst.to_string();
+        match self.gw {
+            Some(gw) => json!({ "dst": dst, "gw": gw }),
+            None => json!({ "dst": dst }),
         }
-        value
     }
 }

@@ -192,8 +192,11 @@ impl RuntimeConfig {
     pub(super) fn parse(config: &Value, args: &Args) -> Result<Self, CniError> {
         let mut given: RawRuntimeConfig = read(config, "runtimeConfig")?;
         let older: RawRuntimeConfig = read(config, "args/cni")?;
-        let mut ips = [given.ips, older.ips, args.ips()].into_iter();
-        let ips = ips.find(|ips| !ips.is_empty()).unwrap_or_default();
+
+        let ips = [given.ips, older.ips, args.ips()]
+            .into_iter()
+            .find(|ips| !ips.is_empty())
+            .unwrap_or_default();
         let mac = given.mac.or(older.mac).or_else(|| args.mac.clone());
         let mut labels = annotated_labels(&given.annotations);
         labels.extend(older.labels.into_iter().map(|label| (label.key, label.value)));
@@ -205,6 +208,7 @@ impl RuntimeConfig {
             options: given.dns.options,
         };
         let network = config.get("name").and_then(Value::as_str).unwrap_or_default();
+
         Ok(Self {
             ips: ips.iter().map(|ip| address(ip)).collect::<Result<_, _>>()?,
             mac: mac.as_deref().map(host_mac).transpose()?,
@@ -249,29 +253,34 @@ fn invalid(what: &str, why: impl ToString) -> CniError {
 
 /// Parses an address. The prefix length is ignored: a pod has a single address.
 fn address(text: &str) -> Result<IpAddr, CniError> {
-    let net = text.trim().parse::<IpNet>().map(|net| net.addr());
-    net.or_else(|_| text.trim().parse())
+    let trimmed = text.trim();
+    trimmed
+        .parse::<IpNet>()
+        .map(|net| net.addr())
+        .or_else(|_| trimmed.parse())
         .map_err(|_| invalid("IP address", format_args!("{text:?}")))
 }
 
 fn host_mac(text: &str) -> Result<MacAddr, CniError> {
-    let mac = text.parse::<MacAddr>().ok();
-    mac.filter(|mac| mac.octets()[0] & 1 == 0 && mac.octets() != [0; 6])
-        .ok_or_else(|| {
-            let wanted = "is not a unicast MAC address such as 02:00:00:00:00:01";
-            invalid("MAC address", format_args!("{text:?} {wanted}"))
-        })
+    match text.parse::<MacAddr>() {
+        Ok(mac) if mac.octets()[0] & 1 == 0 && mac.octets() != [0; 6] => Ok(mac),
+        _ => Err(invalid(
+            "MAC address",
+            format_args!("{text:?} is not a unicast MAC address such as 02:00:00:00:00:01"),
+        )),
+    }
+}
+
+fn port(number: u16) -> Result<NonZeroU16, CniError> {
+    NonZeroU16::new(number).ok_or_else(|| CniError::new(code::CONFIG, "Invalid container port number: 0"))
 }
 
 fn port_mapping(given: &RawPort) -> Result<PortMapping, CniError> {
-    let port = |number| {
-        let zero = || CniError::new(code::CONFIG, "Invalid container port number: 0");
-        NonZeroU16::new(number).ok_or_else(zero)
-    };
     let protocol = Protocol::parse(Some(&given.protocol.to_uppercase())).ok_or_else(|| {
         let wanted = format_args!("{:?} is not tcp, udp or sctp", given.protocol);
         invalid("protocol of a port mapping", wanted)
     })?;
+
     Ok(PortMapping {
         host_port: port(given.hostport)?,
         container_port: port(given.containerport)?,
@@ -282,11 +291,16 @@ fn port_mapping(given: &RawPort) -> Result<PortMapping, CniError> {
 
 /// Validates a rate limit, with the error messages of the reference plugin.
 fn rate(rate_bits: u64, burst_bits: u64) -> Result<Option<Rate>, CniError> {
-    let missing = |message| Err(CniError::new(code::CONFIG, message));
     match (rate_bits, burst_bits) {
         (0, 0) => Ok(None),
-        (0, _) => missing("if burst is set, rate must also be set"),
-        (_, 0) => missing("if rate is set, burst must also be set"),
+        (0, _) => Err(CniError::new(
+            code::CONFIG,
+            "if burst is set, rate must also be set",
+        )),
+        (_, 0) => Err(CniError::new(
+            code::CONFIG,
+            "if rate is set, burst must also be set",
+        )),
         _ => Ok(Some(Rate {
             rate_bits,
             burst_bits,
@@ -296,11 +310,12 @@ fn rate(rate_bits: u64, burst_bits: u64) -> Result<Option<Rate>, CniError> {
 
 /// Invalid labels are skipped: a container must not fail to start because of them.
 fn annotated_labels(annotations: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-    let pairs = annotations
-        .get(ANNOTATION_LABELS)
-        .into_iter()
-        .flat_map(|text| text.split(','));
-    pairs
+    let Some(labels) = annotations.get(ANNOTATION_LABELS) else {
+        return BTreeMap::new();
+    };
+
+    labels
+        .split(',')
         .filter_map(|pair| pair.trim().split_once('='))
         .map(|(key, value)| (key.trim().to_string(), value.trim().to_string()))
         .collect()
