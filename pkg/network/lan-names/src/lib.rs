@@ -66,9 +66,11 @@ impl LanNames {
             events,
             handover,
         } = self;
+
         let mut server = zone::Server::new(handover);
         let names = watch::Sender::new(None);
         let (recorder, notices) = Recorder::new("svcnet-lan-names");
+
         let mdns = config
             .mdns
             .then(|| mdns::run(&context, names.subscribe(), config.announced.clone()));
@@ -85,6 +87,7 @@ impl LanNames {
             )
         };
         context.shutdown.run_until_cancelled(all).await;
+
         server.hand_over();
         Ok(())
     }
@@ -116,6 +119,7 @@ async fn follow(
         while let Some(Some(event)) = events.next().now_or_never() {
             is_changed |= view.observe(event, node);
         }
+
         if is_changed && view.is_synced() {
             let new = view.names(|name| config.service_of(name));
             reported = record_refusals(&new, &reported, recorder);
@@ -136,5 +140,6 @@ fn record_refusals(names: &Names, reported: &BTreeSet<String>, recorder: &Record
         }
         causes.insert(problem.cause.clone());
     }
+
     causes
 }

@@ -25,8 +25,10 @@ pub(crate) fn address_record(name: &Name, ttl: u32, address: IpAddr) -> Record {
 
 /// The problems of the objects that do not get a name.
 pub(crate) fn refusals(names: &Names, service: NameService) -> Vec<Problem> {
-    let refused = names.refused.iter().filter(|refused| refused.service == service);
-    refused
+    names
+        .refused
+        .iter()
+        .filter(|refused| refused.service == service)
         .take(PROBLEMS_MAX)
         .map(|refused| refused.problem.clone())
         .collect()

@@ -93,9 +93,13 @@ impl View {
             entries.insert(name.to_string(), entry);
         }
 
-        let without_addresses = holders.held().filter(|name| !entries.contains_key(*name));
+        let without_addresses = holders
+            .held()
+            .filter(|name| !entries.contains_key(*name))
+            .map(str::to_string)
+            .collect();
         Names {
-            without_addresses: without_addresses.map(str::to_string).collect(),
+            without_addresses,
             entries,
             refused: refused(&holders, service_of),
             own: self.own.clone().unwrap_or_default(),
@@ -121,6 +125,7 @@ fn refused(holders: &Holders, service_of: impl Fn(&str) -> Option<NameService>) 
             }
         }
     }
+
     refused
 }
 
@@ -138,6 +143,7 @@ fn problem(name: &str, claimant: &Claimant, refusal: Refusal<'_>) -> Option<Prob
         ),
         _ => return None,
     };
+
     Some(Problem::new(
         id,
         (claimant.kind.name(), &claimant.key.to_string()),

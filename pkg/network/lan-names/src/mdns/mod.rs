@@ -54,9 +54,11 @@ pub(crate) async fn run(
         error: None,
         reported: Feature::default(),
     };
+
     let mut monitor = Monitor::open(&[Group::Link, Group::Address]).ok();
-    let (mut backoff, mut retry_at, mut unicast_at) = (Backoff::default(), None::<Instant>, Instant::now());
-    let until = |deadline: Option<Instant>| if_any(deadline.map(|at| tokio::time::sleep_until(at.into())));
+    let mut backoff = Backoff::default();
+    let mut retry_at = None;
+    let mut unicast_at = Instant::now();
 
     loop {
         let deadline = mdns
@@ -67,10 +69,14 @@ pub(crate) async fn run(
         tokio::select! {
             Some((message, link, from)) = received.recv() => {
                 let now = Instant::now();
-                let Some((_, (responder, sockets))) = mdns.links.iter_mut().find(|((index, _), _)| *index == link) else {
+                let found = mdns.links.iter_mut().find(|((index, _), _)| *index == link);
+                let Some((_, (responder, sockets))) = found else {
                     continue;
                 };
-                if let Some(reply) = responder.receive(&message, from, now).filter(|_| now >= unicast_at) {
+
+                if let Some(reply) = responder.receive(&message, from, now)
+                    && now >= unicast_at
+                {
                     unicast_at = unicast_at.max(now - 100 * UNICAST_INTERVAL) + UNICAST_INTERVAL;
                     sockets.send(&reply, Some(from));
                 }
@@ -100,12 +106,21 @@ pub(crate) async fn run(
     }
 }
 
-/// Ignores the links of pods, which are ports of a bridge.
+/// Sleeps until the deadline, or forever.
+async fn until(deadline: Option<Instant>) {
+    if_any(deadline.map(|at| tokio::time::sleep_until(at.into()))).await;
+}
+
+/// The links of pods are ports of a bridge.
+fn is_about_port(event: &Event) -> bool {
+    matches!(event, Event::Link(_, link) if link.master.is_some())
+}
+
+/// Ignores the links of pods.
 async fn links_changed(monitor: &mut Monitor) {
-    let matters = |event: &Event| !matches!(event, Event::Link(_, link) if link.master.is_some());
     loop {
         match monitor.next().await {
-            Ok(events) if !events.iter().any(matters) => {}
+            Ok(events) if events.iter().all(is_about_port) => {}
             Ok(_) => return,
             Err(_) => return tokio::time::sleep(Duration::from_secs(1)).await,
         }
@@ -128,18 +143,15 @@ fn desired(
     held: &Addresses,
     networks: &[(LinkId, Address)],
 ) -> BTreeMap<LinkId, BTreeMap<String, Addresses>> {
-    let links_of = |addresses: &[IpAddr]| {
-        let containing = networks
-            .iter()
-            .filter(|(_, network)| addresses.iter().any(|address| network.net.contains(address)));
-        Vec::from_iter(containing.map(|(link, _)| link))
-    };
-
     let mut desired = BTreeMap::<LinkId, BTreeMap<String, Addresses>>::new();
     for (name, entry) in local_names(names) {
         for address in entry.addresses.intersection(held) {
-            let links = Some(links_of(&[*address])).filter(|links| !links.is_empty());
-            for link in links.unwrap_or_else(|| links_of(&names.own)) {
+            let mut links = links_of(networks, &[*address]);
+            if links.is_empty() {
+                links = links_of(networks, &names.own);
+            }
+
+            for link in links {
                 desired
                     .entry(link.clone())
                     .or_default()
@@ -147,7 +159,17 @@ fn desired(
             }
         }
     }
+
     desired
+}
+
+/// The links whose networks contain one of the addresses.
+fn links_of<'a>(networks: &'a [(LinkId, Address)], addresses: &[IpAddr]) -> Vec<&'a LinkId> {
+    networks
+        .iter()
+        .filter(|(_, network)| addresses.iter().any(|address| network.net.contains(address)))
+        .map(|(link, _)| link)
+        .collect()
 }
 
 impl Mdns<'_> {
@@ -158,28 +180,36 @@ impl Mdns<'_> {
         links.retain(|link| {
             link.lower_up && !link.loopback && !link.no_arp && !OWN_LINKS.contains(&link.name.as_str())
         });
-        let networks = rtnl.addresses(None).await?.into_iter().filter_map(|address| {
-            let link = links.iter().find(|link| link.index == address.link)?;
-            Some(((link.index, link.name.clone()), address))
-        });
-        let mut desired = desired(&self.names, &held, &networks.collect::<Vec<_>>());
 
-        let (now, exists) = (Instant::now(), |name: &str| self.names.entries.contains_key(name));
+        let mut networks = Vec::new();
+        for address in rtnl.addresses(None).await? {
+            if let Some(link) = links.iter().find(|link| link.index == address.link) {
+                networks.push(((link.index, link.name.clone()), address));
+            }
+        }
+        let mut desired = desired(&self.names, &held, &networks);
+
+        let now = Instant::now();
+        let entries = &self.names.entries;
         self.links.retain(|link, (responder, sockets)| {
             let names = desired.remove(link);
             let is_needed = names.is_some();
-            for goodbye in responder.set_names(names.unwrap_or_default(), exists, now) {
+            let goodbyes =
+                responder.set_names(names.unwrap_or_default(), |name| entries.contains_key(name), now);
+            for goodbye in goodbyes {
                 sockets.send(&goodbye, None);
             }
             is_needed
         });
+
         for ((index, name), names) in desired {
-            let sockets = Sockets::open((index, &name), &self.received)
+            let sockets = Sockets::open(index, &name, &self.received)
                 .with_context(|| format!("UDP port 5353 on {name}"))?;
             let mut responder = Responder::default();
-            responder.set_names(names, exists, now);
+            responder.set_names(names, |name| entries.contains_key(name), now);
             self.links.insert((index, name), (responder, sockets));
         }
+
         Ok(())
     }
 
@@ -189,6 +219,7 @@ impl Mdns<'_> {
                 sockets.send(&message, None);
             }
         }
+
         self.report();
     }
 
@@ -225,10 +256,10 @@ impl Mdns<'_> {
         }
 
         if feature != self.reported {
-            for problem in feature.problems.iter().filter(|problem| {
-                problem.id == ProblemId::LanNameConflict && !self.reported.problems.contains(problem)
-            }) {
-                tracing::warn!(reason = problem.cause, "a name is in use twice");
+            for problem in &feature.problems {
+                if problem.id == ProblemId::LanNameConflict && !self.reported.problems.contains(problem) {
+                    tracing::warn!(reason = problem.cause, "a name is in use twice");
+                }
             }
             feature.report(&self.context.health, "mdns");
             self.reported = feature;

@@ -83,10 +83,10 @@ impl Responder {
             self.names.insert(name, published);
         }
 
-        let gone = before
+        before
             .iter()
-            .filter(|(name, published)| published.is_usable() && !exists(name));
-        gone.map(|(name, published)| published.response(name, 0))
+            .filter(|(name, published)| published.is_usable() && !exists(name))
+            .map(|(name, published)| published.response(name, 0))
             .collect()
     }
 
@@ -111,11 +111,10 @@ impl Responder {
 
     /// The multicasts that are due.
     pub(crate) fn poll(&mut self, now: Instant) -> Vec<Message> {
-        let due = self
-            .names
+        self.names
             .iter_mut()
-            .filter(|(_, published)| published.due.is_some_and(|due| due <= now));
-        due.map(|(name, published)| published.advance(name, now))
+            .filter(|(_, published)| published.due.is_some_and(|due| due <= now))
+            .map(|(name, published)| published.advance(name, now))
             .collect()
     }
 
@@ -125,6 +124,7 @@ impl Responder {
         if metadata.op_code != OpCode::Query || metadata.response_code != ResponseCode::NoError {
             return None;
         }
+
         match (metadata.message_type, from.port()) {
             (MessageType::Query, PORT) => self.receive_query(message, now),
             (MessageType::Query, _) => return self.legacy_reply(message),
@@ -136,13 +136,13 @@ impl Responder {
 
     fn receive_response(&mut self, message: &Message, from: IpAddr, now: Instant) {
         for (name, theirs) in addresses(message.answers.iter().chain(&message.additionals), 1) {
-            let Some(published) = self
-                .names
-                .get_mut(&name)
-                .filter(|published| published.conflicts_with(&theirs))
-            else {
+            let Some(published) = self.names.get_mut(&name) else {
                 continue;
             };
+            if !published.conflicts_with(&theirs) {
+                continue;
+            }
+
             match published.phase {
                 // The response may be outdated: the probes decide (section 9).
                 Phase::Announcing | Phase::Established => {
@@ -158,10 +158,9 @@ impl Responder {
     }
 
     fn receive_query(&mut self, message: &Message, now: Instant) {
-        let (proposed, known) = (
-            addresses(message.authorities.iter(), 0),
-            addresses(message.answers.iter(), TTL / 2),
-        );
+        let proposed = addresses(message.authorities.iter(), 0);
+        let known = addresses(message.answers.iter(), TTL / 2);
+
         for question in &message.queries {
             let name = records::key(&question.name);
             let Some(published) = self.names.get_mut(&name) else {
@@ -170,26 +169,20 @@ impl Responder {
             let proposed = proposed.get(&name);
 
             if published.is_usable() {
-                let mut asked = published
-                    .addresses
-                    .iter()
-                    .filter(|address| is_asked(question, **address))
-                    .peekable();
-                let is_known = asked.peek().is_some()
-                    && known
-                        .get(&name)
-                        .is_some_and(|known| asked.all(|address| known.contains(address)));
-                let at = published.not_before(
-                    if proposed.is_some() {
-                        PROBE_INTERVAL
-                    } else {
-                        RESPONSE_INTERVAL
-                    },
-                    now,
-                );
-                if !is_known {
-                    published.due = Some(published.due.map_or(at, |due| due.min(at)));
+                if known
+                    .get(&name)
+                    .is_some_and(|known| published.is_known(question, known))
+                {
+                    continue;
                 }
+
+                let interval = if proposed.is_some() {
+                    PROBE_INTERVAL
+                } else {
+                    RESPONSE_INTERVAL
+                };
+                let at = published.not_before(interval, now);
+                published.due = Some(published.due.map_or(at, |due| due.min(at)));
             } else if published.phase != Phase::Probing(0)
                 && proposed.is_some_and(|theirs| *theirs > published.addresses)
             {
@@ -211,13 +204,11 @@ impl Responder {
         let mut reply = Message::response(query.metadata.id, OpCode::Query);
         reply.metadata.authoritative = true;
         reply.queries.push(question.clone());
-        let asked = published
-            .addresses
-            .iter()
-            .filter(|address| is_asked(question, **address));
-        reply
-            .answers
-            .extend(asked.map(|address| address_record(&question.name, LEGACY_TTL, *address)));
+        for address in published.answers(question) {
+            reply
+                .answers
+                .push(address_record(&question.name, LEGACY_TTL, address));
+        }
         Some(reply)
     }
 }
@@ -228,7 +219,22 @@ impl Published {
     }
 
     fn restart(&mut self, at: Instant) {
-        (self.phase, self.due) = (Phase::Probing(0), Some(at));
+        self.phase = Phase::Probing(0);
+        self.due = Some(at);
+    }
+
+    /// The addresses that answer the question.
+    fn answers(&self, question: &Query) -> impl Iterator<Item = IpAddr> {
+        self.addresses
+            .iter()
+            .copied()
+            .filter(|address| is_asked(question, *address))
+    }
+
+    /// Whether the question has answers, and the querier knows all of them (section 7.1).
+    fn is_known(&self, question: &Query, known: &Addresses) -> bool {
+        let mut answers = self.answers(question).peekable();
+        answers.peek().is_some() && answers.all(|address| known.contains(&address))
     }
 
     fn not_before(&self, interval: Duration, now: Instant) -> Instant {
@@ -237,11 +243,13 @@ impl Published {
 
     /// Whether another host has different addresses of a family that this name has too.
     fn conflicts_with(&self, theirs: &Addresses) -> bool {
-        [true, false].into_iter().any(|is_v4| {
-            let [own, theirs] = [&self.addresses, theirs]
-                .map(|all| Vec::from_iter(all.iter().filter(|ip| ip.is_ipv4() == is_v4)));
-            !own.is_empty() && !theirs.is_empty() && own != theirs
-        })
+        [IpAddr::is_ipv4, IpAddr::is_ipv6]
+            .into_iter()
+            .any(|is_of_family| {
+                let own: Vec<IpAddr> = self.addresses.iter().copied().filter(is_of_family).collect();
+                let theirs: Vec<IpAddr> = theirs.iter().copied().filter(is_of_family).collect();
+                !own.is_empty() && !theirs.is_empty() && own != theirs
+            })
     }
 
     fn advance(&mut self, name: &str, now: Instant) -> Message {
@@ -251,34 +259,30 @@ impl Published {
             Phase::Probing(_) | Phase::Announcing => (Phase::Established, Some(now + RESPONSE_INTERVAL)),
             Phase::Established => (Phase::Established, None),
         };
+
         if self.is_usable() {
             self.conflict = None;
             return self.response(name, TTL);
         }
 
         // The probe does not request a unicast response, which Avahi would receive instead.
-        let (name, mut probe) = (
-            records::name(name),
-            Message::new(0, MessageType::Query, OpCode::Query),
-        );
-        probe.authorities.extend(
-            self.addresses
-                .iter()
-                .map(|address| address_record(&name, TTL, *address)),
-        );
+        let name = records::name(name);
+        let mut probe = Message::new(0, MessageType::Query, OpCode::Query);
+        for address in &self.addresses {
+            probe.authorities.push(address_record(&name, TTL, *address));
+        }
         probe.queries.push(Query::query(name, RecordType::ANY));
         probe
     }
 
     /// All addresses, and an NSEC record so that clients do not wait for other types (section 6.1).
     fn response(&self, name: &str, ttl: u32) -> Message {
-        let (name, mut response) = (records::name(name), Message::response(0, OpCode::Query));
+        let name = records::name(name);
+        let mut response = Message::response(0, OpCode::Query);
         response.metadata.authoritative = true;
-        response.answers.extend(
-            self.addresses
-                .iter()
-                .map(|address| address_record(&name, ttl, *address)),
-        );
+        for address in &self.addresses {
+            response.answers.push(address_record(&name, ttl, *address));
+        }
 
         // The name itself, window 0, and a bitmap with A (type 1) and AAAA (type 28).
         let labels = name
@@ -306,6 +310,7 @@ impl Published {
         for record in response.answers.iter_mut().chain(&mut response.additionals) {
             record.dns_class = CACHE_FLUSH;
         }
+
         response
     }
 }

@@ -34,7 +34,7 @@ pub(super) struct Sockets {
 
 impl Sockets {
     /// One family is enough: the link may lack the other.
-    pub(super) fn open((index, name): (u32, &str), received: &mpsc::Sender<Received>) -> io::Result<Self> {
+    pub(super) fn open(index: u32, name: &str, received: &mpsc::Sender<Received>) -> io::Result<Self> {
         let groups = [
             SocketAddr::from((GROUP_V4, PORT)),
             SocketAddrV6::new(GROUP_V6, PORT, 0, index).into(),
@@ -50,6 +50,7 @@ impl Sockets {
         for (socket, _) in &sockets {
             readers.spawn(read(socket.clone(), index, received.clone()));
         }
+
         Ok(Self {
             sockets,
             _readers: readers,
@@ -73,6 +74,7 @@ fn join(group: SocketAddr, index: u32, name: &str) -> io::Result<UdpSocket> {
     socket.set_reuse_address(true)?;
     socket.bind_device(Some(name.as_bytes()))?;
     socket.bind(&group.into())?;
+
     if group.is_ipv4() {
         socket.set_ttl_v4(HOP_LIMIT)?;
         socket.set_multicast_ttl_v4(HOP_LIMIT)?;

@@ -34,6 +34,7 @@ pub(crate) fn is_within(name: &str, apex: &str) -> bool {
 fn existing_names(apex: &str, names: &Names) -> BTreeMap<String, BTreeSet<IpAddr>> {
     let mut all = BTreeMap::from([(apex.to_string(), BTreeSet::new())]);
     let held = names.entries.keys().chain(&names.without_addresses);
+
     for name in held.filter(|name| is_within(name, apex)) {
         for existing in ancestors(name).take_while(|ancestor| *ancestor != apex) {
             all.entry(existing.to_string()).or_default();
@@ -42,7 +43,18 @@ fn existing_names(apex: &str, names: &Names) -> BTreeMap<String, BTreeSet<IpAddr
             all.insert(name.clone(), entry.addresses.clone());
         }
     }
+
     all
+}
+
+/// The addresses of a name. A wildcard applies below the closest name that exists (RFC 4592).
+fn lookup<'a>(names: &'a BTreeMap<String, BTreeSet<IpAddr>>, name: &str) -> Option<&'a BTreeSet<IpAddr>> {
+    if let Some(addresses) = names.get(name) {
+        return Some(addresses);
+    }
+
+    let closest = ancestors(name).find(|parent| names.contains_key(*parent))?;
+    names.get(&format!("*.{closest}"))
 }
 
 impl Zone {
@@ -62,11 +74,12 @@ impl Zone {
 
         let mut reply = Message::response(query.metadata.id, query.metadata.op_code);
         reply.metadata.recursion_desired = query.metadata.recursion_desired;
-        reply.edns = query.edns.as_ref().map(|_| {
+        if query.edns.is_some() {
             let mut edns = Edns::new();
             edns.set_max_payload(UDP_MAX);
-            edns
-        });
+            reply.edns = Some(edns);
+        }
+
         reply.metadata.response_code = match &query.queries[..] {
             _ if query.metadata.op_code != OpCode::Query => ResponseCode::NotImp,
             _ if query.version() != 0 => ResponseCode::BADVERS,
@@ -85,8 +98,9 @@ impl Zone {
     }
 
     fn answer(&self, question: &Query, reply: &mut Message) -> ResponseCode {
-        let (key, asked) = (records::key(&question.name), question.query_type);
-        let is_transfer = [RecordType::AXFR, RecordType::IXFR].contains(&asked);
+        let key = records::key(&question.name);
+        let query_type = question.query_type;
+        let is_transfer = matches!(query_type, RecordType::AXFR | RecordType::IXFR);
         if question.query_class != DNSClass::IN || is_transfer || !is_within(&key, &self.apex) {
             return ResponseCode::Refused;
         }
@@ -94,27 +108,22 @@ impl Zone {
             return ResponseCode::ServFail;
         };
 
-        // A wildcard applies below the closest name that exists (RFC 4592).
-        let wildcard = || {
-            names.get(&format!(
-                "*.{}",
-                ancestors(&key).find(|parent| names.contains_key(*parent))?
-            ))
-        };
-        let found = names.get(&key).or_else(wildcard);
-        let all = found
-            .into_iter()
-            .flatten()
-            .map(|address| address_record(&question.name, TTL, *address));
-        let all = all.chain((key == self.apex).then(|| self.soa()));
-        reply
-            .answers
-            .extend(all.filter(|record| asked == RecordType::ANY || record.record_type() == asked));
+        let found = lookup(names, &key);
+        for address in found.into_iter().flatten() {
+            reply.answers.push(address_record(&question.name, TTL, *address));
+        }
+        if key == self.apex {
+            reply.answers.push(self.soa());
+        }
+        if query_type != RecordType::ANY {
+            reply.answers.retain(|record| record.record_type() == query_type);
+        }
 
         reply.metadata.authoritative = true;
         if reply.answers.is_empty() {
             reply.authorities.push(self.soa());
         }
+
         if found.is_some() {
             ResponseCode::NoError
         } else {

@@ -42,6 +42,7 @@ impl FromStr for ZoneName {
                 "clients resolve .local with mDNS: use --mdns, or a domain such as lab.home.arpa".to_string(),
             );
         }
+
         Ok(Self(name))
     }
 }
@@ -52,15 +53,19 @@ pub(crate) async fn run(
     ZoneName(apex): ZoneName,
     mut names: watch::Receiver<Option<Arc<Names>>>,
 ) {
-    let (mut backoff, mut retry) = (Backoff::default(), None);
+    let mut backoff = Backoff::default();
+    let mut retry = None;
+
     loop {
         tokio::select! {
             Ok(()) = names.changed() => {}
             () = if_any(retry.map(tokio::time::sleep)) => {}
         }
+
         let Some(names) = names.borrow_and_update().clone() else {
             continue;
         };
+
         let zone = Zone::new(&apex, Some(&names));
         let error = server.serve(zone, &names.own).await.err();
         retry = error
@@ -72,16 +77,15 @@ pub(crate) async fn run(
             vec![format!("names in the LAN zone {apex}: {}", entries.count())],
             refusals(&names, NameService::Zone),
         );
-        let node = &context.node_name;
-        feature.problems.extend(error.map(|error| {
-            let cause = format!("{node}: cannot serve the LAN zone on port {LAN_ZONE_PORT}: {error}");
-            Problem::new(
+        if let Some(error) = error {
+            let node = &context.node_name;
+            feature.problems.push(Problem::new(
                 ProblemId::LanNamesUnavailable,
                 ("Node", node),
-                cause,
+                format!("{node}: cannot serve the LAN zone on port {LAN_ZONE_PORT}: {error}"),
                 "stop the program that uses the port",
-            )
-        }));
+            ));
+        }
         feature.report(&context.health, "lan-zone");
     }
 }

@@ -93,11 +93,13 @@ impl Server {
         if !self.has_started {
             return;
         }
+
         let bound = self.bound.borrow().clone();
-        let descriptors = bound
+        let descriptors: Vec<_> = bound
             .values()
-            .flat_map(|sockets| [sockets.udp.as_fd(), sockets.tcp.as_fd()]);
-        self.handover.offer(&descriptors.collect::<Vec<_>>());
+            .flat_map(|sockets| [sockets.udp.as_fd(), sockets.tcp.as_fd()])
+            .collect();
+        self.handover.offer(&descriptors);
     }
 }
 
@@ -113,6 +115,7 @@ impl Sockets {
             Some(socket) => socket.into(),
             None => svcnet_netlink::tcp::listen(address)?.into_std()?,
         };
+
         Ok(Self { udp, tcp })
     }
 
