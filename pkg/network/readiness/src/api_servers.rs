@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::probes;
 
-const API_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const API_TIMEOUT: Duration = Duration::from_secs(2);
 /// Limits the connections of one check.
 const SERVERS_MAX: usize = 16;
 
@@ -25,8 +25,11 @@ pub(crate) async fn addresses(client: &kube::Client) -> Vec<IpAddr> {
     let Ok(Ok(Some(slice))) = timeout(API_TIMEOUT, slices.get_leniently("kubernetes")).await else {
         return Vec::new();
     };
-    let endpoints = endpoint_slice::endpoints(&slice).filter_map(|endpoint| endpoint.address());
-    endpoints.take(SERVERS_MAX).collect()
+
+    endpoint_slice::endpoints(&slice)
+        .filter_map(|endpoint| endpoint.address())
+        .take(SERVERS_MAX)
+        .collect()
 }
 
 /// Whether the API is unavailable, or only some of its servers accept a direct connection from this host.
@@ -43,19 +46,24 @@ pub(crate) async fn is_any_down(client: &kube::Client) -> bool {
     };
 
     let mut connections = JoinSet::new();
-    let ready = endpoint_slice::endpoints(&slice).filter(|endpoint| endpoint.ready);
-    for address in ready.filter_map(|endpoint| endpoint.address()).take(SERVERS_MAX) {
+    let addresses = endpoint_slice::endpoints(&slice)
+        .filter(|endpoint| endpoint.ready)
+        .filter_map(|endpoint| endpoint.address())
+        .take(SERVERS_MAX);
+    for address in addresses {
         connections.spawn(timeout(
             probes::TIMEOUT,
             TcpStream::connect(SocketAddr::new(address, port)),
         ));
     }
+
     let connections = connections.join_all().await;
     let accepted = connections
         .iter()
-        .filter(|connected| matches!(connected, Ok(Ok(_))));
+        .filter(|connected| matches!(connected, Ok(Ok(_))))
+        .count();
     // The API has responded, so if no server accepts, the fault is on the path to them.
-    (1..connections.len()).contains(&accepted.count())
+    (1..connections.len()).contains(&accepted)
 }
 
 #[cfg(test)]

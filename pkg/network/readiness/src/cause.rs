@@ -15,10 +15,8 @@ use svcnet_netlink::route::{Packet, RouteFilter, RouteLookup};
 use svcnet_netlink::rt::{self, Shared};
 use svcnet_runtime::shared_address::SharedAddress;
 
-use crate::probes;
+use crate::probes::{self, DNS_PORT};
 use crate::target::{Peers, ProbeTarget};
-
-const DNS_PORT: u16 = 53;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "PascalCase")]
@@ -84,11 +82,11 @@ pub(crate) struct ProbeContext {
 
 /// Repeats failed probes while tracing their packets, and returns the causes on this host.
 pub(crate) async fn find(
-    setting: &ProbeContext,
+    context: &ProbeContext,
     failed: &[ProbeTarget],
     silent: &Peers,
 ) -> BTreeMap<ProbeTarget, Cause> {
-    match misrouted(setting).await {
+    match misrouted(context).await {
         // No reply can arrive, so other causes do not matter.
         Ok(Some(cause)) => {
             return failed
@@ -99,65 +97,73 @@ pub(crate) async fn find(
         Ok(None) => {}
         Err(error) => tracing::debug!(%error, "cannot read the route to pods"),
     }
+
     let mut causes = BTreeMap::new();
-    let probe_source = &setting.probe_source;
+    let probe_source = &context.probe_source;
     for target in failed {
         let obstacle = match target {
             ProbeTarget::Service { address } => {
-                let flows = setting.flows(Flow::any().to(address.ip()).protocol(TCP));
+                let flows = context.flows(Flow::any().to(address.ip()).protocol(TCP));
                 trace(&flows, probes::connect(probe_source, *address, probes::TIMEOUT)).await
             }
             ProbeTarget::Dns { server } => {
-                let flows = setting.flows(Flow::any().to(*server).udp(DNS_PORT));
+                let flows = context.flows(Flow::any().to(*server).udp(DNS_PORT));
                 trace(
                     &flows,
-                    probes::resolve(probe_source, *server, &setting.domain, probes::TIMEOUT),
+                    probes::resolve(probe_source, *server, &context.domain, probes::TIMEOUT),
                 )
                 .await
             }
             ProbeTarget::Peer { .. } => continue,
         };
-        causes.extend(obstacle.map(|obstacle| (target.clone(), Cause::Firewall { obstacle })));
-    }
-    causes.extend(addresses_here(&setting.hosts).await.unwrap_or_else(|error| {
-        tracing::debug!(%error, "cannot read the addresses of this host");
-        BTreeMap::new()
-    }));
-    let is_unexplained =
-        |target: &&ProbeTarget| matches!(target, ProbeTarget::Peer { .. }) && !causes.contains_key(target);
-    let peers: Vec<&ProbeTarget> = failed.iter().filter(is_unexplained).collect();
-    if !peers.is_empty() {
-        let mut flows: Vec<Flow> = if probe_source.addresses().is_empty() {
-            let addresses = silent.iter().flat_map(|(_, addresses)| addresses);
-            addresses.map(|address| Flow::any().to(*address)).collect()
-        } else {
-            setting.flows(Flow::any())
-        };
-        flows.extend(&setting.tunnels);
-        if let Some(obstacle) = trace(&flows, probes::ping(probe_source, silent)).await {
-            causes.extend(peers.into_iter().map(|peer| {
-                (
-                    peer.clone(),
-                    Cause::Firewall {
-                        obstacle: obstacle.clone(),
-                    },
-                )
-            }));
+        if let Some(obstacle) = obstacle {
+            causes.insert(target.clone(), Cause::Firewall { obstacle });
         }
     }
+
+    match addresses_here(&context.hosts).await {
+        Ok(found) => causes.extend(found),
+        Err(error) => tracing::debug!(%error, "cannot read the addresses of this host"),
+    }
+
+    let peers: Vec<&ProbeTarget> = failed
+        .iter()
+        .filter(|target| target.is_peer() && !causes.contains_key(target))
+        .collect();
+    if !peers.is_empty() {
+        let mut flows: Vec<Flow> = if probe_source.addresses().is_empty() {
+            silent
+                .iter()
+                .flat_map(|(_, addresses)| addresses)
+                .map(|address| Flow::any().to(*address))
+                .collect()
+        } else {
+            context.flows(Flow::any())
+        };
+        flows.extend(&context.tunnels);
+        if let Some(obstacle) = trace(&flows, probes::ping(probe_source, silent)).await {
+            for peer in peers {
+                let obstacle = obstacle.clone();
+                causes.insert(peer.clone(), Cause::Firewall { obstacle });
+            }
+        }
+    }
+
     causes
 }
 
 impl ProbeContext {
     /// The packets of a probe, and all replies to its source.
     fn flows(&self, probe: Flow) -> Vec<Flow> {
-        let flows = self.probe_source.addresses().iter().flat_map(|own| {
+        let mut flows = Vec::new();
+        for own in self.probe_source.addresses() {
             let pods = self.host.pods.iter().find(|net| net.contains(own));
-            let within = move |flow: Flow| pods.map_or(flow, |pods| flow.within(*pods));
             // Replies come from endpoints, whose addresses are translated on the way.
-            [within(probe.from(*own)), within(Flow::any().to(*own))]
-        });
-        let flows: Vec<Flow> = flows.collect();
+            for flow in [probe.from(*own), Flow::any().to(*own)] {
+                flows.push(pods.map_or(flow, |pods| flow.within(*pods)));
+            }
+        }
+
         if flows.is_empty() { vec![probe] } else { flows }
     }
 }
@@ -174,24 +180,25 @@ async fn trace<T>(flows: &[Flow], probe: impl Future<Output = T>) -> Option<Obst
 }
 
 /// The link to which packets for the pod network are routed, if that is not the pod bridge.
-async fn misrouted(setting: &ProbeContext) -> Result<Option<Cause>, rt::Error> {
+async fn misrouted(context: &ProbeContext) -> Result<Option<Cause>, rt::Error> {
     let mut rt = Rtnl::shared()?;
-    for address in setting.probe_source.addresses() {
+    for address in context.probe_source.addresses() {
         let RouteLookup::Along(route) = rt.way_of(Packet::to(*address)).await? else {
             continue;
         };
-        let Some(link) = rt
-            .link_at(route.link)
-            .await?
-            .filter(|link| link.name != BRIDGE_NAME)
-        else {
+        let Some(link) = rt.link_at(route.link).await? else {
             continue;
         };
+        if link.name == BRIDGE_NAME {
+            continue;
+        }
+
         let name = format!("link {}", link.name);
-        let mut leftovers = leftovers(&setting.host).unwrap_or_default().into_iter();
-        if let Some(leftover) = leftovers.find(|leftover| leftover.what == name) {
+        let leftovers = leftovers(&context.host).unwrap_or_default();
+        if let Some(leftover) = leftovers.into_iter().find(|leftover| leftover.what == name) {
             return Ok(Some(Cause::Leftover { leftover }));
         }
+
         return Ok(Some(Cause::Route {
             network: network(&mut rt, link.index, *address)
                 .await?
@@ -199,6 +206,7 @@ async fn misrouted(setting: &ProbeContext) -> Result<Option<Cause>, rt::Error> {
             link: link.name,
         }));
     }
+
     Ok(None)
 }
 
@@ -208,6 +216,7 @@ async fn addresses_here(hosts: &[(String, IpAddr)]) -> Result<BTreeMap<ProbeTarg
     if hosts.is_empty() {
         return Ok(found);
     }
+
     let mut rt = Rtnl::shared()?;
     let addresses = rt.addresses(None).await?;
     for (node, address) in hosts {
@@ -222,6 +231,7 @@ async fn addresses_here(hosts: &[(String, IpAddr)]) -> Result<BTreeMap<ProbeTarg
         };
         found.insert(ProbeTarget::Peer { node: node.clone() }, cause);
     }
+
     Ok(found)
 }
 
@@ -231,12 +241,11 @@ async fn network(rt: &mut Rtnl<Shared>, link: u32, address: IpAddr) -> Result<Op
         link: Some(link),
         protocol: None,
     };
-    let networks = rt
-        .routes(filter)
-        .await?
+    let routes = rt.routes(filter).await?;
+
+    Ok(routes
         .into_iter()
-        .map(|route| route.destination);
-    Ok(networks
+        .map(|route| route.destination)
         .filter(|net| net.contains(&address))
         .max_by_key(IpNet::prefix_len))
 }

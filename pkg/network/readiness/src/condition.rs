@@ -25,6 +25,7 @@ pub(crate) fn condition(verdict: &NodeReadiness, note: Option<&str>) -> NodeCond
         NodeReadiness::PeersSilent(why) => ("False", REASON_PEERS_SILENT, why.as_str()),
         NodeReadiness::AddressTaken(why) => ("False", REASON_ADDRESS_TAKEN, why.as_str()),
     };
+
     NodeCondition {
         status: status.to_string(),
         reason: reason.to_string(),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::probes::ProbeError;
 use crate::target::ProbeTarget;
 
 /// Minimum number of consecutive failures before a probe counts as failed.
@@ -33,17 +34,17 @@ impl FailureStreak {
 }
 
 impl Failures {
-    pub(crate) fn record(&mut self, target: ProbeTarget, outcome: Result<(), String>, now: Instant) {
+    pub(crate) fn record(&mut self, target: ProbeTarget, outcome: Result<(), ProbeError>, now: Instant) {
         match outcome {
             Ok(()) => _ = self.failing.remove(&target),
-            Err(how) => {
+            Err(error) => {
                 let failing = self.failing.entry(target).or_insert_with(|| FailureStreak {
                     since: now,
                     tries: 0,
                     how: String::new(),
                 });
                 failing.tries += 1;
-                failing.how = how;
+                failing.how = error.to_string();
             }
         }
     }
@@ -81,7 +82,7 @@ mod tests {
         let dns = || ProbeTarget::Dns {
             server: [10, 96, 0, 10].into(),
         };
-        let failed = || Err("no answer".to_string());
+        let failed = || Err(ProbeError::Timeout);
         for seconds in 0..2 {
             let now = start + Duration::from_secs(seconds);
             failures.record(dns(), failed(), now);
@@ -103,7 +104,7 @@ mod tests {
             address: "10.96.0.1:443".parse().unwrap(),
         };
         for _ in 0..10 {
-            failures.record(service.clone(), Err("connection refused".to_string()), now);
+            failures.record(service.clone(), Err(ProbeError::Refused), now);
         }
         assert_eq!(failures.failed(now).count(), 0);
     }

@@ -13,32 +13,31 @@ const PEERS_MAX: usize = 100;
 pub(crate) fn next(view: &View, failures: &Failures, cursor: &mut String) -> Peers {
     let names: Vec<&String> = view.peers().map(|(name, _)| name).collect();
     let start = names.partition_point(|name| *name <= &*cursor);
-    let turn = names.iter().cycle().skip(start).take(names.len().min(PEERS_MAX));
-    let turn: Vec<String> = turn.map(ToString::to_string).collect();
-    if let Some(last) = turn.last() {
-        cursor.clone_from(last);
-    }
+
     let mut peers = silent(view, failures);
-    let fresh = turn
-        .into_iter()
-        .filter(|name| !peers.iter().any(|(known, _)| known == name));
-    let fresh: Peers = fresh
-        .filter_map(|name| {
-            let first = view.peer(&name)?.addresses.first().copied();
-            Some((name, first.into_iter().collect()))
-        })
-        .collect();
-    peers.extend(fresh);
+    for &name in names.iter().cycle().skip(start).take(names.len().min(PEERS_MAX)) {
+        cursor.clone_from(name);
+        if !peers.iter().any(|(known, _)| known == name)
+            && let Some(peer) = view.peer(name)
+        {
+            let first = peer.addresses.iter().copied().take(1).collect();
+            peers.push((name.clone(), first));
+        }
+    }
+
     peers
 }
 
 /// The peers that did not reply last time, with all their addresses.
 pub(crate) fn silent(view: &View, failures: &Failures) -> Peers {
-    let silent = failures.targets().filter_map(|target| match target {
-        ProbeTarget::Peer { node } => Some((node.clone(), view.peer(node)?.addresses.clone())),
-        _ => None,
-    });
-    silent.take(PEERS_MAX).collect()
+    failures
+        .targets()
+        .filter_map(|target| match target {
+            ProbeTarget::Peer { node } => Some((node.clone(), view.peer(node)?.addresses.clone())),
+            _ => None,
+        })
+        .take(PEERS_MAX)
+        .collect()
 }
 
 /// The peers of a retry: those that did not reply last time and, while the Service probe fails, the nodes with
@@ -56,17 +55,22 @@ pub(crate) fn retried(view: &View, failures: &Failures, servers: &[IpAddr]) -> P
             }
         }
     }
+
     peers
 }
 
 /// Whether a peer with one of these host addresses did not reply last time. False if none of several peers
 /// replied, which suggests a problem on this host.
 pub(crate) fn is_any_silent(view: &View, failures: &Failures, hosts: &[IpAddr]) -> bool {
-    let silent = failures.targets().filter_map(|target| match target {
-        ProbeTarget::Peer { node } => view.peer(node),
-        ProbeTarget::Service { .. } | ProbeTarget::Dns { .. } => None,
-    });
-    let silent: Vec<Option<IpAddr>> = silent.map(|peer| peer.host).collect();
+    let silent: Vec<Option<IpAddr>> = failures
+        .targets()
+        .filter_map(|target| match target {
+            ProbeTarget::Peer { node } => view.peer(node),
+            ProbeTarget::Service { .. } | ProbeTarget::Dns { .. } => None,
+        })
+        .map(|peer| peer.host)
+        .collect();
+
     let is_isolated = silent.len() > 1 && silent.len() == view.peers().count();
     !is_isolated && hosts.iter().any(|host| silent.contains(&Some(*host)))
 }
@@ -78,6 +82,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
+    use crate::probes::ProbeError;
     use crate::view::tests::numbered;
 
     #[test]
@@ -98,7 +103,7 @@ mod tests {
         let peer = ProbeTarget::Peer {
             node: "n0002".to_string(),
         };
-        failures.record(peer, Err("no answer".to_string()), Instant::now());
+        failures.record(peer, Err(ProbeError::Timeout), Instant::now());
         let round = next(&view, &failures, &mut cursor);
         let asked: Vec<(&str, usize)> = round.iter().map(|(name, at)| (name.as_str(), at.len())).collect();
         assert_eq!(asked, [("n0002", 2), ("n0001", 1)]);
@@ -110,7 +115,7 @@ mod tests {
         let (view, mut failures) = (numbered(4), Failures::default());
         let mut fail = |node: &str| {
             let peer = ProbeTarget::Peer { node: node.into() };
-            failures.record(peer, Err("no answer".to_string()), Instant::now());
+            failures.record(peer, Err(ProbeError::Timeout), Instant::now());
             is_any_silent(&view, &failures, &[[172, 16, 0, 2].into()])
         };
         assert_eq!(
@@ -123,7 +128,7 @@ mod tests {
     fn servers_are_pinged_with_each_retry_of_the_service_probe() {
         let (view, mut failures) = (numbered(4), Failures::default());
         let mut fail = |target: ProbeTarget| -> Vec<String> {
-            failures.record(target, Err("no answer".to_string()), Instant::now());
+            failures.record(target, Err(ProbeError::Timeout), Instant::now());
             let peers = retried(&view, &failures, &[[172, 16, 0, 2].into()]);
             peers.into_iter().map(|(name, _)| name).collect()
         };

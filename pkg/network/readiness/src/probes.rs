@@ -1,9 +1,9 @@
 //! The probes: an echo request, a TCP connection, a DNS query.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
+use std::{fmt, io};
 
 use hickory_proto::op::{Message, MessageType, OpCode, Query};
 use hickory_proto::rr::{Name, RecordType};
@@ -20,24 +20,40 @@ use crate::target::Peers;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
 /// The size of an echo request, as `ping` sends it.
 const ECHO_LENGTH: usize = 64;
-const DNS_PORT: u16 = 53;
+pub(crate) const DNS_PORT: u16 = 53;
+
+/// Why a probe failed.
+#[derive(Debug)]
+pub(crate) enum ProbeError {
+    Timeout,
+    Refused,
+    Io(io::Error),
+}
+
+impl fmt::Display for ProbeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Timeout => f.write_str("no answer"),
+            Self::Refused => f.write_str("connection refused"),
+            Self::Io(error) => error.fmt(f),
+        }
+    }
+}
 
 /// Pings nodes at all their addresses. Returns the names of the nodes that replied at any address.
 pub(crate) async fn ping(probe_source: &ProbeSource, peers: &Peers) -> BTreeSet<String> {
     let mut answered = BTreeSet::new();
     for v6 in [false, true] {
-        let of_family = |ip: &&IpAddr| ip.is_ipv6() == v6;
-        let own = probe_source.addresses().iter().find(of_family);
-        let targets = peers.iter().enumerate().flat_map(|(number, (name, addresses))| {
-            addresses
-                .iter()
-                .filter(of_family)
-                .map(move |to| (number as u64, name, *to))
-        });
-        let targets: Vec<(u64, &String, IpAddr)> = targets.collect();
+        let mut targets = Vec::new();
+        for (number, (name, addresses)) in peers.iter().enumerate() {
+            for to in addresses.iter().filter(|address| address.is_ipv6() == v6) {
+                targets.push((number as u64, name, *to));
+            }
+        }
         if targets.is_empty() {
             continue;
         }
+
         let id = rand::random();
         let socket = match open(probe_source, || EchoSocket::open(v6, id)) {
             Ok(socket) => socket,
@@ -46,11 +62,17 @@ pub(crate) async fn ping(probe_source: &ProbeSource, peers: &Peers) -> BTreeSet<
                 continue;
             }
         };
+
+        let own = probe_source
+            .addresses()
+            .iter()
+            .find(|address| address.is_ipv6() == v6);
         for (number, _, to) in &targets {
             let ends = (own.copied().unwrap_or(*to), *to);
             // Sending fails without a route, which counts as no reply.
             _ = socket.send(&echo::request(id, number.to_be_bytes(), ECHO_LENGTH, ends), *to);
         }
+
         let mut waiting: BTreeSet<&String> = targets.iter().map(|(_, name, _)| *name).collect();
         let answers = async {
             while !waiting.is_empty() {
@@ -64,6 +86,7 @@ pub(crate) async fn ping(probe_source: &ProbeSource, peers: &Peers) -> BTreeSet<
         };
         _ = timeout(TIMEOUT, answers).await;
     }
+
     answered
 }
 
@@ -72,7 +95,7 @@ pub(crate) async fn connect(
     probe_source: &ProbeSource,
     to: SocketAddr,
     timeout: Duration,
-) -> Result<(), String> {
+) -> Result<(), ProbeError> {
     let connect = async {
         let socket = open(probe_source, || match to {
             SocketAddr::V4(_) => TcpSocket::new_v4(),
@@ -90,7 +113,7 @@ pub(crate) async fn resolve(
     server: IpAddr,
     zone: &str,
     timeout: Duration,
-) -> Result<(), String> {
+) -> Result<(), ProbeError> {
     let query = async {
         let any: IpAddr = if server.is_ipv4() {
             [0; 4].into()
@@ -103,11 +126,13 @@ pub(crate) async fn resolve(
             UdpSocket::from_std(socket)
         })?;
         socket.connect(SocketAddr::new(server, DNS_PORT)).await?;
+
         let id: u16 = rand::random();
         let mut message = Message::new(id, MessageType::Query, OpCode::Query);
         let zone = Name::from_ascii(zone).map_err(io::Error::other)?;
         message.add_query(Query::query(zone, RecordType::SOA));
         socket.send(&message.to_vec().map_err(io::Error::other)?).await?;
+
         let mut answer = [0; 2];
         while answer != id.to_be_bytes() {
             socket.recv(&mut answer).await?;
@@ -127,13 +152,14 @@ fn open<T: Send>(probe_source: &ProbeSource, socket: impl FnOnce() -> io::Result
     opened.map_err(io::Error::other)?
 }
 
-async fn with_timeout(probe: impl Future<Output = io::Result<()>>, limit: Duration) -> Result<(), String> {
+async fn with_timeout(
+    probe: impl Future<Output = io::Result<()>>,
+    limit: Duration,
+) -> Result<(), ProbeError> {
     match timeout(limit, probe).await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            Err("connection refused".to_string())
-        }
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_elapsed) => Err("no answer".to_string()),
+        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Err(ProbeError::Refused),
+        Ok(Err(error)) => Err(ProbeError::Io(error)),
+        Err(_elapsed) => Err(ProbeError::Timeout),
     }
 }

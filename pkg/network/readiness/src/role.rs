@@ -1,6 +1,8 @@
 //! Probes periodically and reports the result.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod evaluate;
+
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -10,7 +12,7 @@ use kube::Api;
 use svcnet_api::read::service;
 use svcnet_api::types::CidrList;
 use svcnet_api::wellknown::CONDITION_POD_NETWORK;
-use svcnet_firewall::{Flow, Leftover, leftovers};
+use svcnet_firewall::{Leftover, leftovers};
 use svcnet_netlink::probe_source::ProbeSource;
 use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::shared_address::SharedAddress;
@@ -19,15 +21,15 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::cause::{self, Cause, ProbeContext};
-use crate::condition::condition;
+use crate::api_servers::{self, API_TIMEOUT};
+use crate::cause::Cause;
 use crate::failures::Failures;
 use crate::peer_selection;
-use crate::status::{Facts, Fault};
+use crate::probes::{self, ProbeError};
+use crate::status::Facts;
 use crate::target::{Peers, ProbeTarget};
-use crate::verdict::{NodeReadiness, faults, verdict};
 use crate::view::View;
-use crate::{Config, api_servers, probes, round};
+use crate::{Config, round};
 
 /// The interval while all probes succeed.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -47,7 +49,6 @@ const LEFTOVERS_INTERVAL: Duration = Duration::from_secs(300);
 const LEFTOVERS_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Probes start after this time even if a role is not ready.
 const START_TIMEOUT: Duration = Duration::from_secs(15);
-const API_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct Prober {
     node_changes: mpsc::Receiver<Change<Node>>,
@@ -147,7 +148,10 @@ impl Prober {
             node_changes,
             mut state,
         } = self;
-        let (client, node, shutdown) = (state.client.clone(), state.node.clone(), state.shutdown.clone());
+        let client = state.client.clone();
+        let node = state.node.clone();
+        let shutdown = state.shutdown.clone();
+
         let (sender, observed) = watch::channel(None);
         let follow = follow(node_changes, node.clone(), state.view.clone(), sender);
         let part = NodePart {
@@ -158,6 +162,7 @@ impl Prober {
         let condition = part.keep(client, &node, |desired: &NodeCondition, observed| {
             desired.plan(CONDITION_POD_NETWORK, observed.as_ref())
         });
+
         let work = async { tokio::join!(follow, condition, state.probe()) };
         shutdown.run_until_cancelled(work).await;
         Ok(())
@@ -176,6 +181,7 @@ impl State {
         let (service, _) = tokio::join!(self.find_service(), timeout(START_TIMEOUT, start));
         self.service = service;
         sleep(PORT_DELAY).await;
+
         let mut retry = FIRST_RETRY;
         self.run_round(ProbeSelection::Local(FIRST_TIMEOUT)).await;
         while self.condition.borrow().is_none() {
@@ -184,18 +190,21 @@ impl State {
             self.run_round(ProbeSelection::Local(probes::TIMEOUT.min(retry * 5)))
                 .await;
         }
-        let (mut next_round, mut next_search) = (Instant::now(), Instant::now());
+
+        let mut next_round = Instant::now();
+        let mut next_search = Instant::now();
         loop {
             let now = Instant::now();
             if now >= next_search {
                 self.find_leftovers().await;
-                next_search = now
-                    + if self.leftovers.is_empty() {
-                        LEFTOVERS_INTERVAL
-                    } else {
-                        LEFTOVERS_RETRY_INTERVAL
-                    };
+                let interval = if self.leftovers.is_empty() {
+                    LEFTOVERS_INTERVAL
+                } else {
+                    LEFTOVERS_RETRY_INTERVAL
+                };
+                next_search = now + interval;
             }
+
             if now >= next_round {
                 next_round = now + INTERVAL;
                 if self.service.is_none() {
@@ -205,6 +214,7 @@ impl State {
             } else {
                 self.run_round(ProbeSelection::Failed).await;
             }
+
             let now = Instant::now();
             let pause = if self.failures.is_undecided(now) {
                 RETRY_INTERVAL
@@ -239,6 +249,7 @@ impl State {
         if !self.config.services {
             return Some(None);
         }
+
         let services = Api::<Service>::namespaced(self.client.clone(), "default");
         match timeout(API_TIMEOUT, services.get_leniently("kubernetes")).await {
             Ok(Ok(service)) => Some(service.as_ref().and_then(address)),
@@ -251,6 +262,10 @@ impl State {
     async fn is_api_reachable(&self) -> bool {
         let answer = timeout(API_TIMEOUT, self.client.apiserver_version()).await;
         matches!(answer, Ok(Ok(_) | Err(kube::Error::Api(_))))
+    }
+
+    fn is_due(&self, selection: ProbeSelection, target: &ProbeTarget) -> bool {
+        selection != ProbeSelection::Failed || self.failures.targets().any(|failed| failed == target)
     }
 
     async fn run_round(&mut self, selection: ProbeSelection) {
@@ -268,17 +283,17 @@ impl State {
             ProbeSelection::Local(timeout) => timeout,
             ProbeSelection::Failed | ProbeSelection::Regular => probes::TIMEOUT,
         };
-        let is_due = |target: &ProbeTarget| {
-            selection != ProbeSelection::Failed || self.failures.targets().any(|suspect| suspect == target)
-        };
+
         let probe_source = self.config.probe_source.borrow().clone().unwrap_or_default();
         let service = self.service.flatten().filter(|address| {
-            can_probe(&probe_source, address.ip()) && is_due(&ProbeTarget::Service { address: *address })
+            can_probe(&probe_source, address.ip())
+                && self.is_due(selection, &ProbeTarget::Service { address: *address })
         });
         let mut servers = self.config.dns.clone();
         servers.retain(|server| {
-            can_probe(&probe_source, *server) && is_due(&ProbeTarget::Dns { server: *server })
+            can_probe(&probe_source, *server) && self.is_due(selection, &ProbeTarget::Dns { server: *server })
         });
+
         let connect = async {
             let address = service?;
             let result = match probes::connect(&probe_source, address, timeout).await {
@@ -298,6 +313,7 @@ impl State {
         };
         let (connected, resolved, answered) =
             tokio::join!(connect, resolve, probes::ping(&probe_source, &peers));
+
         if matches!(connected, Some((_, Err(_)))) {
             let servers = api_servers::addresses(&self.client).await;
             // If the API does not respond, the last known addresses are the best estimate.
@@ -305,25 +321,34 @@ impl State {
                 self.servers = servers;
             }
         }
-        let pinged = peers.into_iter().map(|(node, _)| {
+
+        let mut results = round::Results::new();
+        if let Some(connected) = connected {
+            results.push(connected);
+        }
+        results.extend(resolved);
+        for (node, _) in peers {
             let result = if answered.contains(&node) {
                 Ok(())
             } else {
-                Err("no answer".to_string())
+                Err(ProbeError::Timeout)
             };
-            (ProbeTarget::Peer { node }, result)
-        });
-        self.record(connected.into_iter().chain(resolved).chain(pinged).collect());
+            results.push((ProbeTarget::Peer { node }, result));
+        }
+
+        self.record(results);
         self.evaluate().await;
     }
 
     fn record(&mut self, results: round::Results) {
         for (target, result) in &results {
-            if let Err(how) = result {
-                tracing::debug!(probe = %target, how, "a probe failed");
+            if let Err(error) = result {
+                tracing::debug!(probe = %target, how = error.to_string(), "a probe failed");
             }
         }
-        let (view, now) = (lock(&self.view), Instant::now());
+
+        let view = lock(&self.view);
+        let now = Instant::now();
         round::record(
             &mut self.failures,
             results,
@@ -332,204 +357,6 @@ impl State {
             &self.causes,
             now,
         );
-    }
-
-    /// Forgets the failures of targets that are no longer probed.
-    fn forget_obsolete_failures(&mut self) {
-        let (view, probe_source) = (lock(&self.view), self.config.probe_source.borrow());
-        let can_probe = |address| {
-            probe_source
-                .as_ref()
-                .is_none_or(|probe_source| can_probe(probe_source, address))
-        };
-        self.failures.retain(|target| match target {
-            ProbeTarget::Peer { node } => view.peer(node).is_some(),
-            ProbeTarget::Service { address } => can_probe(address.ip()),
-            ProbeTarget::Dns { server } => can_probe(*server),
-        });
-    }
-
-    /// Evaluates the recorded failures.
-    async fn evaluate(&mut self) {
-        let now = Instant::now();
-        self.forget_obsolete_failures();
-        self.find_causes(now).await;
-        let (faults, expected, shared) = {
-            let view = lock(&self.view);
-            let mut causes = self.causes.clone();
-            let failed = self.failures.failed(now).map(|(target, _)| target);
-            causes.extend(failed.filter_map(|target| Some((target.clone(), view.cause(target)?))));
-            let is_server_silent = peer_selection::is_any_silent(&view, &self.failures, &self.servers);
-            let should_answer = |target: &ProbeTarget| match target {
-                // The probe crosses the tunnel to a server's node, whose end may have failed.
-                ProbeTarget::Service { .. } if is_server_silent => false,
-                _ => view.should_answer(target),
-            };
-            let faults = faults(&self.node, &self.failures, &causes, should_answer, now);
-            let is_here = |node: &&str| {
-                let target = ProbeTarget::Peer {
-                    node: node.to_string(),
-                };
-                matches!(causes.get(&target), Some(Cause::AddressHere { .. }))
-            };
-            let expected = view.expected().filter(|node| self.config.peers && !is_here(node));
-            let expected: BTreeSet<String> = expected.map(str::to_string).collect();
-            (
-                faults,
-                expected,
-                view.shared_address().filter(|_| self.config.peers),
-            )
-        };
-        let mut verdict = verdict(&faults, &self.failures, &expected, now);
-        // If neither the only other node nor the API server responds, that node may be the server, and may be
-        // down.
-        if expected.len() == 1
-            && matches!(verdict, NodeReadiness::PeersSilent(_))
-            && !self.is_api_reachable().await
-        {
-            verdict = NodeReadiness::Passing;
-        }
-        let verdict = verdict.with(shared.as_ref(), &self.node);
-        // At startup, failures on this host are undecided until they are retried.
-        let is_local = |target: &ProbeTarget| !matches!(target, ProbeTarget::Peer { .. });
-        let is_starting = self.condition.borrow().is_none();
-        if is_starting && verdict == NodeReadiness::Passing && self.failures.targets().any(is_local) {
-            return;
-        }
-        let facts = Facts {
-            from: self
-                .config
-                .probe_source
-                .borrow()
-                .as_ref()
-                .map(|v| v.addresses().to_vec())
-                .unwrap_or_default(),
-            peers: expected.len(),
-            service: self.service.flatten(),
-            dns: self.config.dns.clone(),
-            faults,
-            leftovers: self.leftovers.clone(),
-        };
-        let broken = self.broken_role(now).map(NodeReadiness::Obstructed);
-        self.report(facts, &verdict, (broken.as_ref(), shared));
-    }
-
-    /// A role that pods need and that has been unready for a while. Probes may still succeed: a single node
-    /// has no peers, and the kernel keeps the rules of an earlier run.
-    fn broken_role(&mut self, now: Instant) -> Option<String> {
-        let mut parts = self.config.parts.iter();
-        let broken = parts.find_map(|part| Some(format!("{part}: {}", self.health.reason(part)?)));
-        if broken.is_none() {
-            self.unready_since = None;
-            return None;
-        }
-        let since = *self.unready_since.get_or_insert(now);
-        broken.filter(|_| now.duration_since(since) >= START_TIMEOUT)
-    }
-
-    /// Searches for the causes of failures when the failures change, and periodically.
-    async fn find_causes(&mut self, now: Instant) {
-        let failed: Vec<ProbeTarget> = {
-            let view = lock(&self.view);
-            let failed = self.failures.failed(now).map(|(target, _)| target);
-            failed
-                .filter(|target| view.cause(target).is_none())
-                .cloned()
-                .collect()
-        };
-        if failed.is_empty() {
-            (self.causes, self.searched) = (BTreeMap::new(), None);
-            return;
-        }
-        let is_recent = |(subjects, at): &(Vec<ProbeTarget>, Instant)| {
-            *subjects == failed && now.duration_since(*at) < CAUSES_INTERVAL
-        };
-        if self.searched.as_ref().is_some_and(is_recent) {
-            return;
-        }
-        let setting = ProbeContext {
-            probe_source: self.config.probe_source.borrow().clone().unwrap_or_default(),
-            host: self.config.host.clone(),
-            tunnels: self.tunnels(&failed),
-            domain: self.config.domain.clone(),
-            // Nodes with WireGuard may share an address.
-            hosts: self
-                .wireguard_port
-                .map_or_else(|| self.hosts(&failed), |_| Vec::new()),
-        };
-        let silent = peer_selection::silent(&lock(&self.view), &self.failures);
-        self.causes = cause::find(&setting, &failed, &silent).await;
-        self.searched = Some((failed, now));
-    }
-
-    /// Unresponsive peers and their node addresses.
-    fn hosts(&self, failed: &[ProbeTarget]) -> Vec<(String, IpAddr)> {
-        let view = lock(&self.view);
-        let silent = failed.iter().filter_map(|target| match target {
-            ProbeTarget::Peer { node } => Some((node.clone(), view.peer(node)?.host?)),
-            ProbeTarget::Service { .. } | ProbeTarget::Dns { .. } => None,
-        });
-        silent.collect()
-    }
-
-    /// The encapsulated packets to and from unresponsive peers.
-    fn tunnels(&self, failed: &[ProbeTarget]) -> Vec<Flow> {
-        if !self.config.encapsulates {
-            return Vec::new();
-        }
-        let port = self.wireguard_port.unwrap_or(self.config.host.vxlan.1);
-        let hosts = self.hosts(failed);
-        // Tracing the packets of healthy peers would reduce throughput.
-        if hosts.len() >= lock(&self.view).peers().count() {
-            return vec![Flow::any().udp(port)];
-        }
-        let both = hosts
-            .into_iter()
-            .flat_map(|(_, host)| [Flow::any().from(host), Flow::any().to(host)]);
-        both.map(|flow| flow.udp(port)).collect()
-    }
-
-    /// Publishes the result. `broken` makes the Node unready; on this host, the role itself reports the
-    /// problem. `shared` is this node's address, if another node has it too.
-    fn report(
-        &mut self,
-        facts: Facts,
-        verdict: &NodeReadiness,
-        (broken, shared): (Option<&NodeReadiness>, Option<SharedAddress>),
-    ) {
-        match verdict.reason() {
-            None => self.component.ready(),
-            Some(reason) => self.component.not_ready(reason),
-        }
-        let texts = |faults: &[Fault]| -> Vec<String> { faults.iter().map(ToString::to_string).collect() };
-        if texts(&facts.faults) != texts(&self.reported.faults) {
-            for fault in &facts.faults {
-                tracing::warn!(reason = %fault, "the pod network is losing packets");
-            }
-            if facts.faults.is_empty() {
-                tracing::info!("the pod network recovered");
-            }
-        }
-        let failing: usize = facts.faults.iter().map(|fault| fault.subjects.len()).sum();
-        #[expect(clippy::cast_precision_loss, reason = "no cluster has 2^52 nodes")]
-        metrics::gauge!("svcnet_probe_failing").set(failing as f64);
-        let decisive = broken.filter(|_| *verdict == NodeReadiness::Passing);
-        let note = shared.as_ref().map(ToString::to_string);
-        let condition = Some(condition(decisive.unwrap_or(verdict), note.as_deref()));
-        if shared != self.shared {
-            match &note {
-                Some(reason) => tracing::warn!(reason, "another node has the same address"),
-                None => tracing::info!("this node's address is unique again"),
-            }
-            self.shared = shared;
-        }
-        if facts != self.reported || self.condition.borrow().is_none() {
-            self.component.tell(&facts);
-            self.reported = facts;
-        }
-        if *self.condition.borrow() != condition {
-            self.condition.send_replace(condition);
-        }
     }
 }
 
@@ -549,8 +376,8 @@ async fn follow(
 
 /// Whether pods have addresses of that family. A small MTU may leave them IPv4 only.
 fn can_probe(probe_source: &ProbeSource, address: IpAddr) -> bool {
-    let mut own = probe_source.addresses().iter().peekable();
-    own.peek().is_none() || own.any(|own| own.is_ipv4() == address.is_ipv4())
+    let own = probe_source.addresses();
+    own.is_empty() || own.iter().any(|own| own.is_ipv4() == address.is_ipv4())
 }
 
 fn lock(view: &Mutex<View>) -> MutexGuard<'_, View> {

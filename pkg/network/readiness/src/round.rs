@@ -8,10 +8,11 @@ use tokio::time::Instant;
 use crate::cause::Cause;
 use crate::failures::Failures;
 use crate::peer_selection::is_any_silent;
+use crate::probes::ProbeError;
 use crate::target::ProbeTarget;
 use crate::view::View;
 
-pub(crate) type Results = Vec<(ProbeTarget, Result<(), String>)>;
+pub(crate) type Results = Vec<(ProbeTarget, Result<(), ProbeError>)>;
 
 /// Records `results`. `servers` are the host addresses of the API servers.
 ///
@@ -25,21 +26,28 @@ pub(crate) fn record(
     causes: &BTreeMap<ProbeTarget, Cause>,
     now: Instant,
 ) {
-    let is_recovered_server = |target: &ProbeTarget| {
-        let ProbeTarget::Peer { node } = target else {
-            return false;
-        };
-        let host = view.peer(node).and_then(|peer| peer.host);
-        host.is_some_and(|host| servers.contains(&host) && is_any_silent(view, failures, &[host]))
-    };
-    let mut succeeded = results.iter().filter(|(_, result)| result.is_ok());
-    if succeeded.any(|(target, _)| is_recovered_server(target)) {
+    let has_recovered = results
+        .iter()
+        .any(|(target, result)| result.is_ok() && is_silent_server(target, view, failures, servers));
+    if has_recovered {
         failures
             .retain(|target| !matches!(target, ProbeTarget::Service { .. }) || causes.contains_key(target));
     }
+
     for (target, result) in results {
         failures.record(target, result, now);
     }
+}
+
+/// Whether the target is the node of an API server that did not reply last time.
+fn is_silent_server(target: &ProbeTarget, view: &View, failures: &Failures, servers: &[IpAddr]) -> bool {
+    let ProbeTarget::Peer { node } = target else {
+        return false;
+    };
+
+    view.peer(node)
+        .and_then(|peer| peer.host)
+        .is_some_and(|host| servers.contains(&host) && is_any_silent(view, failures, &[host]))
 }
 
 #[cfg(test)]
@@ -61,7 +69,7 @@ mod tests {
         let causes = cause.map(|cause| (service.clone(), cause)).into_iter().collect();
         let (view, servers) = (numbered(3), [IpAddr::from([172, 16, 0, 1])]);
         let (mut failures, mut now) = (Failures::default(), Instant::now());
-        let failed = || Err("no answer".to_string());
+        let failed = || Err(ProbeError::Timeout);
 
         let run = |silent: &&[&str]| {
             let mut results = vec![(service.clone(), failed())];

@@ -44,11 +44,13 @@ pub struct Fault {
 impl Fault {
     /// The nodes that do not reply.
     pub(crate) fn nodes(&self) -> Vec<&str> {
-        let nodes = self.subjects.iter().filter_map(|subject| match subject {
-            ProbeTarget::Peer { node } => Some(node.as_str()),
-            _ => None,
-        });
-        nodes.collect()
+        self.subjects
+            .iter()
+            .filter_map(|subject| match subject {
+                ProbeTarget::Peer { node } => Some(node.as_str()),
+                _ => None,
+            })
+            .collect()
     }
 }
 
@@ -56,7 +58,9 @@ impl Fault {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nodes = self.nodes();
-        if let (None, [first, rest @ ..]) = (&self.cause, &nodes[..]) {
+        if self.cause.is_none()
+            && let [first, rest @ ..] = &nodes[..]
+        {
             let (verb, there) = if rest.is_empty() {
                 ("does", format!("on {first}"))
             } else {
@@ -68,14 +72,17 @@ impl fmt::Display for Fault {
                 "{all} {verb} not answer pings from the pod network: run `svcnet status` {there}"
             );
         }
-        let others = self
+
+        let mut all: Vec<String> = self
             .subjects
             .iter()
-            .filter(|subject| !matches!(subject, ProbeTarget::Peer { .. }));
-        let mut all: Vec<String> = others.map(ToString::to_string).collect();
+            .filter(|subject| !subject.is_peer())
+            .map(ToString::to_string)
+            .collect();
         if !nodes.is_empty() {
             all.push(list(&nodes));
         }
+
         write!(f, "pods on {} cannot reach {}: ", self.node, all.join(", "))?;
         match &self.cause {
             Some(cause) => cause.fmt(f),

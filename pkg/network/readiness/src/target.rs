@@ -24,6 +24,12 @@ pub enum ProbeTarget {
     },
 }
 
+impl ProbeTarget {
+    pub(crate) fn is_peer(&self) -> bool {
+        matches!(self, Self::Peer { .. })
+    }
+}
+
 impl fmt::Display for ProbeTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -65,10 +65,12 @@ pub(crate) fn faults(
         if cause.is_none() && !should_answer(target) {
             continue;
         }
-        let is_peer = |target: &ProbeTarget| matches!(target, ProbeTarget::Peer { .. });
+
         let same = faults.iter_mut().find(|fault| match cause {
             Some(_) => fault.cause.as_ref() == cause,
-            None => fault.cause.is_none() && is_peer(target) && fault.subjects.iter().all(is_peer),
+            None => {
+                fault.cause.is_none() && target.is_peer() && fault.subjects.iter().all(ProbeTarget::is_peer)
+            }
         });
         match same {
             Some(fault) => fault.subjects.push(target.clone()),
@@ -80,6 +82,7 @@ pub(crate) fn faults(
             }),
         }
     }
+
     faults
 }
 
@@ -90,37 +93,46 @@ pub(crate) fn verdict(
     expected: &BTreeSet<String>,
     now: Instant,
 ) -> NodeReadiness {
-    // An unresponsive node may itself be the cause.
-    let ours = |fault: &&Fault| {
-        fault.cause.as_ref().is_some_and(Cause::is_here) || fault.nodes().len() < fault.subjects.len()
-    };
-    let here: Vec<&Fault> = faults.iter().filter(ours).collect();
-    if !here.is_empty() {
-        let texts: Vec<String> = here.iter().map(ToString::to_string).collect();
-        let cut_off = here.iter().any(|fault| !fault.nodes().is_empty());
-        let verdict = if cut_off {
-            NodeReadiness::CutOff
+    let local: Vec<&Fault> = faults.iter().filter(|fault| is_local(fault)).collect();
+    if !local.is_empty() {
+        let texts: Vec<String> = local.iter().map(ToString::to_string).collect();
+        let reason = texts.join("; ");
+        return if local.iter().any(|fault| !fault.nodes().is_empty()) {
+            NodeReadiness::CutOff(reason)
         } else {
-            NodeReadiness::Obstructed
+            NodeReadiness::Obstructed(reason)
         };
-        return verdict(texts.join("; "));
     }
-    let silent = faults.iter().flat_map(Fault::nodes);
-    let silent = silent.filter(|node| expected.contains(*node));
-    let long_silent = silent.filter(|node| {
-        let of = |target: &ProbeTarget| matches!(target, ProbeTarget::Peer { node: of } if of == node);
-        let mut failed = failures.failed(now);
-        failed.any(|(target, failing)| of(target) && now.duration_since(failing.since) >= ISOLATION_TIMEOUT)
-    });
-    if !expected.is_empty() && long_silent.count() >= expected.len() {
+
+    let timed_out = faults
+        .iter()
+        .flat_map(Fault::nodes)
+        .filter(|node| expected.contains(*node) && has_timed_out(node, failures, now))
+        .count();
+    if !expected.is_empty() && timed_out >= expected.len() {
         return NodeReadiness::PeersSilent("no other node answers pings from the pod network".to_string());
     }
+
     NodeReadiness::Passing
+}
+
+/// Whether this host is at fault. An unresponsive node may itself be the cause.
+fn is_local(fault: &Fault) -> bool {
+    fault.cause.as_ref().is_some_and(Cause::is_here) || fault.nodes().len() < fault.subjects.len()
+}
+
+/// Whether a peer has not replied for [`ISOLATION_TIMEOUT`].
+fn has_timed_out(peer: &str, failures: &Failures, now: Instant) -> bool {
+    failures.failed(now).any(|(target, streak)| {
+        matches!(target, ProbeTarget::Peer { node } if node == peer)
+            && now.duration_since(streak.since) >= ISOLATION_TIMEOUT
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::probes::ProbeError;
 
     fn peer(name: &str) -> ProbeTarget {
         ProbeTarget::Peer {
@@ -146,7 +158,7 @@ mod tests {
         let (mut failures, start) = (Failures::default(), Instant::now());
         for target in subjects {
             for _ in 0..3 {
-                failures.record(target.clone(), Err("no answer".to_string()), start);
+                failures.record(target.clone(), Err(ProbeError::Timeout), start);
             }
         }
         (failures, start + since)

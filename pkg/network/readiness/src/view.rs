@@ -44,10 +44,11 @@ impl View {
 
     pub(crate) fn take(&mut self, change: Change<Node>) {
         self.holders.take(&change);
-        let (own, range) = (&self.own, self.range.as_ref());
         self.peers.take(change, |node| {
-            let is_own = node.metadata.name.as_ref() == Some(own);
-            if is_own { None } else { peer(node, range) }
+            if node.metadata.name.as_ref() == Some(&self.own) {
+                return None;
+            }
+            peer(node, self.range.as_ref())
         });
     }
 
@@ -67,9 +68,10 @@ impl View {
 
     /// The nodes that are expected to reply. Among nodes with the same address, at most one can.
     pub(crate) fn expected(&self) -> impl Iterator<Item = &str> {
-        let healthy = self.peers().filter(|(_, peer)| peer.healthy);
-        let names = healthy.map(|(name, _)| name.as_str());
-        names.filter(|name| self.holders.shared_by(name).is_none())
+        self.peers()
+            .filter(|(_, peer)| peer.healthy)
+            .map(|(name, _)| name.as_str())
+            .filter(|name| self.holders.shared_by(name).is_none())
     }
 
     /// Whether a missing reply is a fault even without a known cause.
@@ -85,8 +87,12 @@ impl View {
         let ProbeTarget::Peer { node } = target else {
             return None;
         };
-        let own = || self.shared_address().filter(|_| self.should_answer(target));
-        let shared = self.holders.shared_by(node).or_else(own)?;
+
+        let shared = match self.holders.shared_by(node) {
+            Some(shared) => shared,
+            None if self.should_answer(target) => self.shared_address()?,
+            None => return None,
+        };
         Some(Cause::SharedAddress { shared })
     }
 }
@@ -97,24 +103,29 @@ fn peer(node: &Node, range: Option<&CidrList>) -> Option<Peer> {
     if range.is_some_and(|range| !range.covers(cidr)) {
         return None;
     }
-    let network = node::condition(node, CONDITION_POD_NETWORK);
-    let network_fault = network.filter(|network| network.status == "False");
+
+    let network_fault =
+        node::condition(node, CONDITION_POD_NETWORK).filter(|network| network.status == "False");
     let ready = node::ready(node).filter(|ready| ready.status != "Unknown")?;
     // If two nodes cannot reach each other, neither may blame only the other one and become ready again.
     let healthy = match network_fault {
         Some(fault) => fault.reason.as_deref() == Some(REASON_PEERS_SILENT),
         None => ready.status == "True",
     };
+
+    let mut addresses = Vec::new();
+    if let Some(agent) = cidr.agent() {
+        addresses.push(agent);
+    }
+    addresses.push(cidr.gateway());
     let name = node.metadata.name.as_deref().unwrap_or_default();
-    let flannel = Announcement::of(node).filter(|announced| announced.is_of_flannel(name));
-    let addresses = [
-        cidr.agent(),
-        Some(cidr.gateway()),
-        flannel.map(|_| cidr.net().network()),
-    ];
+    if Announcement::of(node).is_some_and(|announced| announced.is_of_flannel(name)) {
+        addresses.push(cidr.net().network());
+    }
+
     Some(Peer {
         host: node::internal_ips(node).next(),
-        addresses: addresses.into_iter().flatten().collect(),
+        addresses,
         healthy,
     })
 }

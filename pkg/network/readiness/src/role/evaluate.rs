@@ -1,0 +1,276 @@
+//! Diagnoses the recorded failures, and reports the node's readiness.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use svcnet_firewall::Flow;
+use svcnet_runtime::shared_address::SharedAddress;
+use tokio::time::Instant;
+
+use super::{CAUSES_INTERVAL, START_TIMEOUT, State, can_probe, lock};
+use crate::cause::{self, Cause, ProbeContext};
+use crate::condition::condition;
+use crate::peer_selection;
+use crate::status::Facts;
+use crate::target::ProbeTarget;
+use crate::verdict::{NodeReadiness, faults, verdict};
+use crate::view::View;
+
+impl State {
+    /// Forgets the failures of targets that are no longer probed.
+    fn forget_obsolete_failures(&mut self) {
+        let view = lock(&self.view);
+        let probe_source = self.config.probe_source.borrow();
+
+        self.failures.retain(|target| {
+            let address = match target {
+                ProbeTarget::Peer { node } => return view.peer(node).is_some(),
+                ProbeTarget::Service { address } => address.ip(),
+                ProbeTarget::Dns { server } => *server,
+            };
+            probe_source
+                .as_ref()
+                .is_none_or(|source| can_probe(source, address))
+        });
+    }
+
+    /// Evaluates the recorded failures.
+    pub(super) async fn evaluate(&mut self) {
+        let now = Instant::now();
+        self.forget_obsolete_failures();
+        self.find_causes(now).await;
+
+        let (faults, expected, shared) = {
+            let view = lock(&self.view);
+            let causes = self.known_causes(&view, now);
+            let faults = faults(
+                &self.node,
+                &self.failures,
+                &causes,
+                |target| self.should_answer(&view, target),
+                now,
+            );
+            if self.config.peers {
+                (faults, expected_peers(&view, &causes), view.shared_address())
+            } else {
+                (faults, BTreeSet::new(), None)
+            }
+        };
+
+        let mut verdict = verdict(&faults, &self.failures, &expected, now);
+        // If neither the only other node nor the API server responds, that node may be the server, and may be
+        // down.
+        if expected.len() == 1
+            && matches!(verdict, NodeReadiness::PeersSilent(_))
+            && !self.is_api_reachable().await
+        {
+            verdict = NodeReadiness::Passing;
+        }
+        let verdict = verdict.with(shared.as_ref(), &self.node);
+
+        // At startup, failures on this host are undecided until they are retried.
+        let is_starting = self.condition.borrow().is_none();
+        let has_local_failures = self.failures.targets().any(|target| !target.is_peer());
+        if is_starting && verdict == NodeReadiness::Passing && has_local_failures {
+            return;
+        }
+
+        let facts = Facts {
+            from: self
+                .config
+                .probe_source
+                .borrow()
+                .as_ref()
+                .map(|source| source.addresses().to_vec())
+                .unwrap_or_default(),
+            peers: expected.len(),
+            service: self.service.flatten(),
+            dns: self.config.dns.clone(),
+            faults,
+            leftovers: self.leftovers.clone(),
+        };
+        let broken = self.broken_role(now).map(NodeReadiness::Obstructed);
+        self.report(facts, &verdict, broken.as_ref(), shared);
+    }
+
+    /// The causes found on this host, and those that the Nodes explain.
+    fn known_causes(&self, view: &View, now: Instant) -> BTreeMap<ProbeTarget, Cause> {
+        let mut causes = self.causes.clone();
+        for (target, _) in self.failures.failed(now) {
+            if let Some(cause) = view.cause(target) {
+                causes.insert(target.clone(), cause);
+            }
+        }
+        causes
+    }
+
+    /// Whether a missing reply is a fault even without a known cause.
+    fn should_answer(&self, view: &View, target: &ProbeTarget) -> bool {
+        match target {
+            // The probe crosses the tunnel to a server's node, whose end may have failed.
+            ProbeTarget::Service { .. }
+                if peer_selection::is_any_silent(view, &self.failures, &self.servers) =>
+            {
+                false
+            }
+            _ => view.should_answer(target),
+        }
+    }
+
+    /// A role that pods need and that has been unready for a while. Probes may still succeed: a single node
+    /// has no peers, and the kernel keeps the rules of an earlier run.
+    fn broken_role(&mut self, now: Instant) -> Option<String> {
+        let broken = self
+            .config
+            .parts
+            .iter()
+            .find_map(|part| Some(format!("{part}: {}", self.health.reason(part)?)));
+        if broken.is_none() {
+            self.unready_since = None;
+            return None;
+        }
+
+        let since = *self.unready_since.get_or_insert(now);
+        if now.duration_since(since) < START_TIMEOUT {
+            return None;
+        }
+        broken
+    }
+
+    /// Searches for the causes of failures when the failures change, and periodically.
+    async fn find_causes(&mut self, now: Instant) {
+        let failed: Vec<ProbeTarget> = {
+            let view = lock(&self.view);
+            self.failures
+                .failed(now)
+                .map(|(target, _)| target)
+                .filter(|target| view.cause(target).is_none())
+                .cloned()
+                .collect()
+        };
+        if failed.is_empty() {
+            self.causes.clear();
+            self.searched = None;
+            return;
+        }
+        if let Some((targets, at)) = &self.searched
+            && *targets == failed
+            && now.duration_since(*at) < CAUSES_INTERVAL
+        {
+            return;
+        }
+
+        let context = ProbeContext {
+            probe_source: self.config.probe_source.borrow().clone().unwrap_or_default(),
+            host: self.config.host.clone(),
+            tunnels: self.tunnels(&failed),
+            domain: self.config.domain.clone(),
+            // Nodes with WireGuard may share an address.
+            hosts: if self.wireguard_port.is_some() {
+                Vec::new()
+            } else {
+                self.hosts(&failed)
+            },
+        };
+
+        let silent = peer_selection::silent(&lock(&self.view), &self.failures);
+        self.causes = cause::find(&context, &failed, &silent).await;
+        self.searched = Some((failed, now));
+    }
+
+    /// Unresponsive peers and their node addresses.
+    fn hosts(&self, failed: &[ProbeTarget]) -> Vec<(String, IpAddr)> {
+        let view = lock(&self.view);
+        failed
+            .iter()
+            .filter_map(|target| match target {
+                ProbeTarget::Peer { node } => Some((node.clone(), view.peer(node)?.host?)),
+                ProbeTarget::Service { .. } | ProbeTarget::Dns { .. } => None,
+            })
+            .collect()
+    }
+
+    /// The encapsulated packets to and from unresponsive peers.
+    fn tunnels(&self, failed: &[ProbeTarget]) -> Vec<Flow> {
+        if !self.config.encapsulates {
+            return Vec::new();
+        }
+
+        let port = self.wireguard_port.unwrap_or(self.config.host.vxlan.1);
+        let hosts = self.hosts(failed);
+        // Tracing the packets of healthy peers would reduce throughput.
+        if hosts.len() >= lock(&self.view).peers().count() {
+            return vec![Flow::any().udp(port)];
+        }
+
+        hosts
+            .into_iter()
+            .flat_map(|(_, host)| [Flow::any().from(host), Flow::any().to(host)])
+            .map(|flow| flow.udp(port))
+            .collect()
+    }
+
+    /// Publishes the result. `broken` makes the Node unready; on this host, the role itself reports the
+    /// problem. `shared` is this node's address, if another node has it too.
+    fn report(
+        &mut self,
+        facts: Facts,
+        verdict: &NodeReadiness,
+        broken: Option<&NodeReadiness>,
+        shared: Option<SharedAddress>,
+    ) {
+        match verdict.reason() {
+            None => self.component.ready(),
+            Some(reason) => self.component.not_ready(reason),
+        }
+
+        let messages = facts.faults.iter().map(ToString::to_string);
+        let reported_messages = self.reported.faults.iter().map(ToString::to_string);
+        if messages.ne(reported_messages) {
+            for fault in &facts.faults {
+                tracing::warn!(reason = %fault, "the pod network is losing packets");
+            }
+            if facts.faults.is_empty() {
+                tracing::info!("the pod network recovered");
+            }
+        }
+        let failing: usize = facts.faults.iter().map(|fault| fault.subjects.len()).sum();
+        #[expect(clippy::cast_precision_loss, reason = "no cluster has 2^52 nodes")]
+        metrics::gauge!("svcnet_probe_failing").set(failing as f64);
+
+        let decisive = match broken {
+            Some(broken) if *verdict == NodeReadiness::Passing => broken,
+            _ => verdict,
+        };
+        let note = shared.as_ref().map(ToString::to_string);
+        let condition = Some(condition(decisive, note.as_deref()));
+        if shared != self.shared {
+            match &note {
+                Some(reason) => tracing::warn!(reason, "another node has the same address"),
+                None => tracing::info!("this node's address is unique again"),
+            }
+            self.shared = shared;
+        }
+
+        if facts != self.reported || self.condition.borrow().is_none() {
+            self.component.tell(&facts);
+            self.reported = facts;
+        }
+        if *self.condition.borrow() != condition {
+            self.condition.send_replace(condition);
+        }
+    }
+}
+
+/// The nodes that are expected to reply, except those whose address this host has too.
+fn expected_peers(view: &View, causes: &BTreeMap<ProbeTarget, Cause>) -> BTreeSet<String> {
+    view.expected()
+        .filter(|node| {
+            let target = ProbeTarget::Peer {
+                node: node.to_string(),
+            };
+            !matches!(causes.get(&target), Some(Cause::AddressHere { .. }))
+        })
+        .map(str::to_string)
+        .collect()
+}
