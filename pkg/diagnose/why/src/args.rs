@@ -45,6 +45,7 @@ impl FromStr for SourceArg {
         if let Ok(address) = text.parse() {
             return Ok(Self::Address(address));
         }
+
         let (namespace, name) = split_name(text.strip_prefix("pod/").unwrap_or(text));
         Ok(Self::Named { namespace, name })
     }
@@ -76,13 +77,14 @@ impl FromStr for Destination {
     fn from_str(text: &str) -> Result<Self, ArgError> {
         let text = text.trim();
         // The name of a namespace has no dots, and a protocol is not a path.
-        let has_path = split_protocol(text)
-            .0
+        let (without_protocol, _) = split_protocol(text);
+        let has_path = without_protocol
             .split_once('/')
             .is_some_and(|(host, _)| host.contains('.'));
         if has_path || text.starts_with("http://") || text.starts_with("https://") {
             return Ok(Self::Url(text.to_string()));
         }
+
         text.parse().map(Self::Connection)
     }
 }
@@ -126,6 +128,7 @@ impl FromStr for TargetArg {
                 protocol,
             });
         }
+
         // An IPv6 address without brackets has no port.
         if let Ok(address) = rest.trim_matches(['[', ']']).parse() {
             return Ok(Self {
@@ -134,13 +137,15 @@ impl FromStr for TargetArg {
                 protocol,
             });
         }
-        let (name, asked) = match rest.rsplit_once(':') {
-            Some((name, asked)) => (name, Some(port(whole, asked)?)),
+
+        let (name, requested_port) = match rest.rsplit_once(':') {
+            Some((name, text)) => (name, Some(port(whole, text)?)),
             None => (rest, None),
         };
         if name.is_empty() || name.ends_with('/') {
             return Err(ArgError::NoName(whole.to_string()));
         }
+
         let host = match name.parse() {
             Ok(address) => Host::Address(address),
             Err(_) => {
@@ -148,9 +153,10 @@ impl FromStr for TargetArg {
                 Host::Named { namespace, name }
             }
         };
+
         Ok(Self {
             host,
-            port: asked,
+            port: requested_port,
             protocol,
         })
     }
@@ -163,6 +169,7 @@ fn split_protocol(text: &str) -> (&str, Option<Protocol>) {
             .find(|p| p.to_string().eq_ignore_ascii_case(word))?;
         Some((rest, protocol))
     });
+
     // `shop/tcp` is a Service named tcp: a protocol must follow a port or an address.
     match split {
         Some((rest, protocol)) if rest.contains(':') || rest.parse::<IpAddr>().is_ok() => {
@@ -173,18 +180,16 @@ fn split_protocol(text: &str) -> (&str, Option<Protocol>) {
 }
 
 fn port(target: &str, text: &str) -> Result<PortArg, ArgError> {
-    let wrong = || ArgError::Port {
+    let port = match text.parse::<u32>() {
+        Ok(number @ 1..) => u16::try_from(number).ok().map(PortArg::Number),
+        Err(_) if svcnet_api::names::dns_label(text).is_empty() => Some(PortArg::Name(text.to_string())),
+        _ => None,
+    };
+
+    port.ok_or_else(|| ArgError::Port {
         target: target.to_string(),
         port: text.to_string(),
-    };
-    match text.parse::<u32>() {
-        Ok(number) => match u16::try_from(number) {
-            Ok(number) if number != 0 => Ok(PortArg::Number(number)),
-            _ => Err(wrong()),
-        },
-        Err(_) if svcnet_api::names::dns_label(text).is_empty() => Ok(PortArg::Name(text.to_string())),
-        Err(_) => Err(wrong()),
-    }
+    })
 }
 
 fn split_name(text: &str) -> (Option<String>, String) {
@@ -208,10 +213,15 @@ impl fmt::Display for TargetArg {
             Host::Address(address) => address.fmt(f)?,
             Host::Named { namespace, name } => write_name(f, namespace.as_deref(), name)?,
         }
+
         if let Some(port) = &self.port {
             write!(f, ":{port}")?;
         }
-        self.protocol.map_or(Ok(()), |protocol| write!(f, "/{protocol}"))
+        if let Some(protocol) = self.protocol {
+            write!(f, "/{protocol}")?;
+        }
+
+        Ok(())
     }
 }
 

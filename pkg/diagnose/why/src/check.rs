@@ -143,7 +143,7 @@ impl Check {
         check.inferred_if(reason.is_suspected())
     }
 
-    pub(crate) fn doubt(stage: Stage, reason: Reason) -> Self {
+    pub(crate) fn unchecked(stage: Stage, reason: Reason) -> Self {
         Self {
             stage,
             mark: Mark::Unseen,
@@ -153,12 +153,12 @@ impl Check {
         }
     }
 
-    pub(crate) fn unseen(stage: Stage, why: impl Into<String>) -> Self {
-        Self::doubt(stage, Reason::not_checked(why))
+    pub(crate) fn not_checked(stage: Stage, why: impl Into<String>) -> Self {
+        Self::unchecked(stage, Reason::not_checked(why))
     }
 
     pub(crate) fn not_tried(why: &str) -> Self {
-        Self::unseen(Stage::Probe, format!("skipped: {why}"))
+        Self::not_checked(Stage::Probe, format!("skipped: {why}"))
     }
 
     pub(crate) fn inferred(self) -> Self {

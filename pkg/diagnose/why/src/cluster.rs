@@ -82,20 +82,20 @@ impl Default for Cluster {
 }
 
 /// `namespace/name` of an object.
-pub(crate) fn key(metadata: &ObjectMeta) -> String {
-    format!("{}/{}", namespace(metadata), name(metadata))
+pub(crate) fn key_of(metadata: &ObjectMeta) -> String {
+    format!("{}/{}", namespace_of(metadata), name_of(metadata))
 }
 
-pub(crate) fn name(metadata: &ObjectMeta) -> &str {
+pub(crate) fn name_of(metadata: &ObjectMeta) -> &str {
     metadata.name.as_deref().unwrap_or_default()
 }
 
-pub(crate) fn namespace(metadata: &ObjectMeta) -> &str {
+pub(crate) fn namespace_of(metadata: &ObjectMeta) -> &str {
     metadata.namespace.as_deref().unwrap_or_default()
 }
 
-fn is(metadata: &ObjectMeta, of_namespace: &str, called: &str) -> bool {
-    name(metadata) == called && namespace(metadata) == of_namespace
+fn has_key(metadata: &ObjectMeta, namespace: &str, name: &str) -> bool {
+    name_of(metadata) == name && namespace_of(metadata) == namespace
 }
 
 impl Cluster {
@@ -110,33 +110,36 @@ impl Cluster {
     }
 
     pub fn service(&self, namespace: &str, name: &str) -> Option<&Service> {
-        let mut services = self.services.iter().map(AsRef::as_ref);
-        services.find(|service: &&Service| is(&service.metadata, namespace, name))
+        self.services
+            .iter()
+            .map(Arc::as_ref)
+            .find(|service| has_key(&service.metadata, namespace, name))
     }
 
     pub(crate) fn slices_of<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a EndpointSlice> {
-        let (of_namespace, called) = (namespace(&service.metadata), name(&service.metadata));
-        let slices = self.slices.iter().map(AsRef::as_ref);
-        slices.filter(move |slice: &&EndpointSlice| {
-            namespace(&slice.metadata) == of_namespace && endpoint_slice::service(slice) == Some(called)
+        let namespace = namespace_of(&service.metadata);
+        let name = name_of(&service.metadata);
+
+        self.slices.iter().map(Arc::as_ref).filter(move |slice| {
+            namespace_of(&slice.metadata) == namespace && endpoint_slice::service(slice) == Some(name)
         })
     }
 
     /// The Services that select pods but have no ready endpoint.
     pub fn without_endpoints(&self) -> Vec<&Service> {
-        let slices = self.slices.iter().map(AsRef::as_ref);
-        let filled = slices.filter(|slice| endpoint_slice::endpoints(slice).any(|endpoint| endpoint.ready));
-        let served: HashSet<(&str, &str)> = filled
-            .filter_map(|slice: &EndpointSlice| {
-                Some((namespace(&slice.metadata), endpoint_slice::service(slice)?))
-            })
+        let served: HashSet<(&str, &str)> = self
+            .slices
+            .iter()
+            .filter(|slice| endpoint_slice::endpoints(slice).any(|endpoint| endpoint.ready))
+            .filter_map(|slice| Some((namespace_of(&slice.metadata), endpoint_slice::service(slice)?)))
             .collect();
-        let services = self.services.iter().map(AsRef::as_ref);
-        let is_served =
-            |service: &Service| served.contains(&(namespace(&service.metadata), name(&service.metadata)));
-        services
+
+        self.services
+            .iter()
+            .map(Arc::as_ref)
             .filter(|service| {
-                service::selector(service).is_some() && !is_served(service) && !is_replaced(service)
+                let key = (namespace_of(&service.metadata), name_of(&service.metadata));
+                service::selector(service).is_some() && !served.contains(&key) && !is_replaced(service)
             })
             .collect()
     }
@@ -148,43 +151,67 @@ impl Cluster {
         namespace: &'a str,
         name: &'a str,
     ) -> impl Iterator<Item = (&'a str, &'a str)> {
-        let is_about = move |event: &&Event| {
-            let object = &event.involved_object;
-            is_of_kind(object, kind)
-                && object.name.as_deref() == Some(name)
-                && object.namespace.as_deref() == Some(namespace)
-        };
-        let events = self.events.iter().filter(is_about);
-        events.map(|event| {
-            let text = |text: &'a Option<String>| text.as_deref().unwrap_or_default();
-            (text(&event.reason), text(&event.message))
-        })
+        self.events
+            .iter()
+            .filter(move |event| {
+                let object = &event.involved_object;
+                is_of_kind(object, kind)
+                    && object.name.as_deref() == Some(name)
+                    && object.namespace.as_deref() == Some(namespace)
+            })
+            .map(|event| {
+                let reason = event.reason.as_deref().unwrap_or_default();
+                let message = event.message.as_deref().unwrap_or_default();
+                (reason, message)
+            })
     }
 
     /// The object that a user created to run a pod, such as the Deployment of its ReplicaSet.
     pub(crate) fn creator(&self, pod: &Pod) -> Option<Controller> {
-        self.owners(namespace(&pod.metadata), Controller::qualified(&pod.metadata))
+        self.owners(namespace_of(&pod.metadata), Controller::qualified(&pod.metadata))
             .pop()
     }
 
     /// An object's controller, the controller of that, and so on, as far as they were read.
-    pub(crate) fn owners(&self, of_namespace: &str, direct: Option<Controller>) -> Vec<Controller> {
-        let chain = std::iter::successors(direct, |owner| {
-            self.workload(of_namespace, owner)?.controller.clone()
-        });
-        chain.take(OWNERS_MAX).collect()
+    pub(crate) fn owners(&self, namespace: &str, direct: Option<Controller>) -> Vec<Controller> {
+        std::iter::successors(direct, |owner| {
+            self.workload(namespace, owner)?.controller.clone()
+        })
+        .take(OWNERS_MAX)
+        .collect()
     }
 
-    pub(crate) fn workload(&self, of_namespace: &str, named: &Controller) -> Option<&Workload> {
-        let mut workloads = self.workloads.iter();
-        workloads.find(|workload| {
-            (workload.kind, &*workload.name, &*workload.namespace)
-                == (&*named.kind, &*named.name, of_namespace)
+    /// The controllers of the pods and workloads in the selected namespaces.
+    pub(crate) fn controllers(
+        &self,
+        is_selected: impl Fn(&str) -> bool + Copy,
+    ) -> impl Iterator<Item = Controller> {
+        let of_pods = self
+            .pods
+            .iter()
+            .filter(move |pod| is_selected(namespace_of(&pod.metadata)))
+            .filter_map(|pod| Controller::qualified(&pod.metadata));
+        let of_workloads = self
+            .workloads
+            .iter()
+            .filter(move |workload| is_selected(&workload.namespace))
+            .filter_map(|workload| workload.controller.clone());
+
+        of_pods.chain(of_workloads)
+    }
+
+    pub(crate) fn workload(&self, namespace: &str, controller: &Controller) -> Option<&Workload> {
+        self.workloads.iter().find(|workload| {
+            workload.kind == controller.kind
+                && workload.name == controller.name
+                && workload.namespace == namespace
         })
     }
 
     pub fn pod(&self, namespace: &str, name: &str) -> Option<&Pod> {
-        self.pods.iter().find(|pod| is(&pod.metadata, namespace, name))
+        self.pods
+            .iter()
+            .find(|pod| has_key(&pod.metadata, namespace, name))
     }
 
     /// The pod with this address. Pods on the host network are excluded, because they share the node's
@@ -196,8 +223,8 @@ impl Cluster {
             .find(|pod| pod::addresses(pod).contains(&address))
     }
 
-    pub fn node(&self, called: &str) -> Option<&Node> {
-        self.nodes.iter().find(|node| name(&node.metadata) == called)
+    pub fn node(&self, name: &str) -> Option<&Node> {
+        self.nodes.iter().find(|node| name_of(&node.metadata) == name)
     }
 
     pub fn node_at(&self, address: IpAddr) -> Option<&Node> {
@@ -215,68 +242,97 @@ impl Cluster {
     }
 
     /// Why a node is considered down.
-    pub fn node_down(&self, called: &str) -> Option<String> {
-        let Some(node) = self.node(called) else {
+    pub fn node_down(&self, name: &str) -> Option<String> {
+        let Some(node) = self.node(name) else {
             return Some("the Node does not exist".to_string());
         };
-        // Such a node is up: see `pod_network_fault` for the reason.
-        let network = node::condition(node, CONDITION_POD_NETWORK);
-        let lives = |ready: &&NodeCondition| {
-            ready.status == "False" && network.is_some_and(|network| network.message == ready.message)
-        };
-        if let Some(ready) = node::ready(node).filter(|ready| ready.status != "True" && !lives(ready)) {
-            let why = ready.message.as_deref().filter(|text| !text.is_empty());
-            let why = why.or(ready.reason.as_deref()).unwrap_or("no reason given");
+
+        if let Some(ready) = node::ready(node)
+            && ready.status != "True"
+            && !lacks_only_pod_network(node, ready)
+        {
+            let message = ready.message.as_deref().filter(|text| !text.is_empty());
+            let why = message.or(ready.reason.as_deref()).unwrap_or("no reason given");
             return Some(format!("its Ready condition is {}: {why}", ready.status));
         }
-        self.lease_stale(called)
+
+        self.lease_stale(name)
     }
 
     /// Why other nodes cannot reach a node, according to its condition.
-    pub fn pod_network_fault(&self, called: &str) -> Option<String> {
-        let network = node::condition(self.node(called)?, CONDITION_POD_NETWORK)?;
+    pub fn pod_network_fault(&self, name: &str) -> Option<String> {
+        let network = node::condition(self.node(name)?, CONDITION_POD_NETWORK)?;
         let reasons = [
             REASON_NODES_UNREACHABLE,
             REASON_PEERS_SILENT,
             REASON_ADDRESS_TAKEN,
         ];
-        let cut_off = reasons.contains(&network.reason.as_deref()?);
-        (network.status == "False" && cut_off).then(|| network.message.clone().unwrap_or_default())
+        if network.status != "False" || !reasons.contains(&network.reason.as_deref()?) {
+            return None;
+        }
+
+        Some(network.message.clone().unwrap_or_default())
     }
 
     /// Why a node cannot reach another one, according to its condition.
-    pub fn cut_off_from(&self, called: &str, other: &str) -> Option<String> {
-        let why = self.pod_network_fault(called)?;
-        let words = || why.split(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '.');
-        let is_named = |node: &Node| {
-            let node = name(&node.metadata);
-            node != called && words().any(|word| word == node)
-        };
+    pub fn cut_off_from(&self, name: &str, other: &str) -> Option<String> {
+        let why = self.pod_network_fault(name)?;
+        let words: Vec<&str> = why
+            .split(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '.')
+            .collect();
+
         // A message that mentions no node applies to all nodes.
-        let concerns = !self.nodes.iter().any(is_named) || words().any(|word| word == other);
-        concerns.then_some(why)
+        let mentions_a_peer = self
+            .nodes
+            .iter()
+            .map(|node| name_of(&node.metadata))
+            .any(|peer| peer != name && words.contains(&peer));
+        if mentions_a_peer && !words.contains(&other) {
+            return None;
+        }
+
+        Some(why)
     }
 
     /// The pod CIDR of a node, if it has no free addresses.
-    pub(crate) fn exhausted_pod_cidr(&self, called: &str) -> Option<PodCidr> {
-        let pods = self.pods.iter().filter(|pod| pod::node_name(pod) == Some(called));
-        let taken: HashSet<IpAddr> = pods.flat_map(pod::addresses).collect();
-        let mut networks = node::pod_cidrs(self.node(called)?).into_iter();
-        networks.find(|network| is_used_up(*network, |address| taken.contains(&address)))
+    pub(crate) fn exhausted_pod_cidr(&self, name: &str) -> Option<PodCidr> {
+        let taken: HashSet<IpAddr> = self
+            .pods
+            .iter()
+            .filter(|pod| pod::node_name(pod) == Some(name))
+            .flat_map(pod::addresses)
+            .collect();
+
+        node::pod_cidrs(self.node(name)?)
+            .into_iter()
+            .find(|network| is_used_up(*network, |address| taken.contains(&address)))
     }
 
-    fn lease_stale(&self, called: &str) -> Option<String> {
-        let lease = self.leases.iter().find(|lease| name(&lease.metadata) == called)?;
+    fn lease_stale(&self, name: &str) -> Option<String> {
+        let lease = self
+            .leases
+            .iter()
+            .find(|lease| name_of(&lease.metadata) == name)?;
         let spec = lease.spec.as_ref()?;
         let renewed = spec.renew_time.as_ref()?.0;
+
         let age = self.now.duration_since(renewed).as_secs();
-        let lasts = i64::from(spec.lease_duration_seconds.unwrap_or(LEASE_SECONDS));
-        (age > lasts + LEASE_GRACE_SECONDS).then(|| {
-            format!(
-                "its agent last renewed the node's Lease {age} s ago, and the Lease duration is {lasts} s"
-            )
-        })
+        let duration = i64::from(spec.lease_duration_seconds.unwrap_or(LEASE_SECONDS));
+        if age <= duration + LEASE_GRACE_SECONDS {
+            return None;
+        }
+
+        Some(format!(
+            "its agent last renewed the node's Lease {age} s ago, and the Lease duration is {duration} s"
+        ))
     }
+}
+
+/// Whether the node is up, and not ready because of its pod network. [`Cluster::pod_network_fault`] has the
+/// reason.
+fn lacks_only_pod_network(node: &Node, ready: &NodeCondition) -> bool {
+    let network = node::condition(node, CONDITION_POD_NETWORK);
+    ready.status == "False" && network.is_some_and(|network| network.message == ready.message)
 }
 
 fn contains(nets: &[IpNet], address: IpAddr) -> bool {
@@ -285,9 +341,10 @@ fn contains(nets: &[IpNet], address: IpAddr) -> bool {
 
 /// The addresses in the status of a LoadBalancer Service, whether they come from a pool or belong to nodes.
 pub fn published_addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
-    let entries = match service::is_load_balancer(service) {
-        true => service::load_balancer_ingress(service),
-        false => &[],
+    let entries = if service::is_load_balancer(service) {
+        service::load_balancer_ingress(service)
+    } else {
+        &[]
     };
     entries.iter().filter_map(|entry| entry.ip.as_ref()?.parse().ok())
 }

@@ -40,6 +40,9 @@ pub(crate) mod explain {
 pub(crate) mod gather {
     #[deprecated = "renamed to `LocalNode`"]
     pub type Here = crate::gather::LocalNode;
+
+    #[deprecated = "renamed to `NodeQuery`"]
+    pub type Question = crate::gather::NodeQuery;
 }
 
 pub(crate) mod trace {
@@ -53,12 +56,21 @@ pub(crate) mod trace {
     pub type Way = crate::trace::ConnectionPath;
 }
 
+pub(crate) mod walk {
+    #[deprecated = "renamed to `HopQuery`"]
+    pub type Leg = crate::walk::HopQuery;
+
+    #[deprecated = "renamed to `HopResult`"]
+    pub type Walked = crate::walk::HopResult;
+}
+
 #[cfg(test)]
 mod tests {
     #[expect(unused_imports, reason = "fails to compile if a released path is missing")]
     use crate::{
         SourceAsk as _, TargetAsk as _, What as _, ask::AskError as _, ask::Host as _, ask::PortAsk as _,
         ask::SourceAsk as _, ask::TargetAsk as _, explain::Broken as _, explain::What as _,
-        gather::Here as _, trace::End as _, trace::SeenAs as _, trace::Way as _,
+        gather::Here as _, gather::Question as _, trace::End as _, trace::SeenAs as _, trace::Way as _,
+        walk::Leg as _, walk::Walked as _,
     };
 }

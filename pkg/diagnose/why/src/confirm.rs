@@ -3,9 +3,9 @@
 mod announcement;
 mod client;
 mod faults;
-mod journeys;
 mod pods;
 pub(crate) mod ports;
+mod round_trips;
 mod routes;
 #[cfg(test)]
 mod tests;
@@ -18,21 +18,21 @@ use svcnet_proxy::Frontend;
 
 use crate::check::{Check, Evidence, Stage};
 use crate::cluster::Cluster;
+use crate::evidence::{PathEvidence, RoundTrip};
 use crate::explain::{BrokenEndpoint, Endpoint, Explanation, Outcome};
-use crate::journey::Journeys;
 use crate::observations::{
     AgentState, DnsAnswer, FrontendState, Hop, Observations, Path, ProbeResult, Route,
 };
-use crate::reason::{Reason, count, list, reason};
+use crate::reason::{Reason, ReasonKind, count, list, reason};
 use crate::report::Report;
-use crate::trace::{ConnectionPath, Origin, Plan, PlanFacts, Trace, TraceResult};
+use crate::trace::{ConnectionPath, DnsExpected, Origin, Plan, PlanFacts, Trace, TraceResult};
 use client::reply_lost;
 #[cfg(feature = "ingress")]
-pub(crate) use journeys::journey_checks;
+pub(crate) use round_trips::round_trip_checks;
 
 /// Confirms a trace. Without observations, the result is based on the API only.
-pub fn confirm(cluster: &Cluster, trace: Trace, seen: Option<&Observations>) -> Explanation {
-    assess(cluster, Plan::of(trace), seen, None).explanation()
+pub fn confirm(cluster: &Cluster, trace: Trace, observed: Option<&Observations>) -> Explanation {
+    assess(cluster, Plan::of(trace), observed, None).explanation()
 }
 
 /// Like [`confirm`], with the evidence of simulated packets. The simulation takes precedence over the API and
@@ -40,51 +40,52 @@ pub fn confirm(cluster: &Cluster, trace: Trace, seen: Option<&Observations>) -> 
 pub(crate) fn assess(
     cluster: &Cluster,
     plan: Plan,
-    seen: Option<&Observations>,
-    journeys: Option<&Journeys>,
+    observed: Option<&Observations>,
+    evidence: Option<&PathEvidence>,
 ) -> Report {
     let Plan { trace, checks, facts } = plan;
     let origin = trace.origin.as_ref();
-    let mut confirmer = Confirmer {
+    let mut evaluator = Evaluator {
         cluster,
-        node: seen.map_or("", |seen| &seen.node),
+        node: observed.map_or("", |observed| &observed.node),
         checks,
         facts: &facts,
-        journeys,
+        evidence,
     };
 
     let mut is_proven = false;
-    let outcome = match (&trace.end, seen) {
-        (TraceResult::Stop(reason), _) => Outcome::NotReached(confirmer.stopped(reason.clone())),
-        (TraceResult::Leads(to), seen) => {
-            let outcome = confirmer.leads(to);
-            if let Some(ProbeResult::Impossible(why)) = seen.and_then(|seen| seen.probe.as_ref()) {
-                confirmer.checks.push(Check::not_tried(why));
+    let outcome = match (&trace.end, observed) {
+        (TraceResult::Stop(reason), _) => Outcome::NotReached(evaluator.stopped(reason.clone())),
+        (TraceResult::Leads(to), observed) => {
+            let outcome = evaluator.external_target(to);
+            if let Some(ProbeResult::Impossible(why)) = observed.and_then(|observed| observed.probe.as_ref())
+            {
+                evaluator.checks.push(Check::not_tried(why));
             }
             outcome
         }
         (TraceResult::Path(connection), None) => {
             let why = "this host's kernel was not checked";
-            confirmer.checks.push(Check::unseen(Stage::Kernel, why));
+            evaluator.checks.push(Check::not_checked(Stage::Kernel, why));
             reaches(connection, Vec::new())
         }
-        (TraceResult::Path(connection), Some(seen)) => {
-            let outcome = match confirmer.dns(trace.dns.as_ref(), origin, seen) {
+        (TraceResult::Path(connection), Some(observed)) => {
+            let outcome = match evaluator.dns(trace.dns.as_ref(), origin, observed) {
                 Err(reason) => Outcome::NotReached(reason),
-                Ok(()) => confirmer.announced_connection(connection, origin, seen),
+                Ok(()) => evaluator.announced_connection(connection, origin, observed),
             };
-            confirmer.cached_connections();
+            evaluator.cached_connections();
             // A probe connects to an address, so it says nothing about the name.
-            let is_resolved = trace.dns.is_none() || seen.dns.is_some();
-            let is_connected = matches!(seen.probe, Some(ProbeResult::Connected { .. }));
-            is_proven = is_connected && is_resolved && connection.endpoints.len() == 1;
+            let is_resolved = trace.dns.is_none() || observed.dns.is_some();
+            is_proven = observed.is_connected() && is_resolved && connection.endpoints.len() == 1;
             outcome
         }
     };
+
     Report {
         from: trace.from,
         to: trace.to,
-        checks: confirmer.checks,
+        checks: evaluator.checks,
         outcome,
         is_proven,
         sentences: None,
@@ -92,17 +93,17 @@ pub(crate) fn assess(
 }
 
 fn reaches(connection: &ConnectionPath, mut broken: Vec<BrokenEndpoint>) -> Outcome {
-    let lost = |endpoint: &Endpoint| broken.iter().any(|b| b.endpoint == *endpoint);
     let endpoints: Vec<Endpoint> = connection
         .endpoints
         .iter()
-        .filter(|endpoint| !lost(endpoint))
+        .filter(|endpoint| !is_broken(&broken, endpoint))
         .cloned()
         .collect();
     broken.extend(connection.dead.iter().map(|(endpoint, reason)| BrokenEndpoint {
         endpoint: endpoint.clone(),
         reason: reason.clone(),
     }));
+
     match broken.iter().min_by_key(|broken| broken.reason.is_suspected()) {
         Some(first) if endpoints.is_empty() => Outcome::NotReached(first.reason.clone()),
         _ => Outcome::Reaches {
@@ -113,39 +114,51 @@ fn reaches(connection: &ConnectionPath, mut broken: Vec<BrokenEndpoint>) -> Outc
     }
 }
 
-struct Confirmer<'a> {
+fn is_broken(broken: &[BrokenEndpoint], endpoint: &Endpoint) -> bool {
+    broken.iter().any(|broken| broken.endpoint == *endpoint)
+}
+
+struct Evaluator<'a> {
     cluster: &'a Cluster,
     /// The node whose kernel was observed.
     node: &'a str,
     checks: Vec<Check>,
     facts: &'a PlanFacts,
-    journeys: Option<&'a Journeys>,
+    evidence: Option<&'a PathEvidence>,
 }
 
-impl Confirmer<'_> {
+impl Evaluator<'_> {
     /// Adds the DNS server's response to the name step.
     fn dns(
         &mut self,
-        expected: Option<&crate::trace::DnsExpected>,
+        expected: Option<&DnsExpected>,
         origin: Option<&Origin>,
-        seen: &Observations,
+        observed: &Observations,
     ) -> Result<(), Reason> {
-        // Clients outside the cluster do not use its DNS.
-        let (Some(expected), Some(node)) = (expected, origin.and_then(Origin::node)) else {
+        let Some(expected) = expected else {
             return Ok(());
         };
+
+        // Clients outside the cluster do not use its DNS.
+        let Some(node) = origin.and_then(Origin::node) else {
+            return Ok(());
+        };
+
         // A fault in the client's pod explains any failure of its DNS query.
-        if Self::client_fault(origin, seen).is_some() && matches!(seen.dns, Some(DnsAnswer::Silent { .. })) {
+        if Self::client_fault(origin, observed).is_some()
+            && matches!(observed.dns, Some(DnsAnswer::Silent { .. }))
+        {
             return Ok(());
         }
-        let Some(answer) = &seen.dns else {
-            if self.journeys.is_some() {
-                let why = seen
+
+        let Some(answer) = &observed.dns else {
+            if self.evidence.is_some() {
+                let why = observed
                     .unasked
                     .get(node)
                     .map_or("no agent with the dns role responds there", String::as_str);
                 let at = self.checks.iter().rposition(|check| check.stage == Stage::Name);
-                let check = Check::unseen(
+                let check = Check::not_checked(
                     Stage::Name,
                     format!("the DNS server of {node} was not queried: {why}"),
                 );
@@ -153,12 +166,14 @@ impl Confirmer<'_> {
             }
             return Ok(());
         };
+
         let reason = match answer {
             DnsAnswer::Answered(addresses) if *addresses == expected.addresses => None,
             DnsAnswer::Answered(addresses) => {
-                let (name, wanted) = (&expected.name, &expected.addresses);
+                let name = &expected.name;
+                let wanted = &expected.addresses;
                 let reason = reason!(
-                    "DnsDiffers",
+                    DnsDiffers,
                     {name, wanted, answered: addresses},
                     "the DNS server of {node} resolves {name} to {}, but the API has {}",
                     list(addresses),
@@ -168,7 +183,7 @@ impl Confirmer<'_> {
             }
             DnsAnswer::Silent { server, why } => {
                 let reason = reason!(
-                    "DnsSilent",
+                    DnsSilent,
                     {server, why},
                     "the DNS server {server} of {node} is not responding: {why}"
                 );
@@ -176,8 +191,13 @@ impl Confirmer<'_> {
                 Some(self.unanswered_query(reason.hint(hint)))
             }
         };
-        let at = self.checks.iter().rposition(|step| step.stage == Stage::Name);
-        let at = at.unwrap_or_default();
+
+        let at = self
+            .checks
+            .iter()
+            .rposition(|step| step.stage == Stage::Name)
+            .unwrap_or_default();
+
         match (reason, self.checks.get_mut(at)) {
             (None, Some(step)) => {
                 step.text += &format!("; confirmed by the DNS server of {node}");
@@ -197,52 +217,64 @@ impl Confirmer<'_> {
         &mut self,
         connection: &ConnectionPath,
         origin: Option<&Origin>,
-        seen: &Observations,
+        observed: &Observations,
     ) -> Outcome {
-        if let Some(reason) = Self::client_fault(origin, seen) {
+        if let Some(reason) = Self::client_fault(origin, observed) {
             self.checks.push(Check::no(Stage::Source, &reason));
             return Outcome::NotReached(reason);
         }
-        if let Some(why) = seen.unasked.get(self.node) {
-            return self.without_kernel(connection, origin, seen, why);
+        if let Some(why) = observed.unasked.get(self.node) {
+            return self.without_kernel(connection, origin, observed, why);
         }
-        if connection.node.as_ref().is_some_and(|node| *node != seen.node) {
-            let why = format!("only that of {} was read", seen.node);
-            return self.without_kernel(connection, origin, seen, &why);
+
+        if connection
+            .node
+            .as_ref()
+            .is_some_and(|node| *node != observed.node)
+        {
+            let why = format!("only that of {} was read", observed.node);
+            return self.without_kernel(connection, origin, observed, &why);
         }
+
         if connection.node.is_none() && self.facts.announced.is_none() {
-            self.checks.push(Check::unseen(
+            self.checks.push(Check::not_checked(
                 Stage::Frontend,
                 format!(
                     "no node reports that it announces {}; the next steps assume {}",
                     connection.to.ip(),
-                    seen.node
+                    observed.node
                 ),
             ));
         }
-        if let Err(reason) = self.frontend(connection, seen) {
+
+        if let Err(reason) = self.frontend(connection, observed) {
             self.checks.push(Check::no(Stage::Kernel, &reason));
             return Outcome::NotReached(reason);
         }
-        if let Some(reason) = reply_lost(connection, origin, seen).filter(|_| !self.has_walked(connection)) {
+
+        if let Some(reason) = reply_lost(connection, origin, observed)
+            && !self.is_simulated(connection)
+        {
             self.checks.push(Check::no(Stage::Route, &reason));
             return Outcome::NotReached(reason);
         }
-        let bound = match self.affinity(connection, origin, seen) {
-            Ok(bound) => bound,
+
+        let pinned = match self.affinity(connection, origin, observed) {
+            Ok(pinned) => pinned,
             Err(reason) => {
                 self.checks.push(Check::no(Stage::Affinity, &reason));
                 return Outcome::NotReached(reason);
             }
         };
-        let outcome = match bound {
+
+        let outcome = match pinned {
             Some(index) => {
-                let outcome = self.endpoints(&connection.only(index), origin, &seen.only(index));
-                client::blame_affinity(outcome, connection, index, origin, seen)
+                let outcome = self.endpoints(&connection.only(index), origin, &observed.only(index));
+                client::blame_affinity(outcome, connection, index, origin, observed)
             }
-            None => self.endpoints(connection, origin, seen),
+            None => self.endpoints(connection, origin, observed),
         };
-        self.with_stale_connections(outcome, connection, seen)
+        self.with_stale_connections(outcome, connection, observed)
     }
 
     /// The outcome if the kernel of the forwarding node is unknown.
@@ -250,36 +282,39 @@ impl Confirmer<'_> {
         &mut self,
         connection: &ConnectionPath,
         origin: Option<&Origin>,
-        seen: &Observations,
+        observed: &Observations,
         why: &str,
     ) -> Outcome {
         let node = connection.node.as_deref().unwrap_or(self.node);
-        if let Some(why) = self.cluster.node_down(node).filter(|_| self.journeys.is_none()) {
-            let reason = reason!("NodeDown", {node, why}, "the node {node} is down: {why}");
-            let reason = reason.hint(format!(
+        if self.evidence.is_none()
+            && let Some(why) = self.cluster.node_down(node)
+        {
+            let reason = reason!(NodeDown, {node, why}, "the node {node} is down: {why}").hint(format!(
                 "check the svcnet agent and the network connection of {node}"
             ));
             self.checks.push(Check::no(Stage::Kernel, &reason));
             return Outcome::NotReached(reason);
         }
-        let text = format!("the kernel of {node} was not checked: {why}");
-        let mut doubt = Reason::not_checked(text);
-        let silent = self
-            .journeys
-            .and_then(|all| all.to.values().find_map(|journey| journey.silent_agent()));
-        if let Some(silent) = silent {
-            (doubt.kind, doubt.hint) = (silent.kind, silent.hint.clone());
-        }
-        self.checks.push(Check::doubt(Stage::Kernel, doubt));
 
-        let mut broken = self.endpoint_faults(connection, seen);
-        self.round_trips(connection, seen, &mut broken);
-        self.closed_ports(connection, seen, &mut broken);
-        if broken.len() == connection.endpoints.len() && self.journeys.is_some() {
+        let text = format!("the kernel of {node} was not checked: {why}");
+        let mut reason = Reason::not_checked(text);
+        if let Some(evidence) = self.evidence
+            && let Some(silent) = evidence.to.values().find_map(RoundTrip::silent_agent)
+        {
+            reason.adopt_cause(silent);
+        }
+
+        self.checks.push(Check::unchecked(Stage::Kernel, reason));
+
+        let mut broken = self.endpoint_faults(connection, observed);
+        self.round_trips(connection, observed, &mut broken);
+        self.closed_ports(connection, observed, &mut broken);
+        if broken.len() == connection.endpoints.len() && self.evidence.is_some() {
             return reaches(connection, broken);
         }
+
         self.describe_source(connection, origin, None);
-        match self.probe(connection, seen, &broken) {
+        match self.probe(connection, observed, &broken) {
             Some(reason) if broken.len() < connection.endpoints.len() => Outcome::NotReached(reason),
             _ => reaches(connection, broken),
         }
@@ -290,66 +325,74 @@ impl Confirmer<'_> {
         &mut self,
         connection: &ConnectionPath,
         origin: Option<&Origin>,
-        seen: &Observations,
+        observed: &Observations,
     ) -> Outcome {
-        let mut broken = self.endpoint_faults(connection, seen);
-        self.routes(connection, seen, &mut broken);
-        self.round_trips(connection, seen, &mut broken);
-        if self.journeys.is_none() {
-            self.unqueried_nodes(seen);
+        let mut broken = self.endpoint_faults(connection, observed);
+        self.routes(connection, observed, &mut broken);
+        self.round_trips(connection, observed, &mut broken);
+        if self.evidence.is_none() {
+            self.unqueried_nodes(observed);
         }
+
         // The result of a real connection takes precedence over the agent's last probe.
-        if seen.obstacle.is_none() {
-            let is_connected = matches!(seen.probe, Some(ProbeResult::Connected { .. }));
-            let is_settled =
-                is_connected || self.has_walked(connection) || !broken.is_empty() && self.journeys.is_some();
-            if !is_settled && let Some(reason) = self.service_fault(connection, origin, seen) {
+        if observed.obstacle.is_none() {
+            let is_settled = observed.is_connected()
+                || self.is_simulated(connection)
+                || !broken.is_empty() && self.evidence.is_some();
+            if !is_settled && let Some(reason) = self.service_fault(connection, origin, observed) {
                 self.checks.push(Check::no(Stage::Pings, &reason));
                 return Outcome::NotReached(reason);
             }
-            self.silent_nodes(connection, seen, &mut broken);
+            self.silent_nodes(connection, observed, &mut broken);
         }
-        self.closed_ports(connection, seen, &mut broken);
+
+        self.closed_ports(connection, observed, &mut broken);
         if broken.len() == connection.endpoints.len() {
             return reaches(connection, broken);
         }
-        self.describe_source(connection, origin, Some(seen));
-        self.connections(seen);
-        let failed = self.probe(connection, seen, &broken);
+
+        self.describe_source(connection, origin, Some(observed));
+        self.connections(observed);
+        let Some(failure) = self.probe(connection, observed, &broken) else {
+            return reaches(connection, broken);
+        };
+
         // A cause found by the agent's probes is more specific than a timeout.
-        let is_silent = matches!(seen.probe, Some(ProbeResult::Failed(_)));
-        let cause = broken.first().filter(|_| is_silent && seen.obstacle.is_none());
-        match failed {
-            Some(reason) => {
-                Outcome::NotReached(cause.map_or(reason, |broken| broken.reason.clone().certain()))
-            }
-            None => reaches(connection, broken),
+        let is_unexplained =
+            matches!(observed.probe, Some(ProbeResult::Failed(_))) && observed.obstacle.is_none();
+        match broken.first() {
+            Some(first) if is_unexplained => Outcome::NotReached(first.reason.clone().certain()),
+            _ => Outcome::NotReached(failure),
         }
     }
 
-    fn frontend(&mut self, connection: &ConnectionPath, seen: &Observations) -> Result<(), Reason> {
-        if let (AgentState::Runs { not_ready, .. }, false) = (&seen.agent, self.has_walked(connection)) {
+    fn frontend(&mut self, connection: &ConnectionPath, observed: &Observations) -> Result<(), Reason> {
+        if let AgentState::Runs { not_ready, .. } = &observed.agent
+            && !self.is_simulated(connection)
+        {
             for (role, why) in not_ready {
-                let text = format!("the {role} role of {} is not ready: {why}", seen.node);
-                self.checks.push(Check::unseen(Stage::Kernel, text));
+                let text = format!("the {role} role of {} is not ready: {why}", observed.node);
+                self.checks.push(Check::not_checked(Stage::Kernel, text));
             }
         }
+
         let Some(frontend) = &connection.frontend else {
             return Ok(());
         };
-        match &seen.frontend {
+
+        match &observed.frontend {
             None => Ok(()),
             Some(FrontendState::Held(how)) => {
                 let endpoints = frontend.endpoints().count();
                 let mut text = format!(
                     "{} has the frontend and {}",
-                    seen.node,
+                    observed.node,
                     count(endpoints, "endpoint")
                 );
                 if let Some(how) = how {
                     text += &format!(": {how}");
                 }
-                if let Some(why) = seen.agent.silence() {
+                if let Some(why) = observed.agent.silence() {
                     text +=
                         &format!("; svcnet is not running there ({why}), so later changes have no effect");
                 }
@@ -357,9 +400,10 @@ impl Confirmer<'_> {
                 Ok(())
             }
             Some(FrontendState::Impossible(mode, why)) => {
-                let (node, frontend) = (&seen.node, frontend.key.to_string());
+                let node = &observed.node;
+                let frontend = frontend.key.to_string();
                 Err(reason!(
-                    "NotInThisMode",
+                    NotInThisMode,
                     {node, frontend, mode: mode.name(), why},
                     "the proxy on {node} runs in mode {mode}, which does not serve {frontend}: {why}"
                 )
@@ -367,29 +411,30 @@ impl Confirmer<'_> {
             }
             Some(FrontendState::Unknown(why)) => {
                 self.checks
-                    .push(Check::unseen(Stage::Kernel, format!("not checked: {why}")));
+                    .push(Check::not_checked(Stage::Kernel, format!("not checked: {why}")));
                 Ok(())
             }
             Some(FrontendState::Outdated(endpoints)) => {
                 // The proxy's former endpoints may still work.
-                Err(outdated(&seen.node, frontend, endpoints.as_deref()).suspected())
+                Err(outdated(&observed.node, frontend, endpoints.as_deref()).suspected())
             }
             Some(FrontendState::Missing(what)) => {
-                let text = format!("the kernel of {} lacks {what}", seen.node);
+                let text = format!("the kernel of {} lacks {what}", observed.node);
                 Err(not_programmed(
-                    "TableMissing",
+                    ReasonKind::TableMissing,
                     text,
-                    json!({"node": seen.node, "what": what}),
-                    seen,
+                    json!({"node": observed.node, "what": what}),
+                    observed,
                 ))
             }
             Some(FrontendState::Differs(operations)) => {
-                let (node, frontend) = (&seen.node, frontend.key.to_string());
-                let to_do = count(operations.len(), "operation");
+                let node = &observed.node;
+                let frontend = frontend.key.to_string();
+                let missing = count(operations.len(), "operation");
                 let text =
-                    format!("the kernel rules for {frontend} on {node} are out of date ({to_do} missing)");
+                    format!("the kernel rules for {frontend} on {node} are out of date ({missing} missing)");
                 let details = json!({"node": node, "frontend": frontend, "operations": operations});
-                Err(not_programmed("FrontendMissing", text, details, seen).suspected())
+                Err(not_programmed(ReasonKind::FrontendMissing, text, details, observed).suspected())
             }
         }
     }
@@ -398,16 +443,18 @@ impl Confirmer<'_> {
     fn probe(
         &mut self,
         connection: &ConnectionPath,
-        seen: &Observations,
+        observed: &Observations,
         broken: &[BrokenEndpoint],
     ) -> Option<Reason> {
-        let why = match seen.probe.as_ref()? {
+        let why = match observed.probe.as_ref()? {
             ProbeResult::Connected { took_us, endpoint } => {
-                let named = endpoint.map(|at| {
-                    let known = connection.endpoints.iter().find(|endpoint| endpoint.at == at);
-                    known.map_or_else(|| at.to_string(), ToString::to_string)
-                });
-                let to = named.map_or_else(String::new, |named| format!(" to {named}"));
+                let to = match endpoint {
+                    Some(at) => match connection.endpoints.iter().find(|endpoint| endpoint.at == *at) {
+                        Some(endpoint) => format!(" to {endpoint}"),
+                        None => format!(" to {at}"),
+                    },
+                    None => String::new(),
+                };
                 #[expect(clippy::cast_precision_loss, reason = "no probe takes 2^52 microseconds")]
                 let took_ms = *took_us as f64 / 1000.0;
                 let text = format!("connected{to} in {took_ms:.1} ms");
@@ -421,11 +468,12 @@ impl Confirmer<'_> {
             ProbeResult::Refused => "connection refused",
             ProbeResult::Failed(why) => why,
         };
+
         let to = connection.to;
-        let reason = match &seen.obstacle {
+        let reason = match &observed.obstacle {
             Some(obstacle) => {
-                let node = seen.obstacle_node.as_deref().unwrap_or(self.node);
-                reason!("Dropped", {node, to, obstacle}, "on {node}, packets for {to} are {obstacle}")
+                let node = observed.obstacle_node.as_deref().unwrap_or(self.node);
+                reason!(Dropped, {node, to, obstacle}, "on {node}, packets for {to} are {obstacle}")
             }
             None => {
                 let but = if broken.is_empty() {
@@ -433,12 +481,13 @@ impl Confirmer<'_> {
                 } else {
                     ""
                 };
-                reason!("ProbeFailed", {to, why}, "{but}a connection to {to} failed: {why}").hint(
+                reason!(ProbeFailed, {to, why}, "{but}a connection to {to} failed: {why}").hint(
                     "check that the process in the pod listens on that port, and that no other table \
                         drops the packets: nft list ruleset",
                 )
             }
         };
+
         let check = Check::no(Stage::Probe, &reason);
         let text = why.to_string();
         self.checks.push(Check { text, ..check });
@@ -453,7 +502,8 @@ fn outdated(node: &str, frontend: &Frontend, endpoints: Option<&[SocketAddr]>) -
         Some(endpoints) => format!("its endpoints for {frontend} are {}", list(endpoints)),
         None => format!("it does not know {frontend}"),
     };
-    reason!("ProxyOutdated", {node, frontend, endpoints}, "the proxy of {node} lags behind the API: {state}")
+
+    reason!(ProxyOutdated, {node, frontend, endpoints}, "the proxy of {node} lags behind the API: {state}")
         .hint(format!(
             "try again; if this persists, svcnet status --node {node} and the agent's log show why its \
              watches fail"
@@ -462,21 +512,20 @@ fn outdated(node: &str, frontend: &Frontend, endpoints: Option<&[SocketAddr]>) -
 
 /// Reports something that the agent should have programmed.
 fn not_programmed(
-    kind: &'static str,
+    kind: ReasonKind,
     text: String,
-    mut details: serde_json::Value,
-    seen: &Observations,
+    details: serde_json::Value,
+    observed: &Observations,
 ) -> Reason {
-    let agent = seen.agent.silence();
-    details["agent"] = json!(agent);
-    match agent {
-        Some(why) => Reason::new(
-            kind,
-            format!("{text}, and svcnet is not running there ({why})"),
-            details,
-        )
-        .hint(format!("start svcnet agent on {}", seen.node)),
-        None => Reason::new(kind, text, details).hint(
+    let silence = observed.agent.silence();
+    let mut reason = Reason::new(kind, text, details).with_detail("agent", json!(silence));
+
+    match silence {
+        Some(why) => {
+            reason.text += &format!(", and svcnet is not running there ({why})");
+            reason.hint(format!("start svcnet agent on {}", observed.node))
+        }
+        None => reason.hint(
             "the agent repairs this within a second; if it does not, see its log. svcnet proxy diff shows \
                 all differences",
         ),

@@ -13,11 +13,11 @@ use svcnet_api::selector::LabelSelector;
 use svcnet_api::types::{Family, Pod, Protocol};
 use svcnet_sort::CompactSort as _;
 
-use crate::cluster::{Cluster, key, name, namespace};
+use crate::cluster::{Cluster, key_of, name_of, namespace_of};
 use crate::missing_pods::missing_pods;
 use crate::pod_problem::pod_problem;
-use crate::reason::{PodProblem, Reason, labels_text, list, reason};
-use crate::workload::shown_kind;
+use crate::reason::{PodProblem, Reason, ReasonKind, labels_text, list, reason};
+use crate::workload::display_kind;
 
 /// The maximum number of suggested pods.
 const SUGGESTIONS_MAX: usize = 3;
@@ -31,67 +31,82 @@ pub(crate) fn no_endpoints(
     port: Option<ServicePort<'_>>,
     v6: bool,
 ) -> Reason {
-    let shown = key(&service.metadata);
+    let service_key = key_of(&service.metadata);
     let selector = selector(service);
     if selector.is_empty() {
         return manual_endpoints(cluster, service, port, v6).unwrap_or_else(|| {
             reason!(
-                "NoEndpointsWritten",
-                {service: shown},
+                NoEndpointsWritten,
+                {service: service_key},
                 "has no endpoints: it has no selector, and no EndpointSlice belongs to it"
             )
             .hint("set spec.selector, or create an EndpointSlice or Endpoints for it")
         });
     }
+
     let matching = matching(cluster, service);
-    let is_over = |pod: &&Pod| pod.metadata.deletion_timestamp.is_some() || pod::has_finished(pod);
-    if matching.iter().all(is_over)
+    if matching.iter().all(|pod| is_terminating_or_finished(pod))
         && let Some(reason) = missing_pods(cluster, service, &selector, matching.is_empty())
     {
         return reason;
     }
+
     if matching.is_empty() {
-        let (labels, near) = (labels_text(&selector), near_matches(cluster, service, &selector));
+        let labels = labels_text(&selector);
+        let near = near_matches(cluster, service, &selector);
         let hint = if near.is_empty() {
             "run a pod with these labels, or correct spec.selector".to_string()
         } else {
             format!("almost: {}", list(&near))
         };
+
         return reason!(
-            "NoPodMatches",
-            {service: shown, selector: labels, near},
+            NoPodMatches,
+            {service: service_key, selector: labels, near},
             "has no endpoints: no pod in its namespace has the labels {labels}"
         )
         .hint(hint);
     }
+
     let ready: Vec<&Pod> = matching
         .iter()
         .copied()
         .filter(|pod| problem_of(cluster, service, pod, "it").is_none())
         .collect();
+
     if ready.is_empty() {
         // Terminated pods explain nothing while other pods should be running.
-        let (over, active): (Vec<&Pod>, Vec<&Pod>) = matching.into_iter().partition(is_over);
-        return none_ready(cluster, service, if active.is_empty() { &over } else { &active });
+        let (terminated, active): (Vec<&Pod>, Vec<&Pod>) = matching
+            .into_iter()
+            .partition(|pod| is_terminating_or_finished(pod));
+        let pods = if active.is_empty() { &terminated } else { &active };
+        return none_ready(cluster, service, pods);
     }
-    if let Some(reason) = port.and_then(|port| wrong_target_port(&shown, port, &ready)) {
+
+    if let Some(reason) = port.and_then(|port| wrong_target_port(&service_key, port, &ready)) {
         return reason;
     }
+
     if ready
         .iter()
         .all(|pod| !pod::addresses(pod).iter().any(|ip| ip.is_ipv6() == v6))
     {
-        return Reason::no_endpoint_of_family(&shown, v6);
+        return Reason::no_endpoint_of_family(&service_key, v6);
     }
-    let pods: Vec<String> = ready.iter().map(|pod| key(&pod.metadata)).collect();
+
+    let pods: Vec<String> = ready.iter().map(|pod| key_of(&pod.metadata)).collect();
     let are = if pods.len() == 1 { "is" } else { "are" };
     reason!(
-        "ControllerBehind",
-        {service: shown, pods},
+        ControllerBehind,
+        {service: service_key, pods},
         "has no endpoints although {} {are} ready: the controller has not created them",
         list(&pods)
     )
     .hint("check that svcnet server (or svcnet controller) is running, and read its log")
+}
+
+fn is_terminating_or_finished(pod: &Pod) -> bool {
+    pod.metadata.deletion_timestamp.is_some() || pod::has_finished(pod)
 }
 
 /// Why none of these pods accepts connections. The pods of a Deployment usually share a cause, which is
@@ -99,20 +114,29 @@ pub(crate) fn no_endpoints(
 fn none_ready(cluster: &Cluster, service: &Service, pods: &[&Pod]) -> Reason {
     let mut causes: Vec<Reason> = Vec::new();
     for pod in pods {
-        let called = match cluster.creator(pod) {
-            Some(creator) => format!("its {} {}", shown_kind(&creator.kind), creator.name),
-            None => format!("its pod {}", name(&pod.metadata)),
+        let subject = match cluster.creator(pod) {
+            Some(creator) => format!("its {} {}", display_kind(&creator.kind), creator.name),
+            None => format!("its pod {}", name_of(&pod.metadata)),
         };
-        let cause = problem_of(cluster, service, pod, &called);
-        causes.extend(cause.filter(|cause| causes.iter().all(|known| known.text != cause.text)));
+        if let Some(cause) = problem_of(cluster, service, pod, &subject)
+            && causes.iter().all(|known| known.text != cause.text)
+        {
+            causes.push(cause);
+        }
     }
-    let texts = causes.iter().take(CAUSES_MAX).map(ToString::to_string);
-    let texts = texts.collect::<Vec<_>>().join(", and ");
-    let (shown, pods) = (key(&service.metadata), pod_problems(cluster, service));
+
+    let texts = causes
+        .iter()
+        .take(CAUSES_MAX)
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(", and ");
+    let service_key = key_of(&service.metadata);
+    let pods = pod_problems(cluster, service);
     let first = causes.into_iter().next();
     let mut reason = reason!(
-        "NoReadyPod",
-        {service: shown, pods, cause: first.as_ref().map(|cause| cause.kind)},
+        NoReadyPod,
+        {service: service_key, pods, cause: first.as_ref().map(|cause| cause.kind)},
         "has no ready endpoint: {texts}"
     );
     reason.hint = first.and_then(|cause| cause.hint);
@@ -126,59 +150,69 @@ fn manual_endpoints(
     port: Option<ServicePort<'_>>,
     v6: bool,
 ) -> Option<Reason> {
-    let shown = key(&service.metadata);
-    let slices = cluster.slices_of(service);
-    let filled = slices.filter(|slice| endpoint_slice::endpoints(slice).next().is_some());
-    let filled: Vec<&EndpointSlice> = filled.collect();
+    let service_key = key_of(&service.metadata);
+    let filled: Vec<&EndpointSlice> = cluster
+        .slices_of(service)
+        .filter(|slice| endpoint_slice::endpoints(slice).next().is_some())
+        .collect();
     if filled.is_empty() {
         return None;
     }
+
     let wanted = port.map_or("", |port| port.name);
     let protocol = port.map_or(Protocol::Tcp, |port| port.protocol);
-    let serves = |(name, its, _): (&str, Protocol, u16)| name == wanted && its == protocol;
-    let serving = filled
-        .iter()
-        .filter(|slice| endpoint_slice::ports(slice).any(serves));
-    let serving: Vec<&&EndpointSlice> = serving.collect();
-    if serving.is_empty() {
-        let protocol = protocol.as_str();
-        let ports = filled.iter().flat_map(|slice| endpoint_slice::ports(slice));
-        let mut ports: Vec<String> = ports.map(port_text).collect();
-        ports.compact_sort();
-        ports.dedup();
-        let (called, hint) = if wanted.is_empty() {
-            let hint = "remove the port name in the EndpointSlice or Endpoints".to_string();
-            (format!("{protocol} port without a name"), hint)
-        } else {
-            let hint = format!("name the port {wanted} in the EndpointSlice or Endpoints as well");
-            (format!("{protocol} port {wanted:?}"), hint)
-        };
-        return Some(reason!(
-            "EndpointPortName",
-            {service: shown, port: wanted, protocol, ports},
-            "has no endpoints for its {called}: ports are matched by name, and its EndpointSlices have {}",
-            list(&ports)
-        ).hint(hint));
-    }
-    let family = if v6 { Family::V6 } else { Family::V4 };
-    let of_family: Vec<&&&EndpointSlice> = serving
-        .iter()
-        .filter(|slice| endpoint_slice::family(slice) == Some(family))
-        .collect();
-    if of_family.is_empty() {
-        return Some(Reason::no_endpoint_of_family(&shown, v6));
-    }
-    let endpoints = of_family
-        .iter()
-        .flat_map(|slice| endpoint_slice::endpoints(slice));
-    let pods = endpoints.filter_map(|endpoint| {
-        Some(PodProblem {
-            pod: endpoint.address()?.to_string(),
-            why: "its EndpointSlice marks it as not ready".to_string(),
-        })
+    let mut serving = filled.clone();
+    serving.retain(|slice| {
+        endpoint_slice::ports(slice).any(|(name, other, _)| name == wanted && other == protocol)
     });
-    let pods: Vec<PodProblem> = pods.collect();
-    Some(reason!("NoReadyPod", {service: shown, pods}, "has no ready endpoint: {}", list(&pods)))
+    if serving.is_empty() {
+        return Some(unmatched_port_name(&service_key, wanted, protocol, &filled));
+    }
+
+    let family = if v6 { Family::V6 } else { Family::V4 };
+    serving.retain(|slice| endpoint_slice::family(slice) == Some(family));
+    if serving.is_empty() {
+        return Some(Reason::no_endpoint_of_family(&service_key, v6));
+    }
+
+    let pods: Vec<PodProblem> = serving
+        .iter()
+        .flat_map(|slice| endpoint_slice::endpoints(slice))
+        .filter_map(|endpoint| {
+            Some(PodProblem {
+                pod: endpoint.address()?.to_string(),
+                why: "its EndpointSlice marks it as not ready".to_string(),
+            })
+        })
+        .collect();
+    Some(reason!(NoReadyPod, {service: service_key, pods}, "has no ready endpoint: {}", list(&pods)))
+}
+
+fn unmatched_port_name(service: &str, wanted: &str, protocol: Protocol, slices: &[&EndpointSlice]) -> Reason {
+    let mut ports: Vec<String> = slices
+        .iter()
+        .flat_map(|slice| endpoint_slice::ports(slice))
+        .map(port_text)
+        .collect();
+    ports.compact_sort();
+    ports.dedup();
+
+    let protocol = protocol.as_str();
+    let (description, hint) = if wanted.is_empty() {
+        let hint = "remove the port name in the EndpointSlice or Endpoints".to_string();
+        (format!("{protocol} port without a name"), hint)
+    } else {
+        let hint = format!("name the port {wanted} in the EndpointSlice or Endpoints as well");
+        (format!("{protocol} port {wanted:?}"), hint)
+    };
+
+    reason!(
+        EndpointPortName,
+        {service, port: wanted, protocol, ports},
+        "has no endpoints for its {description}: ports are matched by name, and its EndpointSlices have {}",
+        list(&ports)
+    )
+    .hint(hint)
 }
 
 /// `http (8080/TCP)`, or `27017/TCP without a name`.
@@ -192,22 +226,26 @@ fn port_text((name, protocol, number): (&str, Protocol, u16)) -> String {
 
 /// The matching pods that cannot be used.
 pub(crate) fn pod_problems(cluster: &Cluster, service: &Service) -> Vec<PodProblem> {
-    let pods = matching(cluster, service).into_iter();
-    pods.filter_map(|pod| {
-        Some(PodProblem {
-            pod: key(&pod.metadata),
-            why: problem_of(cluster, service, pod, "it")?.text,
+    matching(cluster, service)
+        .into_iter()
+        .filter_map(|pod| {
+            Some(PodProblem {
+                pod: key_of(&pod.metadata),
+                why: problem_of(cluster, service, pod, "it")?.text,
+            })
         })
-    })
-    .collect()
+        .collect()
 }
 
-/// Why a pod is not an endpoint of a Service. `called` is the subject of the text.
-fn problem_of(cluster: &Cluster, service: &Service, pod: &Pod, called: &str) -> Option<Reason> {
+/// Why a pod is not an endpoint of a Service. `subject` is the subject of the text.
+fn problem_of(cluster: &Cluster, service: &Service, pod: &Pod, subject: &str) -> Option<Reason> {
     let is_published = service::publishes_not_ready(service)
         && !pod::addresses(pod).is_empty()
         && pod.metadata.deletion_timestamp.is_none();
-    pod_problem(cluster, pod, called).filter(|_| !is_published)
+    if is_published {
+        return None;
+    }
+    pod_problem(cluster, pod, subject)
 }
 
 fn selector(service: &Service) -> BTreeMap<String, String> {
@@ -219,38 +257,45 @@ fn matching<'a>(cluster: &'a Cluster, service: &Service) -> Vec<&'a Pod> {
     if labels.is_empty() {
         return Vec::new();
     }
+
     let selector = LabelSelector::from_labels(&labels);
-    let of_namespace = namespace(&service.metadata);
-    let pods = cluster.pods.iter();
-    pods.filter(|pod| namespace(&pod.metadata) == of_namespace)
+    let namespace = namespace_of(&service.metadata);
+    cluster
+        .pods
+        .iter()
+        .filter(|pod| namespace_of(&pod.metadata) == namespace)
         .filter(|pod| selector.matches_labels(pod.metadata.labels.as_ref()))
         .collect()
 }
 
 /// Pods with almost the right labels: a similar value, or the right labels in another namespace.
 fn near_matches(cluster: &Cluster, service: &Service, wanted: &BTreeMap<String, String>) -> Vec<String> {
-    let of_namespace = namespace(&service.metadata);
+    let namespace = namespace_of(&service.metadata);
     let mut near: Vec<(usize, String)> = Vec::new();
     for pod in &cluster.pods {
         let labels = pod.metadata.labels.clone().unwrap_or_default();
-        let here = namespace(&pod.metadata) == of_namespace;
-        if !here && LabelSelector::from_labels(wanted).matches_labels(Some(&labels)) {
-            near.push((
-                0,
-                format!("{} has them, in another namespace", key(&pod.metadata)),
-            ));
+        if namespace_of(&pod.metadata) != namespace {
+            if LabelSelector::from_labels(wanted).matches_labels(Some(&labels)) {
+                let text = format!("{} has them, in another namespace", key_of(&pod.metadata));
+                near.push((0, text));
+            }
+            continue;
         }
-        for (label, value) in labels.iter().filter(|_| here) {
-            let Some(meant) = wanted.get(label).filter(|meant| *meant != value) else {
+
+        for (label, value) in &labels {
+            let Some(expected) = wanted.get(label) else {
                 continue;
             };
-            let far = strsim::levenshtein(meant, value);
-            if far > 1 + meant.chars().count() / 3 {
-                continue;
+            let distance = strsim::levenshtein(expected, value);
+            if distance > 0 && distance <= 1 + expected.chars().count() / 3 {
+                near.push((
+                    distance,
+                    format!("{} has {label}={value}", name_of(&pod.metadata)),
+                ));
             }
-            near.push((far, format!("{} has {label}={value}", name(&pod.metadata))));
         }
     }
+
     near.compact_sort();
     near.into_iter()
         .take(SUGGESTIONS_MAX)
@@ -263,29 +308,35 @@ fn wrong_target_port(service: &str, port: ServicePort<'_>, ready: &[&Pod]) -> Op
     let TargetPort::Name(target) = port.target else {
         return None;
     };
+
     let mut names: Vec<String> = Vec::new();
-    let ports = ready.iter().flat_map(|pod| pod::ports(pod));
-    for there in ports.filter(|there| there.protocol == port.protocol) {
-        if there.name == Some(target) {
+    for declared in ready.iter().flat_map(|pod| pod::ports(pod)) {
+        if declared.protocol != port.protocol {
+            continue;
+        }
+        if declared.name == Some(target) {
             return None;
         }
-        let number = there.number;
-        let shown = match there.name {
+
+        let number = declared.number;
+        let text = match declared.name {
             Some(name) => format!("{name} ({number})"),
             None => format!("{number} without a name"),
         };
-        if !names.contains(&shown) {
-            names.push(shown);
+        if !names.contains(&text) {
+            names.push(text);
         }
     }
+
     names.compact_sort();
+
     let text = format!(
         "has no endpoints: its targetPort {target:?} is not a container port of its pods, whose ports are {}",
         list(&names)
     );
     let details = json!({"service": service, "targetPort": target, "names": names});
     Some(
-        Reason::new("TargetPortName", text, details)
+        Reason::new(ReasonKind::TargetPortName, text, details)
             .hint("give the container port this name, or set targetPort to one of the container's ports"),
     )
 }

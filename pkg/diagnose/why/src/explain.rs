@@ -126,7 +126,10 @@ impl fmt::Display for Endpoint {
             Some(pod) => write!(f, "{}", pod.rsplit('/').next().unwrap_or(pod))?,
             None => self.at.fmt(f)?,
         }
-        self.node.as_ref().map_or(Ok(()), |node| write!(f, " on {node}"))
+        if let Some(node) = &self.node {
+            write!(f, " on {node}")?;
+        }
+        Ok(())
     }
 }
 
@@ -182,6 +185,7 @@ impl fmt::Display for Explanation {
                 printable(&step.text)
             )?;
         }
+
         writeln!(f)?;
         write_outcome(f, &self.outcome)
     }
@@ -195,10 +199,11 @@ pub(crate) fn write_outcome(f: &mut fmt::Formatter<'_>, outcome: &Outcome) -> fm
             stale,
         } => {
             write_reached(f, endpoints, broken)?;
-            stale.iter().try_for_each(|reason| {
+            for reason in stale {
                 writeln!(f, "but {}", printable(&reason.to_string()))?;
-                write_hint(f, reason)
-            })
+                write_hint(f, reason)?;
+            }
+            Ok(())
         }
         Outcome::Leads(to) => writeln!(f, "routes to {to}"),
         Outcome::NotReached(reason) => {
@@ -215,12 +220,14 @@ fn write_reached(
 ) -> fmt::Result {
     /// The maximum number of endpoints to list individually.
     const NAMED_MAX: usize = 4;
+
     let total = endpoints.len() + broken.len();
     let named: Vec<String> = endpoints
         .iter()
         .take(NAMED_MAX)
         .map(ToString::to_string)
         .collect();
+
     f.write_str("reaches ")?;
     f.write_str(&named.join(" or "))?;
     if endpoints.len() > NAMED_MAX {
@@ -229,6 +236,7 @@ fn write_reached(
     if total > 1 {
         write!(f, " (one of {total})")?;
     }
+
     writeln!(f)?;
     for BrokenEndpoint { endpoint, reason } in broken {
         writeln!(f, "but not {endpoint}: {reason}")?;
@@ -266,16 +274,17 @@ impl<'a> ReasonJson<'a> {
 impl Serialize for Explanation {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
-        struct Lost<'a> {
+        struct BrokenJson<'a> {
             endpoint: &'a Endpoint,
             #[serde(flatten)]
-            told: ReasonJson<'a>,
+            reason: ReasonJson<'a>,
         }
         let mut out = serializer.serialize_struct("Explanation", 10)?;
         out.serialize_field("from", &self.from)?;
         out.serialize_field("to", &self.to)?;
         out.serialize_field("reached", &self.outcome.is_well())?;
         out.serialize_field("steps", &self.steps)?;
+
         match &self.outcome {
             Outcome::Reaches {
                 endpoints,
@@ -283,11 +292,11 @@ impl Serialize for Explanation {
                 stale,
             } => {
                 out.serialize_field("endpoints", endpoints)?;
-                let broken: Vec<Lost<'_>> = broken
+                let broken: Vec<BrokenJson<'_>> = broken
                     .iter()
-                    .map(|BrokenEndpoint { endpoint, reason }| Lost {
+                    .map(|BrokenEndpoint { endpoint, reason }| BrokenJson {
                         endpoint,
-                        told: ReasonJson::of(reason),
+                        reason: ReasonJson::of(reason),
                     })
                     .collect();
                 out.serialize_field("broken", &broken)?;
@@ -305,6 +314,7 @@ impl Serialize for Explanation {
                 }
             }
         }
+
         out.end()
     }
 }

@@ -4,28 +4,28 @@ mod agents;
 mod alternatives;
 mod api;
 pub mod balancing;
+mod collector;
 mod custom_workloads;
 mod dns;
 mod fetch;
-mod follow;
 mod host_addresses;
 #[cfg_attr(not(feature = "ingress"), path = "gather/without_ingress.rs")]
 mod ingress;
-mod inquiry;
-mod itineraries;
 mod kernel;
 mod lan_path;
 pub mod lan_query;
 mod lookup;
 mod next_hops;
+mod node_query;
 pub mod observer;
+mod paths;
 mod pods;
 mod policies;
 mod ports;
 mod probe;
 mod query;
-mod question;
 mod requests;
+mod simulator;
 #[cfg(feature = "ingress")]
 mod url;
 mod wireguard;
@@ -36,12 +36,13 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Node;
+use serde::de::DeserializeOwned;
 use svcnet_api::read::node;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::netns::NetNs;
 use svcnet_proxy::inspect;
 use svcnet_readiness::Fault;
-use svcnet_runtime::Status;
+use svcnet_runtime::{Status, reported};
 
 pub use crate::compat::gather::*;
 pub use agents::{ObservationSources, answer};
@@ -49,9 +50,9 @@ pub use api::{Lists, Objects, Settings, cluster, objects};
 pub use dns::ask as query_dns;
 pub use fetch::{FETCH, Fetch};
 pub use host_addresses::{ADDRESSES, API_ADDRESS, own_addresses};
+pub use node_query::NodeQuery;
 pub use policies::{PolicyObjects, policy_objects, tracked_connections};
 pub use query::{ClientHost, Query, report};
-pub use question::Question;
 pub use requests::{ask, block_on};
 #[cfg(feature = "ingress")]
 pub use url::{answer_url, is_url};
@@ -77,14 +78,11 @@ pub struct LocalNode {
 impl LocalNode {
     /// Builds the settings from the status of an agent that may run no proxy.
     pub fn of_roles(node: &str, data_dir: &Path, status: Status) -> Self {
-        let facts = svcnet_runtime::reported::<inspect::Facts>(&status, "proxy");
-        let dns = status.get("dns").map(|part| part.facts["addresses"].clone());
+        let facts = reported::<inspect::Facts>(&status, "proxy");
         Self {
             node: node.to_string(),
             mode: facts.map(|facts| facts.mode).unwrap_or_default(),
-            dns: dns
-                .and_then(|dns| serde_json::from_value(dns).ok())
-                .unwrap_or_default(),
+            dns: reported_field(&status, "dns", "addresses").unwrap_or_default(),
             data_dir: data_dir.to_path_buf(),
             agent: Ok(status),
         }
@@ -92,22 +90,25 @@ impl LocalNode {
 
     /// Builds the settings from the status of an agent that runs a proxy.
     pub fn of_agent(status: Status) -> Option<(Self, inspect::Facts)> {
-        let facts: inspect::Facts = serde_json::from_value(status.get("proxy")?.facts.clone()).ok()?;
+        let facts: inspect::Facts = reported(&status, "proxy")?;
         Some((Self::of_roles(&facts.node, &facts.data_dir, status), facts))
     }
 
     /// Faults of the pod network that the agent's probes found.
     fn faults(&self) -> Vec<Fault> {
-        let told = self.agent.as_ref().ok().and_then(|status| status.get("probe"));
-        let facts =
-            told.and_then(|part| serde_json::from_value::<svcnet_readiness::Facts>(part.facts.clone()).ok());
-        facts.map(|facts| facts.faults).unwrap_or_default()
+        let Ok(status) = &self.agent else {
+            return Vec::new();
+        };
+        reported::<svcnet_readiness::Facts>(status, "probe")
+            .map(|facts| facts.faults)
+            .unwrap_or_default()
     }
 
     fn path_mtus(&self) -> BTreeMap<String, u32> {
-        let overlay = self.agent.as_ref().ok().and_then(|status| status.get("overlay"));
-        let limited = overlay.and_then(|part| serde_json::from_value(part.facts["limited"].clone()).ok());
-        limited.unwrap_or_default()
+        let Ok(status) = &self.agent else {
+            return BTreeMap::new();
+        };
+        reported_field(status, "overlay", "limited").unwrap_or_default()
     }
 
     fn agent(&self) -> AgentState {
@@ -126,25 +127,36 @@ impl LocalNode {
 
 /// The cluster domain, from the agent's status.
 pub fn domain(status: &Status) -> Option<String> {
-    let domain = status.get("dns")?.facts["domain"].as_str()?;
-    Some(domain.to_string())
+    reported_field(status, "dns", "domain")
+}
+
+/// One field of a component's facts. The other fields may differ between versions of the agent.
+fn reported_field<T: DeserializeOwned>(status: &Status, component: &str, field: &str) -> Option<T> {
+    serde_json::from_value(status.get(component)?.facts.get(field)?.clone()).ok()
 }
 
 /// The Node that has an address of this host.
 pub fn node_of_this_host(nodes: &[Node]) -> Option<&str> {
     let own = Rtnl::open().and_then(|mut rtnl| rtnl.addresses(None)).ok()?;
-    let is_own = |ip: IpAddr| own.iter().any(|address| address.net.addr() == ip);
-    let found = nodes.iter().find(|found| node::internal_ips(found).any(is_own))?;
+    let found = nodes.iter().find(|found| {
+        node::internal_ips(found).any(|ip| own.iter().any(|address| address.net.addr() == ip))
+    })?;
     found.metadata.name.as_deref()
 }
 
 /// The network namespace of a pod on this node, given as `namespace/name`, from the records of the CNI
 /// daemon.
 pub fn pod_namespace(data_dir: &Path, pod: &str) -> Result<NetNs, String> {
-    let mut leases = svcnet_cni::ipam::leases_of(data_dir).into_iter();
-    let is_of = |of: &svcnet_cni::protocol::PodRef| format!("{}/{}", of.namespace, of.name) == pod;
-    let lease = leases.find(|lease| lease.pod.as_ref().is_some_and(is_of));
-    let lease = lease.ok_or_else(|| format!("svcnet has not set up the network of the pod {pod}"))?;
+    let lease = svcnet_cni::ipam::leases_of(data_dir)
+        .into_iter()
+        .find(|lease| {
+            lease
+                .pod
+                .as_ref()
+                .is_some_and(|owner| format!("{}/{}", owner.namespace, owner.name) == pod)
+        })
+        .ok_or_else(|| format!("svcnet has not set up the network of the pod {pod}"))?;
+
     NetNs::open_path(&lease.netns).map_err(|error| error.to_string())
 }
 
@@ -160,7 +172,7 @@ pub fn explain(
     try_it: bool,
 ) -> Explanation {
     let trace = trace(cluster, source, target);
-    let seen = here.map(|here| {
+    let observed = here.map(|here| {
         let TraceResult::Path(connection) = &trace.end else {
             return not_tried(&here.node, try_it);
         };
@@ -169,16 +181,18 @@ pub fn explain(
             proxy: None,
             cluster_cidrs: &cluster.proxy.cluster_cidrs,
         };
-        observer.observe(&Question::of(&trace, connection, &here.node, try_it))
+        observer.observe(&NodeQuery::of(&trace, connection, &here.node, try_it))
     });
-    confirm::confirm(cluster, trace, seen.as_ref())
+
+    confirm::confirm(cluster, trace, observed.as_ref())
 }
 
 /// The observations for a connection that reaches no endpoint.
 fn not_tried(node: &str, probe: bool) -> Observations {
-    let why = "only connections to endpoints can be probed".to_string();
-    Observations {
-        probe: probe.then_some(ProbeResult::Impossible(why)),
-        ..Observations::on(node, AgentState::Silent(String::new()))
+    let mut observed = Observations::on(node, AgentState::Silent(String::new()));
+    if probe {
+        let why = "only connections to endpoints can be probed".to_string();
+        observed.probe = Some(ProbeResult::Impossible(why));
     }
+    observed
 }

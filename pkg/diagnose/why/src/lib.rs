@@ -8,7 +8,7 @@
 //! | [`observations`] | the nodes' state for that path, as plain data |
 //! | [`node_ports`] | the ports that a node withholds from objects, as plain data |
 //! | [`walk`] | simulates a packet on one node, against its kernel's rules and routes |
-//! | `journey` | the round trips of simulated packets across nodes, as plain data |
+//! | `evidence` | the round trips of simulated packets across nodes, as plain data |
 //! | [`confirm`] | compares the path with this evidence: pure |
 //! | [`report`] | the result: steps ([`Check`]) and a [`Verdict`] |
 //! | `diagnose` | why a Service has no endpoints: its pods, and what should create them: pure |
@@ -31,10 +31,10 @@ pub mod cluster;
 mod compat;
 pub mod confirm;
 mod diagnose;
+mod evidence;
 pub mod explain;
 pub mod findings;
 pub mod gather;
-mod journey;
 mod missing_pods;
 mod names;
 pub mod node_ports;

@@ -1,12 +1,11 @@
 //! Resolves the names that users type, and suggests similar ones.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde_json::json;
 use svcnet_api::names;
 use svcnet_sort::CompactSort as _;
 
-use crate::cluster::{Cluster, key, name, namespace};
-use crate::reason::Reason;
+use crate::cluster::{Cluster, key_of, name_of, namespace_of};
+use crate::reason::{Reason, reason};
 
 /// The maximum number of suggestions.
 const SUGGESTIONS_MAX: usize = 3;
@@ -26,28 +25,21 @@ pub(crate) fn of_dns(text: &str, domain: &str) -> Result<Option<ServiceName>, Re
     if !lower.contains('.') {
         return Ok(None);
     }
-    let wrong = |meant: Option<String>| {
-        let wrong = format!("{text} is not a name in this cluster: cluster names end in svc.{domain}");
-        let mut reason = Reason::new(
-            "NotInZone",
-            wrong,
-            json!({"name": text, "domain": domain, "meant": meant}),
-        );
-        reason.hint = meant.map(|meant| format!("did you mean {meant}?"));
-        reason
-    };
+
     let rest = match lower.strip_suffix(domain).and_then(|rest| rest.strip_suffix('.')) {
         // Full names have `svc` before the domain.
         Some(rest) => match rest.strip_suffix(".svc") {
             Some(rest) => rest.to_string(),
-            None => return Err(wrong(with_svc(rest, domain))),
+            None => return Err(not_in_zone(text, domain, with_svc(rest, domain))),
         },
         None => lower.strip_suffix(".svc").unwrap_or(&lower).to_string(),
     };
+
     let labels: Vec<&str> = rest.split('.').collect();
     if !labels.iter().all(|label| names::dns_label(label).is_empty()) {
-        return Err(wrong(None));
+        return Err(not_in_zone(text, domain, None));
     }
+
     match labels.as_slice() {
         [service, namespace] => Ok(Some(ServiceName {
             namespace: (*namespace).to_string(),
@@ -59,9 +51,22 @@ pub(crate) fn of_dns(text: &str, domain: &str) -> Result<Option<ServiceName>, Re
             service: (*service).to_string(),
             endpoint: Some((*endpoint).to_string()),
         })),
-        [service, namespace, ..] => Err(wrong(Some(format!("{service}.{namespace}.svc.{domain}")))),
-        _ => Err(wrong(None)),
+        [service, namespace, ..] => {
+            let meant = format!("{service}.{namespace}.svc.{domain}");
+            Err(not_in_zone(text, domain, Some(meant)))
+        }
+        _ => Err(not_in_zone(text, domain, None)),
     }
+}
+
+fn not_in_zone(name: &str, domain: &str, meant: Option<String>) -> Reason {
+    let mut reason = reason!(
+        NotInZone,
+        {name, domain, meant},
+        "{name} is not a name in this cluster: cluster names end in svc.{domain}"
+    );
+    reason.hint = meant.map(|meant| format!("did you mean {meant}?"));
+    reason
 }
 
 /// The full name, if only `svc` is missing.
@@ -74,49 +79,45 @@ fn with_svc(rest: &str, domain: &str) -> Option<String> {
 }
 
 /// Services with similar names, in this or another namespace.
-pub(crate) fn services_like(cluster: &Cluster, of_namespace: &str, called: &str) -> Vec<String> {
+pub(crate) fn services_like(cluster: &Cluster, namespace: &str, name: &str) -> Vec<String> {
     let candidates = cluster
         .services
         .iter()
-        .map(|service| candidate(&service.metadata, of_namespace, called));
-    nearest(called, candidates)
+        .map(|service| candidate(&service.metadata, namespace, name));
+    nearest(name, candidates)
 }
 
 /// Pods and nodes with similar names.
-pub(crate) fn sources_like(cluster: &Cluster, of_namespace: &str, called: &str) -> Vec<String> {
+pub(crate) fn sources_like(cluster: &Cluster, namespace: &str, name: &str) -> Vec<String> {
     let pods = cluster
         .pods
         .iter()
-        .map(|pod| candidate(&pod.metadata, of_namespace, called));
+        .map(|pod| candidate(&pod.metadata, namespace, name));
     let nodes = cluster.nodes.iter().map(|node| {
-        let there = name(&node.metadata);
-        (strsim::levenshtein(there, called), 0, there.to_string())
+        let node_name = name_of(&node.metadata);
+        (strsim::levenshtein(node_name, name), 0, node_name.to_string())
     });
-    nearest(called, pods.chain(nodes))
+    nearest(name, pods.chain(nodes))
 }
 
 /// Returns the edit distance of the name, 1 if the namespace differs, and the name to display.
-fn candidate(object: &ObjectMeta, of_namespace: &str, called: &str) -> (usize, usize, String) {
-    let here = namespace(object) == of_namespace;
-    let shown = if here {
-        name(object).to_string()
+fn candidate(object: &ObjectMeta, namespace: &str, name: &str) -> (usize, usize, String) {
+    let distance = strsim::levenshtein(name_of(object), name);
+    if namespace_of(object) == namespace {
+        (distance, 0, name_of(object).to_string())
     } else {
-        key(object)
-    };
-    (
-        strsim::levenshtein(name(object), called),
-        usize::from(!here),
-        shown,
-    )
+        (distance, 1, key_of(object))
+    }
 }
 
-fn nearest(called: &str, candidates: impl Iterator<Item = (usize, usize, String)>) -> Vec<String> {
-    let limit = 1 + called.chars().count() / 3;
-    let mut near: Vec<_> = candidates.filter(|(far, _, _)| *far <= limit).collect();
+fn nearest(name: &str, candidates: impl Iterator<Item = (usize, usize, String)>) -> Vec<String> {
+    let limit = 1 + name.chars().count() / 3;
+    let mut near: Vec<_> = candidates.filter(|(distance, _, _)| *distance <= limit).collect();
     near.compact_sort();
+
     near.into_iter()
         .take(SUGGESTIONS_MAX)
-        .map(|(_, _, shown)| shown)
+        .map(|(_, _, suggestion)| suggestion)
         .collect()
 }
 

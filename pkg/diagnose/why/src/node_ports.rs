@@ -51,16 +51,16 @@ pub(crate) struct Program {
 impl Withheld {
     /// Builds the response. This runs in the agent, and blocks.
     pub fn read(
-        question: &PortsQuestion,
+        query: &PortsQuestion,
         ledger: &Ledger,
         data_dir: &Path,
         run_dir: &Path,
     ) -> anyhow::Result<Self> {
         let mut withheld = Self {
-            waiting: waiting(ledger, question.port),
+            waiting: waiting(ledger, query.port),
             ..Self::default()
         };
-        let Some(port) = question.port else {
+        let Some(port) = query.port else {
             return Ok(withheld);
         };
 
@@ -73,10 +73,14 @@ impl Withheld {
             }
         }
 
-        let mut reservations = ledger.reservations().iter();
-        if reservations.any(|one| one.port == port && !one.address.is_unspecified()) {
+        if ledger
+            .reservations()
+            .iter()
+            .any(|one| one.port == port && !one.address.is_unspecified())
+        {
             withheld.programs = programs(admin::list(data_dir, run_dir)?, port);
         }
+
         Ok(withheld)
     }
 }
@@ -103,6 +107,7 @@ fn waiting(ledger: &Ledger, port: Option<Port>) -> Vec<Waiting> {
         let Some(refusal) = &entry.refusal else {
             continue;
         };
+
         // These claims occupy nothing of their own.
         if matches!(entry.claim.reach, Reach::Shared | Reach::Nothing) {
             continue;
@@ -115,6 +120,7 @@ fn waiting(ledger: &Ledger, port: Option<Port>) -> Vec<Waiting> {
             waiting.push(Waiting { claim, refusal });
         }
     }
+
     waiting.truncate(WAITING_MAX);
     waiting
 }
@@ -133,5 +139,6 @@ fn programs(rows: Vec<admin::Row>, port: Port) -> Vec<Program> {
             });
         }
     }
+
     programs
 }

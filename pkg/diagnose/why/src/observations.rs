@@ -75,6 +75,19 @@ impl Observations {
         }
     }
 
+    /// Whether a real connection has just succeeded.
+    pub(crate) fn is_connected(&self) -> bool {
+        matches!(self.probe, Some(ProbeResult::Connected { .. }))
+    }
+
+    /// Whether a real connection has just succeeded, to this endpoint or to an unknown one.
+    pub(crate) fn has_reached(&self, at: SocketAddr) -> bool {
+        match self.probe {
+            Some(ProbeResult::Connected { endpoint, .. }) => endpoint.is_none_or(|endpoint| endpoint == at),
+            _ => false,
+        }
+    }
+
     /// A copy that has the path to only one endpoint.
     pub(crate) fn only(&self, index: usize) -> Self {
         Self {

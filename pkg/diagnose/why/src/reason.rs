@@ -1,5 +1,7 @@
 //! Why a connection does not arrive. A reason is created where the cause is found.
 
+mod kind;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
@@ -7,11 +9,14 @@ use std::net::IpAddr;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{Value, json};
 
-/// Creates a [`Reason`] from its kind, the fields for JSON, and the arguments of `format!` for the text.
+pub(crate) use self::kind::ReasonKind;
+
+/// Creates a [`Reason`] from a variant of [`ReasonKind`], the fields for JSON, and the arguments of `format!`
+/// for the text.
 macro_rules! reason {
-    ($kind:literal, {$($field:ident $(: $value:expr)?),*}, $($text:tt)+) => {
+    ($kind:ident, {$($field:ident $(: $value:expr)?),*}, $($text:tt)+) => {
         $crate::reason::Reason {
-            kind: $kind,
+            kind: const { $crate::reason::ReasonKind::$kind.as_str() },
             text: format!($($text)+),
             hint: None,
             details: serde_json::Value::Object(
@@ -36,13 +41,47 @@ pub struct Reason {
 }
 
 impl Reason {
-    pub(crate) fn new(kind: &'static str, text: impl Into<String>, details: Value) -> Self {
+    pub(crate) fn new(kind: ReasonKind, text: impl Into<String>, details: Value) -> Self {
         Self {
-            kind,
+            kind: kind.as_str(),
             text: text.into(),
             hint: None,
             details,
         }
+    }
+
+    /// `None` for a reason that another crate has built with a kind of its own.
+    pub(crate) fn kind(&self) -> Option<ReasonKind> {
+        ReasonKind::from_name(self.kind)
+    }
+
+    pub(crate) fn is(&self, kind: ReasonKind) -> bool {
+        self.kind() == Some(kind)
+    }
+
+    pub(crate) fn is_any(&self, kinds: &[ReasonKind]) -> bool {
+        self.kind().is_some_and(|kind| kinds.contains(&kind))
+    }
+
+    /// The node on which the fault was found.
+    pub(crate) fn node(&self) -> Option<&str> {
+        self.details.get("node")?.as_str()
+    }
+
+    /// The address that a packet cannot be routed to. `None` for faults that concern a port.
+    pub(crate) fn destination(&self) -> Option<IpAddr> {
+        self.details.get("to")?.as_str()?.parse().ok()
+    }
+
+    pub(crate) fn with_detail(mut self, name: &str, value: Value) -> Self {
+        self.details[name] = value;
+        self
+    }
+
+    /// Takes the kind and the remedy of a more specific cause.
+    pub(crate) fn adopt_cause(&mut self, cause: &Self) {
+        self.kind = cause.kind;
+        self.hint.clone_from(&cause.hint);
     }
 
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
@@ -51,24 +90,27 @@ impl Reason {
     }
 
     /// Marks a fault that is likely, but that the evidence does not prove.
-    pub(crate) fn suspected(mut self) -> Self {
-        self.details["suspected"] = json!(true);
-        self
+    pub(crate) fn suspected(self) -> Self {
+        self.with_detail(SUSPECTED, json!(true))
+    }
+
+    pub(crate) fn suspected_if(self, is_suspected: bool) -> Self {
+        if is_suspected { self.suspected() } else { self }
     }
 
     pub(crate) fn certain(mut self) -> Self {
-        self.details
-            .as_object_mut()
-            .map(|details| details.remove("suspected"));
+        if let Some(details) = self.details.as_object_mut() {
+            details.remove(SUSPECTED);
+        }
         self
     }
 
     pub fn is_suspected(&self) -> bool {
-        self.details["suspected"] == true
+        self.details[SUSPECTED] == true
     }
 
     pub(crate) fn not_checked(why: impl Into<String>) -> Self {
-        Self::new("NotChecked", why, json!({}))
+        Self::new(ReasonKind::NotChecked, why, json!({}))
     }
 
     /// Prepends the subject to a text that continues it.
@@ -97,9 +139,10 @@ impl Reason {
                 "kubectl get pods -A -o wide: a recreated pod has a new address",
             )
         };
+
         let details = json!({"address": address, "ofServices": of_services, "ofPods": of_pods});
         Self::new(
-            "UnknownAddress",
+            ReasonKind::UnknownAddress,
             format!("no {whose} has the address {address}"),
             details,
         )
@@ -108,7 +151,7 @@ impl Reason {
 
     pub(crate) fn no_such_port(service: &str, port: &str, ports: &[String]) -> Self {
         reason!(
-            "NoSuchPort",
+            NoSuchPort,
             {service, port, ports},
             "the Service {service} has no port {port}; it has {}",
             list(ports)
@@ -116,13 +159,13 @@ impl Reason {
     }
 
     pub(crate) fn no_service_address(service: &str, missing: &str, why: &str) -> Self {
-        reason!("NoServiceAddress", {service, why}, "the Service {service} has no {missing}")
+        reason!(NoServiceAddress, {service, why}, "the Service {service} has no {missing}")
     }
 
     /// `whose` is a Service or pod.
     pub(crate) fn only_inside(whose: &str, address: &str) -> Self {
         reason!(
-            "OnlyInside",
+            OnlyInside,
             {whose, address},
             "{address} of {whose} is reachable only from inside the cluster"
         )
@@ -131,7 +174,7 @@ impl Reason {
 
     pub(crate) fn no_endpoint_of_family(service: &str, v6: bool) -> Self {
         let family = if v6 { "IPv6" } else { "IPv4" };
-        reason!("NoEndpointOfFamily", {service, family}, "has no {family} endpoint")
+        reason!(NoEndpointOfFamily, {service, family}, "has no {family} endpoint")
     }
 
     /// `no_carrier` means that the link is administratively up but has no carrier.
@@ -142,7 +185,13 @@ impl Reason {
             ("is down", format!("ip link set {link} up"))
         };
         let details = json!({"node": node, "link": link, "noCarrier": no_carrier});
-        Self::new("LinkDown", format!("the link {link} of {node} {state}"), details).hint(hint)
+
+        Self::new(
+            ReasonKind::LinkDown,
+            format!("the link {link} of {node} {state}"),
+            details,
+        )
+        .hint(hint)
     }
 
     /// `link` is where svcnet should route the packet.
@@ -150,14 +199,14 @@ impl Reason {
         let expected = link
             .map(|link| format!(" (expected one through {link})"))
             .unwrap_or_default();
-        let mut reason = reason!("RouteMissing", {node, to, link}, "{node} has no route to {to}{expected}");
+        let mut reason = reason!(RouteMissing, {node, to, link}, "{node} has no route to {to}{expected}");
         reason.hint = link.map(|_| OVERLAY_HINT.to_string());
         reason
     }
 
     pub(crate) fn route_refuses(node: &str, to: IpAddr) -> Self {
         reason!(
-            "RouteRefuses",
+            RouteRefuses,
             {node, to},
             "a route on {node} rejects packets to {to}"
         )
@@ -167,6 +216,10 @@ impl Reason {
 
 /// The hint for state that the overlay programs.
 pub(crate) const OVERLAY_HINT: &str = "the overlay manages this route: see svcnet status and the agent's log";
+/// The hint for a step that only a real connection can check.
+pub(crate) const PROBE_HINT: &str = "--probe tries a real connection";
+/// The field of [`Reason::details`] that marks a suspicion.
+const SUSPECTED: &str = "suspected";
 
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -208,8 +261,11 @@ pub(crate) fn list<T: fmt::Display>(items: &[T]) -> String {
 
 /// Formats labels like a selector: `app=web,tier=front`.
 pub(crate) fn labels_text(labels: &BTreeMap<String, String>) -> String {
-    let labels = labels.iter().map(|(label, value)| format!("{label}={value}"));
-    labels.collect::<Vec<_>>().join(",")
+    labels
+        .iter()
+        .map(|(label, value)| format!("{label}={value}"))
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 /// Returns `did you mean …?`, or `otherwise` if there are no suggestions.

@@ -40,7 +40,7 @@ impl Report {
     pub fn verdict(&self) -> Verdict {
         if self.faults().any(|fault| !fault.is_suspected()) {
             Verdict::Fails
-        } else if self.has_fault() || self.doubts().next().is_some() {
+        } else if self.has_fault() || self.unverified().next().is_some() {
             Verdict::Unverified
         } else {
             Verdict::Works
@@ -60,7 +60,7 @@ impl Report {
             _ => None,
         };
         let fault = self.faults().min_by_key(|fault| fault.is_suspected());
-        fault.or(stale).or_else(|| self.doubts().next())
+        fault.or(stale).or_else(|| self.unverified().next())
     }
 
     /// The report without its evidence and verdict.
@@ -71,6 +71,10 @@ impl Report {
             steps: self.checks.iter().map(Check::step).collect(),
             outcome: self.outcome.clone(),
         }
+    }
+
+    pub(crate) fn check_texts(&self) -> Vec<String> {
+        self.checks.iter().map(|check| check.text.clone()).collect()
     }
 
     /// Makes a fault the outcome. A suspicion does not replace a certain fault.
@@ -90,9 +94,14 @@ impl Report {
         only.into_iter().chain(broken.iter().map(|broken| &broken.reason))
     }
 
-    fn doubts(&self) -> impl Iterator<Item = &Reason> {
-        let unchecked = self.checks.iter().filter(|_| !self.is_proven);
-        unchecked.filter_map(|check| check.doubt.as_ref())
+    /// The reasons for the unchecked steps, unless a real connection has covered them.
+    fn unverified(&self) -> impl Iterator<Item = &Reason> {
+        let checks = if self.is_proven {
+            &[]
+        } else {
+            self.checks.as_slice()
+        };
+        checks.iter().filter_map(|check| check.doubt.as_ref())
     }
 
     fn is_partial(&self) -> bool {
@@ -102,10 +111,18 @@ impl Report {
     /// The step at which the cause was found.
     fn stage(&self) -> Option<Stage> {
         let cause = self.cause()?;
-        let mut open = self.checks.iter().filter(|check| check.mark != Mark::Ok);
-        let found = open.clone().find(|check| check.text == cause.text);
-        let found = found.or_else(|| open.clone().rfind(|check| check.mark == Mark::No));
-        found.or_else(|| open.next()).map(|check| check.stage)
+        let not_passed: Vec<&Check> = self
+            .checks
+            .iter()
+            .filter(|check| check.mark != Mark::Ok)
+            .collect();
+
+        let check = not_passed
+            .iter()
+            .find(|check| check.text == cause.text)
+            .or_else(|| not_passed.iter().rfind(|check| check.mark == Mark::No))
+            .or(not_passed.first())?;
+        Some(check.stage)
     }
 
     fn headline(&self) -> String {
@@ -115,6 +132,7 @@ impl Report {
         } else {
             ""
         };
+
         match self.verdict() {
             Verdict::Works => "works".to_string(),
             Verdict::Fails => format!("fails{some} at the step {stage}"),
@@ -153,9 +171,9 @@ impl fmt::Display for Report {
                 writeln!(f, "suspected: {}", printable(&reason.to_string()))?;
                 write_hint(f, reason)
             }
-            (outcome, Verdict::Unverified, Some(doubt)) if outcome.is_well() => {
-                writeln!(f, "unchecked: {}", printable(&doubt.to_string()))?;
-                write_hint(f, doubt)?;
+            (outcome, Verdict::Unverified, Some(reason)) if outcome.is_well() => {
+                writeln!(f, "unchecked: {}", printable(&reason.to_string()))?;
+                write_hint(f, reason)?;
                 match outcome {
                     Outcome::Leads(to) => writeln!(f, "routes to {to}"),
                     _ => Ok(()),
@@ -171,32 +189,32 @@ impl Serialize for Report {
         let Ok(Value::Object(mut fields)) = serde_json::to_value(self.explanation()) else {
             return Err(S::Error::custom("an explanation is not an object"));
         };
-        let mut set = |name: &str, value: Value| fields.insert(name.to_string(), value);
-        set("verdict", json!(self.verdict()));
-        set("checks", json!(self.checks));
-        set(
-            "unverified",
-            self.doubts().map(|doubt| json!(ReasonJson::of(doubt))).collect(),
-        );
-        match self.cause() {
-            Some(cause) => {
-                set("cause", json!(cause.kind));
-                set("summary", json!(format!("{}: {cause}", self.headline())))
-            }
-            None => set("summary", json!(self.headline())),
-        };
+
+        let unverified = self.unverified().map(|reason| json!(ReasonJson::of(reason)));
+        fields.insert("verdict".into(), json!(self.verdict()));
+        fields.insert("checks".into(), json!(self.checks));
+        fields.insert("unverified".into(), unverified.collect());
+
+        let mut summary = self.headline();
+        if let Some(cause) = self.cause() {
+            fields.insert("cause".into(), json!(cause.kind));
+            summary += &format!(": {cause}");
+        }
+
+        fields.insert("summary".into(), json!(summary));
         if self.is_partial() {
-            set("partial", json!(true));
+            fields.insert("partial".into(), json!(true));
         }
 
         // Programs that read the result for a URL expect its steps to be sentences.
-        match &self.sentences {
-            Some(sentences) => {
-                set("arrives", json!(!matches!(self.outcome, Outcome::NotReached(_))));
-                set("steps", json!(sentences))
-            }
-            None => set("steps", json!(self.checks)),
-        };
+        if let Some(sentences) = &self.sentences {
+            let arrives = !matches!(self.outcome, Outcome::NotReached(_));
+            fields.insert("arrives".into(), json!(arrives));
+            fields.insert("steps".into(), json!(sentences));
+        } else {
+            fields.insert("steps".into(), json!(self.checks));
+        }
+
         fields.serialize(serializer)
     }
 }

@@ -18,7 +18,7 @@ use crate::check::{Check, Stage};
 use crate::cluster::Cluster;
 pub use crate::compat::trace::*;
 use crate::explain::{Endpoint, Step};
-use crate::reason::Reason;
+use crate::reason::{Reason, ReasonKind};
 pub(crate) use policy::denial;
 pub(crate) use service::announcer_down;
 
@@ -53,13 +53,11 @@ impl Origin {
 
     /// The client's address of a family, if known.
     pub fn address(&self, v6: bool) -> Option<IpAddr> {
-        let of_family = |ip: &&IpAddr| ip.is_ipv6() == v6;
-        match self {
-            Self::Pod { addresses, .. } | Self::Node { addresses, .. } => {
-                addresses.iter().find(of_family).copied()
-            }
-            Self::Outside { address } => address.as_ref().filter(of_family).copied(),
-        }
+        let addresses = match self {
+            Self::Pod { addresses, .. } | Self::Node { addresses, .. } => addresses.as_slice(),
+            Self::Outside { address } => address.as_slice(),
+        };
+        addresses.iter().find(|ip| ip.is_ipv6() == v6).copied()
     }
 
     fn text(&self) -> String {
@@ -122,12 +120,14 @@ impl ConnectionPath {
     }
 
     /// Whether open connections may go to an endpoint. Terminating endpoints keep their connections.
-    pub(crate) fn may_lead_to(&self, at: SocketAddr) -> bool {
+    pub(crate) fn may_route_to(&self, at: SocketAddr) -> bool {
         let Some(frontend) = &self.frontend else {
             return true;
         };
-        let mut known = frontend.endpoints().chain(frontend.draining.iter().copied());
-        known.any(|endpoint| endpoint.at == at)
+        frontend
+            .endpoints()
+            .chain(frontend.draining.iter().copied())
+            .any(|endpoint| endpoint.at == at)
     }
 
     pub fn seen_as(
@@ -145,9 +145,10 @@ impl ConnectionPath {
         let Some(frontend) = &self.frontend else {
             return ClientAddress::Itself;
         };
-        let itself = source == Some(endpoint.at.ip());
+
+        let is_hairpin = source == Some(endpoint.at.ip());
         match origin {
-            Origin::Pod { .. } if itself => ClientAddress::Node,
+            Origin::Pod { .. } if is_hairpin => ClientAddress::Node,
             Origin::Pod { .. } if !self.arrives && source.is_some_and(of_pods) => ClientAddress::Itself,
             Origin::Node { .. } if !self.arrives => ClientAddress::Node,
             _ if frontend.masquerade == Masquerade::OwnOnly => ClientAddress::Itself,
@@ -206,7 +207,7 @@ pub(crate) fn plan_with_holder(
 /// Whether the source is nothing that the cluster's objects show.
 pub(crate) fn is_unknown_source(cluster: &Cluster, source: &SourceArg) -> bool {
     let origin = Tracer::new(cluster, true).origin(source);
-    origin.is_err_and(|reason| reason.kind == "UnknownSource")
+    origin.is_err_and(|reason| reason.is(ReasonKind::UnknownSource))
 }
 
 /// A [`Trace`], and what is needed to verify it.
@@ -293,6 +294,7 @@ impl<'a> Tracer<'a> {
                 (from, Some(origin), end)
             }
         };
+
         let end = end.unwrap_or_else(|(stage, reason)| {
             self.checks.push(Check::no(stage, &reason).inferred());
             TraceResult::Stop(reason)
@@ -306,6 +308,7 @@ impl<'a> Tracer<'a> {
             dns: self.dns,
             end,
         };
+
         Plan {
             trace,
             checks: self.checks,
@@ -335,7 +338,7 @@ impl<'a> Tracer<'a> {
     }
 
     /// The namespace for names without one.
-    fn namespace_of(origin: &Origin) -> &str {
+    fn default_namespace(origin: &Origin) -> &str {
         match origin {
             Origin::Pod { key, .. } => key.split('/').next().unwrap_or(NAMESPACE_DEFAULT),
             _ => NAMESPACE_DEFAULT,

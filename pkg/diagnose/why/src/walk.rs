@@ -6,12 +6,12 @@
 //! at that point (`routing`). `host` runs these in the kernel's order for one network namespace, and this
 //! module follows the packet between a node and its pods.
 //!
-//! A [`Leg`] ends where the packet is delivered, is dropped, or leaves the node. The command then continues
-//! on the next node (`gather::follow`). Agents are stateless: the state that a request creates for its reply
-//! is carried in [`Memory`].
+//! A hop ([`HopQuery`]) ends where the packet is delivered, is dropped, or leaves the node. The command then
+//! continues on the next node (`gather::simulator`). Agents are stateless: the state that a request creates
+//! for its reply is carried in [`Memory`].
 //!
 //! Not simulated: tc and XDP programs, IPsec policies, IPVS, and legacy iptables, whose presence is reported
-//! as a doubt.
+//! as unchecked.
 
 mod hooks;
 mod host;
@@ -38,8 +38,9 @@ use svcnet_netlink::netns::NetNs;
 pub(crate) use self::host::unspecified;
 use self::host::{Exit, Host};
 pub(crate) use self::loss::{Detour, Loss};
+pub use crate::compat::walk::*;
 
-/// The path of the agent's handler for [`Leg::walk`].
+/// The path of the agent's handler for [`HopQuery::walk`].
 pub const WALK: &str = "/inspect/why/walk";
 /// The source port of simulated connections: within the ephemeral ranges of Linux and of IANA.
 pub(crate) const CLIENT_PORT: u16 = 54_321;
@@ -73,9 +74,9 @@ impl fmt::Display for Packet {
     }
 }
 
-/// A node's part of a packet's path.
+/// A request to simulate one hop: a node's part of a packet's path.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Leg {
+pub struct HopQuery {
     pub(crate) start: Start,
     pub(crate) packet: Packet,
     pub(crate) options: Options,
@@ -131,10 +132,10 @@ pub(crate) struct Memory {
     elements: Vec<(String, Vec<u8>, bool)>,
 }
 
-/// The result of a [`Leg`].
+/// The result of a [`HopQuery`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Walked {
+pub struct HopResult {
     pub(crate) end: End,
     pub(crate) notes: Notes,
     pub(crate) memory: BTreeMap<String, Memory>,
@@ -151,7 +152,8 @@ pub(crate) struct Notes {
     /// The packet was addressed to this link-layer address, which the node does not have.
     pub(crate) foreign_mac: Option<Mac>,
     /// Rules that may drop the packet. The walk assumes that they do not.
-    pub(crate) doubts: Vec<String>,
+    #[serde(rename = "doubts")]
+    pub(crate) unchecked: Vec<String>,
     pub(crate) detours: Vec<Detour>,
     /// The tables of other programs that the packet has passed.
     pub(crate) foreign_tables: Vec<String>,
@@ -198,25 +200,26 @@ enum Position<'a> {
     },
 }
 
-impl Leg {
+impl HopQuery {
     /// Walks through the network namespace of the calling thread, and through the pods that `data_dir` has
     /// leases for. Blocks for up to a few seconds if a neighbour does not answer.
-    pub fn walk(mut self, data_dir: &Path) -> Walked {
+    pub fn walk(mut self, data_dir: &Path) -> HopResult {
         let mut notes = Notes::default();
         let end = self.follow(&svcnet_cni::ipam::leases_of(data_dir), &mut notes);
-        Walked {
-            end: end.unwrap_or_else(|error| End::Unknown(format!("{error:#}"))),
-            notes,
-            memory: self.memory,
-        }
+        self.into_result(end, notes)
     }
 
     /// Walks through a host outside the cluster.
-    pub(crate) fn walk_in(mut self, netns: &NetNs) -> Walked {
+    pub(crate) fn walk_in(mut self, netns: &NetNs) -> HopResult {
         let mut notes = Notes::default();
-        let end = netns.run(|| self.follow(&[], &mut notes));
-        let end = end.map_err(anyhow::Error::from).and_then(|end| end);
-        Walked {
+        let end = netns
+            .run(|| self.follow(&[], &mut notes))
+            .unwrap_or_else(|error| Err(error.into()));
+        self.into_result(end, notes)
+    }
+
+    fn into_result(self, end: anyhow::Result<End>, notes: Notes) -> HopResult {
+        HopResult {
             end: end.unwrap_or_else(|error| End::Unknown(format!("{error:#}"))),
             notes,
             memory: self.memory,
@@ -229,11 +232,10 @@ impl Leg {
             packet.from.is_ipv6() == packet.to.is_ipv6(),
             "the addresses of {packet} have different families"
         );
-        let lease_of = |address: IpAddr| leases.iter().find(|lease| lease.addresses.contains(&address));
+
         let mut position = match &self.start {
             Start::Pod(address) => {
-                let lease = lease_of(*address);
-                let lease = lease
+                let lease = lease_of(leases, *address)
                     .with_context(|| format!("svcnet has not set up the network of the pod {address}"))?;
                 Position::Pod { lease, sends: true }
             }
@@ -247,6 +249,7 @@ impl Leg {
             };
             let exit = self.pass(&position, packet, leases, notes)?;
             let pod = lease.and_then(|lease| lease.addresses.first().copied());
+
             (position, packet) = match exit {
                 Exit::Socket(packet) => return Ok(End::Delivered { pod, packet }),
                 Exit::Lost(loss) => {
@@ -264,14 +267,17 @@ impl Leg {
                     }
                     (None, _) => {
                         let next = departure.gateway.unwrap_or(departure.packet.to.ip());
-                        match lease_of(next).filter(|_| departure.link == BRIDGE_NAME) {
-                            Some(lease) => (Position::Pod { lease, sends: false }, departure.packet),
-                            None => return Ok(End::Left(departure)),
+                        match lease_of(leases, next) {
+                            Some(lease) if departure.link == BRIDGE_NAME => {
+                                (Position::Pod { lease, sends: false }, departure.packet)
+                            }
+                            _ => return Ok(End::Left(departure)),
                         }
                     }
                 },
             };
         }
+
         let loss = Loss::Loop { packet };
         Ok(End::Lost { pod: None, loss })
     }
@@ -311,6 +317,10 @@ impl Leg {
             }
         })?
     }
+}
+
+fn lease_of(leases: &[Lease], address: IpAddr) -> Option<&Lease> {
+    leases.iter().find(|lease| lease.addresses.contains(&address))
 }
 
 fn pod_name(lease: &Lease) -> String {

@@ -68,8 +68,11 @@ impl Controller {
 
     /// The controller, with its kind in the form of [`Workload::kind`].
     pub(crate) fn qualified(metadata: &ObjectMeta) -> Option<Self> {
-        let mut owners = metadata.owner_references.iter().flatten();
-        let owner = owners.find(|owner| owner.controller == Some(true))?;
+        let owner = metadata
+            .owner_references
+            .iter()
+            .flatten()
+            .find(|owner| owner.controller == Some(true))?;
         Some(Self {
             kind: qualified_kind(group_of(&owner.api_version), &owner.kind),
             name: owner.name.clone(),
@@ -106,51 +109,33 @@ pub(crate) fn bare_kind(qualified: &str) -> &str {
 
 /// A qualified kind for messages. It keeps its group only if it has the name of a built-in one, as in
 /// `StatefulSet.apps.kruise.io`.
-pub(crate) fn shown_kind(qualified: &str) -> &str {
+pub(crate) fn display_kind(qualified: &str) -> &str {
     let bare = bare_kind(qualified);
     if is_built_in(bare) { qualified } else { bare }
 }
 
 impl Workload {
     pub fn of(kind: &'static str, object: &WholeObject) -> Self {
-        const NONE: &Value = &Value::Null;
-        let part = |name: &str| object.fields.get(name).unwrap_or(NONE);
-        let (spec, status) = (part("spec"), part("status"));
-        let condition = |type_: &str| {
-            let mut conditions = status.list("conditions").iter();
-            conditions.find(|condition| condition.text("type") == type_ && condition.text("status") == "True")
-        };
-        let idle = match kind {
-            "DaemonSet" => {
-                let is_counted =
-                    status.has("observedGeneration") && status.number("desiredNumberScheduled") == 0;
-                is_counted.then_some(NoPodsReason::SelectsNoNode)
-            }
-            "Job" if condition("Complete").or(condition("Failed")).is_some() => Some(NoPodsReason::Finished),
-            "Job" => spec.flag("suspend").then_some(NoPodsReason::Suspended),
-            _ => (spec["replicas"] == 0).then_some(NoPodsReason::ScaledToZero),
-        };
-        let labels = |object: &Value, field: &str| -> Labels {
-            let labels = object.entries(field);
-            labels
-                .map(|(name, value)| (name.clone(), value.to_string()))
-                .collect()
-        };
+        let spec = object.fields.get("spec").unwrap_or(&Value::Null);
+        let status = object.fields.get("status").unwrap_or(&Value::Null);
         let metadata = &object.metadata;
+
+        // The selector of a ReplicationController is a plain map.
+        let selector = match kind {
+            "ReplicationController" => labels_at(spec, "/selector"),
+            _ => labels_at(spec, "/selector/matchLabels"),
+        };
+        let failure = true_condition(status, "ReplicaFailure");
+
         Self {
             kind,
             namespace: metadata.namespace.clone().unwrap_or_default(),
             name: metadata.name.clone().unwrap_or_default(),
             controller: Controller::qualified(metadata),
-            // The selector of a ReplicationController is a plain map.
-            selector: if kind == "ReplicationController" {
-                labels(spec, "selector")
-            } else {
-                labels(&spec["selector"], "matchLabels")
-            },
-            labels: labels(&spec["template"]["metadata"], "labels"),
-            idle,
-            refusal: condition("ReplicaFailure").map(|condition| condition.text("message").to_string()),
+            selector,
+            labels: labels_at(spec, "/template/metadata/labels"),
+            idle: no_pods_reason(kind, spec, status),
+            refusal: failure.map(|condition| condition.text("message").to_string()),
         }
     }
 
@@ -158,4 +143,39 @@ impl Workload {
     pub(crate) fn resource(&self) -> String {
         format!("{}/{}", self.kind.to_lowercase(), self.name)
     }
+}
+
+fn no_pods_reason(kind: &str, spec: &Value, status: &Value) -> Option<NoPodsReason> {
+    match kind {
+        "DaemonSet" if status.has("observedGeneration") && status.number("desiredNumberScheduled") == 0 => {
+            Some(NoPodsReason::SelectsNoNode)
+        }
+        "Job"
+            if true_condition(status, "Complete").is_some() || true_condition(status, "Failed").is_some() =>
+        {
+            Some(NoPodsReason::Finished)
+        }
+        "Job" if spec.flag("suspend") => Some(NoPodsReason::Suspended),
+        "DaemonSet" | "Job" => None,
+        _ if spec.get("replicas").and_then(Value::as_i64) == Some(0) => Some(NoPodsReason::ScaledToZero),
+        _ => None,
+    }
+}
+
+fn true_condition<'a>(status: &'a Value, type_: &str) -> Option<&'a Value> {
+    status
+        .list("conditions")
+        .iter()
+        .find(|condition| condition.text("type") == type_ && condition.text("status") == "True")
+}
+
+/// The labels at a JSON pointer. Custom kinds have no common type.
+fn labels_at(spec: &Value, pointer: &str) -> Labels {
+    let Some(Value::Object(labels)) = spec.pointer(pointer) else {
+        return Labels::new();
+    };
+    labels
+        .iter()
+        .map(|(name, value)| (name.clone(), value.as_str().unwrap_or_default().to_string()))
+        .collect()
 }

@@ -2,40 +2,42 @@
 
 use std::net::IpAddr;
 
+use svcnet_announcer::NotAnnounced;
 use svcnet_announcer::inspect::{AddressState, Cause};
 
-use super::Confirmer;
+use super::Evaluator;
 use crate::check::{Check, Stage};
+use crate::evidence::Announcers;
 use crate::explain::Outcome;
-use crate::journey::Announcers;
 use crate::observations::Observations;
-use crate::reason::{Reason, list, reason};
+use crate::reason::{Reason, ReasonKind, list, reason};
 use crate::trace::{ConnectionPath, Origin, announcer_down};
 
 /// Announcer causes that mean that another implementation handles the address.
-const HANDLED_ELSEWHERE: [&str; 2] = ["other_class", "no_pool"];
+const HANDLED_ELSEWHERE: &[NotAnnounced] = &[NotAnnounced::OtherClass, NotAnnounced::NoPool];
 /// Announcer causes that resolve within seconds.
-const TRANSIENT: [&str; 2] = ["settling", "probing"];
+const TRANSIENT: &[NotAnnounced] = &[NotAnnounced::Settling, NotAnnounced::Probing];
 
-impl<'a> Confirmer<'a> {
+impl<'a> Evaluator<'a> {
     fn announcers(&self) -> Option<(IpAddr, &'a Announcers)> {
-        Some((self.facts.announced?, self.journeys?.announcers.as_ref()?))
+        Some((self.facts.announced?, self.evidence?.announcers.as_ref()?))
     }
 
     pub(super) fn announced_connection(
         &mut self,
         connection: &ConnectionPath,
         origin: Option<&Origin>,
-        seen: &Observations,
+        observed: &Observations,
     ) -> Outcome {
         let Some((address, announcers)) = self.announcers() else {
-            return self.connection(connection, origin, seen);
+            return self.connection(connection, origin, observed);
         };
+
         let at = self
             .checks
             .iter()
-            .rposition(|check| check.stage == Stage::Frontend);
-        let at = at.map_or(self.checks.len(), |at| at + 1);
+            .rposition(|check| check.stage == Stage::Frontend)
+            .map_or(self.checks.len(), |frontend| frontend + 1);
         if let Some(reason) = self.unannounced() {
             self.checks.truncate(at);
             self.checks.push(Check::no(Stage::Announce, &reason));
@@ -45,42 +47,15 @@ impl<'a> Confirmer<'a> {
         // The node and the other device race to reply to clients.
         let conflict = address_in_use(address, announcers).map(Reason::suspected);
         let unrouted = outside_networks(address, announcers);
-        let holders = announcers.holders(address);
-        let holders: Vec<String> = holders
-            .map(|(node, links)| format!("{node} ({})", list(links)))
-            .collect();
-        let routes = bgp_routes(address, announcers);
-        let check = match (&conflict, &unrouted, announcers.unasked.values().next()) {
-            (Some(conflict), ..) => Check::no(Stage::Announce, conflict),
-            (_, Some(unrouted), _) => Check::doubt(Stage::Announce, unrouted.clone()),
-            _ if !holders.is_empty() && !routes.is_empty() => Check::ok(
-                Stage::Announce,
-                format!(
-                    "{address} is announced by {}, and advertised with BGP by {}",
-                    list(&holders),
-                    list(&routes)
-                ),
-            ),
-            _ if !holders.is_empty() => Check::ok(
-                Stage::Announce,
-                format!("{address} is announced by {}", list(&holders)),
-            ),
-            _ if !routes.is_empty() => Check::ok(
-                Stage::Announce,
-                format!("{address} is advertised with BGP by {}", list(&routes)),
-            ),
-            (.., Some(unasked)) => Check::doubt(Stage::Announce, unasked.clone()),
-            _ => Check::unseen(
-                Stage::Announce,
-                format!("svcnet does not announce {address}; another program must attract its traffic"),
-            ),
+        let check = match (&conflict, &unrouted) {
+            (Some(conflict), _) => Check::no(Stage::Announce, conflict),
+            (None, Some(unrouted)) => Check::unchecked(Stage::Announce, unrouted.clone()),
+            (None, None) => announcement_check(address, announcers),
         };
         self.checks.insert(at, check);
 
-        match (self.connection(connection, origin, seen), conflict, unrouted) {
-            (Outcome::NotReached(reason), _, Some(unrouted))
-                if reason.details["to"] == address.to_string() =>
-            {
+        match (self.connection(connection, origin, observed), conflict, unrouted) {
+            (Outcome::NotReached(reason), _, Some(unrouted)) if reason.destination() == Some(address) => {
                 Outcome::NotReached(Reason {
                     text: format!("{reason}: {unrouted}"),
                     ..unrouted
@@ -107,47 +82,87 @@ impl<'a> Confirmer<'a> {
         if let Some(why) = last.and_then(|node| self.cluster.node_down(node)) {
             return Some(announcer_down(service, address, last.cloned(), &why).suspected());
         }
-        let causes = states(address, announcers)
-            .filter_map(|(node, state)| Some((node, state.not_announced.as_ref()?)));
-        let causes: Vec<(&String, &Cause)> = causes.collect();
+
+        let causes: Vec<(&String, &Cause)> = states(address, announcers)
+            .filter_map(|(node, state)| Some((node, state.not_announced.as_ref()?)))
+            .collect();
         if causes
             .iter()
-            .all(|(_, cause)| HANDLED_ELSEWHERE.contains(&&*cause.name))
+            .all(|(_, cause)| is_one_of(cause, HANDLED_ELSEWHERE))
         {
             return None;
         }
+
         // A node that cannot be queried may be the announcer.
-        if let Some(unasked) = announcers.unasked.values().next() {
-            let is_silent = unasked.kind == "AgentSilent";
-            let reason = unasked
-                .clone()
-                .about(&format!("none of the queried nodes announces {address}, and"));
-            return is_silent.then(|| reason.suspected());
+        if let Some(reason) = announcers.not_queried.values().next() {
+            if !reason.is(ReasonKind::AgentSilent) {
+                return None;
+            }
+            let subject = format!("none of the queried nodes announces {address}, and");
+            return Some(reason.clone().about(&subject).suspected());
         }
 
-        let why: Vec<String> = causes
+        let why = causes
             .iter()
             .take(4)
             .map(|(node, cause)| format!("{node}: {}", cause.text))
-            .collect();
-        let why = why.join("; ");
-        let reason = reason!("NotAnnounced", {service, address, why}, "no node announces {address} of the Service {service} ({why})");
-        let reason =
-            reason.hint("svcnet status; kubectl get events --field-selector involvedObject.kind=Service -A");
-        let is_transient = causes.iter().any(|(_, cause)| TRANSIENT.contains(&&*cause.name));
-        Some(if is_transient { reason.suspected() } else { reason })
+            .collect::<Vec<_>>()
+            .join("; ");
+        let is_transient = causes.iter().any(|(_, cause)| is_one_of(cause, TRANSIENT));
+        let reason = reason!(
+            NotAnnounced,
+            {service, address, why},
+            "no node announces {address} of the Service {service} ({why})"
+        )
+        .hint("svcnet status; kubectl get events --field-selector involvedObject.kind=Service -A");
+        Some(reason.suspected_if(is_transient))
     }
 }
 
+/// The step for an address without a known fault.
+fn announcement_check(address: IpAddr, announcers: &Announcers) -> Check {
+    let holders: Vec<String> = announcers
+        .holders(address)
+        .map(|(node, links)| format!("{node} ({})", list(links)))
+        .collect();
+    let routes = bgp_routes(address, announcers);
+
+    let text = match (holders.is_empty(), routes.is_empty()) {
+        (false, false) => format!(
+            "{address} is announced by {}, and advertised with BGP by {}",
+            list(&holders),
+            list(&routes)
+        ),
+        (false, true) => format!("{address} is announced by {}", list(&holders)),
+        (true, false) => format!("{address} is advertised with BGP by {}", list(&routes)),
+        (true, true) => {
+            if let Some(reason) = announcers.not_queried.values().next() {
+                return Check::unchecked(Stage::Announce, reason.clone());
+            }
+            let text =
+                format!("svcnet does not announce {address}; another program must attract its traffic");
+            return Check::not_checked(Stage::Announce, text);
+        }
+    };
+    Check::ok(Stage::Announce, text)
+}
+
+/// Agents report a cause by its name.
+fn is_one_of(cause: &Cause, causes: &[NotAnnounced]) -> bool {
+    causes.iter().any(|known| known.name() == cause.name)
+}
+
 fn states(address: IpAddr, announcers: &Announcers) -> impl Iterator<Item = (&String, &AddressState)> {
-    let all = announcers.states.iter();
-    all.filter_map(move |(node, state)| Some((node, state.addresses.get(&address)?)))
+    announcers
+        .states
+        .iter()
+        .filter_map(move |(node, state)| Some((node, state.addresses.get(&address)?)))
 }
 
 /// Each node that advertises the address, with its routers.
 fn bgp_routes(address: IpAddr, announcers: &Announcers) -> Vec<String> {
-    let advertisers = announcers.advertisers(address);
-    advertisers
+    announcers
+        .advertisers(address)
         .map(|(node, routers)| format!("{node} (to {})", list(&routers)))
         .collect()
 }
@@ -155,9 +170,11 @@ fn bgp_routes(address: IpAddr, announcers: &Announcers) -> Vec<String> {
 fn address_in_use(address: IpAddr, announcers: &Announcers) -> Option<Reason> {
     let (node, device) =
         states(address, announcers).find_map(|(node, state)| Some((node, state.foreign.as_ref()?)))?;
-    let (mac, link) = (&device.mac, &device.link);
+    let mac = &device.mac;
+    let link = &device.link;
+
     let reason = reason!(
-        "AddressInUse",
+        AddressInUse,
         {address, mac, node, link},
         "another device uses the address {address}: {mac} responds for it on {link} of {node}"
     );
@@ -169,18 +186,21 @@ fn address_in_use(address: IpAddr, announcers: &Announcers) -> Option<Reason> {
 fn outside_networks(address: IpAddr, announcers: &Announcers) -> Option<Reason> {
     let (node, _) = announcers.holders(address).next()?;
     let networks = &announcers.states.get(node)?.networks;
+
     // A host that has sent an ARP or NDP request for the address has a route to that link.
     let is_routed = states(address, announcers).any(|(_, state)| state.is_requested);
     let has_bgp_route = announcers.advertisers(address).next().is_some();
     if is_routed || has_bgp_route || networks.iter().any(|network| network.contains(&address)) {
         return None;
     }
-    let of_family = networks
+
+    let networks: Vec<String> = networks
         .iter()
-        .filter(|network| network.addr().is_ipv6() == address.is_ipv6());
-    let networks: Vec<String> = of_family.map(|network| network.trunc().to_string()).collect();
+        .filter(|network| network.addr().is_ipv6() == address.is_ipv6())
+        .map(|network| network.trunc().to_string())
+        .collect();
     let reason = reason!(
-        "AddressOutsideNetworks",
+        AddressOutsideNetworks,
         {address, node, networks},
         "{address} is not in a network of {node} ({}), so clients reach it only through a route to that link",
         list(&networks)

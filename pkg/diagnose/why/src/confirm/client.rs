@@ -8,55 +8,59 @@ use serde_json::json;
 use svcnet_proxy::Protocol;
 use svcnet_sort::CompactSort as _;
 
-use super::{Confirmer, hop_of, not_programmed};
+use super::{Evaluator, hop_of, not_programmed};
 use crate::check::{Check, Stage};
-use crate::cluster::key;
+use crate::cluster::key_of;
 use crate::explain::Outcome;
 use crate::observations::Observations;
 use crate::pod_problem::pod_problem;
-use crate::reason::{Reason, count, reason};
+use crate::reason::{Reason, ReasonKind, count, reason};
 use crate::trace::{ClientAddress, ConnectionPath, Origin};
 
 /// The maximum number of connections to list individually.
 const CONNECTIONS_MAX: usize = 3;
 
-impl Confirmer<'_> {
+impl Evaluator<'_> {
     /// The index of the only endpoint for new connections of this client, if session affinity determines one.
     pub(super) fn affinity(
         &mut self,
         connection: &ConnectionPath,
         origin: Option<&Origin>,
-        seen: &Observations,
+        observed: &Observations,
     ) -> Result<Option<usize>, Reason> {
-        let Some((frontend, at)) = connection.frontend.as_ref().zip(seen.affinity) else {
+        let Some(frontend) = &connection.frontend else {
+            return Ok(None);
+        };
+        let Some(at) = observed.affinity else {
             return Ok(None);
         };
         let Some(seconds) = frontend.affinity_seconds else {
             return Ok(None);
         };
-        let address = origin.and_then(|origin| origin.address(connection.to.is_ipv6()));
-        let client = seen.own_source.or(address);
-        let client = client.map_or_else(|| "the client".to_string(), |ip| ip.to_string());
+
+        let client = client_text(connection, origin, observed);
         if let Some(index) = connection.endpoints.iter().position(|endpoint| endpoint.at == at) {
             let endpoint = &connection.endpoints[index];
             let text = format!("{client} keeps using {endpoint} until {seconds} s after its last connection");
             self.checks.push(Check::ok(Stage::Affinity, text));
             return Ok(Some(index));
         }
+
         if let Some((endpoint, why)) = connection.dead.iter().find(|(endpoint, _)| endpoint.at == at) {
             let mut reason = reason!(
-                "AffinityToBrokenEndpoint",
+                AffinityToBrokenEndpoint,
                 {client, endpoint: at, seconds, why: why.text},
                 "session affinity keeps {client} on {endpoint}: {why}"
             );
             reason.hint.clone_from(&why.hint);
             return Err(reason);
         }
+
         let service = service_of(&frontend.name);
         let state = self.state_of(service, at);
         let text = format!("session affinity of the Service {service} still sends {client} to {at}, {state}");
         let details = json!({"client": client, "service": service, "endpoint": at, "state": state});
-        Err(not_programmed("StaleAffinity", text, details, seen))
+        Err(not_programmed(ReasonKind::StaleAffinity, text, details, observed))
     }
 
     /// Adds the client's open connections that do not go to an endpoint of the Service.
@@ -64,7 +68,7 @@ impl Confirmer<'_> {
         &mut self,
         outcome: Outcome,
         connection: &ConnectionPath,
-        seen: &Observations,
+        observed: &Observations,
     ) -> Outcome {
         let Outcome::Reaches {
             endpoints,
@@ -74,10 +78,12 @@ impl Confirmer<'_> {
         else {
             return outcome;
         };
-        for reason in self.stale_connections(connection, seen) {
+
+        for reason in self.stale_connections(connection, observed) {
             self.checks.push(Check::no(Stage::Now, &reason));
             stale.push(reason);
         }
+
         Outcome::Reaches {
             endpoints,
             broken,
@@ -88,63 +94,53 @@ impl Confirmer<'_> {
     /// Notes the client's connections that bypass the rules.
     pub(super) fn cached_connections(&mut self) {
         let node = self.node;
-        let cached = match self.journeys.and_then(|journeys| journeys.cached.as_ref()) {
+        let cached = match self.evidence.and_then(|evidence| evidence.cached.as_ref()) {
             Some(Ok(cached)) => cached,
             Some(Err(error)) => {
                 let text =
                     format!("the connections that the fast path of {node} caches are unknown: {error}");
-                // The cache changes no outcome, so the verdict is not in doubt.
+                // The cache changes no outcome, so the verdict stays verified.
                 return self.checks.push(Check {
                     doubt: None,
-                    ..Check::unseen(Stage::Now, text)
+                    ..Check::not_checked(Stage::Now, text)
                 });
             }
             None => return,
         };
         let Some(first) = cached.first() else { return };
-        let which = match cached.len() {
-            1 => format!("the open connection from {first}"),
-            more => format!("{} from {first} and others", count(more, "open connection")),
-        };
+
+        let which = open_connections_text(*first, cached.len());
         let text = format!("the fast path of {node} caches {which}; netfilter does not see cached packets");
         self.checks.push(Check::ok(Stage::Now, text));
     }
 
-    fn stale_connections(&self, connection: &ConnectionPath, seen: &Observations) -> Vec<Reason> {
+    fn stale_connections(&self, connection: &ConnectionPath, observed: &Observations) -> Vec<Reason> {
         let Some(frontend) = &connection.frontend else {
             return Vec::new();
         };
+
         let service = service_of(&frontend.name);
         let protocol = connection.protocol;
         let mut by_endpoint: BTreeMap<SocketAddr, Vec<SocketAddr>> = BTreeMap::new();
-        for (client, at) in seen
-            .connections
-            .iter()
-            .filter(|(_, at)| !connection.may_lead_to(*at))
-        {
-            by_endpoint.entry(*at).or_default().push(*client);
+        for (client, at) in &observed.connections {
+            if !connection.may_route_to(*at) {
+                by_endpoint.entry(*at).or_default().push(*client);
+            }
         }
-        let stale = by_endpoint.into_iter().map(|(at, clients)| {
+
+        let mut stale = Vec::new();
+        for (at, clients) in by_endpoint {
             let first = clients[0];
-            let (which, verb) = match clients.len() {
-                1 => (format!("the open connection from {first}"), "goes"),
-                more => (
-                    format!("{} from {} and others", count(more, "open connection"), first),
-                    "go",
-                ),
-            };
+            let which = open_connections_text(first, clients.len());
+            let verb = if clients.len() == 1 { "goes" } else { "go" };
             let state = if at == connection.to {
                 "which is not an endpoint: the connection was opened while the Service had no endpoints"
                     .to_string()
             } else {
                 self.state_of(service, at)
             };
-            let reason = reason!(
-                "StaleConnection",
-                {service, clients, endpoint: at, state},
-                "{which} {verb} to {at}, {state}"
-            );
-            reason.hint(match protocol {
+
+            let hint = match protocol {
                 Protocol::Tcp => {
                     "restart or reconnect the client: only new connections use another endpoint".to_string()
                 }
@@ -154,9 +150,17 @@ impl Confirmer<'_> {
                     first.port(),
                     connection.to.ip()
                 ),
-            })
-        });
-        stale.collect()
+            };
+
+            let reason = reason!(
+                StaleConnection,
+                {service, clients, endpoint: at, state},
+                "{which} {verb} to {at}, {state}"
+            );
+            stale.push(reason.hint(hint));
+        }
+
+        stale
     }
 
     /// What the API knows about an address that is not an endpoint for this client, as a relative clause.
@@ -164,7 +168,7 @@ impl Confirmer<'_> {
         let Some(pod) = self.cluster.pod_at(at.ip()) else {
             return "which no longer belongs to a pod".to_string();
         };
-        let pod_name = key(&pod.metadata);
+        let pod_name = key_of(&pod.metadata);
         match pod_problem(self.cluster, pod, "which") {
             Some(why) => format!("the pod {pod_name}, {why}"),
             None => format!("the pod {pod_name}, which is not an endpoint of {service}"),
@@ -175,19 +179,21 @@ impl Confirmer<'_> {
         &mut self,
         connection: &ConnectionPath,
         origin: Option<&Origin>,
-        seen: Option<&Observations>,
+        observed: Option<&Observations>,
     ) {
-        let (Some(origin), Some(first)) = (origin, connection.endpoints.first()) else {
+        let Some(origin) = origin else { return };
+        let Some(first) = connection.endpoints.first() else {
             return;
         };
         if let Some(text) = self.simulated_source(connection) {
             self.checks.push(Check::ok(Stage::Seen, text));
             return;
         }
+
         let v6 = connection.to.is_ipv6();
-        let own = seen.and_then(|seen| seen.own_source);
+        let own = observed.and_then(|observed| observed.own_source);
         let as_pod = own.is_some_and(|ip| self.cluster.is_of_pods(ip));
-        let mut kept = Vec::new();
+        let mut is_kept = false;
         let mut replaced: Vec<IpAddr> = Vec::new();
         for (index, endpoint) in connection.endpoints.iter().enumerate() {
             match connection.seen_as(origin, endpoint, |ip| self.cluster.is_of_pods(ip)) {
@@ -195,17 +201,20 @@ impl Confirmer<'_> {
                 // one.
                 ClientAddress::Node if as_pod && !connection.arrives => replaced.extend(own),
                 ClientAddress::Node => {
-                    let hop = seen.and_then(|seen| seen.paths.get(index)).and_then(hop_of);
-                    replaced.extend(hop.and_then(|hop| hop.source));
-                    if hop.is_none() {
-                        kept.push(ClientAddress::Node);
+                    let hop = observed
+                        .and_then(|observed| observed.paths.get(index))
+                        .and_then(hop_of);
+                    if let Some(source) = hop.and_then(|hop| hop.source) {
+                        replaced.push(source);
                     }
                 }
-                ClientAddress::Itself => kept.push(ClientAddress::Itself),
+                ClientAddress::Itself => is_kept = true,
             }
         }
+
         replaced.compact_sort();
         replaced.dedup();
+
         let whose = if connection.endpoints.len() == 1 {
             first.to_string()
         } else {
@@ -219,10 +228,14 @@ impl Confirmer<'_> {
             Some(ip) => format!("{ip}, the client's own address"),
             None => "the client's own address".to_string(),
         };
-        let node = connection.node.as_deref().or(seen.map(|seen| seen.node.as_str()));
-        let node = node.unwrap_or("the node");
+        let node = connection
+            .node
+            .as_deref()
+            .or(observed.map(|observed| observed.node.as_str()))
+            .unwrap_or("the node");
         let listed: Vec<String> = replaced.iter().map(ToString::to_string).collect();
-        let text = match (kept.contains(&ClientAddress::Itself), listed.is_empty()) {
+
+        let text = match (is_kept, listed.is_empty()) {
             (true, true) => format!("{whose} sees {client}"),
             (true, false) => format!(
                 "the endpoint sees {client}; the client itself as {} of {node}",
@@ -239,11 +252,12 @@ impl Confirmer<'_> {
         self.checks.push(Check::ok(Stage::Seen, text).inferred());
     }
 
-    pub(super) fn connections(&mut self, seen: &Observations) {
-        if seen.connections.is_empty() {
+    pub(super) fn connections(&mut self, observed: &Observations) {
+        if observed.connections.is_empty() {
             return;
         }
-        let told: Vec<String> = seen
+
+        let listed: Vec<String> = observed
             .connections
             .iter()
             .take(CONNECTIONS_MAX)
@@ -251,12 +265,13 @@ impl Confirmer<'_> {
             .collect();
         let mut text = format!(
             "{}: {}",
-            count(seen.connections.len(), "live connection"),
-            told.join(", ")
+            count(observed.connections.len(), "live connection"),
+            listed.join(", ")
         );
-        if seen.connections.len() > CONNECTIONS_MAX {
+        if observed.connections.len() > CONNECTIONS_MAX {
             text += ", …";
         }
+
         self.checks.push(Check::ok(Stage::Now, text));
     }
 }
@@ -268,47 +283,65 @@ pub(super) fn blame_affinity(
     connection: &ConnectionPath,
     index: usize,
     origin: Option<&Origin>,
-    seen: &Observations,
+    observed: &Observations,
 ) -> Outcome {
-    let (Outcome::NotReached(why), Some(frontend), 2..) =
-        (&outcome, &connection.frontend, connection.endpoints.len())
-    else {
+    let Outcome::NotReached(why) = &outcome else {
         return outcome;
     };
-    let (endpoint, seconds) = (&connection.endpoints[index], frontend.affinity_seconds);
-    let client = seen
-        .own_source
-        .or_else(|| origin?.address(connection.to.is_ipv6()));
-    let client = client.map_or_else(|| "the client".to_string(), |ip| ip.to_string());
+    let Some(frontend) = &connection.frontend else {
+        return outcome;
+    };
+    if connection.endpoints.len() < 2 {
+        return outcome;
+    }
+
+    let endpoint = &connection.endpoints[index];
+    let seconds = frontend.affinity_seconds;
+    let client = client_text(connection, origin, observed);
     let mut reason = reason!(
-        "AffinityToBrokenEndpoint",
+        AffinityToBrokenEndpoint,
         {client, endpoint: endpoint.at, seconds, why: why.text},
         "session affinity keeps {client} on {endpoint}: {why}"
     );
     reason.hint.clone_from(&why.hint);
-    Outcome::NotReached(if why.is_suspected() {
-        reason.suspected()
-    } else {
-        reason
-    })
+    Outcome::NotReached(reason.suspected_if(why.is_suspected()))
 }
 
-/// Detects asymmetric routing to a client behind a router: replies leave through a different link than
+/// The client's address, for messages.
+fn client_text(connection: &ConnectionPath, origin: Option<&Origin>, observed: &Observations) -> String {
+    let address = observed
+        .own_source
+        .or_else(|| origin?.address(connection.to.is_ipv6()));
+    address.map_or_else(|| "the client".to_string(), |ip| ip.to_string())
+}
+
+fn open_connections_text(first: SocketAddr, total: usize) -> String {
+    match total {
+        1 => format!("the open connection from {first}"),
+        _ => format!("{} from {first} and others", count(total, "open connection")),
+    }
+}
+
+/// Detects asymmetric routing to a client on another network: replies leave through a different link than
 /// requests arrive on, and routers and firewalls on that path do not know the connection.
 pub(super) fn reply_lost(
     connection: &ConnectionPath,
     origin: Option<&Origin>,
-    seen: &Observations,
+    observed: &Observations,
 ) -> Option<Reason> {
     let client = origin?.address(connection.to.is_ipv6())?;
-    let reply = seen.reply.as_ref()?;
-    let (arrives, leaves, gateway) = (&reply.arrives_on, &reply.leaves_through, reply.gateway?);
+    let reply = observed.reply.as_ref()?;
+    let gateway = reply.gateway?;
+    let arrives = &reply.arrives_on;
+    let leaves = &reply.leaves_through;
     if arrives == leaves {
         return None;
     }
-    let (node, to) = (&seen.node, connection.to.ip());
+
+    let node = &observed.node;
+    let to = connection.to.ip();
     let reason = reason!(
-        "ReplyLeavesElsewhere",
+        ReplyLeavesElsewhere,
         {client, to, node, arrives, leaves, gateway},
         "requests for {to} arrive on {arrives}, but {node} sends the replies to {client} through {leaves} \
             (gateway {gateway}), where routers may drop them"

@@ -5,24 +5,25 @@ use std::net::SocketAddr;
 
 use serde_json::json;
 
-use super::Confirmer;
+use super::Evaluator;
 use crate::check::{Check, Stage};
 use crate::explain::BrokenEndpoint;
 use crate::observations::{Observations, PodFault, ProbeResult};
-use crate::reason::{Reason, list};
+use crate::reason::{Reason, ReasonKind, list};
 use crate::trace::{ConnectionPath, Origin};
 
-impl Confirmer<'_> {
+impl Evaluator<'_> {
     /// Why packets do not leave the client's pod.
-    pub(super) fn client_fault(origin: Option<&Origin>, seen: &Observations) -> Option<Reason> {
+    pub(super) fn client_fault(origin: Option<&Origin>, observed: &Observations) -> Option<Reason> {
         let Some(Origin::Pod { key, .. }) = origin else {
             return None;
         };
-        let stops_clients = |fault: &PodFault| !matches!(fault, PodFault::LoopbackOnly { .. });
-        let mut faults = seen.pod_faults.iter();
-        let (pod, fault) = faults
-            .find(|(pod, fault)| pod == key && stops_clients(fault) && !is_disproved(fault, seen, None))?;
-        Some(reason(pod, fault))
+
+        let (pod, fault) = observed.pod_faults.iter().find(|(pod, fault)| {
+            let affects_clients = !matches!(fault, PodFault::LoopbackOnly { .. });
+            pod == key && affects_clients && !is_disproved(fault, observed, None)
+        })?;
+        Some(fault_reason(pod, fault))
     }
 
     /// Adds the endpoints whose pod has a fault. That fault explains what their node's kernel shows about
@@ -30,33 +31,41 @@ impl Confirmer<'_> {
     pub(super) fn endpoint_faults(
         &mut self,
         connection: &ConnectionPath,
-        seen: &Observations,
+        observed: &Observations,
     ) -> Vec<BrokenEndpoint> {
         let mut broken = Vec::new();
         for endpoint in &connection.endpoints {
-            let mut faults = seen.pod_faults.iter();
-            let found = faults.find(|(pod, _)| endpoint.pod.as_ref() == Some(pod));
-            if let Some((pod, fault)) =
-                found.filter(|(_, fault)| !is_disproved(fault, seen, Some(endpoint.at)))
+            let found = observed
+                .pod_faults
+                .iter()
+                .find(|(pod, _)| endpoint.pod.as_ref() == Some(pod));
+            if let Some((pod, fault)) = found
+                && !is_disproved(fault, observed, Some(endpoint.at))
             {
-                let reason = reason(pod, fault);
+                let reason = fault_reason(pod, fault);
                 self.checks.push(Check::no(Stage::Endpoint, &reason));
                 let endpoint = endpoint.clone();
                 broken.push(BrokenEndpoint { endpoint, reason });
             }
         }
+
         broken
     }
 
     /// Lists the nodes whose pods were not checked, grouped by reason.
-    pub(super) fn unqueried_nodes(&mut self, seen: &Observations) {
+    pub(super) fn unqueried_nodes(&mut self, observed: &Observations) {
         let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for (node, why) in seen.unasked.iter().filter(|(node, _)| **node != seen.node) {
+        for (node, why) in observed
+            .unasked
+            .iter()
+            .filter(|(node, _)| **node != observed.node)
+        {
             by_reason.entry(why).or_default().push(node);
         }
+
         for (why, nodes) in by_reason {
             let text = format!("the pods on {} were not checked: {why}", list(&nodes));
-            self.checks.push(Check::unseen(Stage::Endpoint, text));
+            self.checks.push(Check::not_checked(Stage::Endpoint, text));
         }
     }
 }
@@ -64,34 +73,35 @@ impl Confirmer<'_> {
 /// Whether a connection from the client, or to this `endpoint`, has just worked: sidecars and sandboxes
 /// handle packets in ways that a pod's network namespace does not show. A connection without data says
 /// nothing about the MTU.
-fn is_disproved(fault: &PodFault, seen: &Observations, endpoint: Option<SocketAddr>) -> bool {
+fn is_disproved(fault: &PodFault, observed: &Observations, endpoint: Option<SocketAddr>) -> bool {
     let Some(ProbeResult::Connected {
         endpoint: reached, ..
-    }) = seen.probe
+    }) = observed.probe
     else {
         return false;
     };
     !matches!(fault, PodFault::MtuTooLarge { .. }) && reached.zip(endpoint).is_none_or(|(a, b)| a == b)
 }
 
-fn reason(pod: &str, fault: &PodFault) -> Reason {
+fn fault_reason(pod: &str, fault: &PodFault) -> Reason {
     const RECREATE: &str = "another program has changed the pod's network: recreate the pod to restore it";
+
     let (kind, text, hint) = match fault {
         PodFault::LinkDown { link, at_host } => {
             let place = if *at_host { " at the node's end" } else { "" };
             let text = format!("the link {link} of the pod {pod} is down{place}");
-            ("PodLinkDown", text, RECREATE.to_string())
+            (ReasonKind::PodLinkDown, text, RECREATE.to_string())
         }
         PodFault::AddressMissing { address } => {
             let text = format!("no interface of the pod {pod} has its address {address}");
-            ("PodAddressMissing", text, RECREATE.to_string())
+            (ReasonKind::PodAddressMissing, text, RECREATE.to_string())
         }
         PodFault::RouteMissing { to } => {
             let text = format!("the pod {pod} has no route to {to}");
-            ("PodRouteMissing", text, RECREATE.to_string())
+            (ReasonKind::PodRouteMissing, text, RECREATE.to_string())
         }
         PodFault::MtuTooLarge { link, mtu, at_host } => (
-            "PodMtu",
+            ReasonKind::PodMtu,
             format!(
                 "large packets of the pod {pod} are dropped: its {link} has MTU {mtu}, but the node's end \
                  has MTU {at_host}"
@@ -99,7 +109,7 @@ fn reason(pod: &str, fault: &PodFault) -> Reason {
             format!("small requests still pass; in the pod: ip link set {link} mtu {at_host}"),
         ),
         PodFault::LoopbackOnly { at } => (
-            "LoopbackOnly",
+            ReasonKind::LoopbackOnly,
             format!("the process in the pod {pod} listens on {at} only, which other pods cannot reach"),
             format!("make it listen on all addresses, as in 0.0.0.0:{}", at.port()),
         ),

@@ -11,7 +11,7 @@ use crate::check::{Check, Stage};
 use crate::cluster::Cluster;
 use crate::explain::{Mark, Outcome};
 use crate::node_ports::{Waiting, Withheld, is_ingress};
-use crate::reason::{Reason, reason};
+use crate::reason::{Reason, ReasonKind, reason};
 use crate::report::Report;
 use crate::trace::{Plan, TraceResult};
 
@@ -40,8 +40,9 @@ impl NodePort<'_> {
 
     /// Fails the report of a URL, and returns true, if the ingress does not have the port.
     pub(crate) fn confirm_ingress(&self, withheld: &Withheld, report: &mut Report) -> bool {
-        let mut waiting = self.waiting(withheld);
-        let Some(waiting) = waiting.find(|one| is_ingress(&one.claim.holder) && !one.is_within_ingress())
+        let Some(waiting) = self
+            .waiting(withheld)
+            .find(|one| is_ingress(&one.claim.holder) && !one.is_within_ingress())
         else {
             return false;
         };
@@ -57,7 +58,9 @@ impl NodePort<'_> {
 
         let reason = self.unavailable(waiting);
         match &report.outcome {
-            Outcome::NotReached(cause) if matches!(cause.kind, "PortClosed" | "NoSuchNodePort") => {
+            Outcome::NotReached(cause)
+                if cause.is_any(&[ReasonKind::PortClosed, ReasonKind::NoSuchNodePort]) =>
+            {
                 fail(report, reason);
             }
             _ => report.checks.push(Check::ok(Stage::Kernel, reason.text)),
@@ -75,7 +78,7 @@ impl NodePort<'_> {
         let Self { node, port, .. } = *self;
         let claimant = waiting.claim.holder.to_string();
         let why = waiting.refusal.to_string();
-        reason!("PortUnavailable", {node, port, claimant, why}, "{claimant} waits on {node}: {why}")
+        reason!(PortUnavailable, {node, port, claimant, why}, "{claimant} waits on {node}: {why}")
             .hint(self.hint())
     }
 
@@ -106,7 +109,7 @@ impl NodePort<'_> {
         };
 
         let reason = reason!(
-            "PortUnavailable",
+            PortUnavailable,
             {node, port, claimant, why},
             "{claimant} does not answer on {address} of {node}: {why}"
         );
@@ -137,8 +140,11 @@ fn expected_holder(plan: &Plan) -> Option<Holder> {
 
 /// Replaces the steps behind the frontend, which describe a path that the connection does not take.
 fn fail(report: &mut Report, reason: Reason) {
-    let mut checks = report.checks.iter();
-    if checks.any(|check| precedes_port(check) && check.mark == Mark::No) {
+    if report
+        .checks
+        .iter()
+        .any(|check| precedes_port(check) && check.mark == Mark::No)
+    {
         return;
     }
 

@@ -1,4 +1,9 @@
-//! The path from the forwarding node to each endpoint: route, link, neighbour and tunnel.
+//! Evaluates the route from the forwarding node to each endpoint: route, link, neighbour and tunnel.
+//!
+//! [`crate::walk`] finds where a packet goes. This module compares the node's routes with those that svcnet
+//! should have programmed, so it can report a missing link or a wrong forwarding entry. It also covers what is
+//! not simulated: [`super::confirm`] without agents, agents that cannot simulate, and the endpoints beyond the
+//! simulation's limit.
 
 use std::net::IpAddr;
 
@@ -7,40 +12,49 @@ use svcnet_api::read::node;
 use svcnet_netlink::link::mac_text;
 use svcnet_netlink::neigh::Resolution;
 
-use super::{Confirmer, not_programmed, wireguard};
+use super::{Evaluator, is_broken, not_programmed, wireguard};
 use crate::check::{Check, Stage};
 use crate::explain::{BrokenEndpoint, Endpoint};
 use crate::observations::{Hop, Observations, Path, Route};
-use crate::reason::{OVERLAY_HINT, Reason, reason};
+use crate::reason::{OVERLAY_HINT, Reason, ReasonKind, reason};
 use crate::trace::ConnectionPath;
 
 /// The maximum number of routes to list individually.
 const ROUTES_MAX: usize = 4;
+/// Faults in what svcnet programs. Unlike a simulated drop, their reasons state what it expects.
+const PROGRAMMING_FAULTS: &[ReasonKind] = &[
+    ReasonKind::LinkMissing,
+    ReasonKind::LinkDown,
+    ReasonKind::NeighbourMissing,
+    ReasonKind::ForwardingMissing,
+    ReasonKind::ForwardingAstray,
+];
 
-impl Confirmer<'_> {
+impl Evaluator<'_> {
     /// Adds the routes to the endpoints, and the endpoints whose route is broken.
     pub(super) fn routes(
         &mut self,
         connection: &ConnectionPath,
-        seen: &Observations,
+        observed: &Observations,
         broken: &mut Vec<BrokenEndpoint>,
     ) {
-        let mut told = 0;
-        for (endpoint, path) in connection.endpoints.iter().zip(&seen.paths) {
+        let mut working = 0;
+        for (endpoint, path) in connection.endpoints.iter().zip(&observed.paths) {
             // The path to a node's own socket does not use the pod network.
-            let is_host = self.journeys.is_some() && self.cluster.node_at(endpoint.at.ip()).is_some();
-            if is_host || broken.iter().any(|broken| broken.endpoint == *endpoint) {
+            let is_host = self.evidence.is_some() && self.cluster.node_at(endpoint.at.ip()).is_some();
+            if is_host || is_broken(broken, endpoint) {
                 continue;
             }
-            let checked = self.path(endpoint, path, seen);
+            let checked = self.path(endpoint, path, observed);
             let Some(checked) = self.reconcile(endpoint, checked) else {
                 continue;
             };
+
             match checked {
                 Ok(step) => {
-                    told += 1;
+                    working += 1;
                     // Many endpoints share few routes.
-                    if told <= ROUTES_MAX {
+                    if working <= ROUTES_MAX {
                         self.checks.push(step);
                     }
                 }
@@ -53,8 +67,9 @@ impl Confirmer<'_> {
                 }
             }
         }
-        if told > ROUTES_MAX {
-            let text = format!("and to {} others in the same way", told - ROUTES_MAX);
+
+        if working > ROUTES_MAX {
+            let text = format!("and to {} others in the same way", working - ROUTES_MAX);
             self.checks.push(Check::ok(Stage::Route, text));
         }
     }
@@ -66,41 +81,54 @@ impl Confirmer<'_> {
         endpoint: &Endpoint,
         checked: Result<Check, Reason>,
     ) -> Option<Result<Check, Reason>> {
-        let (Some(journey), Err(reason)) = (self.journey(endpoint), &checked) else {
-            let is_lost = self
-                .journey(endpoint)
-                .is_some_and(|journey| journey.loss().is_some());
-            return Some(checked).filter(|_| !is_lost);
+        let Some(round_trip) = self.round_trip(endpoint) else {
+            return Some(checked);
         };
-        let is_suspect = self.suspicion(endpoint).is_some();
-        match (reason.kind, &journey.end) {
-            // Packets are not simulated through the encryption.
-            ("NoWireguardPath", _) => Some(checked),
-            (_, None) => None,
-            (_, Some(_)) if is_suspect => None,
-            (_, Some(end)) if !end.is_lost => Some(checked.map_err(Reason::suspected)),
-            // These reasons also state what svcnet expects.
-            (kind, Some(end)) if kind == end.reason.kind && kind == "RouteMissing" => Some(checked),
-            (
-                "LinkMissing" | "LinkDown" | "NeighbourMissing" | "ForwardingMissing" | "ForwardingAstray",
-                _,
-            ) => Some(checked),
-            _ => None,
+
+        let reason = match checked {
+            Ok(_) if round_trip.loss().is_some() => return None,
+            Ok(check) => return Some(Ok(check)),
+            Err(reason) => reason,
+        };
+
+        // Packets are not simulated through the encryption.
+        if reason.is(ReasonKind::NoWireguardPath) {
+            return Some(Err(reason));
         }
+
+        let end = round_trip.end.as_ref()?;
+        if self.suspicion(endpoint).is_some() {
+            return None;
+        }
+        if !end.is_lost {
+            return Some(Err(reason.suspected()));
+        }
+
+        let both_lack_route = reason.is(ReasonKind::RouteMissing) && end.reason.is(ReasonKind::RouteMissing);
+        if both_lack_route || reason.is_any(PROGRAMMING_FAULTS) {
+            return Some(Err(reason));
+        }
+        None
     }
 
-    fn path(&self, endpoint: &Endpoint, path: &Path, seen: &Observations) -> Result<Check, Reason> {
+    fn path(&self, endpoint: &Endpoint, path: &Path, observed: &Observations) -> Result<Check, Reason> {
         let to = endpoint.at.ip();
-        wireguard::check(endpoint, seen)?;
+        wireguard::check(endpoint, observed)?;
+
         // A direct route to the endpoint's node needs no svcnet link (overlay modes direct and auto).
-        let straight = matches!(&path.route, Route::Along(hop) if self.is_node_of(endpoint, hop.next));
+        let is_direct = matches!(&path.route, Route::Along(hop) if self.is_node_of(endpoint, hop.next));
         // If a link is missing or down, its routes are missing too. The link is the cause.
-        if let Some(wanted) = path.wanted.as_ref().filter(|_| !straight) {
+        if !is_direct && let Some(wanted) = &path.wanted {
             match &wanted.link {
                 None => {
                     let text = format!("the link {} does not exist on {}", wanted.name, self.node);
-                    let reason = not_programmed("LinkMissing", text, json!({"link": wanted.name}), seen);
-                    return Err(if seen.agent.silence().is_some() {
+                    let reason = not_programmed(
+                        ReasonKind::LinkMissing,
+                        text,
+                        json!({"link": wanted.name}),
+                        observed,
+                    );
+                    return Err(if observed.agent.silence().is_some() {
                         reason
                     } else {
                         reason.hint(OVERLAY_HINT)
@@ -112,6 +140,7 @@ impl Confirmer<'_> {
                 Some(_) => {}
             }
         }
+
         let wanted = path.wanted.as_ref().map(|wanted| wanted.name.clone());
         match &path.route {
             Route::Here => Ok(Check::ok(
@@ -120,24 +149,33 @@ impl Confirmer<'_> {
             )),
             Route::NoRoute => Err(Reason::route_missing(self.node, to, wanted.as_deref())),
             Route::Refused => Err(Reason::route_refuses(self.node, to)),
-            Route::Unknown(why) => Ok(Check::unseen(
+            Route::Unknown(why) => Ok(Check::not_checked(
                 Stage::Route,
                 format!("to {endpoint}: unknown: {why}"),
             )),
             Route::Along(hop) => {
-                if let Some(link) = wanted.filter(|link| *link != hop.link.name && !straight) {
+                if !is_direct
+                    && let Some(link) = wanted
+                    && link != hop.link.name
+                {
                     let route = route_text(to, hop);
                     return Err(reason!(
-                        "RouteAstray",
+                        RouteAstray,
                         {to, route, link},
                         "the route of {} to {to} uses the wrong interface: {route}, not {link}", self.node
                     )
                     .hint(OVERLAY_HINT));
                 }
-                let how =
-                    wireguard::describe(endpoint, hop, seen).map_or_else(|| self.hop(endpoint, hop), Ok)?;
+                let how = match wireguard::describe(endpoint, hop, observed) {
+                    Some(how) => how,
+                    None => self.hop(endpoint, hop)?,
+                };
                 let mut text = format!("to {endpoint}: {}{how}", route_text(to, hop));
-                if let Some(mtu) = endpoint.node.as_ref().and_then(|node| seen.path_mtus.get(node)) {
+                if let Some(mtu) = endpoint
+                    .node
+                    .as_ref()
+                    .and_then(|node| observed.path_mtus.get(node))
+                {
                     text += &format!("; the path MTU is only {mtu}, and the route is limited accordingly");
                 }
                 Ok(Check::ok(Stage::Route, text))
@@ -150,6 +188,7 @@ impl Confirmer<'_> {
         if !hop.link.up || !hop.link.carrier {
             return Err(Reason::link_down(self.node, &hop.link.name, hop.link.up));
         }
+
         let Some(tunnel) = &hop.tunnel else {
             let who = match &endpoint.pod {
                 Some(pod) if hop.next == endpoint.at.ip() => format!("the pod {pod}"),
@@ -157,39 +196,41 @@ impl Confirmer<'_> {
             };
             return resolved(hop, &who);
         };
+
         let node = endpoint.node.clone().unwrap_or_else(|| "its node".to_string());
-        let mac = match hop.resolution {
-            Some(Resolution::Permanent(mac) | Resolution::Found(mac)) => mac,
-            _ => {
-                let (address, link) = (hop.next, &hop.link.name);
-                return Err(reason!(
-                    "NeighbourMissing",
-                    {address, link},
-                    "{link} has no neighbour entry for {address}, and the kernel does not resolve addresses \
-                        on this link"
-                )
-                .hint(OVERLAY_HINT));
-            }
-        };
-        let Some(destination) = tunnel.destination else {
-            let (mac, link) = (mac_text(mac).to_string(), &hop.link.name);
+        let link = &hop.link.name;
+        let Some(Resolution::Permanent(mac) | Resolution::Found(mac)) = hop.resolution else {
+            let address = hop.next;
             return Err(reason!(
-                "ForwardingMissing",
+                NeighbourMissing,
+                {address, link},
+                "{link} has no neighbour entry for {address}, and the kernel does not resolve addresses \
+                    on this link"
+            )
+            .hint(OVERLAY_HINT));
+        };
+
+        let Some(destination) = tunnel.destination else {
+            let mac = mac_text(mac).to_string();
+            return Err(reason!(
+                ForwardingMissing,
                 {node, mac, link},
                 "{link} has no forwarding entry for {mac} of the node {node}"
             )
             .hint(OVERLAY_HINT));
         };
+
         if let Some(wanted) = self.address_of(&node, destination.is_ipv6())
             && !self.is_node_of(endpoint, destination)
         {
             return Err(reason!(
-                "ForwardingAstray",
+                ForwardingAstray,
                 {node, sends: destination, wanted},
                 "packets for {node} are sent to {destination}, but its address is {wanted}"
             )
             .hint(OVERLAY_HINT));
         }
+
         match &tunnel.below {
             Route::Along(below) => {
                 let how = self.below(&node, below)?;
@@ -208,8 +249,7 @@ impl Confirmer<'_> {
         if !hop.link.up || !hop.link.carrier {
             return Err(Reason::link_down(self.node, &hop.link.name, hop.link.up));
         }
-        let direct = hop.gateway.is_none();
-        let who = if direct {
+        let who = if hop.gateway.is_none() {
             format!("the node {node}")
         } else {
             format!("the gateway towards {node}")
@@ -232,9 +272,10 @@ impl Confirmer<'_> {
 fn resolved(hop: &Hop, who: &str) -> Result<String, Reason> {
     match hop.resolution {
         Some(Resolution::Failed) => {
-            let (address, link) = (hop.next, &hop.link.name);
+            let address = hop.next;
+            let link = &hop.link.name;
             Err(reason!(
-                "NeighbourFailed",
+                NeighbourFailed,
                 {address, who, link},
                 "{who} is not responding: no host has {address} on {link}"
             )

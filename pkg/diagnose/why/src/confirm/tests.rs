@@ -1,5 +1,5 @@
-//! Verdicts for a cluster of two nodes, whose Service `web` has one pod on n2, and for given journeys of its
-//! packets.
+//! Verdicts for a cluster of two nodes, whose Service `web` has one pod on n2, and for given round trips of
+//! its packets.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use svcnet_proxy::Protocol;
 
 use super::assess;
 use super::ports::NodePort;
-use crate::journey::{Announcers, Interruption, Journey, Journeys};
+use crate::evidence::{Announcers, PathEnd, PathEvidence, RoundTrip};
 use crate::observations::{AgentState, FrontendState, Observations};
 use crate::reason::Reason;
 use crate::trace::{TraceResult, plan, plan_with_holder};
@@ -71,16 +71,21 @@ fn cluster() -> Cluster {
     }
 }
 
-fn journey(end: Option<(&'static str, bool)>) -> Journey {
-    let end = end.map(|(kind, is_lost)| Interruption {
+fn round_trip(end: Option<(&'static str, bool)>) -> RoundTrip {
+    let end = end.map(|(kind, is_lost)| PathEnd {
         is_in_reply: true,
         is_lost,
-        reason: Reason::new(kind, kind, json!({})),
+        reason: Reason {
+            kind,
+            text: kind.to_string(),
+            hint: None,
+            details: json!({}),
+        },
         packet: None,
     });
-    Journey {
+    RoundTrip {
         end,
-        ..Journey::default()
+        ..RoundTrip::default()
     }
 }
 
@@ -88,26 +93,26 @@ fn report(
     cluster: &Cluster,
     source: &str,
     target: &str,
-    journey: Journey,
+    round_trip: RoundTrip,
     announcer: Option<Value>,
 ) -> Report {
     let agent = AgentState::Runs {
         roles: Vec::new(),
         not_ready: Vec::new(),
     };
-    let mut seen = Observations::on("n1", agent);
-    seen.frontend = Some(FrontendState::Held(None));
-    let journeys = Journeys {
-        to: [(ENDPOINT.parse().unwrap(), journey.clone())].into(),
-        attempt: Some(journey),
+    let mut observed = Observations::on("n1", agent);
+    observed.frontend = Some(FrontendState::Held(None));
+    let evidence = PathEvidence {
+        to: [(ENDPOINT.parse().unwrap(), round_trip.clone())].into(),
+        attempt: Some(round_trip),
         announcers: announcer.map(|state| Announcers {
             states: [("n1".to_string(), object::<State>(state))].into(),
             ..Announcers::default()
         }),
-        ..Journeys::default()
+        ..PathEvidence::default()
     };
     let plan = plan(cluster, &source.parse().unwrap(), &target.parse().unwrap());
-    assess(cluster, plan, Some(&seen), Some(&journeys))
+    assess(cluster, plan, Some(&observed), Some(&evidence))
 }
 
 /// The verdict, its cause, and whether the command exits with status 1.
@@ -121,7 +126,7 @@ fn result(report: &Report) -> (Verdict, &'static str, bool) {
 
 #[test]
 fn the_return_path_decides_too() {
-    let ask = |end| report(&cluster(), "n1", "10.96.0.80:80", journey(end), None);
+    let ask = |end| report(&cluster(), "n1", "10.96.0.80:80", round_trip(end), None);
     assert_eq!(result(&ask(None)), (Verdict::Works, "", false));
     assert_eq!(
         result(&ask(Some(("AgentSilent", false)))),
@@ -141,7 +146,7 @@ fn json_keeps_its_fields_beside_the_verdict() {
         &cluster(),
         "n1",
         "10.96.0.80:80",
-        journey(Some(("AgentSilent", false))),
+        round_trip(Some(("AgentSilent", false))),
         None,
     );
     let json = serde_json::to_value(&report).unwrap();
@@ -173,7 +178,7 @@ fn a_node_without_an_agent_may_still_forward() {
     let mut cluster = cluster();
     cluster.nodes[1].status.as_mut().unwrap().conditions =
         Some(object(json!([{"type": "Ready", "status": "Unknown"}])));
-    let ask = |end| result(&report(&cluster, "n1", "10.96.0.80:80", journey(end), None));
+    let ask = |end| result(&report(&cluster, "n1", "10.96.0.80:80", round_trip(end), None));
     assert_eq!(ask(None), (Verdict::Works, "", false));
     assert_eq!(
         ask(Some(("AgentSilent", false))),
@@ -189,7 +194,7 @@ fn a_node_without_an_agent_may_still_forward() {
 fn a_fault_in_the_api_needs_an_agent_that_has_applied_it() {
     let mut cluster = cluster();
     cluster.slices.clear();
-    let ask = |end| report(&cluster, "n1", "10.96.0.80:80", journey(end), None).verdict();
+    let ask = |end| report(&cluster, "n1", "10.96.0.80:80", round_trip(end), None).verdict();
     assert_eq!(ask(Some(("DroppedBySvcnet", true))), Verdict::Fails);
     assert_eq!(ask(Some(("AgentSilent", false))), Verdict::Unverified);
     assert_eq!(ask(None), Verdict::Unverified);
@@ -203,7 +208,7 @@ fn the_announcer_is_asked() {
             &cluster(),
             "192.0.2.100",
             BALANCED,
-            journey(None),
+            round_trip(None),
             Some(state),
         ))
     };

@@ -7,22 +7,28 @@ use crate::explain::Endpoint;
 use crate::observations::{Hop, Observations};
 use crate::reason::{Reason, reason};
 
-fn peer<'a>(endpoint: &'a Endpoint, seen: &'a Observations) -> Option<(&'a String, &'a PeerStatus)> {
-    seen.wireguard.get_key_value(endpoint.node.as_ref()?)
+fn peer<'a>(endpoint: &'a Endpoint, observed: &'a Observations) -> Option<(&'a String, &'a PeerStatus)> {
+    observed.wireguard.get_key_value(endpoint.node.as_ref()?)
 }
 
 /// Fails if there is no path.
-pub(super) fn check(endpoint: &Endpoint, seen: &Observations) -> Result<(), Reason> {
-    let Some((node, peer)) = peer(endpoint, seen).filter(|(_, peer)| peer.path == Path::None) else {
+pub(super) fn check(endpoint: &Endpoint, observed: &Observations) -> Result<(), Reason> {
+    let Some((node, peer)) = peer(endpoint, observed).filter(|(_, peer)| peer.path == Path::None) else {
         return Ok(());
     };
-    let (from, cause) = (&seen.node, peer.cause.as_deref().unwrap_or_default());
-    Err(reason!("NoWireguardPath", {node, cause}, "{from} has no WireGuard path to {node}: {cause}"))
+    let from = &observed.node;
+    let cause = peer.cause.as_deref().unwrap_or_default();
+    Err(reason!(NoWireguardPath, {node, cause}, "{from} has no WireGuard path to {node}: {cause}"))
 }
 
 /// Describes a hop into a tunnel, which has no neighbour to check.
-pub(super) fn describe(endpoint: &Endpoint, hop: &Hop, seen: &Observations) -> Option<String> {
-    let how = peer(endpoint, seen).map(|(_, peer)| format!(", {peer}"));
-    let is_tunnel = WIREGUARD_LINKS.contains(&hop.link.name.as_str());
-    is_tunnel.then(|| format!("; in WireGuard{}", how.unwrap_or_default()))
+pub(super) fn describe(endpoint: &Endpoint, hop: &Hop, observed: &Observations) -> Option<String> {
+    if !WIREGUARD_LINKS.contains(&hop.link.name.as_str()) {
+        return None;
+    }
+
+    Some(match peer(endpoint, observed) {
+        Some((_, peer)) => format!("; in WireGuard, {peer}"),
+        None => "; in WireGuard".to_string(),
+    })
 }

@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use k8s_openapi::api::core::v1::Service;
-use svcnet_api::read::pod::ContainerPort;
 use svcnet_api::read::{endpoint_slice, pod, service};
-use svcnet_api::types::{Family, Pod};
+use svcnet_api::types::{Family, Pod, Protocol};
 
-use crate::cluster::{Cluster, name, namespace};
+use crate::cluster::{Cluster, name_of, namespace_of};
 use crate::diagnose;
 use crate::reason::{Reason, list, reason};
 
@@ -20,47 +19,54 @@ pub fn no_endpoints(cluster: &Cluster, service: &Service) -> Reason {
 /// Services that target ports which their pods do not declare, although they declare others. A process may
 /// still listen there.
 pub fn undeclared_ports(cluster: &Cluster) -> Vec<Reason> {
-    let pods = cluster.pods.iter();
-    let pods: HashMap<(&str, &str), &Pod> = pods
-        .map(|pod| ((namespace(&pod.metadata), name(&pod.metadata)), pod))
+    let pods: HashMap<(&str, &str), &Pod> = cluster
+        .pods
+        .iter()
+        .map(|pod| ((namespace_of(&pod.metadata), name_of(&pod.metadata)), pod))
         .collect();
+
     let mut found: BTreeMap<(String, u16), Reason> = BTreeMap::new();
     for slice in &cluster.slices {
-        let of_namespace = namespace(&slice.metadata);
+        let namespace = namespace_of(&slice.metadata);
         let Some(service) = endpoint_slice::service(slice) else {
             continue;
         };
-        let endpoints = endpoint_slice::endpoints(slice).filter_map(|endpoint| endpoint.pod);
-        let pods: Vec<&Pod> = endpoints
-            .filter_map(|pod| pods.get(&(of_namespace, pod)).copied())
+
+        let pods: Vec<&Pod> = endpoint_slice::endpoints(slice)
+            .filter_map(|endpoint| pods.get(&(namespace, endpoint.pod?)).copied())
             .collect();
+
         for (_, protocol, number) in endpoint_slice::ports(slice) {
-            let declared = |pod: &Pod| -> BTreeSet<u16> {
-                let ports = pod::ports(pod).filter(|port: &ContainerPort<'_>| port.protocol == protocol);
-                ports.map(|port| port.number).collect()
-            };
-            let declared: Vec<BTreeSet<u16>> = pods.iter().map(|pod| declared(pod)).collect();
-            let is_wrong = |ports: &BTreeSet<u16>| !ports.is_empty() && !ports.contains(&number);
-            if declared.is_empty() || !declared.iter().all(is_wrong) {
+            let declared: Vec<BTreeSet<u16>> = pods.iter().map(|pod| declared_ports(pod, protocol)).collect();
+            if declared.is_empty()
+                || declared
+                    .iter()
+                    .any(|ports| ports.is_empty() || ports.contains(&number))
+            {
                 continue;
             }
-            let others: Vec<u16> = declared
-                .into_iter()
-                .flatten()
-                .collect::<BTreeSet<u16>>()
-                .into_iter()
-                .collect();
-            let shown = format!("{of_namespace}/{service}");
+
+            let others: BTreeSet<u16> = declared.into_iter().flatten().collect();
+            let others = Vec::from_iter(others);
+            let service_key = format!("{namespace}/{service}");
             let reason = reason!(
-                "PortNotDeclared",
-                {service: shown, port: number, declared: others},
-                "{shown} targets port {number} of its pods, which declare {}",
+                PortNotDeclared,
+                {service: service_key, port: number, declared: others},
+                "{service_key} targets port {number} of its pods, which declare {}",
                 list(&others)
             );
             let hint =
                 "connections are refused unless a process listens there: check spec.ports[].targetPort";
-            found.insert((shown, number), reason.hint(hint));
+            found.insert((service_key, number), reason.hint(hint));
         }
     }
+
     found.into_values().collect()
+}
+
+fn declared_ports(pod: &Pod, protocol: Protocol) -> BTreeSet<u16> {
+    pod::ports(pod)
+        .filter(|port| port.protocol == protocol)
+        .map(|port| port.number)
+        .collect()
 }

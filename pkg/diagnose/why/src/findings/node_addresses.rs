@@ -4,11 +4,11 @@ use k8s_openapi::api::core::v1::Service;
 use svcnet_api::node_addresses;
 use svcnet_api::read::service;
 
-use crate::cluster::{Cluster, key};
+use crate::cluster::{Cluster, key_of};
 
 /// The remedy for a Service that uses the nodes' addresses, and has none.
 pub fn node_address_remedy(cluster: &Cluster, service: &Service) -> &'static str {
-    let name = key(&service.metadata);
+    let name = key_of(&service.metadata);
     let ports = node_addresses::ports(service);
     let has_ports = cluster.nodes.iter().any(|node| {
         let grants = node_addresses::grants(node);

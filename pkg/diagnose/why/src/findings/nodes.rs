@@ -5,31 +5,37 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::Node;
 use svcnet_api::read::node;
 
-use crate::cluster::name;
+use crate::cluster::name_of;
 use crate::reason::{Reason, reason};
 
 /// Nodes without an agent whose address another node has too: the same host under its previous name, or
 /// another host that took over the address.
 pub fn former_nodes(nodes: &[Node]) -> Vec<Reason> {
     let (silent, running): (Vec<&Node>, Vec<&Node>) = nodes.iter().partition(|node| is_silent(node));
-    let found = silent.into_iter().filter_map(|old| {
-        let addresses: Vec<IpAddr> = node::addresses(old).collect();
-        let (address, new) = running.iter().find_map(|new| {
-            let shared = node::addresses(new).find(|address| addresses.contains(address))?;
-            Some((shared, name(&new.metadata)))
-        })?;
-        let old = name(&old.metadata);
-        let reason = reason!(
-            "FormerNode",
-            {address, old, new},
-            "the node {old} has the same address {address} as {new}, and no running agent"
-        );
-        Some(reason.hint(format!(
-            "if its host was renamed, start svcnet there with --node-name {old} to keep its pods, or remove the old one: kubectl \
-             delete node {old}"
-        )))
-    });
-    found.collect()
+
+    silent
+        .into_iter()
+        .filter_map(|old| former_node(old, &running))
+        .collect()
+}
+
+fn former_node(old: &Node, running: &[&Node]) -> Option<Reason> {
+    let addresses: Vec<IpAddr> = node::addresses(old).collect();
+    let (address, new) = running.iter().find_map(|new| {
+        let shared = node::addresses(new).find(|address| addresses.contains(address))?;
+        Some((shared, name_of(&new.metadata)))
+    })?;
+
+    let old = name_of(&old.metadata);
+    let reason = reason!(
+        FormerNode,
+        {address, old, new},
+        "the node {old} has the same address {address} as {new}, and no running agent"
+    );
+    Some(reason.hint(format!(
+        "if its host was renamed, start svcnet there with --node-name {old} to keep its pods, or remove the \
+         old one: kubectl delete node {old}"
+    )))
 }
 
 /// Whether the node has stopped renewing its Lease.

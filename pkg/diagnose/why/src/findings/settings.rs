@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::Service;
 use svcnet_api::read::service;
 use svcnet_proxy::view;
 
-use crate::cluster::key;
+use crate::cluster::key_of;
 use crate::reason::{Reason, reason};
 
 /// MetalLB's settings for a LoadBalancer address.
@@ -13,25 +13,33 @@ const METALLB_PREFIXES: [&str; 2] = ["metallb.io/", "metallb.universe.tf/"];
 
 /// The settings of a Service that are ignored, and why.
 pub fn without_effect(service: &Service) -> Vec<Reason> {
-    let shown = key(&service.metadata);
-    let by_proxy = view::Service::new(service).map_or_else(|_| Box::default(), |service| service.warnings);
-    let by_proxy = by_proxy
+    let service_key = key_of(&service.metadata);
+    let warnings = view::Service::new(service).map_or_else(|_| Box::default(), |service| service.warnings);
+    let mut reasons: Vec<Reason> = warnings
         .iter()
-        .map(|why| reason!("IgnoredByProxy", {service: shown, why}, "{shown}: {why}"));
-    let annotations = service.metadata.annotations.iter().flatten();
-    let of_addresses = annotations.filter(|(annotation, value)| {
-        let mut prefixes = METALLB_PREFIXES.iter();
-        let setting = prefixes.find_map(|prefix| annotation.strip_prefix(prefix));
-        !value.is_empty() && setting.is_some_and(|setting| ADDRESS_SETTINGS.contains(&setting))
-    });
-    let of_addresses = of_addresses.filter(|_| !service::is_load_balancer(service));
-    let of_addresses = of_addresses.map(|(annotation, _)| {
-        reason!(
-            "OnlyForLoadBalancers",
-            {service: shown, annotation},
-            "{shown}: annotation {annotation} needs type: LoadBalancer"
-        )
-        .hint("set the type, or remove the annotation")
-    });
-    by_proxy.chain(of_addresses).collect()
+        .map(|why| reason!(IgnoredByProxy, {service: service_key, why}, "{service_key}: {why}"))
+        .collect();
+    if service::is_load_balancer(service) {
+        return reasons;
+    }
+
+    for (annotation, value) in service.metadata.annotations.iter().flatten() {
+        if !value.is_empty() && is_address_setting(annotation) {
+            let reason = reason!(
+                OnlyForLoadBalancers,
+                {service: service_key, annotation},
+                "{service_key}: annotation {annotation} needs type: LoadBalancer"
+            );
+            reasons.push(reason.hint("set the type, or remove the annotation"));
+        }
+    }
+
+    reasons
+}
+
+fn is_address_setting(annotation: &str) -> bool {
+    METALLB_PREFIXES
+        .iter()
+        .find_map(|prefix| annotation.strip_prefix(prefix))
+        .is_some_and(|setting| ADDRESS_SETTINGS.contains(&setting))
 }

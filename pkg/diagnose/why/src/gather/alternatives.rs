@@ -2,6 +2,7 @@
 //! backends of a route.
 
 use crate::explain::{BrokenEndpoint, Endpoint, Outcome};
+use crate::reason::Reason;
 
 /// The outcome of one path.
 pub(super) struct Alternative {
@@ -37,10 +38,13 @@ pub(super) fn combine(alternatives: Vec<Alternative>) -> Option<Outcome> {
     }
 
     if all_endpoints.is_empty() {
-        let reasons = all_broken.into_iter().map(|broken| broken.reason);
-        let reason = reasons.min_by_key(|reason| reason.is_suspected());
+        let reason = all_broken
+            .into_iter()
+            .map(|broken| broken.reason)
+            .min_by_key(Reason::is_suspected);
         return reason.map(Outcome::NotReached).or(elsewhere);
     }
+
     Some(Outcome::Reaches {
         endpoints: all_endpoints,
         broken: all_broken,

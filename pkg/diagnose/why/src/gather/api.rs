@@ -52,34 +52,36 @@ pub struct Objects {
 /// Reads all objects that affect the path of a connection.
 pub async fn cluster(client: &kube::Client, settings: Settings) -> Result<Cluster, kube::Error> {
     let objects = objects(client, settings).await?;
-    objects.pods_refused.map_or(Ok(objects.cluster), Err)
+    match objects.pods_refused {
+        Some(error) => Err(error),
+        None => Ok(objects.cluster),
+    }
 }
 
 pub async fn objects(client: &kube::Client, settings: Settings) -> Result<Objects, kube::Error> {
-    let all = ListParams::default();
-    let events = ListParams::default().fields(&format!("reason={REASON_ANNOUNCED}"));
-    let (services, slices, pods, nodes, told) = (
-        Api::<Service>::all(client.clone()),
-        Api::<EndpointSlice>::all(client.clone()),
-        Api::<Pod>::all(client.clone()),
-        Api::<Node>::all(client.clone()),
-        Api::<Event>::all(client.clone()),
-    );
+    let services = Api::<Service>::all(client.clone());
+    let slices = Api::<EndpointSlice>::all(client.clone());
+    let pods = Api::<Pod>::all(client.clone());
+    let nodes = Api::<Node>::all(client.clone());
+
     // Events, policies and Leases are optional, because the user may not be allowed to read them.
-    let (policies, leases) = (
-        Api::<NetworkPolicy>::all(client.clone()),
-        Api::<Lease>::namespaced(client.clone(), NAMESPACE_NODE_LEASE),
-    );
-    let (services, slices, pods, nodes, told, policies, leases, balancing) = tokio::join!(
+    let events = Api::<Event>::all(client.clone());
+    let policies = Api::<NetworkPolicy>::all(client.clone());
+    let leases = Api::<Lease>::namespaced(client.clone(), NAMESPACE_NODE_LEASE);
+
+    let all = ListParams::default();
+    let announced = ListParams::default().fields(&format!("reason={REASON_ANNOUNCED}"));
+    let (services, slices, pods, nodes, events, policies, leases, balancing) = tokio::join!(
         services.list_leniently(&all),
         slices.list_leniently(&all),
         pods.list_leniently(&all),
         nodes.list_leniently(&all),
-        told.list_leniently(&events),
+        events.list_leniently(&announced),
         policies.list_leniently(&all),
         leases.list_leniently(&all),
         balancing::read(client),
     );
+
     let lists = Lists {
         services: services?.items.into_iter().map(Arc::new).collect(),
         slices: slices?.items.into_iter().map(Arc::new).collect(),
@@ -87,9 +89,10 @@ pub async fn objects(client: &kube::Client, settings: Settings) -> Result<Object
         nodes: nodes?.items,
         policies: policies.map(|list| list.items).unwrap_or_default(),
         leases: leases.map(|list| list.items).unwrap_or_default(),
-        announcements: told.map(|list| list.items).unwrap_or_default(),
+        announcements: events.map(|list| list.items).unwrap_or_default(),
         balancing,
     };
+
     let mut objects = Objects::of(lists, settings);
     if objects.pods_refused.is_none() {
         workloads::read(client, &mut objects.cluster).await;
@@ -111,17 +114,22 @@ impl Objects {
             Err(error) => (Vec::new(), Some(error)),
         };
         let unannounced = balancing.unannounced(&nodes, services.iter().map(AsRef::as_ref));
-        let missing = balancing.missing_addresses(&nodes, services.iter().map(AsRef::as_ref));
-        let unassigned = missing.into_iter().filter(|missing| missing.family.is_none());
+        let unassigned = balancing
+            .missing_addresses(&nodes, services.iter().map(AsRef::as_ref))
+            .into_iter()
+            .filter(|missing| missing.family.is_none())
+            .map(|missing| (missing.service, (missing.cause, missing.remedy)))
+            .collect();
+
         // The Events may be older than the statuses.
         let mut announcers = announcers(lists.announcements);
-        let known = balancing.announcers.iter();
-        announcers.extend(known.map(|(key, node)| (key.to_string(), node.clone())));
+        for (key, node) in &balancing.announcers {
+            announcers.insert(key.to_string(), node.clone());
+        }
+
         let cluster = Cluster {
             unannounced,
-            unassigned: unassigned
-                .map(|missing| (missing.service, (missing.cause, missing.remedy)))
-                .collect(),
+            unassigned,
             namespaces: balancing.namespaces.clone(),
             policies: lists.policies,
             services,
@@ -135,6 +143,7 @@ impl Objects {
             now: Timestamp::now(),
             ..Cluster::default()
         };
+
         Self {
             cluster,
             balancing,
@@ -147,8 +156,11 @@ impl Objects {
 fn announcers(events: Vec<Event>) -> BTreeMap<String, String> {
     let mut last: BTreeMap<String, (Option<Timestamp>, String)> = BTreeMap::new();
     for event in events {
-        let of = &event.involved_object;
-        let (Some(namespace), Some(name)) = (&of.namespace, &of.name) else {
+        let object = &event.involved_object;
+        let Some(namespace) = &object.namespace else {
+            continue;
+        };
+        let Some(name) = &object.name else {
             continue;
         };
         let Some(node) = event.source.and_then(|source| source.host) else {
@@ -157,12 +169,14 @@ fn announcers(events: Vec<Event>) -> BTreeMap<String, String> {
         if event.reason.as_deref() != Some(REASON_ANNOUNCED) {
             continue;
         }
+
         let at = event.last_timestamp.map(|time| time.0);
         let known = last.entry(format!("{namespace}/{name}")).or_default();
         if at >= known.0 {
             *known = (at, node);
         }
     }
+
     last.into_iter()
         .map(|(service, (_, node))| (service, node))
         .collect()

@@ -55,16 +55,16 @@ impl Omission {
 
 /// Reads the objects. Errors count as missing objects, because no other result depends on them.
 pub async fn read(client: &kube::Client) -> Balancing {
+    let status_kind = GroupVersionKind::gvk(GROUP, VERSION, "ServiceL2Status");
+    let status_resource = ApiResource::from_gvk_with_plural(&status_kind, "servicel2statuses");
+
+    let pools = Api::<IPAddressPool>::all(client.clone());
+    let advertisements = Api::<L2Advertisement>::all(client.clone());
+    let maps = Api::<ConfigMap>::namespaced(client.clone(), NAMESPACE_METALLB);
+    let namespaces = Api::<Namespace>::all(client.clone());
+    let statuses = Api::<DynamicObject>::namespaced_with(client.clone(), NAMESPACE_METALLB, &status_resource);
+
     let all = ListParams::default();
-    let statuses = GroupVersionKind::gvk(GROUP, VERSION, "ServiceL2Status");
-    let statuses = ApiResource::from_gvk_with_plural(&statuses, "servicel2statuses");
-    let (pools, advertisements, maps, namespaces, statuses) = (
-        Api::<IPAddressPool>::all(client.clone()),
-        Api::<L2Advertisement>::all(client.clone()),
-        Api::<ConfigMap>::namespaced(client.clone(), NAMESPACE_METALLB),
-        Api::<Namespace>::all(client.clone()),
-        Api::<DynamicObject>::namespaced_with(client.clone(), NAMESPACE_METALLB, &statuses),
-    );
     let (pools, advertisements, config_map, namespaces, statuses, bgp) = tokio::join!(
         pools.list_leniently(&all),
         advertisements.list_leniently(&all),
@@ -73,6 +73,7 @@ pub async fn read(client: &kube::Client) -> Balancing {
         statuses.list_leniently(&all),
         bgp_selectors(client)
     );
+
     let statuses = statuses.map(|list| list.items).unwrap_or_default();
     Balancing {
         pools: pools.map(|list| list.items).unwrap_or_default(),
@@ -85,8 +86,9 @@ pub async fn read(client: &kube::Client) -> Balancing {
 
 async fn bgp_selectors(client: &kube::Client) -> Vec<L2Advertisement> {
     let kind = GroupVersionKind::gvk(GROUP, VERSION, "BGPAdvertisement");
-    let kind = ApiResource::from_gvk_with_plural(&kind, "bgpadvertisements");
-    let api = Api::<DynamicObject>::namespaced_with(client.clone(), NAMESPACE_METALLB, &kind);
+    let resource = ApiResource::from_gvk_with_plural(&kind, "bgpadvertisements");
+    let api = Api::<DynamicObject>::namespaced_with(client.clone(), NAMESPACE_METALLB, &resource);
+
     let objects = api
         .list_leniently(&ListParams::default())
         .await
@@ -100,9 +102,10 @@ async fn bgp_selectors(client: &kube::Client) -> Vec<L2Advertisement> {
 
 fn announcer(object: &DynamicObject) -> Option<(ObjectKey, String)> {
     let status = object.data.get("status")?;
-    let text = |field: &str| status.get(field)?.as_str();
-    let service = ObjectKey::new(text("serviceNamespace")?, text("serviceName")?);
-    Some((service, text("node")?.to_string()))
+    let namespace = status.get("serviceNamespace")?.as_str()?;
+    let name = status.get("serviceName")?.as_str()?;
+    let node = status.get("node")?.as_str()?;
+    Some((ObjectKey::new(namespace, name), node.to_string()))
 }
 
 impl Balancing {
@@ -115,9 +118,12 @@ impl Balancing {
 
     /// Whether an L2Advertisement selects the pool, and no BGPAdvertisement does.
     pub fn is_layer2_only(&self, pool: &IPAddressPool) -> bool {
-        let all = self.advertisements.iter().flatten();
         // The selectors of BGPAdvertisements have no name.
-        let bgp = all.filter(|advertisement| advertisement.metadata.name.is_none());
+        let bgp = self
+            .advertisements
+            .iter()
+            .flatten()
+            .filter(|advertisement| advertisement.metadata.name.is_none());
         is_selected(pool, self.layer2_advertisements()) && !is_selected(pool, bgp)
     }
 
@@ -142,8 +148,8 @@ impl Balancing {
         nodes: &[Node],
         services: impl IntoIterator<Item = &'a Service>,
     ) -> BTreeMap<String, (IpAddr, String)> {
-        let omissions = self.omissions(nodes, services).into_iter();
-        omissions
+        self.omissions(nodes, services)
+            .into_iter()
             .map(|(service, (address, why))| (service, (address, why.to_string())))
             .collect()
     }
@@ -158,39 +164,34 @@ impl Balancing {
         let Some(announcing) = self.announcing() else {
             return BTreeMap::new();
         };
+
         let pools: Vec<Pool> = self
             .pools
             .iter()
             .filter_map(|pool| Pool::read(pool).ok()?)
             .collect();
-        let advertisements = self.advertisements.iter().flatten();
-        let advertisements: Vec<Advertisement> = advertisements
+        let advertisements: Vec<Advertisement> = self
+            .advertisements
+            .iter()
+            .flatten()
             .filter_map(|one| Advertisement::read(one).ok()?)
             .collect();
         let mut coverage = Coverage::default();
         coverage.add(&pools, &advertisements);
-        let has_node = |one: &&Advertisement| nodes.iter().any(|node| one.takes(node.labels()));
-        let without_node = |found: &Service| {
-            let lacks_node = |ip: &IpAddr| {
-                coverage
-                    .of(*ip, found.labels())
-                    .is_ok_and(|all| !all.iter().any(has_node))
-            };
-            let mut addresses =
-                service::load_balancer_ips(found).filter(|_| service::load_balancer_class(found).is_none());
-            Some((addresses.find(lacks_node)?, Omission::NodeSelector))
-        };
-        let omitted = services.into_iter().filter_map(|found| {
-            let omitted = announcing
-                .omits(found)
-                .filter(|_| !node_addresses::is_in_use(found))
-                .map(|(address, why)| (address, Omission::of(why)));
-            Some((
-                ObjectKey::of(&found.metadata).to_string(),
-                omitted.or_else(|| without_node(found))?,
-            ))
-        });
-        omitted.collect()
+
+        let mut omissions = BTreeMap::new();
+        for found in services {
+            let key = ObjectKey::of(&found.metadata).to_string();
+            if let Some((address, why)) = announcing.omits(found)
+                && !node_addresses::is_in_use(found)
+            {
+                omissions.insert(key, (address, Omission::of(why)));
+            } else if let Some(address) = address_without_node(&coverage, nodes, found) {
+                omissions.insert(key, (address, Omission::NodeSelector));
+            }
+        }
+
+        omissions
     }
 
     /// Which addresses are announced, if known.
@@ -202,6 +203,22 @@ impl Balancing {
             self.config_map.as_ref(),
         ))
     }
+}
+
+/// The first address of a Service whose advertisements select no node.
+fn address_without_node(coverage: &Coverage<'_>, nodes: &[Node], found: &Service) -> Option<IpAddr> {
+    if service::load_balancer_class(found).is_some() {
+        return None;
+    }
+
+    service::load_balancer_ips(found).find(|address| {
+        let Ok(advertisements) = coverage.of(*address, found.labels()) else {
+            return false;
+        };
+        !advertisements
+            .iter()
+            .any(|advertisement| nodes.iter().any(|node| advertisement.takes(node.labels())))
+    })
 }
 
 /// Whether one of the advertisements selects the pool, for any Service.

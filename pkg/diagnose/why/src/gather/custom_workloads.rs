@@ -14,8 +14,8 @@ use svcnet_runtime::WholeObject;
 use svcnet_runtime::lenient::Lenient as _;
 use tokio::time::{Instant, timeout_at};
 
-use crate::cluster::{Cluster, namespace};
-use crate::workload::{BUILT_IN_GROUPS, Controller, NoPodsReason, Workload, qualified_kind};
+use crate::cluster::{Cluster, namespace_of};
+use crate::workload::{BUILT_IN_GROUPS, NoPodsReason, Workload, qualified_kind};
 
 const AGGREGATED_DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 /// The timeout for all requests together. An APIService or a conversion webhook may hang, and then only its
@@ -28,7 +28,7 @@ const SCALES_PER_KIND_MAX: usize = 32;
 const INTERNED_KINDS_MAX: usize = 1024;
 
 pub(super) struct CustomKind {
-    /// The kind as a [`Controller`] has it.
+    /// The kind in the form of [`Workload::kind`].
     pub(super) name: String,
     /// The names that kubectl accepts, in lower case.
     pub(super) aliases: Vec<String>,
@@ -45,16 +45,21 @@ pub(super) async fn read(client: &kube::Client, cluster: &mut Cluster, namespace
 
     for _ in 0..ROUNDS {
         let owners = owner_kinds(cluster, namespaces);
-        let wanted = unread.extract_if(.., |kind| kind.has_scale || owners.contains(&kind.name));
-        let wanted: Vec<CustomKind> = wanted.take(KINDS_PER_ROUND_MAX).collect();
+        let wanted: Vec<CustomKind> = unread
+            .extract_if(.., |kind| kind.has_scale || owners.contains(&kind.name))
+            .take(KINDS_PER_ROUND_MAX)
+            .collect();
 
-        let lists = wanted
+        let requests: Vec<_> = wanted
             .iter()
-            .map(|kind| timeout_at(deadline, kind.workloads(client, namespaces)));
-        let lists = join_all(lists.collect::<Vec<_>>()).await;
-        cluster
-            .workloads
-            .extend(lists.into_iter().flatten().flatten().flatten());
+            .map(|kind| timeout_at(deadline, kind.workloads(client, namespaces)))
+            .collect();
+
+        for response in join_all(requests).await {
+            if let Ok(Some(workloads)) = response {
+                cluster.workloads.extend(workloads);
+            }
+        }
     }
 }
 
@@ -69,13 +74,16 @@ pub(super) async fn kinds(client: &kube::Client) -> Vec<CustomKind> {
 fn kinds_of(discovery: &Value) -> Vec<CustomKind> {
     let mut kinds = BTreeMap::new();
     for item in discovery.list("items") {
-        let group = item["metadata"].text("name");
+        let group = item.get("metadata").map_or("", |metadata| metadata.text("name"));
         if BUILT_IN_GROUPS.contains(&group) {
             continue;
         }
-        // A stale version belongs to an APIService that is down.
-        let versions = item.list("versions").iter();
-        for version in versions.filter(|version| version["freshness"] != "Stale") {
+
+        for version in item.list("versions") {
+            // A stale version belongs to an APIService that is down.
+            if version.text("freshness") == "Stale" {
+                continue;
+            }
             for resource in version.list("resources") {
                 kinds
                     .entry((group, resource.text("resource")))
@@ -83,24 +91,22 @@ fn kinds_of(discovery: &Value) -> Vec<CustomKind> {
             }
         }
     }
+
     kinds.into_values().collect()
 }
 
 fn owner_kinds(cluster: &Cluster, namespaces: &BTreeSet<String>) -> BTreeSet<String> {
-    let pods = cluster.pods.iter().map(|pod| &pod.metadata);
-    let pods = pods.filter(|pod| namespaces.contains(namespace(pod)));
-    let workloads = cluster.workloads.iter();
-    let workloads = workloads.filter(|workload| namespaces.contains(&workload.namespace));
-
-    let owners = pods
-        .filter_map(Controller::qualified)
-        .chain(workloads.filter_map(|workload| workload.controller.clone()));
-    owners.map(|owner| owner.kind).collect()
+    cluster
+        .controllers(|namespace| namespaces.contains(namespace))
+        .map(|owner| owner.kind)
+        .collect()
 }
 
 impl CustomKind {
     fn of(group: &str, version: &str, resource: &Value) -> Self {
-        let kind = resource["responseKind"].text("kind");
+        let kind = resource
+            .get("responseKind")
+            .map_or("", |response| response.text("kind"));
         let plural = resource.text("resource");
 
         let mut aliases = vec![kind.to_lowercase(), plural.to_string()];
@@ -109,13 +115,15 @@ impl CustomKind {
         let with_group: Vec<String> = aliases.iter().map(|alias| format!("{alias}.{group}")).collect();
         aliases.extend(with_group);
 
-        let mut subresources = resource.list("subresources").iter();
         Self {
             name: qualified_kind(group, kind),
             aliases,
             resource: ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), plural),
-            is_namespaced: resource["scope"] == "Namespaced",
-            has_scale: subresources.any(|one| one["subresource"] == "scale"),
+            is_namespaced: resource.text("scope") == "Namespaced",
+            has_scale: resource
+                .list("subresources")
+                .iter()
+                .any(|one| one.text("subresource") == "scale"),
         }
     }
 
@@ -127,17 +135,24 @@ impl CustomKind {
             _ => Api::<WholeObject>::all_with(client.clone(), &self.resource),
         };
         let mut objects = api.list_leniently(&ListParams::default()).await.ok()?.items;
-        objects.retain(|object| namespaces.contains(namespace(&object.metadata)));
+        objects.retain(|object| namespaces.contains(namespace_of(&object.metadata)));
 
         let kind = interned(&self.name)?;
         let mut workloads: Vec<Workload> = objects.iter().map(|object| Workload::of(kind, object)).collect();
         // Only the subresource knows which field has the replicas.
-        workloads.iter_mut().for_each(|workload| workload.idle = None);
+        for workload in &mut workloads {
+            workload.idle = None;
+        }
+
         if self.has_scale {
-            let some = workloads.iter_mut().take(SCALES_PER_KIND_MAX);
-            let scales: Vec<_> = some.map(|workload| self.add_scale(client, workload)).collect();
+            let scales: Vec<_> = workloads
+                .iter_mut()
+                .take(SCALES_PER_KIND_MAX)
+                .map(|workload| self.add_scale(client, workload))
+                .collect();
             join_all(scales).await;
         }
+
         Some(workloads)
     }
 
@@ -150,19 +165,21 @@ impl CustomKind {
             return;
         };
 
-        if scale["spec"].number("replicas") == 0 {
+        if scale.get("spec").is_none_or(|spec| spec.number("replicas") == 0) {
             workload.idle = Some(NoPodsReason::ScaledToZero);
         }
         if workload.labels.is_empty() {
-            workload.labels = required_labels(scale["status"].text("selector"));
+            let selector = scale.get("status").map_or("", |status| status.text("selector"));
+            workload.labels = required_labels(selector);
         }
     }
 }
 
 /// The labels that a selector such as `app=web,tier!=db` requires.
 fn required_labels(selector: &str) -> BTreeMap<String, String> {
-    let terms = selector.split(',').filter_map(|term| term.split_once('='));
-    terms
+    selector
+        .split(',')
+        .filter_map(|term| term.split_once('='))
         .filter(|(label, _)| !label.ends_with('!'))
         .map(|(label, value)| {
             (

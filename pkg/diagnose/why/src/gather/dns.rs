@@ -10,6 +10,7 @@ use svcnet_sort::CompactSort as _;
 
 use crate::observations::DnsAnswer;
 use crate::trace::DnsExpected;
+use crate::walk::unspecified;
 
 pub(super) const PORT: u16 = 53;
 /// The query timeout. A server on this node responds in less than a millisecond.
@@ -34,6 +35,7 @@ pub fn ask(server: IpAddr, expected: &DnsExpected) -> DnsAnswer {
             }
         }
     }
+
     // Servers rotate addresses, so sort them in the expected order.
     found.compact_sort_by_key(|ip| expected.addresses.iter().position(|wanted| wanted == ip));
     DnsAnswer::Answered(found)
@@ -41,34 +43,31 @@ pub fn ask(server: IpAddr, expected: &DnsExpected) -> DnsAnswer {
 
 /// An error of the kind `Unsupported` means that the server refuses the name.
 pub(super) fn addresses(server: SocketAddr, name: &str, kind: RecordType) -> io::Result<Vec<IpAddr>> {
-    let any: IpAddr = if server.is_ipv4() {
-        [0; 4].into()
-    } else {
-        [0; 16].into()
-    };
-    let socket = UdpSocket::bind(SocketAddr::new(any, 0))?;
+    let socket = UdpSocket::bind(SocketAddr::new(unspecified(server.ip()), 0))?;
     socket.connect(server)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
-    let question = encode_query(name, kind)?;
+
+    let query = encode_query(name, kind)?;
     let mut answer = [0; ANSWER_MAX];
     for attempt in 1..=ATTEMPTS {
-        socket.send(&question)?;
+        socket.send(&query)?;
         match socket.recv(&mut answer) {
             Ok(length) => return read(answer.get(..length).unwrap_or_default()),
             Err(error) if attempt == ATTEMPTS => return Err(error),
             Err(_) => {}
         }
     }
+
     Ok(Vec::new())
 }
 
 pub(super) fn encode_query(name: &str, kind: RecordType) -> io::Result<Vec<u8>> {
     let name = Name::from_ascii(format!("{name}.")).map_err(io::Error::other)?;
     // Each socket is used for one name, so the ID does not matter.
-    let mut question = Message::new(1, MessageType::Query, OpCode::Query);
-    question.metadata.recursion_desired = true;
-    question.add_query(Query::query(name, kind));
-    question.to_vec().map_err(io::Error::other)
+    let mut message = Message::new(1, MessageType::Query, OpCode::Query);
+    message.metadata.recursion_desired = true;
+    message.add_query(Query::query(name, kind));
+    message.to_vec().map_err(io::Error::other)
 }
 
 pub(super) fn read(bytes: &[u8]) -> io::Result<Vec<IpAddr>> {
@@ -83,6 +82,7 @@ pub(super) fn read(bytes: &[u8]) -> io::Result<Vec<IpAddr>> {
         }
         code => return Err(io::Error::other(format!("it returned {code}"))),
     }
+
     let addresses = answer.answers.iter().filter_map(|record| match &record.data {
         RData::A(a) => Some(IpAddr::V4(a.0)),
         RData::AAAA(a) => Some(IpAddr::V6(a.0)),

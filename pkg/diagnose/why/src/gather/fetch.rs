@@ -50,6 +50,7 @@ impl Fetch {
         if let Some(why) = refusal(self.to, Protocol::Tcp) {
             bail!(why);
         }
+
         // The parser rejects whitespace and control characters, so the URL cannot add lines to the request.
         let uri: Uri = self.url.parse()?;
         let authority = uri.authority().context("the URL has no host")?;
@@ -57,6 +58,7 @@ impl Fetch {
         let request = format!(
             "GET {path} HTTP/1.1\r\nHost: {authority}\r\nUser-Agent: svcnet-why\r\nConnection: close\r\n\r\n"
         );
+
         let tls = match uri.scheme_str() {
             Some("https") => {
                 let name = ServerName::try_from(authority.host().trim_matches(['[', ']']).to_string())?;
@@ -76,6 +78,7 @@ impl Fetch {
                 None => exchange(stream, &request),
             }
         });
+
         Ok(response.map_err(|error| match error.kind() {
             io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => {
                 "timed out waiting for the response".to_string()
@@ -89,6 +92,7 @@ fn exchange(mut stream: impl Read + Write, request: &str) -> io::Result<u16> {
     stream.write_all(request.as_bytes())?;
     let mut line = [0; "HTTP/1.1 200".len()];
     stream.read_exact(&mut line)?;
+
     let status = line
         .strip_prefix(b"HTTP/1.")
         .and_then(|rest| str::from_utf8(rest.get(2..)?).ok()?.parse().ok());

@@ -12,7 +12,7 @@ use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
 use svcnet_runtime::feature::Feature;
 
-use super::inquiry::Inquiry;
+use super::collector::Collector;
 use crate::args::{Host, SourceArg, TargetArg};
 use crate::check::{Check, Stage};
 use crate::cluster::Cluster;
@@ -30,8 +30,11 @@ const API_ADDRESS_COMPONENT: &str = "api-address";
 
 /// The addresses of this host that other hosts may connect to.
 pub fn own_addresses() -> anyhow::Result<Vec<IpAddr>> {
-    let addresses = uplink_addresses()?.into_iter().map(|address| address.net.addr());
-    Ok(addresses.filter(|address| !is_link_local(*address)).collect())
+    Ok(uplink_addresses()?
+        .into_iter()
+        .map(|address| address.net.addr())
+        .filter(|address| !is_link_local(*address))
+        .collect())
 }
 
 /// The addresses of the links that are up and do not belong to svcnet.
@@ -51,19 +54,21 @@ fn is_link_local(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(address) if address.is_unicast_link_local())
 }
 
-impl Inquiry<'_> {
+impl Collector<'_> {
     /// Plans a connection. The agents are queried for a target address that no object has, or only as an external IP.
     pub(super) async fn plan(&self, cluster: &Cluster, source: &SourceArg, target: &TargetArg) -> Plan {
         let draft = plan(cluster, source, target);
         let Host::Address(address) = &target.host else {
             return draft;
         };
+
         let is_unknown = matches!(draft.trace.end, TraceResult::Leads(_));
-        let mut external = cluster
-            .services
-            .iter()
-            .flat_map(|found| service::external_ips(found));
-        let may_be_of_node = is_unknown || external.any(|ip| ip == *address);
+        let may_be_of_node = is_unknown
+            || cluster
+                .services
+                .iter()
+                .flat_map(|found| service::external_ips(found))
+                .any(|ip| ip == *address);
         if !may_be_of_node || cluster.is_of_services(*address) {
             return draft;
         }
@@ -80,7 +85,7 @@ impl Inquiry<'_> {
     }
 
     async fn query_addresses(&self, cluster: &Cluster) -> BTreeMap<IpAddr, Vec<String>> {
-        let agents = self.living_agents(cluster).await;
+        let agents = self.live_agents(cluster).await;
         let mut requests = Vec::new();
         for (node, _) in &agents {
             requests.push(self.post::<Vec<IpAddr>>(node, ADDRESSES, &NoParameters {}));
@@ -92,6 +97,7 @@ impl Inquiry<'_> {
                 holders.entry(address).or_default().push(node.to_string());
             }
         }
+
         holders
     }
 
@@ -102,8 +108,10 @@ impl Inquiry<'_> {
         if holders.iter().all(|holder| *holder == holders[0]) {
             return holders.first().map(String::as_str);
         }
-        let mut holders = holders.iter().map(String::as_str);
-        holders.find(|holder| Some(*holder) == client_node)
+        holders
+            .iter()
+            .map(String::as_str)
+            .find(|holder| Some(*holder) == client_node)
     }
 
     /// Adds what the servers report about the target, if it is the API's virtual address.
@@ -113,32 +121,39 @@ impl Inquiry<'_> {
         target: &TargetArg,
         report: &mut Report,
     ) {
-        let (Host::Address(address), Some(_)) = (&target.host, self.host_addresses.get()) else {
+        let Host::Address(address) = &target.host else {
             return;
         };
+        if !self.host_addresses.initialized() {
+            return;
+        }
 
         let mut checks = Vec::new();
-        for (node, status) in self.living_agents(cluster).await {
+        for (node, status) in self.live_agents(cluster).await {
             let Some((_, feature)) = Feature::all(status).find(|(name, _)| *name == API_ADDRESS_COMPONENT)
             else {
                 continue;
             };
+
             match self.post::<IpAddr>(node, API_ADDRESS, &NoParameters {}).await {
                 Ok(configured) if configured == *address => {}
                 Err(error) if !feature.problems.is_empty() => {
                     let text = format!("{node} cannot use its API address, which may be {address}: {error}");
-                    checks.push(Check::unseen(Stage::Announce, text));
+                    checks.push(Check::not_checked(Stage::Announce, text));
                     continue;
                 }
                 _ => continue,
             }
 
-            let states = feature.states.iter();
-            checks.extend(states.map(|state| Check::ok(Stage::Announce, state)));
+            for state in &feature.states {
+                checks.push(Check::ok(Stage::Announce, state));
+            }
+
             for problem in &feature.problems {
                 // Another server, or the other device, may still answer.
-                let reason = reason!("ApiAddressUnavailable", {address, node}, "{}", problem.cause);
-                let reason = reason.hint(&problem.remedy).suspected();
+                let reason = reason!(ApiAddressUnavailable, {address, node}, "{}", problem.cause)
+                    .hint(&problem.remedy)
+                    .suspected();
                 checks.push(Check::no(Stage::Announce, &reason));
                 if report.outcome.is_well() {
                     report.outcome = Outcome::NotReached(reason);

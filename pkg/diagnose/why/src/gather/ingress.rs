@@ -11,28 +11,31 @@ use anyhow::Context as _;
 use http::Uri;
 use svcnet_api::read::service;
 use svcnet_ingress::explain::Resolution;
+use svcnet_ingress::report::Objects;
 use svcnet_ingress::routing::Reason as Refusal;
 use svcnet_ingress::table::Unavailable;
 use svcnet_ingress::view::PortRef;
 
 use self::destination::Destination;
-use super::agents::Answer;
+use super::agents::Assessment;
+use super::collector::Collector;
 use super::fetch::{FETCH, Fetch};
-use super::inquiry::Inquiry;
 use super::query::{Query, unknown_host};
 use super::url::{Policies, is_url, read_objects};
 use crate::args::{SourceArg, TargetArg};
 use crate::check::{Check, Stage};
 use crate::cluster::Cluster;
 use crate::diagnose;
-use crate::explain::Outcome;
-use crate::reason::{Reason, reason};
+use crate::explain::{Mark, Outcome};
+use crate::reason::{Reason, ReasonKind, reason};
 use crate::report::Report;
 use crate::trace::{Origin, Plan};
 
 const API_TIMEOUT: Duration = Duration::from_secs(10);
+/// Why a URL cannot be probed.
+const NO_ADDRESS: &str = "the URL has no address";
 
-impl Inquiry<'_> {
+impl Collector<'_> {
     /// Treats the target as a URL without a scheme, if it is not a cluster name but the host of an Ingress or
     /// a route.
     pub(super) async fn as_url(
@@ -43,7 +46,7 @@ impl Inquiry<'_> {
     ) -> Option<String> {
         let host = unknown_host(cluster, source, target)?;
         let (_, resolution) = self.resolve(cluster, &host, None).await.ok()?;
-        resolution.knows_host.then_some(host)
+        if resolution.knows_host { Some(host) } else { None }
     }
 
     /// Without a scheme, HTTPS is assumed for port 443 and for routes that HTTP does not reach.
@@ -53,26 +56,27 @@ impl Inquiry<'_> {
         url: &str,
         client: Option<IpAddr>,
     ) -> anyhow::Result<(Uri, Resolution)> {
-        let objects = tokio::time::timeout(API_TIMEOUT, read_objects(self.agents.client())).await;
-        let objects = objects.context("the API server is not responding")??;
+        let objects = tokio::time::timeout(API_TIMEOUT, read_objects(self.agents.client()))
+            .await
+            .context("the API server is not responding")??;
         let policies = Policies::of(&cluster.namespaces, &cluster.pods, &cluster.policies);
-        let resolve = |url: &str| -> anyhow::Result<(Uri, Resolution)> {
-            let resolution = objects.resolve(url, client, &|endpoint| policies.as_ref()?.denied(endpoint))?;
-            Ok((url.parse()?, resolution))
-        };
+        let policies = policies.as_ref();
         if is_url(url) {
-            return resolve(url);
+            return resolve_url(&objects, policies, url, client);
         }
 
-        let (plain, secure) = (
-            resolve(&format!("http://{url}"))?,
-            resolve(&format!("https://{url}"))?,
-        );
-        let prefers_tls = match (plain.0.port_u16(), &plain.1.refusal) {
+        let (http_uri, http) = resolve_url(&objects, policies, &format!("http://{url}"), client)?;
+        let (https_uri, https) = resolve_url(&objects, policies, &format!("https://{url}"), client)?;
+        let prefers_tls = match (http_uri.port_u16(), &http.refusal) {
             (Some(443), _) | (None, Some(Refusal::HttpsRedirect)) => true,
-            (port, _) => port != Some(80) && !plain.1.knows_host && secure.1.knows_host,
+            (port, _) => port != Some(80) && !http.knows_host && https.knows_host,
         };
-        Ok(if prefers_tls { secure } else { plain })
+
+        Ok(if prefers_tls {
+            (https_uri, https)
+        } else {
+            (http_uri, http)
+        })
     }
 
     pub(super) async fn url(
@@ -94,16 +98,16 @@ impl Inquiry<'_> {
             entry,
             is_direct,
             lookup,
-            doubt,
+            assumption,
         } = self.destination(cluster, query, &host, port, &resolution).await;
-        let Answer {
+        let Assessment {
             mut report,
             plan,
-            journeys,
+            evidence,
         } = self.connection(cluster, &query.source, &entry, false).await;
         report.to = uri.to_string();
         let Some(origin) = &plan.trace.origin else {
-            report.sentences = Some(report.checks.iter().map(|check| check.text.clone()).collect());
+            report.sentences = Some(report.check_texts());
             return Ok(report);
         };
 
@@ -114,19 +118,23 @@ impl Inquiry<'_> {
 
         if !is_direct {
             // Source ranges apply to the address that the ingress sees.
-            let seen = journeys.to.values().find_map(|journey| Some(journey.sources?.1));
-            let own = origin.address(false).or_else(|| origin.address(true));
-            if let Some(client) = own.map(|own| seen.unwrap_or(own)) {
+            let received = evidence
+                .to
+                .values()
+                .find_map(|round_trip| Some(round_trip.sources?.1));
+            if let Some(own) = origin.address(false).or_else(|| origin.address(true)) {
+                let client = received.unwrap_or(own);
                 (uri, resolution) = self.resolve(cluster, &uri.to_string(), Some(client)).await?;
             }
+
             report.checks.retain(|check| {
-                !matches!(check.stage, Stage::Balance | Stage::Now) || check.mark != crate::Mark::Ok
+                !matches!(check.stage, Stage::Balance | Stage::Now) || check.mark != Mark::Ok
             });
             match routing(cluster, &resolution, &mut report.checks) {
                 Some(refusal) => report.outcome = Outcome::NotReached(refusal),
                 None => {
                     // A proxy in front may terminate TLS, and an unread Secret may cover further hosts.
-                    let is_certain = doubt.is_none() && !resolution.assumes_secrets;
+                    let is_certain = assumption.is_none() && !resolution.assumes_secrets;
                     let fault = self
                         .certificate(&host, &resolution, is_certain, &mut report)
                         .await;
@@ -137,40 +145,54 @@ impl Inquiry<'_> {
                 }
             }
         }
-        report.checks.extend(doubt);
+
+        if let Some(assumption) = assumption {
+            report.checks.push(assumption);
+        }
         if let Some(lookup) = lookup {
             self.add_lookup(cluster, &query.source, &plan, lookup, &mut report)
                 .await;
         }
+
         let has_other_backends = !is_direct && !resolution.other_backends.is_empty();
         report.sentences = Some(if is_direct {
-            report.checks.iter().map(|check| check.text.clone()).collect()
+            report.check_texts()
         } else {
             resolution.explanation.steps
         });
+
         if query.probe {
             self.fetch(&plan, &uri, &mut report).await;
             if has_other_backends || plan.facts.has_other_next_hops || !is_provable(&report.checks) {
                 report.is_proven = false;
             }
         }
+
         Ok(report)
     }
 
     /// Sends a real request from the client. For an external client, sends it from the node that the client
     /// connects to.
     async fn fetch(&self, plan: &Plan, uri: &Uri, report: &mut Report) {
-        let (Some(attempt), Some(origin)) = (&plan.facts.attempt, &plan.trace.origin) else {
-            return report.checks.push(Check::not_tried("the URL has no address"));
+        let Some(attempt) = &plan.facts.attempt else {
+            return report.checks.push(Check::not_tried(NO_ADDRESS));
         };
+        let Some(origin) = &plan.trace.origin else {
+            return report.checks.push(Check::not_tried(NO_ADDRESS));
+        };
+
         let pod = match origin {
             Origin::Pod { key, .. } if !plan.facts.is_vpn => Some(key.clone()),
             _ => None,
         };
         let is_client = pod.is_some() || self.client.is_some() || matches!(origin, Origin::Node { .. });
         let node = origin.node().or(attempt.node.as_deref());
-        let (to, url) = (attempt.to, uri.to_string());
-        let fetch = Fetch { pod, to, url };
+        let to = attempt.to;
+        let fetch = Fetch {
+            pod,
+            to,
+            url: uri.to_string(),
+        };
 
         let response = match (self.client.clone(), node) {
             (Some(client), _) => {
@@ -182,10 +204,11 @@ impl Inquiry<'_> {
                 "the client is outside the cluster, and no node receives its requests"
             )),
         };
-        let stand_in = node
-            .filter(|_| !is_client)
-            .map(|node| format!(", from {node} instead of the client"));
-        let request = format!("GET {uri} at {to}{}", stand_in.unwrap_or_default());
+
+        let mut request = format!("GET {uri} at {to}");
+        if !is_client && let Some(node) = node {
+            request += &format!(", from {node} instead of the client");
+        }
 
         let why = match response {
             Err(error) => return report.checks.push(Check::not_tried(&format!("{error:#}"))),
@@ -201,16 +224,28 @@ impl Inquiry<'_> {
             Ok(Ok(status)) => format!("status {status}"),
             Ok(Err(why)) => why,
         };
-        let reason = reason!("ProbeFailed", {to, why}, "{request}: {why}")
-            .hint("svcnet ingress log; kubectl logs of the backend");
-        let reason = if is_client { reason } else { reason.suspected() };
+
+        let reason = reason!(ProbeFailed, {to, why}, "{request}: {why}")
+            .hint("svcnet ingress log; kubectl logs of the backend")
+            .suspected_if(!is_client);
         report.checks.push(Check::no(Stage::Probe, &reason));
+
         match &mut report.outcome {
             Outcome::NotReached(found) if is_client => *found = found.clone().certain(),
             outcome if outcome.is_well() => *outcome = Outcome::NotReached(reason),
             _ => {}
         }
     }
+}
+
+fn resolve_url(
+    objects: &Objects,
+    policies: Option<&Policies>,
+    url: &str,
+    client: Option<IpAddr>,
+) -> anyhow::Result<(Uri, Resolution)> {
+    let resolution = objects.resolve(url, client, &|endpoint| policies?.denied(endpoint))?;
+    Ok((url.parse()?, resolution))
 }
 
 fn host_of(uri: &Uri) -> String {
@@ -228,14 +263,17 @@ fn port_of(uri: &Uri) -> u16 {
 }
 
 fn has_external_ips(cluster: &Cluster) -> bool {
-    let mut services = cluster.services.iter();
-    services.any(|found| service::external_ips(found).next().is_some())
+    cluster
+        .services
+        .iter()
+        .any(|found| service::external_ips(found).next().is_some())
 }
 
 /// Whether a real request covers the unchecked steps. It is sent to an address, and accepts any certificate.
 fn is_provable(checks: &[Check]) -> bool {
-    let mut unchecked = checks.iter().filter(|check| check.doubt.is_some());
-    !unchecked.any(|check| matches!(check.stage, Stage::Name | Stage::Ingress))
+    !checks
+        .iter()
+        .any(|check| check.doubt.is_some() && matches!(check.stage, Stage::Name | Stage::Ingress))
 }
 
 /// Adds the ingress's steps, and returns why the request stops there.
@@ -246,63 +284,85 @@ fn routing(cluster: &Cluster, resolution: &Resolution, checks: &mut Vec<Check>) 
         .iter()
         .map(|step| step.trim())
         .collect();
-    let assumption = sentences.pop_if(|_| resolution.assumes_secrets);
-    let refusal = (!resolution.explanation.arrives).then(|| refusal(cluster, resolution, &mut sentences));
+    let assumption = if resolution.assumes_secrets {
+        sentences.pop()
+    } else {
+        None
+    };
+    let refusal = if resolution.explanation.arrives {
+        None
+    } else {
+        Some(refusal(cluster, resolution, &mut sentences))
+    };
 
-    checks.extend(
-        sentences
-            .into_iter()
-            .map(|text| Check::ok(Stage::Ingress, text).inferred()),
-    );
-    checks.extend(assumption.map(|text| Check::unseen(Stage::Ingress, text)));
-    checks.extend(
-        refusal
-            .iter()
-            .map(|reason| Check::no(Stage::Ingress, reason).inferred()),
-    );
+    for text in sentences {
+        checks.push(Check::ok(Stage::Ingress, text).inferred());
+    }
+
+    if let Some(text) = assumption {
+        checks.push(Check::not_checked(Stage::Ingress, text));
+    }
+    if let Some(reason) = &refusal {
+        checks.push(Check::no(Stage::Ingress, reason).inferred());
+    }
+
     refusal
 }
 
 /// Takes the sentences that explain the ingress's own response from the end of `sentences`.
 fn refusal(cluster: &Cluster, resolution: &Resolution, sentences: &mut Vec<&str>) -> Reason {
     let (kind, earlier) = match &resolution.refusal {
-        None => ("CertificateExpired", 0),
-        Some(Refusal::UnknownHost) => ("IngressUnknownHost", 1),
-        Some(Refusal::UnknownPath) => ("IngressUnknownPath", 1),
+        None => (ReasonKind::CertificateExpired, 0),
+        Some(Refusal::UnknownHost) => (ReasonKind::IngressUnknownHost, 1),
+        Some(Refusal::UnknownPath) => (ReasonKind::IngressUnknownPath, 1),
         Some(Refusal::Unavailable(Unavailable::Denied)) => {
-            ("DeniedByNetworkPolicy", resolution.endpoints.len())
+            (ReasonKind::DeniedByNetworkPolicy, resolution.endpoints.len())
         }
-        Some(Refusal::Unavailable(_)) => ("IngressBackendUnavailable", 0),
+        Some(Refusal::Unavailable(_)) => (ReasonKind::IngressBackendUnavailable, 0),
         Some(Refusal::HttpsRedirect | Refusal::WwwRedirect | Refusal::Redirect | Refusal::AppRoot) => {
-            ("IngressRedirects", 0)
+            (ReasonKind::IngressRedirects, 0)
         }
-        Some(_) => ("IngressResponds", 0),
+        Some(_) => (ReasonKind::IngressResponds, 0),
     };
+
+    // A sentence about an expired certificate may follow the response, which `Resolution` does not indicate.
     let response = sentences.iter().rposition(|text| text.starts_with("responds "));
     let first = response
         .unwrap_or(sentences.len().saturating_sub(1))
         .saturating_sub(earlier);
     let text = sentences.split_off(first).join("; ");
+
     let route = resolution.route.as_ref().map(|(route, ..)| route.to_string());
     let mut reason = Reason::new(kind, text, serde_json::json!({"route": route}));
 
-    if let ("IngressBackendUnavailable", Some((key, port))) = (kind, &resolution.backend) {
-        let (port, is_wanted): (String, &dyn Fn(&service::ServicePort<'_>) -> bool) = match port {
-            PortRef::Name(name) => (name.clone(), &move |port| port.name == name),
-            PortRef::Number(number) => (number.to_string(), &move |port| i32::from(port.number) == *number),
-        };
-        reason.text += &format!(" (backend {key}:{port})");
-        let service = cluster.service(&key.namespace, &key.name);
-        if let Some(service) =
-            service.filter(|_| resolution.refusal == Some(Refusal::Unavailable(Unavailable::NoEndpoint)))
-        {
-            let cause =
-                diagnose::no_endpoints(cluster, service, service::ports(service).find(is_wanted), false);
-            reason.text += &format!(": it {cause}");
-            (reason.kind, reason.hint) = (cause.kind, cause.hint);
-        }
+    if kind == ReasonKind::IngressBackendUnavailable {
+        describe_backend(cluster, resolution, &mut reason);
     }
     reason
+}
+
+/// Adds the unavailable backend to the reason, and why its Service has no endpoints.
+fn describe_backend(cluster: &Cluster, resolution: &Resolution, reason: &mut Reason) {
+    let Some((key, port)) = &resolution.backend else {
+        return;
+    };
+
+    reason.text += &match port {
+        PortRef::Name(name) => format!(" (backend {key}:{name})"),
+        PortRef::Number(number) => format!(" (backend {key}:{number})"),
+    };
+
+    if resolution.refusal == Some(Refusal::Unavailable(Unavailable::NoEndpoint))
+        && let Some(service) = cluster.service(&key.namespace, &key.name)
+    {
+        let port = service::ports(service).find(|candidate| match port {
+            PortRef::Name(name) => candidate.name == name,
+            PortRef::Number(number) => i32::from(candidate.number) == *number,
+        });
+        let cause = diagnose::no_endpoints(cluster, service, port, false);
+        reason.text += &format!(": it {cause}");
+        reason.adopt_cause(&cause);
+    }
 }
 
 #[cfg(test)]
@@ -311,7 +371,8 @@ mod tests {
 
     #[test]
     fn a_request_proves_the_path_but_not_the_name_or_the_certificate() {
-        let with_unchecked = |stage| is_provable(&[Check::ok(Stage::Name, ""), Check::unseen(stage, "")]);
+        let with_unchecked =
+            |stage| is_provable(&[Check::ok(Stage::Name, ""), Check::not_checked(stage, "")]);
         assert!(with_unchecked(Stage::Request));
         assert!(!with_unchecked(Stage::Name));
         assert!(!with_unchecked(Stage::Ingress));

@@ -3,7 +3,6 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use ipnet::IpNet;
 use svcnet_api::wellknown::{BRIDGE_NAME, VXLAN_NAME, WIREGUARD_NAME};
 use svcnet_netlink::link::{Kind, Link};
 use svcnet_netlink::neigh::Resolution;
@@ -13,7 +12,7 @@ use svcnet_netlink::{Rtnl, conntrack, rt};
 use svcnet_proxy::inspect::{self, Comparison, Difference, Inspector, Snapshot};
 use svcnet_proxy::{Mode, uplinks};
 
-use super::question::{ExpectedFrontend, Question};
+use super::node_query::{ExpectedFrontend, NodeQuery};
 use super::{LocalNode, wireguard};
 use crate::explain::Endpoint;
 use crate::observations::{
@@ -30,15 +29,16 @@ const DEPTH_MAX: usize = 2;
 pub(super) fn inspect(
     here: &LocalNode,
     proxy: Option<&Inspector>,
-    connection: &Question,
-    seen: &mut Observations,
+    connection: &NodeQuery,
+    observed: &mut Observations,
 ) {
     let origin = connection.origin.as_ref();
-    seen.wireguard = wireguard::peers(here);
-    seen.frontend = connection.frontend.as_ref().map(|expected| match proxy {
+    observed.wireguard = wireguard::peers(here);
+    observed.frontend = connection.frontend.as_ref().map(|expected| match proxy {
         Some(proxy) => frontend(proxy, expected),
         None => frontend_without_proxy(here),
     });
+
     let mut rtnl = match Rtnl::open() {
         Ok(rtnl) => rtnl,
         Err(error) => {
@@ -46,32 +46,36 @@ pub(super) fn inspect(
                 wanted: None,
                 route: Route::Unknown(error.to_string()),
             };
-            seen.paths = vec![unknown; connection.endpoints.len()];
+            observed.paths = vec![unknown; connection.endpoints.len()];
             return;
         }
     };
+
     if matches!(origin, Some(Origin::Node { name, .. }) if *name == here.node) {
-        seen.own_source = match rtnl.way_of(Packet::to(connection.to.ip())) {
+        observed.own_source = match rtnl.way_of(Packet::to(connection.to.ip())) {
             Ok(RouteLookup::Along(route)) => route.source,
             _ => None,
         };
     }
+
     let mut paths = Vec::with_capacity(connection.endpoints.len());
     for endpoint in &connection.endpoints {
-        paths.push(path(&mut rtnl, here, origin, seen, endpoint));
+        paths.push(path(&mut rtnl, here, origin, observed, endpoint));
     }
-    seen.paths = paths;
-    seen.affinity = affinity(here, origin, connection, seen.own_source);
-    seen.reply = reply_route(&mut rtnl, here, origin, connection);
-    seen.connections = connections(here, origin, connection, seen.own_source);
+
+    observed.paths = paths;
+    observed.affinity = affinity(here, origin, connection, observed.own_source);
+    observed.reply = reply_route(&mut rtnl, here, origin, connection);
+    observed.connections = connections(here, origin, connection, observed.own_source);
 }
 
 /// Compares the frontend in the kernel with the proxy's, and the proxy's with the API's.
 fn frontend(proxy: &Inspector, expected: &ExpectedFrontend) -> FrontendState {
-    let is_held = |snapshot: &Snapshot, difference: &dyn Difference| {
+    let comparison = proxy.compare_until(|snapshot: &Snapshot, difference: &dyn Difference| {
         matches!(state(snapshot, difference, expected), FrontendState::Held(_))
-    };
-    match proxy.compare_until(is_held) {
+    });
+
+    match comparison {
         Ok(Comparison { snapshot, difference }) => match difference {
             Ok(difference) => state(&snapshot, &*difference, expected),
             Err(error) => FrontendState::Unknown(error.to_string()),
@@ -81,11 +85,16 @@ fn frontend(proxy: &Inspector, expected: &ExpectedFrontend) -> FrontendState {
 }
 
 fn state(snapshot: &Snapshot, difference: &dyn Difference, expected: &ExpectedFrontend) -> FrontendState {
-    let mut frontends = snapshot.frontends.iter();
-    let Some(frontend) = frontends.find(|frontend| frontend.key.to_string() == expected.key) else {
+    let Some(frontend) = snapshot
+        .frontends
+        .iter()
+        .find(|frontend| frontend.key.to_string() == expected.key)
+    else {
         return FrontendState::Outdated(None);
     };
-    let (key, endpoints) = (frontend.key, ExpectedFrontend::of(frontend).endpoints);
+
+    let key = frontend.key;
+    let endpoints = ExpectedFrontend::of(frontend).endpoints;
     if endpoints != expected.endpoints {
         return FrontendState::Outdated(Some(endpoints.into_iter().collect()));
     }
@@ -95,6 +104,7 @@ fn state(snapshot: &Snapshot, difference: &dyn Difference, expected: &ExpectedFr
     if let Some((_, why)) = difference.impossible().iter().find(|(other, _)| *other == key) {
         return FrontendState::Impossible(snapshot.facts.mode, (*why).to_string());
     }
+
     match difference.missing(key.family()) {
         Some(what) => FrontendState::Missing(what),
         None => FrontendState::Differs(difference.of(key)),
@@ -122,10 +132,10 @@ fn path(
     rtnl: &mut Rtnl,
     here: &LocalNode,
     origin: Option<&Origin>,
-    seen: &Observations,
+    observed: &Observations,
     endpoint: &Endpoint,
 ) -> Path {
-    let wanted = wanted(rtnl, here, seen, endpoint);
+    let wanted = wanted(rtnl, here, observed, endpoint);
     let to = endpoint.at.ip();
     let packet = match origin {
         Some(Origin::Pod { node, .. }) if *node == here.node => {
@@ -140,6 +150,7 @@ fn path(
         }
         _ => Packet::to(to),
     };
+
     let route = route(rtnl, packet, 0).unwrap_or_else(|error| Route::Unknown(error.to_string()));
     Path { wanted, route }
 }
@@ -148,7 +159,7 @@ fn path(
 fn wanted(
     rtnl: &mut Rtnl,
     here: &LocalNode,
-    seen: &Observations,
+    observed: &Observations,
     endpoint: &Endpoint,
 ) -> Option<ExpectedLink> {
     let node = endpoint.node.as_ref()?;
@@ -157,22 +168,27 @@ fn wanted(
     let (name, role) = if *node == here.node {
         (BRIDGE_NAME, "cni")
     } else {
-        let peer = seen.wireguard.get(node);
+        let peer = observed.wireguard.get(node);
         (wireguard::expected_link(rtnl, peer, endpoint.at.ip()), "overlay")
     };
     let link = rtnl.link(name).ok().flatten();
-    let ours = match &seen.agent {
-        AgentState::Runs { roles, .. } => roles.iter().any(|there| there == role),
+
+    let is_managed = match &observed.agent {
+        AgentState::Runs { roles, .. } => roles.iter().any(|running| running == role),
         // Without an agent, an existing link shows that svcnet was running.
         AgentState::Silent(_) => link.is_some(),
     };
-    ours.then(|| ExpectedLink {
+    if !is_managed {
+        return None;
+    }
+
+    Some(ExpectedLink {
         name: name.to_string(),
-        link: link.as_ref().map(link_seen),
+        link: link.as_ref().map(link_state),
     })
 }
 
-fn link_seen(link: &Link) -> LinkState {
+fn link_state(link: &Link) -> LinkState {
     LinkState {
         name: link.name.clone(),
         up: link.up,
@@ -190,6 +206,7 @@ fn route(rtnl: &mut Rtnl, packet: Packet, depth: usize) -> Result<Route, rt::Err
     let Some(link) = rtnl.link_at(route.link)? else {
         return Ok(Route::NoRoute);
     };
+
     let next = route.gateway.unwrap_or(packet.destination);
     let resolution = resolution(rtnl, &link, next)?;
     let source = match (route.source, packet.in_link) {
@@ -200,11 +217,14 @@ fn route(rtnl: &mut Rtnl, packet: Packet, depth: usize) -> Result<Route, rt::Err
         },
         (source, _) => source,
     };
+
     let tunnel = match (&link.kind, resolution) {
         (Kind::Vxlan(_), Some(Resolution::Permanent(mac) | Resolution::Found(mac))) if depth < DEPTH_MAX => {
             let entries = rtnl.fdb(link.index)?;
-            let destination = entries.iter().find(|entry| entry.mac == mac);
-            let destination = destination.map(|entry| entry.destination);
+            let destination = entries
+                .iter()
+                .find(|entry| entry.mac == mac)
+                .map(|entry| entry.destination);
             Some(Tunnel {
                 destination,
                 below: below(rtnl, destination, depth)?,
@@ -216,9 +236,10 @@ fn route(rtnl: &mut Rtnl, packet: Packet, depth: usize) -> Result<Route, rt::Err
         }),
         _ => None,
     };
+
     Ok(Route::Along(Box::new(Hop {
         gateway: route.gateway,
-        link: link_seen(&link),
+        link: link_state(&link),
         source,
         next,
         resolution,
@@ -246,13 +267,12 @@ fn resolution(rtnl: &mut Rtnl, link: &Link, address: IpAddr) -> Result<Option<Re
 fn affinity(
     here: &LocalNode,
     origin: Option<&Origin>,
-    connection: &Question,
+    connection: &NodeQuery,
     own_source: Option<IpAddr>,
 ) -> Option<SocketAddr> {
-    connection
-        .frontend
-        .as_ref()
-        .filter(|frontend| frontend.has_affinity)?;
+    if !connection.frontend.as_ref()?.has_affinity {
+        return None;
+    }
     let client = own_source.or_else(|| origin?.address(connection.to.is_ipv6()))?;
     inspect::affinity_of_client(here.mode, client, connection.to, connection.protocol).ok()?
 }
@@ -263,18 +283,27 @@ fn reply_route(
     rtnl: &mut Rtnl,
     here: &LocalNode,
     origin: Option<&Origin>,
-    connection: &Question,
+    connection: &NodeQuery,
 ) -> Option<ReplyRoute> {
     let Some(Origin::Outside { .. }) = origin else {
         return None;
     };
-    let (to, client) = (connection.to.ip(), origin?.address(connection.to.is_ipv6())?);
+
+    let to = connection.to.ip();
+    let client = origin?.address(connection.to.is_ipv6())?;
     let endpoint = connection.endpoints.first()?;
+
     // A single address, which another program may have added, does not show the network of the link.
-    let is_network = |net: IpNet| net.contains(&to) && net.prefix_len() < net.max_prefix_len();
-    let networks = rtnl.addresses(None).ok()?.into_iter();
-    let networks = networks.filter(|address| is_network(address.net));
-    let arrives = networks.max_by_key(|address| address.net.prefix_len())?.link;
+    let arrives = rtnl
+        .addresses(None)
+        .ok()?
+        .into_iter()
+        .filter(|address| {
+            address.net.contains(&to) && address.net.prefix_len() < address.net.max_prefix_len()
+        })
+        .max_by_key(|address| address.net.prefix_len())?
+        .link;
+
     let from = if endpoint.node.as_ref() == Some(&here.node) {
         BRIDGE_NAME
     } else if rtnl.link(WIREGUARD_NAME).ok()?.is_some() {
@@ -282,7 +311,11 @@ fn reply_route(
     } else {
         VXLAN_NAME
     };
-    let by_uplink = uplinks::source(Family::of(to), arrives).filter(|_| here.mode != Mode::Ipvs);
+
+    let by_uplink = match here.mode {
+        Mode::Ipvs => None,
+        _ => uplinks::source(Family::of(to), arrives),
+    };
     let packet = match rtnl.link(from).ok()? {
         Some(link) => Packet::through(by_uplink.unwrap_or(endpoint.at.ip()), link.index, client),
         None => Packet::to(client),
@@ -290,10 +323,10 @@ fn reply_route(
     let RouteLookup::Along(route) = rtnl.way_of(packet).ok()? else {
         return None;
     };
-    let mut name = |link| Some(rtnl.link_at(link).ok()??.name);
+
     Some(ReplyRoute {
-        arrives_on: name(arrives)?,
-        leaves_through: name(route.link)?,
+        arrives_on: rtnl.link_at(arrives).ok()??.name,
+        leaves_through: rtnl.link_at(route.link).ok()??.name,
         gateway: route.gateway,
     })
 }
@@ -302,12 +335,13 @@ fn reply_route(
 fn connections(
     here: &LocalNode,
     origin: Option<&Origin>,
-    connection: &Question,
+    connection: &NodeQuery,
     own_source: Option<IpAddr>,
 ) -> Vec<(SocketAddr, SocketAddr)> {
     let Ok(mut socket) = Socket::open() else {
         return Vec::new();
     };
+
     let family = Family::of(connection.to.ip());
     let clients = match origin {
         None | Some(Origin::Outside { address: None }) => None,
@@ -316,17 +350,21 @@ fn connections(
             address: Some(address),
         }) => Some(vec![*address]),
     };
-    let is_client =
-        |ip: IpAddr| clients.as_ref().is_none_or(|all| all.contains(&ip)) || Some(ip) == own_source;
-    // Relays are sockets of this host: conntrack does not know their endpoints.
-    let is_relayed = |at: SocketAddr| here.mode == Mode::Userspace && at == connection.to;
+
     let entries = conntrack::list(&mut socket, family, connection.protocol.number(), |entry| {
-        entry.original.destination == connection.to
-            && is_client(entry.original.source.ip())
-            // A closing connection may outlive its endpoint, and also its client.
-            && ((entry.is_open() && clients.is_some()) || (entry.is_live() && connection.may_lead_to(entry.reply.source)))
-            && !is_relayed(entry.reply.source)
+        let source = entry.original.source.ip();
+        let endpoint = entry.reply.source;
+        let is_client =
+            clients.as_ref().is_none_or(|all| all.contains(&source)) || Some(source) == own_source;
+        // A closing connection may outlive its endpoint, and also its client.
+        let is_relevant =
+            (entry.is_open() && clients.is_some()) || (entry.is_live() && connection.may_route_to(endpoint));
+        // Relays are sockets of this host: conntrack does not know their endpoints.
+        let is_relayed = here.mode == Mode::Userspace && endpoint == connection.to;
+
+        entry.original.destination == connection.to && is_client && is_relevant && !is_relayed
     });
+
     entries
         .unwrap_or_default()
         .iter()

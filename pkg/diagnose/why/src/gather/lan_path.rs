@@ -11,13 +11,13 @@ use svcnet_api::wellknown::NAMESPACE_SYSTEM;
 use svcnet_proxy::Protocol;
 use svcnet_runtime::task::spawn_blocking;
 
+use super::collector::Collector;
 use super::dns;
-use super::inquiry::Inquiry;
 use super::lan_query::{LanQuery, MDNS_PORT};
 use super::lookup::Lookup;
 use crate::args::{Host, PortArg, SourceArg, TargetArg};
-use crate::cluster::{Cluster, name, namespace};
-use crate::reason::{Reason, reason};
+use crate::cluster::{Cluster, name_of, namespace_of};
+use crate::reason::{Reason, ReasonKind, reason};
 use crate::report::{Report, Verdict};
 use crate::trace::Plan;
 
@@ -26,7 +26,7 @@ const ZONE_SERVICE: &str = "lan-dns";
 /// The annotations of a Service that list its LAN names, separated by commas. Only the first one that it has counts.
 const NAME_ANNOTATIONS: [&str; 2] = ["svcnet.io/hostname", "external-dns.alpha.kubernetes.io/hostname"];
 
-impl Inquiry<'_> {
+impl Collector<'_> {
     /// Adds the steps of a lookup to the report of the planned connection.
     pub(super) async fn add_lookup(
         &self,
@@ -69,10 +69,11 @@ impl Inquiry<'_> {
         let report = self.connection(cluster, source, &target, false).await.report;
         let cause = report.cause()?.clone();
         let subject = format!("queries to the Service {NAMESPACE_SYSTEM}/{ZONE_SERVICE}");
+
         match report.verdict() {
             Verdict::Works => None,
             // The ranges may admit the resolver, but not its clients.
-            _ if report.has_fault() && cause.kind != "SourceRange" => Some(Lookup::Missing(
+            _ if report.has_fault() && !cause.is(ReasonKind::SourceRange) => Some(Lookup::Missing(
                 cause.about(&format!("{subject} fail:")).suspected(),
             )),
             _ => Some(Lookup::Unchecked(cause.about(&format!("{subject} may fail:")))),
@@ -105,8 +106,9 @@ impl Inquiry<'_> {
         if let Some(fault) = self.responder_fault(cluster, source, plan).await {
             return Some(Lookup::Missing(fault.about("mDNS queries fail:").suspected()));
         }
+
         let reason = reason!(
-            "NameNotResolved",
+            NameNotResolved,
             { name },
             "the nodes resolve {name}, but the client's mDNS query gets no response"
         );
@@ -131,6 +133,7 @@ impl Inquiry<'_> {
         if !report.has_fault() {
             return None;
         }
+
         report.cause().cloned()
     }
 }
@@ -149,18 +152,22 @@ pub(super) fn requester(cluster: &Cluster, query: &LanQuery) -> Option<Host> {
 }
 
 fn requests(found: &Service, wanted: &str) -> bool {
-    let list = NAME_ANNOTATIONS
+    if !service::is_load_balancer(found) {
+        return false;
+    }
+
+    NAME_ANNOTATIONS
         .iter()
-        .find_map(|annotation| found.annotations().get(*annotation));
-    let mut names = list.map_or("", String::as_str).split(',');
-    service::is_load_balancer(found)
-        && names.any(|one| one.trim().trim_end_matches('.').eq_ignore_ascii_case(wanted))
+        .find_map(|annotation| found.annotations().get(*annotation))
+        .map_or("", String::as_str)
+        .split(',')
+        .any(|one| one.trim().trim_end_matches('.').eq_ignore_ascii_case(wanted))
 }
 
 fn host_of(found: &Service) -> Host {
     Host::Named {
-        namespace: Some(namespace(&found.metadata).to_string()),
-        name: name(&found.metadata).to_string(),
+        namespace: Some(namespace_of(&found.metadata).to_string()),
+        name: name_of(&found.metadata).to_string(),
     }
 }
 

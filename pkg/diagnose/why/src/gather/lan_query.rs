@@ -78,6 +78,7 @@ impl LanQuery {
                 Err(error) => failure = error.into(),
             }
         }
+
         Err(failure.context("query the LAN zone"))
     }
 
@@ -97,11 +98,12 @@ impl LanQuery {
             IpAddr::V4(_) => true,
             IpAddr::V6(address) => address.is_unicast_link_local(),
         });
-        let sockets = sources
+
+        let sockets: Vec<UdpSocket> = sources
             .iter()
             .take(SOURCES_MAX)
-            .map(|source| self.send_from(source));
-        let sockets: Vec<UdpSocket> = sockets.flatten().collect();
+            .filter_map(|source| self.send_from(source).ok())
+            .collect();
         ensure!(!sockets.is_empty(), "cannot send an mDNS query on any link");
 
         let mut addresses = BTreeSet::new();
@@ -118,6 +120,7 @@ impl LanQuery {
             }
             std::thread::sleep(MDNS_POLL);
         }
+
         Ok(addresses)
     }
 
@@ -130,6 +133,7 @@ impl LanQuery {
                 SocketAddrV6::new(MDNS_GROUP_V6, MDNS_PORT, 0, source.link).into(),
             ),
         };
+
         let socket = UdpSocket::bind(from)?;
         socket.set_nonblocking(true)?;
         for kind in RECORD_TYPES {

@@ -8,12 +8,12 @@ use futures::future::join_all;
 use svcnet_agent_api::AskError;
 use svcnet_proxy::Protocol;
 
+use super::collector::Collector;
 use super::dns;
-use super::inquiry::Inquiry;
 use super::lan_query::{LAN_NAME, LanQuery};
+use super::node_query::NodeQuery;
 use super::observer::OBSERVE;
 use super::query::is_unknown_name;
-use super::question::Question;
 use crate::args::{Host, SourceArg, TargetArg};
 use crate::check::{Check, Stage};
 use crate::cluster::Cluster;
@@ -49,13 +49,16 @@ pub(super) enum Lookup {
 
 impl Lookup {
     fn found(name: &str, addresses: &[IpAddr], origin: &Origin, resolver: &str) -> Option<Self> {
-        let is_unusable = |address: &&IpAddr| origin.address(address.is_ipv6()).is_none();
-        let address = *addresses.iter().min_by_key(is_unusable)?;
+        // Prefer a family that the client has.
+        let address = *addresses
+            .iter()
+            .min_by_key(|address| origin.address(address.is_ipv6()).is_none())?;
 
         let mut text = format!("{name} is {}, according to {resolver}", list(addresses));
         if addresses.len() > 1 {
             text += &format!("; the result is for {address}");
         }
+
         Some(Self::Found {
             address,
             text,
@@ -91,16 +94,17 @@ impl Lookup {
                 }
                 check
             }
-            Self::Unchecked(reason) => Check::doubt(Stage::Name, reason),
+            Self::Unchecked(reason) => Check::unchecked(Stage::Name, reason),
         };
+
         report
             .checks
             .insert(after_source.unwrap_or(report.checks.len()), check);
     }
 }
 
-impl Inquiry<'_> {
-    /// Returns `None` if neither feature has a say in the name.
+impl Collector<'_> {
+    /// Returns `None` if neither feature applies to the name.
     pub(super) async fn look_up(
         &self,
         cluster: &Cluster,
@@ -110,6 +114,7 @@ impl Inquiry<'_> {
         let Host::Named { namespace, name } = &target.host else {
             return None;
         };
+
         let draft = plan(cluster, source, target);
         let origin = draft.trace.origin.as_ref()?;
         let name = name.trim_end_matches('.').to_ascii_lowercase();
@@ -132,6 +137,7 @@ impl Inquiry<'_> {
         let DnsAnswer::Answered(addresses) = self.query_entries(node, origin, &expected.name).await? else {
             return None;
         };
+
         if expected.addresses.is_empty()
             || addresses
                 .iter()
@@ -139,6 +145,7 @@ impl Inquiry<'_> {
         {
             return None;
         }
+
         Lookup::found(&expected.name, &addresses, origin, &with_entries(node))
     }
 
@@ -163,7 +170,7 @@ impl Inquiry<'_> {
             DnsAnswer::Silent { why, .. } => why,
         };
 
-        let reason = reason!("NameNotResolved", {name, node}, "{resolver} does not resolve {name}: {why}");
+        let reason = reason!(NameNotResolved, {name, node}, "{resolver} does not resolve {name}: {why}");
         let hint = "check the entries and their servers: kubectl -n kube-system get configmap coredns-custom -o yaml";
         Some(Lookup::Missing(reason.hint(hint).suspected()))
     }
@@ -173,8 +180,9 @@ impl Inquiry<'_> {
         if !self.status(node).await.ok()?.contains_key(ENTRIES_COMPONENT) {
             return None;
         }
+
         // Without a forwarding node and endpoints, the agent only resolves the name.
-        let question = Question {
+        let query = NodeQuery {
             origin: Some(origin.clone()),
             node: String::new(),
             arrives: false,
@@ -188,15 +196,12 @@ impl Inquiry<'_> {
             }),
             probe: false,
         };
-        self.post::<Observations>(node, OBSERVE, &question)
-            .await
-            .ok()?
-            .dns
+        self.post::<Observations>(node, OBSERVE, &query).await.ok()?.dns
     }
 
     async fn on_lan(&self, cluster: &Cluster, origin: &Origin, query: LanQuery) -> Option<Lookup> {
         let mut requests = Vec::new();
-        for (node, status) in self.living_agents(cluster).await {
+        for (node, status) in self.live_agents(cluster).await {
             if status.contains_key(query.component()) && requests.len() < QUERIERS_MAX {
                 requests.push(self.post(node, LAN_NAME, &query));
             }
@@ -219,14 +224,12 @@ fn of_lan_answers(query: &LanQuery, origin: &Origin, answers: Vec<LanAnswer>) ->
         return Some(Lookup::Unchecked(Reason::not_checked(text)));
     }
 
-    let answers = answers.into_iter().flatten().flatten();
-    let addresses = answers.reduce(|all, more| &all | &more)?;
+    let addresses = answers
+        .into_iter()
+        .filter_map(|answer| answer.ok()?)
+        .reduce(|all, more| &all | &more)?;
     if addresses.is_empty() {
-        let reason = reason!(
-            "NameNotResolved",
-            { name },
-            "{resolver} has no address for {name}"
-        );
+        let reason = reason!(NameNotResolved, { name }, "{resolver} has no address for {name}");
         let hint = "a name needs an Ingress, a Gateway or an annotated Service with an address; \
              svcnet status shows conflicts";
         return Some(Lookup::Unpublished(query.clone(), reason.hint(hint).suspected()));

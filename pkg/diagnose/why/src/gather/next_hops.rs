@@ -8,13 +8,13 @@ use std::sync::Arc;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::fib::{Flow, Lookup};
 
-use super::agents::{Answer, Asked};
+use super::agents::{Assessment, ConnectionQuery};
 use super::alternatives::{Alternative, add_new, combine};
-use super::inquiry::Inquiry;
+use super::collector::Collector;
 use crate::check::{Check, Stage};
-use crate::cluster::{Cluster, name};
+use crate::cluster::{Cluster, name_of};
+use crate::evidence::Announcers;
 use crate::explain::{Endpoint, Mark, Outcome};
-use crate::journey::Announcers;
 use crate::reason::{Reason, count};
 use crate::report::Report;
 use crate::trace::{Attempt, Plan};
@@ -34,10 +34,10 @@ pub(super) struct NextHops {
     /// Each node, with a source port whose connections reach it if the client's routes were read.
     nodes: BTreeMap<String, Option<u16>>,
     /// Why there may be more.
-    doubts: Vec<Reason>,
+    unchecked: Vec<Reason>,
 }
 
-impl Inquiry<'_> {
+impl Collector<'_> {
     /// Returns `None` if the address is not routed to nodes, as in layer 2 mode.
     pub(super) async fn next_hops(
         &self,
@@ -52,7 +52,7 @@ impl Inquiry<'_> {
             service: draft.facts.service.clone()?,
             to: attempt.to,
             nodes: BTreeMap::new(),
-            doubts: Vec::new(),
+            unchecked: Vec::new(),
         };
 
         let gateways = self.client_gateways(attempt).await;
@@ -60,6 +60,7 @@ impl Inquiry<'_> {
             hops.nodes = nodes;
             return Some(hops);
         }
+
         let is_on_link = gateways.is_some_and(|gateways| gateways.is_empty());
         if is_on_link || announcers.advertisers(address).next().is_none() {
             return None;
@@ -71,13 +72,15 @@ impl Inquiry<'_> {
             .chain(holders)
             .map(|node| (node.clone(), None))
             .collect();
-        for (node, why) in &announcers.unasked {
+
+        for (node, why) in &announcers.not_queried {
             // Routers withdraw the routes of a node that is down.
             if cluster.node(node).is_none() || cluster.node_down(node).is_none() {
-                hops.doubts
+                hops.unchecked
                     .push(why.clone().about("other nodes may advertise the address:"));
             }
         }
+
         Some(hops)
     }
 
@@ -100,7 +103,7 @@ impl Inquiry<'_> {
         let mut nodes = BTreeMap::new();
         for (gateway, port) in gateways {
             let node = match cluster.node_at(*gateway) {
-                Some(node) => name(&node.metadata),
+                Some(node) => name_of(&node.metadata),
                 None => {
                     self.read_host_addresses(cluster).await;
                     self.holder(*gateway, None)?
@@ -108,38 +111,50 @@ impl Inquiry<'_> {
             };
             nodes.insert(node.to_string(), Some(*port));
         }
-        (!nodes.is_empty()).then_some(nodes)
+
+        if nodes.is_empty() { None } else { Some(nodes) }
     }
 
     /// Explains the connection through each next hop, and combines the results.
     pub(super) async fn through_each(
         &self,
         cluster: &mut Cluster,
-        asked: &Asked<'_>,
+        connection_query: &ConnectionQuery<'_>,
         hops: NextHops,
         probe: bool,
-    ) -> Answer {
+    ) -> Assessment {
         let mut nodes = hops.nodes.iter().take(NEXT_HOPS_MAX);
         let Some((first, first_port)) = nodes.next() else {
-            return self.one_path(cluster, asked, None, probe).await;
+            return self.one_path(cluster, connection_query, None, probe).await;
         };
 
         // A real connection takes one next hop, and must not hide the fault of another.
         let is_only = hops.nodes.len() == 1;
         cluster.announcers.insert(hops.service.clone(), first.clone());
-        let mut answer = self.one_path(cluster, asked, *first_port, probe && is_only).await;
+        let mut answer = self
+            .one_path(cluster, connection_query, *first_port, probe && is_only)
+            .await;
         let mut probed = None;
         if probe && !is_only {
-            probed = Some(self.one_path(cluster, asked, *first_port, true).await.report);
+            probed = Some(
+                self.one_path(cluster, connection_query, *first_port, true)
+                    .await
+                    .report,
+            );
         }
 
         let mut others = Vec::new();
         for (node, port) in nodes {
             cluster.announcers.insert(hops.service.clone(), node.clone());
-            others.push(self.one_path(cluster, asked, *port, false).await.report);
+            others.push(
+                self.one_path(cluster, connection_query, *port, false)
+                    .await
+                    .report,
+            );
         }
+
         hops.merge(&mut answer.report, others);
-        answer.plan.facts.has_other_next_hops = !is_only || !hops.doubts.is_empty();
+        answer.plan.facts.has_other_next_hops = !is_only || !hops.unchecked.is_empty();
         if let Some(probed) = probed {
             add_probe(&mut answer.report, probed);
         }
@@ -166,15 +181,18 @@ impl NextHops {
                 format!("also simulated through {more}"),
             ));
         }
+
         if self.nodes.len() > outcomes.len() {
             let more = count(self.nodes.len() - outcomes.len(), "next hop");
             let text = format!("no packet was simulated through {more}");
-            report.checks.push(Check::unseen(Stage::Request, text));
+            report.checks.push(Check::not_checked(Stage::Request, text));
         }
-        let doubts = self.doubts.iter().cloned();
-        report
-            .checks
-            .extend(doubts.map(|doubt| Check::doubt(Stage::Announce, doubt)));
+
+        for reason in &self.unchecked {
+            report
+                .checks
+                .push(Check::unchecked(Stage::Announce, reason.clone()));
+        }
 
         // A router that was not inspected may use only the nodes that work.
         let is_avoidable = self.nodes.values().all(Option::is_none) && outcomes.iter().any(may_work);
@@ -190,6 +208,7 @@ impl NextHops {
                 },
                 outcome: if is_avoidable { suspected(outcome) } else { outcome },
             });
+
         if let Some(outcome) = combine(alternatives.collect()) {
             report.outcome = outcome;
         }
@@ -215,14 +234,16 @@ fn suspected(mut outcome: Outcome) -> Outcome {
         }
         Outcome::Leads(_) => {}
     }
+
     outcome
 }
 
 fn add_probe(report: &mut Report, probed: Report) {
-    let checks = probed.checks.into_iter();
-    report
+    let probe_checks = probed
         .checks
-        .extend(checks.filter(|check| check.stage == Stage::Probe));
+        .into_iter()
+        .filter(|check| check.stage == Stage::Probe);
+    report.checks.extend(probe_checks);
     if report.outcome.is_well() && !probed.outcome.is_well() {
         report.outcome = probed.outcome;
     }
@@ -247,6 +268,7 @@ fn sample_gateways(attempt: &Attempt) -> anyhow::Result<BTreeMap<IpAddr, u16>> {
             gateways.entry(gateway).or_insert(port);
         }
     }
+
     Ok(gateways)
 }
 
@@ -255,6 +277,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::reason::ReasonKind;
     use crate::report::Verdict;
 
     fn report(works: bool) -> Report {
@@ -268,7 +291,7 @@ mod tests {
                 broken: Vec::new(),
                 stale: Vec::new(),
             },
-            false => Outcome::NotReached(Reason::new("Dropped", "dropped", json!({}))),
+            false => Outcome::NotReached(Reason::new(ReasonKind::Dropped, "dropped", json!({}))),
         };
         Report {
             from: String::new(),
@@ -286,7 +309,7 @@ mod tests {
             service: String::new(),
             to: ([10, 45, 0, 1], 80).into(),
             nodes: (0..nodes).map(|node| (format!("n{node}"), client_port)).collect(),
-            doubts: Vec::new(),
+            unchecked: Vec::new(),
         };
         let mut first = report(results[0]);
         hops.merge(&mut first, results[1..].iter().copied().map(report).collect());
@@ -314,7 +337,7 @@ mod tests {
             service: String::new(),
             to: ([10, 45, 0, 1], 80).into(),
             nodes: BTreeMap::from([("n1".to_string(), None), ("n2".to_string(), None)]),
-            doubts: Vec::new(),
+            unchecked: Vec::new(),
         };
         let mut first = report(false);
         let mut second = report(false);

@@ -4,7 +4,7 @@ use ipnet::IpNet;
 use svcnet_firewall::Obstacle;
 use svcnet_proxy::inspect::Inspector;
 
-use super::question::Question;
+use super::node_query::NodeQuery;
 use super::{LocalNode, dns, kernel, pod_namespace, pods, probe};
 use crate::observations::{DnsAnswer, Observations};
 use crate::trace::Origin;
@@ -25,45 +25,52 @@ pub struct Observer<'a> {
 
 impl Observer<'_> {
     /// This node's part of the path. Blocks for up to several seconds.
-    pub fn observe(&self, question: &Question) -> Observations {
+    pub fn observe(&self, query: &NodeQuery) -> Observations {
         let here = self.here;
-        let mut seen = Observations::on(&here.node, here.agent());
-        seen.faults = here.faults();
-        seen.path_mtus = here.path_mtus();
-        let is_first = question.first_node() == here.node;
-        if is_first {
-            seen.dns = self.resolve(question);
+        let mut observed = Observations::on(&here.node, here.agent());
+        observed.faults = here.faults();
+        observed.path_mtus = here.path_mtus();
+
+        if query.first_node() == here.node {
+            observed.dns = self.resolve(query);
         }
-        if question.node == here.node {
-            kernel::inspect(here, self.proxy, question, &mut seen);
+        if query.node == here.node {
+            kernel::inspect(here, self.proxy, query, &mut observed);
         }
-        pods::inspect(here, question, &mut seen);
-        if question.probe {
-            let (tried, obstacle) = probe::connect(self.cluster_cidrs, here, question);
-            (seen.probe, seen.obstacle) = (Some(tried), obstacle);
+
+        pods::inspect(here, query, &mut observed);
+        if query.probe {
+            let (result, obstacle) = probe::connect(self.cluster_cidrs, here, query);
+            observed.probe = Some(result);
+            observed.obstacle = obstacle;
         }
-        seen
+
+        observed
     }
 
     /// Queries the DNS server as the client would, from its own network namespace.
-    fn resolve(&self, question: &Question) -> Option<DnsAnswer> {
-        let (expected, origin) = (question.dns.as_ref()?, question.origin.as_ref()?);
-        let servers = self.here.dns.iter();
-        let server = *servers.min_by_key(|server| origin.address(server.is_ipv6()).is_none())?;
-        let ask = || dns::ask(server, expected);
+    fn resolve(&self, query: &NodeQuery) -> Option<DnsAnswer> {
+        let expected = query.dns.as_ref()?;
+        let origin = query.origin.as_ref()?;
+        let server = *self
+            .here
+            .dns
+            .iter()
+            .min_by_key(|server| origin.address(server.is_ipv6()).is_none())?;
+
         match origin {
             Origin::Pod { key, .. } => match pod_namespace(&self.here.data_dir, key) {
-                Ok(netns) => netns.run(ask).ok(),
-                Err(_) => Some(ask()),
+                Ok(netns) => netns.run(|| dns::ask(server, expected)).ok(),
+                Err(_) => Some(dns::ask(server, expected)),
             },
-            Origin::Node { .. } => Some(ask()),
+            Origin::Node { .. } => Some(dns::ask(server, expected)),
             Origin::Outside { .. } => None,
         }
     }
 
     /// Traces what drops the connection's packets on this node for the next few seconds, while another node
     /// probes it.
-    pub fn watch(&self, question: &Question) -> anyhow::Result<Option<Obstacle>> {
-        probe::watch(self.cluster_cidrs, self.here, question)
+    pub fn watch(&self, query: &NodeQuery) -> anyhow::Result<Option<Obstacle>> {
+        probe::watch(self.cluster_cidrs, self.here, query)
     }
 }

@@ -28,22 +28,23 @@ pub struct PolicyObjects {
 }
 
 pub async fn policy_objects(client: &kube::Client) -> Result<PolicyObjects, kube::Error> {
+    let namespaces = Api::<Namespace>::all(client.clone());
+    let pods = Api::<Pod>::all(client.clone());
+    let policies = Api::<NetworkPolicy>::all(client.clone());
+
     let all = ListParams::default();
-    let (namespaces, pods, policies) = (
-        Api::<Namespace>::all(client.clone()),
-        Api::<Pod>::all(client.clone()),
-        Api::<NetworkPolicy>::all(client.clone()),
-    );
     let (namespaces, pods, policies) = tokio::try_join!(
         namespaces.list_leniently(&all),
         pods.list_leniently(&all),
         policies.list_leniently(&all)
     )?;
+
     let invalid = policies.items.iter().filter_map(|policy| {
         let key = ObjectKey::of(&policy.metadata);
         let error = Policy::parse(&key.namespace, policy).err()?;
         Some(format!("{key}: {error}"))
     });
+
     Ok(PolicyObjects {
         invalid: invalid.collect(),
         view: View::of(&namespaces.items, &pods.items, &policies.items),
@@ -64,6 +65,7 @@ pub fn tracked_connections() -> anyhow::Result<Vec<Flow>> {
         .into_iter()
         .map(|address| address.net.addr())
         .collect();
+
     let mut socket = Socket::open()?;
     let mut flows = Vec::new();
     for family in [Family::Ip, Family::Ip6] {
@@ -80,5 +82,6 @@ pub fn tracked_connections() -> anyhow::Result<Vec<Flow>> {
             }));
         }
     }
+
     Ok(flows)
 }

@@ -2,15 +2,15 @@
 
 use svcnet_ports::Port;
 
-use super::inquiry::{Inquiry, unasked};
+use super::collector::{Collector, not_queried};
 use crate::check::{Check, Stage};
-use crate::cluster::{Cluster, name};
+use crate::cluster::{Cluster, name_of};
 use crate::confirm::ports::NodePort;
 use crate::node_ports::{PORTS, PortsQuestion, Withheld};
 use crate::report::Report;
 use crate::trace::{Origin, Plan, TraceResult};
 
-impl Inquiry<'_> {
+impl Collector<'_> {
     /// Checks that the object at which a connection to a node should arrive has the port.
     pub(super) async fn confirm_port(&self, cluster: &Cluster, plan: &Plan, report: &mut Report) {
         if !matches!(plan.trace.end, TraceResult::Path(_)) {
@@ -23,7 +23,7 @@ impl Inquiry<'_> {
         match self.withheld(&target).await {
             Ok(withheld) => target.confirm(cluster, plan, &withheld, report),
             // Without a fault, the kernel has confirmed the path.
-            Err(doubt) if report.has_fault() => report.checks.extend(doubt),
+            Err(Some(unchecked)) if report.has_fault() => report.checks.push(unchecked),
             Err(_) => {}
         }
     }
@@ -41,14 +41,11 @@ impl Inquiry<'_> {
 
         match self.withheld(&target).await {
             Ok(withheld) => target.confirm_ingress(&withheld, report),
-            Err(doubt) => {
-                if let Some(doubt) = doubt
-                    && !report.checks.contains(&doubt)
-                {
-                    report.checks.push(doubt);
-                }
+            Err(Some(unchecked)) if !report.checks.contains(&unchecked) => {
+                report.checks.push(unchecked);
                 false
             }
+            Err(_) => false,
         }
     }
 
@@ -56,9 +53,10 @@ impl Inquiry<'_> {
         let attempt = plan.facts.attempt.as_ref()?;
         let address = attempt.to.ip();
         let node = match cluster.node_at(address) {
-            Some(node) => name(&node.metadata),
+            Some(node) => name_of(&node.metadata),
             None => self.holder(address, plan.trace.origin.as_ref().and_then(Origin::node))?,
         };
+
         Some(NodePort {
             node,
             address,
@@ -74,11 +72,11 @@ impl Inquiry<'_> {
             return Err(None);
         }
 
-        let question = PortsQuestion { port: Some(port) };
-        self.post(node, PORTS, &question).await.map_err(|error| {
-            let mut reason = unasked(node, &error);
+        let query = PortsQuestion { port: Some(port) };
+        self.post(node, PORTS, &query).await.map_err(|error| {
+            let mut reason = not_queried(node, &error);
             reason.text = format!("the holder of port {port} on {node} was not checked: {error}");
-            Some(Check::doubt(Stage::Kernel, reason))
+            Some(Check::unchecked(Stage::Kernel, reason))
         })
     }
 }

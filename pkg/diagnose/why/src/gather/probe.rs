@@ -12,7 +12,7 @@ use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::nft::{Family, Socket};
 use svcnet_proxy::Protocol;
 
-use super::question::Question;
+use super::node_query::NodeQuery;
 use super::{LocalNode, pod_namespace};
 use crate::observations::ProbeResult;
 use crate::trace::Origin;
@@ -28,40 +28,50 @@ const WATCH_TIME: Duration = Duration::from_secs(3);
 pub(super) fn connect(
     cluster_cidrs: &[IpNet],
     here: &LocalNode,
-    connection: &Question,
+    connection: &NodeQuery,
 ) -> (ProbeResult, Option<Obstacle>) {
     let origin = connection.origin.as_ref();
     let is_here = origin.and_then(Origin::node) == Some(&here.node);
     // The connection is useful even without a trace.
-    let trace = is_here
-        .then(|| Trace::start(&flows(cluster_cidrs, origin, connection)).ok())
-        .flatten();
-    let tried = try_connection(here, origin, connection);
-    let obstacle = match (&tried, trace) {
+    let trace = if is_here {
+        Trace::start(&flows(cluster_cidrs, origin, connection)).ok()
+    } else {
+        None
+    };
+
+    let result = try_connection(here, origin, connection);
+    let obstacle = match (&result, trace) {
         (ProbeResult::Refused | ProbeResult::Failed(_), Some(trace)) => trace.finish().ok().flatten(),
         _ => None,
     };
-    (tried, obstacle)
+    (result, obstacle)
 }
 
 /// Traces the packets of a connection that another node opens.
 pub(super) fn watch(
     cluster_cidrs: &[IpNet],
     here: &LocalNode,
-    connection: &Question,
+    connection: &NodeQuery,
 ) -> anyhow::Result<Option<Obstacle>> {
-    let origin = connection.origin.as_ref();
-    // Otherwise the packets have the address of a node, which depends on the route.
-    let client = origin.filter(|origin| matches!(origin, Origin::Pod { .. }) && !connection.arrives);
-    let client = client.and_then(|origin| origin.address(connection.to.is_ipv6()));
-    let endpoints = connection.endpoints.iter();
-    let local = endpoints.filter(|endpoint| endpoint.node.as_ref() == Some(&here.node));
-    let frontend = (connection.node == here.node).then_some(connection.to);
-    let targets = local
+    let client = match &connection.origin {
+        Some(origin @ Origin::Pod { .. }) if !connection.arrives => origin.address(connection.to.is_ipv6()),
+        // The packets have the address of a node, which depends on the route.
+        _ => None,
+    };
+
+    let mut targets: Vec<SocketAddr> = connection
+        .endpoints
+        .iter()
+        .filter(|endpoint| endpoint.node.as_ref() == Some(&here.node))
         .map(|endpoint| endpoint.at)
         .take(ENDPOINTS_MAX)
-        .chain(frontend);
-    let flows = targets.flat_map(|at| {
+        .collect();
+
+    if connection.node == here.node {
+        targets.push(connection.to);
+    }
+
+    let flows = targets.into_iter().flat_map(|at| {
         let flow = Flow::any().to(at.ip()).tcp(at.port());
         let flow = client.map_or(flow, |client| flow.from(client));
         let pods = cluster_cidrs.iter().find(|net| net.contains(&at.ip()));
@@ -73,20 +83,24 @@ pub(super) fn watch(
 }
 
 /// The packets in both directions.
-fn flows(cluster_cidrs: &[IpNet], origin: Option<&Origin>, connection: &Question) -> Vec<Flow> {
+fn flows(cluster_cidrs: &[IpNet], origin: Option<&Origin>, connection: &NodeQuery) -> Vec<Flow> {
     let to = connection.to;
-    let there = Flow::any().to(to.ip()).protocol(connection.protocol.number());
+    let request = Flow::any().to(to.ip()).protocol(connection.protocol.number());
     let Some(from) = origin.and_then(|origin| origin.address(to.is_ipv6())) else {
-        return vec![there];
+        return vec![request];
     };
-    // Replies come from an endpoint, whose address is translated on the way back.
-    let back = connection
+
+    // Replies come from an endpoint, whose address is translated on the return path.
+    let replies = connection
         .endpoints
         .iter()
-        .map(|endpoint| Flow::between(endpoint.at.ip(), from));
+        .map(|endpoint| Flow::between(endpoint.at.ip(), from))
+        .take(ENDPOINTS_MAX);
     let pods = cluster_cidrs.iter().find(|net| net.contains(&from));
-    let all = std::iter::once(there.from(from)).chain(back.take(ENDPOINTS_MAX));
-    all.map(|flow| pods.map_or(flow, |pods| flow.within(*pods)))
+
+    std::iter::once(request.from(from))
+        .chain(replies)
+        .map(|flow| pods.map_or(flow, |pods| flow.within(*pods)))
         .collect()
 }
 
@@ -98,7 +112,11 @@ pub(super) fn refusal(to: SocketAddr, protocol: Protocol) -> Option<String> {
             "only TCP connections can be probed, and this is {protocol}"
         ));
     }
-    (!is_remote_unicast(ip)).then(|| format!("{ip} is not a cluster address"))
+    if !is_remote_unicast(ip) {
+        return Some(format!("{ip} is not a cluster address"));
+    }
+
+    None
 }
 
 /// Connects from a host outside the cluster.
@@ -112,10 +130,11 @@ pub(super) fn connect_in(netns: &NetNs, to: SocketAddr, protocol: Protocol) -> P
     }
 }
 
-fn try_connection(here: &LocalNode, origin: Option<&Origin>, connection: &Question) -> ProbeResult {
+fn try_connection(here: &LocalNode, origin: Option<&Origin>, connection: &NodeQuery) -> ProbeResult {
     if let Some(why) = refusal(connection.to, connection.protocol) {
         return ProbeResult::Impossible(why);
     }
+
     let tried = match origin {
         Some(Origin::Node { name, .. }) if *name == here.node => attempt(connection.to),
         Some(Origin::Pod { key, node, .. }) if *node == here.node => match pod_namespace(&here.data_dir, key)
@@ -156,13 +175,13 @@ fn result(
 }
 
 fn attempt(to: SocketAddr) -> io::Result<(Duration, SocketAddr)> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
-    Ok((begun.elapsed(), stream.local_addr()?))
+    Ok((started.elapsed(), stream.local_addr()?))
 }
 
 /// The endpoint of the connection, according to conntrack.
-fn endpoint_of(from: SocketAddr, connection: &Question) -> Option<SocketAddr> {
+fn endpoint_of(from: SocketAddr, connection: &NodeQuery) -> Option<SocketAddr> {
     let mut socket = Socket::open().ok()?;
     let family = Family::of(connection.to.ip());
     let entries = conntrack::list(&mut socket, family, connection.protocol.number(), |entry| {

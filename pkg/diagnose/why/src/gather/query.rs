@@ -8,8 +8,8 @@ use svcnet_api::wellknown::DEFAULT_CLUSTER_DOMAIN;
 use svcnet_netlink::netns::NetNs;
 use svcnet_proxy::Protocol;
 
-use super::agents::Answer;
-use super::inquiry::Inquiry;
+use super::agents::Assessment;
+use super::collector::Collector;
 use super::lookup::Lookup;
 use super::{ObservationSources, Settings, cluster, custom_workloads, lan_path, workloads};
 use crate::SourceArg;
@@ -17,6 +17,7 @@ use crate::args::{Destination, Host, PortArg, TargetArg};
 use crate::check::Stage;
 use crate::cluster::Cluster;
 use crate::explain::Outcome;
+use crate::reason::ReasonKind;
 use crate::report::Report;
 use crate::trace::{Plan, TraceResult, is_unknown_source, plan};
 use crate::workload::Controller;
@@ -92,15 +93,15 @@ pub(super) fn default_settings() -> Settings {
 impl ObservationSources<'_> {
     /// Runs the query. The settings in `cluster` are used only if no agent reports its own.
     pub async fn report(self, mut cluster: Cluster, query: &Query) -> anyhow::Result<Report> {
-        let inquiry = Inquiry::new(self, &cluster, query.client.clone());
+        let collector = Collector::new(self, &cluster, query.client.clone());
         let mut query = query.clone();
-        if let Some(source) = inquiry.custom_workload(&mut cluster, &query.source).await {
+        if let Some(source) = collector.custom_workload(&mut cluster, &query.source).await {
             query.source = source;
         }
 
         let url = match &query.target {
             Destination::Url(url) => Some(url.clone()),
-            Destination::Connection(target) => inquiry.as_url(&cluster, &query.source, target).await,
+            Destination::Connection(target) => collector.as_url(&cluster, &query.source, target).await,
         };
         let mut report = match (url, &query.target) {
             (None, Destination::Connection(target)) => {
@@ -108,14 +109,15 @@ impl ObservationSources<'_> {
                     query.via.is_none(),
                     "--via applies to URLs and hosts of Ingresses, and {target} is neither"
                 );
-                inquiry.named_connection(&mut cluster, &query, target).await
+                collector.named_connection(&mut cluster, &query, target).await
             }
             (url, _) => {
-                inquiry
+                collector
                     .url(&mut cluster, &query, &url.unwrap_or_default())
                     .await?
             }
         };
+
         if let Some(client) = &query.client {
             report.from = format!("{} ({}), outside the cluster", client.name, query.source);
         }
@@ -123,7 +125,7 @@ impl ObservationSources<'_> {
     }
 }
 
-impl Inquiry<'_> {
+impl Collector<'_> {
     /// Explains a connection whose name may be a custom DNS entry or a LAN name.
     pub(super) async fn named_connection(
         &self,
@@ -136,6 +138,7 @@ impl Inquiry<'_> {
         if let Some(address) = lookup.as_ref().and_then(Lookup::address) {
             resolved.host = Host::Address(address);
         }
+
         // The state of the Service may explain why its name is not published.
         let requester = match &lookup {
             Some(Lookup::Unpublished(lan_query, _)) => lan_path::requester(cluster, lan_query),
@@ -145,10 +148,11 @@ impl Inquiry<'_> {
             resolved.host = service.clone();
         }
 
-        let Answer { mut report, plan, .. } = self
+        let Assessment { mut report, plan, .. } = self
             .connection(cluster, &query.source, &resolved, query.probe)
             .await;
         report.to = target.to_string();
+
         if let Some(lookup) = lookup {
             if lookup.address().is_none() && requester.is_none() {
                 // The trace has looked for the name among the cluster's objects.
@@ -158,6 +162,7 @@ impl Inquiry<'_> {
             self.add_lookup(cluster, &query.source, &plan, lookup, &mut report)
                 .await;
         }
+
         report
     }
 
@@ -171,9 +176,11 @@ impl Inquiry<'_> {
         else {
             return None;
         };
+
         if !is_unknown_source(cluster, source) {
             return None;
         }
+
         let (namespace, word, name) = match rest.split_once('/') {
             Some((word, name)) => (first.as_str(), word, name),
             None => ("default", first.as_str(), rest.as_str()),
@@ -185,6 +192,7 @@ impl Inquiry<'_> {
         if kinds.is_empty() {
             return None;
         }
+
         workloads::read_with(client, cluster, Some(namespace)).await;
 
         // Several groups may have a kind of that name.
@@ -195,6 +203,7 @@ impl Inquiry<'_> {
             };
             cluster.workload(namespace, &object).is_none()
         })?;
+
         Some(SourceArg::Named {
             namespace: Some(namespace.to_string()),
             name: format!("{}/{name}", kind.name),
@@ -205,7 +214,7 @@ impl Inquiry<'_> {
 /// Whether no object of the cluster has the target's name.
 pub(super) fn is_unknown_name(draft: &Plan) -> bool {
     match &draft.trace.end {
-        TraceResult::Stop(reason) => matches!(reason.kind, "UnknownName" | "NotInZone"),
+        TraceResult::Stop(reason) => reason.is_any(&[ReasonKind::UnknownName, ReasonKind::NotInZone]),
         TraceResult::Leads(_) => draft.facts.service.is_none(),
         TraceResult::Path(_) => false,
     }
@@ -221,6 +230,7 @@ pub(super) fn unknown_host(cluster: &Cluster, source: &SourceArg, target: &Targe
     else {
         return None;
     };
+
     let is_unknown = is_unknown_name(&plan(cluster, source, target));
     match (&target.port, target.protocol) {
         (None, None) if is_unknown => Some(name.clone()),
@@ -233,12 +243,16 @@ pub(super) fn unknown_host(cluster: &Cluster, source: &SourceArg, target: &Targe
 
 /// The TCP connection to the host and port of a URL.
 pub(super) fn target(host: &str, port: u16) -> TargetArg {
-    let named = || Host::Named {
-        namespace: None,
-        name: host.to_string(),
+    let host = match host.parse() {
+        Ok(address) => Host::Address(address),
+        Err(_) => Host::Named {
+            namespace: None,
+            name: host.to_string(),
+        },
     };
+
     TargetArg {
-        host: host.parse().map_or_else(|_| named(), Host::Address),
+        host,
         port: Some(PortArg::Number(port)),
         protocol: Some(Protocol::Tcp),
     }

@@ -21,10 +21,9 @@ pub async fn ask<T, E: Into<anyhow::Error>>(
     kubeconfig: &Path,
     requests: impl Future<Output = Result<T, E>>,
 ) -> anyhow::Result<T> {
-    let answer = tokio::time::timeout(TIMEOUT, requests).await;
-    let answer = match answer.context("the API server is not responding") {
+    let answer = match tokio::time::timeout(TIMEOUT, requests).await {
         Ok(answer) => answer.map_err(Into::into),
-        Err(error) => Err(error),
+        Err(elapsed) => Err(elapsed).context("the API server is not responding"),
     };
     answer.map_err(|error| match AccessRefused::of(&error, kubeconfig) {
         Some(refused) => refused.into(),

@@ -30,8 +30,7 @@ pub async fn answer_url(client: &kube::Client, source: &SourceArg, url: &str) ->
     };
     let objects = read_objects(client).await?;
     let policies = read_policies(client.clone()).await?;
-    let denied = |endpoint| policies.as_ref()?.denied(endpoint);
-    objects.explain(url, address, &denied)
+    objects.explain(url, address, &|endpoint| policies.as_ref()?.denied(endpoint))
 }
 
 pub(super) async fn read_objects(client: &kube::Client) -> anyhow::Result<Objects> {
@@ -54,9 +53,12 @@ impl Policies {
         let (pod, address) = pods.iter().find_map(|pod| {
             let is_ingress = pod.metadata.namespace.as_deref() == Some(NAMESPACE)
                 && pod.metadata.name.as_deref()?.starts_with(CONTROLLER);
-            let address = *pod::addresses(pod).first()?;
-            is_ingress.then(|| (ObjectKey::of(&pod.metadata), address))
+            if !is_ingress {
+                return None;
+            }
+            Some((ObjectKey::of(&pod.metadata), *pod::addresses(pod).first()?))
         })?;
+
         let view = svcnet_policy::view::View::of(namespaces, pods, policies);
         Some(Self { view, pod, address })
     }
@@ -84,7 +86,10 @@ async fn read_policies(client: kube::Client) -> anyhow::Result<Option<Policies>>
     let pods = Api::<Pod>::all(client.clone()).list_leniently(&all).await?.items;
     let namespaces = Api::<Namespace>::all(client.clone()).list_leniently(&all).await;
     let policies = Api::<NetworkPolicy>::all(client).list_leniently(&all).await;
-    let (Ok(namespaces), Ok(policies)) = (namespaces, policies) else {
+    let Ok(namespaces) = namespaces else {
+        return Ok(None);
+    };
+    let Ok(policies) = policies else {
         return Ok(None);
     };
     Ok(Policies::of(&namespaces.items, &pods, &policies.items))

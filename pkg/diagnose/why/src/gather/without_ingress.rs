@@ -11,7 +11,7 @@ use kube::api::{ApiResource, DynamicObject, ListParams};
 use svcnet_api::{Fields as _, gateway};
 use svcnet_runtime::lenient::Lenient as _;
 
-use super::inquiry::Inquiry;
+use super::collector::Collector;
 use super::query::{Query, target, unknown_host};
 use crate::args::{SourceArg, TargetArg};
 use crate::check::{Check, Stage};
@@ -30,7 +30,7 @@ const HOST_KINDS: [(&str, &str, &str); 5] = [
     (gateway::GROUP, "TLSRoute", "tlsroutes"),
 ];
 
-impl Inquiry<'_> {
+impl Collector<'_> {
     /// Returns the target as a URL without a scheme if an Ingress, a Gateway or a route declares its host.
     pub(super) async fn as_url(
         &self,
@@ -52,12 +52,15 @@ impl Inquiry<'_> {
             let api = Api::<DynamicObject>::all_with(self.agents.client().clone(), &resource);
             api.list_leniently(&ListParams::default()).await
         });
+
         let lists = tokio::time::timeout(API_TIMEOUT, join_all(lists)).await.ok()?;
 
-        let mut objects = lists.into_iter().flatten().flat_map(|list| list.items);
-        objects
-            .any(|object| declares(&object, &host))
-            .then_some(authority)
+        let is_declared = lists
+            .into_iter()
+            .flatten()
+            .flat_map(|list| list.items)
+            .any(|object| declares(&object, &host));
+        if is_declared { Some(authority) } else { None }
     }
 
     pub(super) async fn url(
@@ -100,18 +103,21 @@ impl Inquiry<'_> {
 
         let reason = Reason::not_checked("the core build of svcnet cannot check Ingresses and routes")
             .hint("run this command with the full build, from any machine with a kubeconfig");
-        report.checks.push(Check::doubt(Stage::Ingress, reason));
+        report.checks.push(Check::unchecked(Stage::Ingress, reason));
         // A successful TCP probe says nothing about the request.
         report.is_proven = false;
         report.to = uri.to_string();
-        report.sentences = Some(report.checks.iter().map(|check| check.text.clone()).collect());
+        report.sentences = Some(report.check_texts());
         Ok(report)
     }
 }
 
 /// Whether a rule, a listener or a route declares the host, exactly or with a wildcard.
 fn declares(object: &DynamicObject, host: &str) -> bool {
-    let spec = &object.data["spec"];
+    let Some(spec) = object.data.get("spec") else {
+        return false;
+    };
+
     let rules = spec.list("rules").iter().map(|rule| rule.text("host"));
     let listeners = spec
         .list("listeners")

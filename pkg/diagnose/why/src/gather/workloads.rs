@@ -14,7 +14,7 @@ use svcnet_runtime::{ResourceName, WholeObject};
 use svcnet_sort::CompactSort as _;
 
 use super::custom_workloads;
-use crate::cluster::{Cluster, namespace};
+use crate::cluster::{Cluster, namespace_of};
 use crate::workload::Workload;
 
 const WORKLOADS: [ResourceName; 6] = [
@@ -44,15 +44,20 @@ pub async fn read(client: &kube::Client, cluster: &mut Cluster) {
 
 /// Like [`read`], for one further namespace.
 pub(super) async fn read_with(client: &kube::Client, cluster: &mut Cluster, further: Option<&str>) {
-    let without = cluster.without_endpoints().into_iter();
-    let namespaces = without.map(|service| namespace(&service.metadata)).chain(further);
-    let namespaces: BTreeSet<String> = namespaces.map(str::to_string).collect();
-    let only = match namespaces.iter().collect::<Vec<_>>()[..] {
-        [] => return,
-        [only] => Some(only.clone()),
-        _ => None,
+    let namespaces: BTreeSet<String> = cluster
+        .without_endpoints()
+        .into_iter()
+        .map(|service| namespace_of(&service.metadata))
+        .chain(further)
+        .map(str::to_string)
+        .collect();
+
+    let only = match namespaces.first() {
+        None => return,
+        Some(only) if namespaces.len() == 1 => Some(only.as_str()),
+        Some(_) => None,
     };
-    let only = only.as_deref();
+
     let events = match only {
         Some(namespace) => Api::<Event>::namespaced(client.clone(), namespace),
         None => Api::<Event>::all(client.clone()),
@@ -64,30 +69,34 @@ pub(super) async fn read_with(client: &kube::Client, cluster: &mut Cluster, furt
         list(client, CLAIMS, only),
         events.list_leniently(&all)
     );
+
     cluster.workloads = WORKLOADS
         .iter()
         .zip(workloads)
         .flat_map(|(resource, objects)| {
-            let objects = objects.unwrap_or_default().into_iter();
-            objects.map(|object| Workload::of(resource.kind, &object))
+            objects
+                .unwrap_or_default()
+                .into_iter()
+                .map(|object| Workload::of(resource.kind, &object))
         })
         .collect();
+
     custom_workloads::read(client, cluster, &namespaces).await;
-    cluster.claims = claims.map(|claims| {
-        let claims = claims.iter().map(|claim| {
-            let phase = claim
-                .fields
-                .get("status")
-                .map_or("", |status| status.text("phase"));
-            (ObjectKey::of(&claim.metadata), phase.to_string())
-        });
-        claims.collect()
-    });
+
+    cluster.claims = claims.map(|claims| claims.iter().map(claim_phase).collect());
     cluster.events = events.map(|list| list.items).unwrap_or_default();
     cluster.events.compact_sort_by_key(|event| {
         let last = event.last_timestamp.as_ref().map(|time| time.0);
         std::cmp::Reverse(last.or(event.event_time.as_ref().map(|time| time.0)))
     });
+}
+
+fn claim_phase(claim: &WholeObject) -> (ObjectKey, String) {
+    let phase = claim
+        .fields
+        .get("status")
+        .map_or("", |status| status.text("phase"));
+    (ObjectKey::of(&claim.metadata), phase.to_string())
 }
 
 async fn list(client: &kube::Client, resource: ResourceName, only: Option<&str>) -> Option<Vec<WholeObject>> {

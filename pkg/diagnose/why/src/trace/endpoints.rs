@@ -9,14 +9,15 @@ use svcnet_api::ingress_names::LABEL_GATEWAY;
 use svcnet_api::read::endpoint_slice::{self, Target};
 use svcnet_api::read::service::{self, ServicePort};
 use svcnet_api::read::{node, pod};
+use svcnet_netlink::nft::Family;
 use svcnet_proxy::{Action, Frontend, FrontendKey, Protocol, Scheduler, inspect};
 use svcnet_sort::CompactSort as _;
 
-use super::service::{TargetAddress, port_of, requested_port};
+use super::service::{TargetAddress, is_requested, port_of, requested_port};
 use super::{ConnectionPath, DnsExpected, Origin, Stopped, TraceResult, Tracer};
 use crate::args::{PortArg, TargetArg};
 use crate::check::Stage;
-use crate::cluster::{Cluster, key, name, namespace};
+use crate::cluster::{Cluster, key_of, name_of, namespace_of};
 use crate::diagnose;
 use crate::explain::Endpoint;
 use crate::reason::{Reason, count, list, reason};
@@ -34,9 +35,10 @@ impl Tracer<'_> {
         node: Option<String>,
     ) -> Result<TraceResult, Stopped> {
         let cluster = self.cluster;
-        let shown = key(&service.metadata);
-        let (protocol, number) = (port.protocol, port.number);
-        let (wanted, to) = (place.key(protocol, number), place.socket(number));
+        let service_key = key_of(&service.metadata);
+        let protocol = port.protocol;
+        let wanted = place.key(protocol, port.number);
+        let to = place.socket(port.number);
         self.attempt(to, Some(protocol), node.as_deref());
         if let TargetAddress::Address(ip) = place
             && cluster.proxy.node_local.contains(&ip)
@@ -49,27 +51,29 @@ impl Tracer<'_> {
                 "the DNS server of the client's own node".to_string(),
             ));
         }
+
         let all = inspect::frontends(
             cluster.proxy_on(node.as_deref()),
             cluster.services.clone(),
             cluster.slices.clone(),
         );
         let frontend = match self.find_frontend(all, wanted) {
-            Some(frontend) if is_of(&frontend, &shown) => frontend,
+            Some(frontend) if is_of(&frontend, &service_key) => frontend,
             Some(other) => {
                 let reason = reason!(
-                    "TakenBy",
-                    {service: shown, frontend: wanted.to_string(), other: other.name.to_string()},
-                    "{shown} requests {wanted}, which {} already has",
+                    TakenBy,
+                    {service: service_key, frontend: wanted.to_string(), other: other.name.to_string()},
+                    "{service_key} requests {wanted}, which {} already has",
                     other.name
                 );
                 return Err((Stage::Frontend, reason));
             }
             None => {
                 let reason = reason!(
-                    "NotAccepted",
-                    {service: shown, frontend: wanted.to_string()},
-                    "the proxy ignores {wanted} of the Service {shown}, because its settings do not allow it"
+                    NotAccepted,
+                    {service: service_key, frontend: wanted.to_string()},
+                    "the proxy ignores {wanted} of the Service {service_key}, because its settings do not \
+                     allow it"
                 )
                 .hint(
                     "--external-ip-range sets the allowed external addresses, and --nodeport-addresses \
@@ -78,7 +82,9 @@ impl Tracer<'_> {
                 return Err((Stage::Frontend, reason));
             }
         };
+
         self.describe_frontend(service, port, &frontend, to, node.as_deref());
+
         // Connections to a node port arrive from other hosts unless the client is on that node.
         let arrives = match (&place, origin.node()) {
             (_, None) => true,
@@ -87,6 +93,7 @@ impl Tracer<'_> {
         };
         self.policy(origin, service, &frontend, arrives)?;
         let endpoints = self.endpoints(service, port, &frontend, arrives, node.as_deref())?;
+
         let connection = ConnectionPath {
             node,
             arrives,
@@ -108,9 +115,12 @@ impl Tracer<'_> {
             return None;
         };
 
-        let listed = node::addresses(self.holder?).map(|ip| FrontendKey::Address { ip, protocol, port });
-        let listed: Vec<FrontendKey> = listed.filter(|key| key.family() == wanted.family()).collect();
+        let listed: Vec<FrontendKey> = node::addresses(self.holder?)
+            .map(|ip| FrontendKey::Address { ip, protocol, port })
+            .filter(|key| key.family() == wanted.family())
+            .collect();
         let frontend = all.into_iter().find(|frontend| listed.contains(&frontend.key))?;
+
         Some(Frontend {
             key: wanted,
             ..frontend
@@ -145,33 +155,36 @@ impl Tracer<'_> {
         let mut text = format!("{to}/{protocol}");
         match frontend.key {
             FrontendKey::NodePort { port: number, .. } if port.node_port != Some(number) => {
-                text += &format!(", forwarded by the node to {}", key(&service.metadata));
+                text += &format!(", forwarded by the node to {}", key_of(&service.metadata));
             }
             FrontendKey::NodePort { .. } => {
-                text += &format!(", node port of {}", key(&service.metadata));
+                text += &format!(", node port of {}", key_of(&service.metadata));
             }
             FrontendKey::Address { .. } if frontend.inside => text += ", cluster IP",
             FrontendKey::Address { ip, .. }
                 if service::load_balancer_ips(service).any(|other| other == ip) =>
             {
                 text += ", LoadBalancer address";
-                let announcer = self.cluster.announcers.get(&key(&service.metadata));
-                text += &announcer.map_or_else(String::new, |node| format!(", announced by {node}"));
+                if let Some(node) = self.cluster.announcers.get(&key_of(&service.metadata)) {
+                    text += &format!(", announced by {node}");
+                }
             }
             FrontendKey::Address { ip, .. } if !service::external_ips(service).any(|other| other == ip) => {
                 text += &format!(
                     ", the node's address as LoadBalancer address of {}",
-                    key(&service.metadata)
+                    key_of(&service.metadata)
                 );
             }
             FrontendKey::Address { .. } => text += ", external address",
         }
+
         if !port.name.is_empty() {
             text += &format!(", port {}", port.name);
         }
         if let Some(node) = node {
             text += &format!("; translated on {node}");
         }
+
         self.ok(Stage::Frontend, text);
     }
 
@@ -182,14 +195,14 @@ impl Tracer<'_> {
         frontend: &Frontend,
         arrives: bool,
     ) -> Result<(), Stopped> {
-        let mut text = match (
-            arrives && frontend.outside.is_some(),
-            is_internal_local(service, frontend),
-        ) {
-            (true, _) => "externalTrafficPolicy Local: only endpoints on that node".to_string(),
-            (_, true) => "internalTrafficPolicy Local: only endpoints on that node".to_string(),
-            _ => "any endpoint".to_string(),
+        let mut text = if arrives && frontend.outside.is_some() {
+            "externalTrafficPolicy Local: only endpoints on that node".to_string()
+        } else if is_internal_local(service, frontend) {
+            "internalTrafficPolicy Local: only endpoints on that node".to_string()
+        } else {
+            "any endpoint".to_string()
         };
+
         text += &match frontend.scheduler {
             Scheduler::Random => ", at random".to_string(),
             other => format!(", scheduler {other}"),
@@ -197,16 +210,16 @@ impl Tracer<'_> {
         if let Some(seconds) = frontend.affinity_seconds {
             text += &format!("; session affinity {seconds} s");
         }
+
         if let Some(sources) = &frontend.sources {
-            let source = origin.address(frontend.key.family() == svcnet_netlink::nft::Family::Ip6);
-            let in_range = |ip: IpAddr| sources.iter().any(|net| net.contains(&ip));
+            let source = origin.address(frontend.key.family() == Family::Ip6);
             let ranges: Vec<String> = sources.iter().map(ToString::to_string).collect();
             match source {
-                Some(source) if !in_range(source) => {
-                    let service = key(&service.metadata);
+                Some(source) if !sources.iter().any(|net| net.contains(&source)) => {
+                    let service = key_of(&service.metadata);
                     let allowed = ranges.join(", ");
                     let reason = reason!(
-                        "SourceRange",
+                        SourceRange,
                         {service, source, ranges},
                         "the Service {service} allows only clients in {allowed}, not {source}"
                     )
@@ -217,6 +230,7 @@ impl Tracer<'_> {
                 None => text += &format!("; only clients in {} are allowed", ranges.join(", ")),
             }
         }
+
         self.ok(Stage::Balance, text);
         Ok(())
     }
@@ -234,25 +248,22 @@ impl Tracer<'_> {
             _ => &frontend.action,
         };
         let targets = endpoint_slice::targets(self.cluster.slices_of(service));
+
         match action {
             Action::Balance(endpoints) => {
-                let usable = endpoints.iter().filter(|endpoint| endpoint.weight > 0);
-                let shown = by_name(
-                    self.cluster,
-                    service,
-                    usable.map(|endpoint| endpoint.at),
-                    &targets,
-                );
-                self.describe_endpoints(service, &shown);
-                Ok(shown)
+                let usable = endpoints
+                    .iter()
+                    .filter(|endpoint| endpoint.weight > 0)
+                    .map(|endpoint| endpoint.at);
+                let endpoints = by_name(self.cluster, service, usable, &targets);
+                self.describe_endpoints(service, &endpoints);
+                Ok(endpoints)
             }
             Action::Reject if is_of_gateway(service) && port.app_protocol == Some(APP_PROTOCOL) => {
-                let (service, listener) = (
-                    key(&service.metadata),
-                    format!("{}/{}", port.number, port.protocol),
-                );
+                let service = key_of(&service.metadata);
+                let listener = format!("{}/{}", port.number, port.protocol);
                 let reason = reason!(
-                    "ListenerWithoutBackend",
+                    ListenerWithoutBackend,
                     {service, listener},
                     "the Gateway behind the Service {service} has no route with a ready endpoint for its listener {listener}"
                 );
@@ -262,25 +273,30 @@ impl Tracer<'_> {
                 ))
             }
             Action::Reject => {
-                let v6 = frontend.key.family() == svcnet_netlink::nft::Family::Ip6;
+                let v6 = frontend.key.family() == Family::Ip6;
                 let reason = diagnose::no_endpoints(self.cluster, service, Some(port), v6);
-                let shown = format!("the Service {}", key(&service.metadata));
-                Err((Stage::Endpoint, reason.about(&shown)))
+                let subject = format!("the Service {}", key_of(&service.metadata));
+                Err((Stage::Endpoint, reason.about(&subject)))
             }
             Action::Drop => {
-                let nodes = targets.values().filter_map(|target| target.node);
-                let mut nodes: Vec<String> = nodes.map(str::to_string).collect();
+                let mut nodes: Vec<String> = targets
+                    .values()
+                    .filter_map(|target| target.node)
+                    .map(str::to_string)
+                    .collect();
                 nodes.compact_sort();
                 nodes.dedup();
+
                 let policy = if frontend.inside {
                     "internalTrafficPolicy"
                 } else {
                     "externalTrafficPolicy"
                 };
-                let (service, node) = (key(&service.metadata), node.unwrap_or("that node"));
+                let service = key_of(&service.metadata);
+                let node = node.unwrap_or("that node");
                 let elsewhere = list(&nodes);
                 let reason = reason!(
-                    "OnlyElsewhere",
+                    OnlyElsewhere,
                     {service, policy, node, nodes},
                     "dropped on {node}: {policy} of the Service {service} is Local, and its endpoints are on \
                      {elsewhere}"
@@ -302,10 +318,12 @@ impl Tracer<'_> {
                 None => endpoint.to_string(),
             })
             .collect();
+
         let mut text = format!("{}: {}", endpoints.len(), named.join(", "));
         if endpoints.len() > NAMED_MAX {
             text += &format!(" and {} more", endpoints.len() - NAMED_MAX);
         }
+
         let problems = diagnose::pod_problems(self.cluster, service);
         // A terminating pod may still be an endpoint.
         let idle: Vec<String> = problems
@@ -317,24 +335,23 @@ impl Tracer<'_> {
         if !idle.is_empty() {
             text += &format!("; not used: {}", idle.join(", "));
         }
+
         self.ok(Stage::Endpoint, text);
     }
 
     /// Moves endpoints on nodes that are down or cut off to `dead`.
     fn retain_reachable(&mut self, mut connection: ConnectionPath) -> Result<ConnectionPath, Stopped> {
-        let mut living = Vec::new();
         for endpoint in std::mem::take(&mut connection.endpoints) {
-            match endpoint
-                .node
-                .as_ref()
-                .and_then(|node| self.unreachable(node, &connection))
-                .and_then(|reason| self.suspect(endpoint.at, reason))
+            if let Some(node) = &endpoint.node
+                && let Some(reason) = self.unreachable(node, &connection)
+                && let Some(reason) = self.suspect(endpoint.at, reason)
             {
-                Some(reason) => connection.dead.push((endpoint, reason)),
-                None => living.push(endpoint),
+                connection.dead.push((endpoint, reason));
+            } else {
+                connection.endpoints.push(endpoint);
             }
         }
-        connection.endpoints = living;
+
         match connection.dead.first() {
             Some((_, reason)) if connection.endpoints.is_empty() => Err((Stage::Endpoint, reason.clone())),
             _ => Ok(connection),
@@ -345,21 +362,24 @@ impl Tracer<'_> {
     fn unreachable(&self, node: &str, connection: &ConnectionPath) -> Option<Reason> {
         if let Some(why) = self.cluster.node_down(node) {
             return Some(
-                reason!("NodeDown", {node, why}, "the node {node} is down: {why}").hint(format!(
+                reason!(NodeDown, {node, why}, "the node {node} is down: {why}").hint(format!(
                     "check the svcnet agent and the network connection of {node}; Services stop using its \
                  pods once they are marked not ready"
                 )),
             );
         }
-        let from = connection.node.as_deref().filter(|from| *from != node);
-        if connection.node.is_some() && from.is_none() {
+
+        let from = connection.node.as_deref();
+        if from == Some(node) {
             return None;
         }
+
         // Either node may be isolated.
-        let there = self.cluster.pod_network_fault(node).map(|why| (node, why));
-        let here = || from.and_then(|from| Some((from, self.cluster.cut_off_from(from, node)?)));
-        let (node, why) = there.or_else(here)?;
-        let reason = reason!("NodeCutOff", {node, why}, "the node {node} is not ready: {why}");
+        let (node, why) = match self.cluster.pod_network_fault(node) {
+            Some(why) => (node, why),
+            None => (from?, self.cluster.cut_off_from(from?, node)?),
+        };
+        let reason = reason!(NodeCutOff, {node, why}, "the node {node} is not ready: {why}");
         Some(reason.hint(format!("svcnet status --node {node}")))
     }
 
@@ -367,79 +387,82 @@ impl Tracer<'_> {
     pub(super) fn headless(
         &mut self,
         origin: &Origin,
-        ask: &TargetArg,
+        target: &TargetArg,
         service: &Service,
     ) -> Result<TraceResult, Stopped> {
-        let shown = key(&service.metadata);
+        let service_key = key_of(&service.metadata);
         let dns = format!(
             "{}.{}.svc.{}",
-            name(&service.metadata),
-            namespace(&service.metadata),
+            name_of(&service.metadata),
+            namespace_of(&service.metadata),
             self.cluster.domain
         );
         let found = headless_endpoints(self.cluster, service);
         let mut addresses: Vec<IpAddr> = found.iter().map(|(ip, _)| *ip).collect();
         addresses.compact_sort();
         addresses.dedup();
+
+        let resolves_to = match addresses.len() {
+            0 => "without an address".to_string(),
+            number => format!("its {}", count(number, "endpoint")),
+        };
         self.ok(
             Stage::Name,
-            format!(
-                "the Service {shown} is headless: {dns} is {}",
-                match addresses.len() {
-                    0 => "without an address".to_string(),
-                    number => format!("its {}", count(number, "endpoint")),
-                }
-            ),
+            format!("the Service {service_key} is headless: {dns} is {resolves_to}"),
         );
         self.dns = Some(DnsExpected {
             name: dns,
             addresses: addresses.clone(),
         });
+
         if origin.node().is_none() {
-            let reason = Reason::only_inside(&format!("the Service {shown}"), "each pod's address");
+            let reason = Reason::only_inside(&format!("the Service {service_key}"), "each pod's address");
             return Err((Stage::Endpoint, reason));
         }
+
         let Some(first) = addresses.first() else {
-            let port = port_of(service, ask).ok();
+            let port = port_of(service, target).ok();
             let reason = diagnose::no_endpoints(self.cluster, service, port, false);
-            return Err((Stage::Endpoint, reason.about(&format!("the Service {shown}"))));
+            return Err((
+                Stage::Endpoint,
+                reason.about(&format!("the Service {service_key}")),
+            ));
         };
+
         let v6 = if addresses.iter().any(|ip| origin.address(ip.is_ipv6()).is_some()) {
             origin.address(false).is_none()
         } else {
             first.is_ipv6()
         };
-        let endpoints = self.at_own_ports(service, ask, &found, v6)?;
+        let endpoints = self.at_own_ports(service, target, &found, v6)?;
         self.describe_endpoints(service, &endpoints);
         let to = endpoints.first().map_or(SocketAddr::new(*first, 0), |e| e.at);
-        self.direct_path(origin, to, ask.protocol, endpoints)
+        self.direct_path(origin, to, target.protocol, endpoints)
     }
 
     fn at_own_ports(
         &self,
         service: &Service,
-        ask: &TargetArg,
+        target: &TargetArg,
         found: &[(IpAddr, Vec<OwnPort<'_>>)],
         v6: bool,
     ) -> Result<Vec<Endpoint>, Stopped> {
         let targets = endpoint_slice::targets(self.cluster.slices_of(service));
         let mut endpoints = Vec::new();
         for (ip, ports) in found.iter().filter(|(ip, _)| ip.is_ipv6() == v6) {
-            let fits = |(name, protocol, number): &&OwnPort<'_>| {
-                let is_asked = match &ask.port {
-                    Some(PortArg::Number(asked)) => number == asked,
-                    Some(PortArg::Name(called)) => name == called,
-                    None => ports.len() == 1,
-                };
-                is_asked && ask.protocol.is_none_or(|asked| asked == *protocol)
-            };
             // A Service without ports allows any.
-            let number = match (ports.is_empty(), &ask.port) {
-                (true, Some(PortArg::Number(number))) => Some(*number),
-                _ => ports.iter().find(fits).map(|(_, _, number)| *number),
+            let number = match &target.port {
+                Some(PortArg::Number(number)) if ports.is_empty() => Some(*number),
+                _ => ports
+                    .iter()
+                    .find(|port| is_requested(target, **port, ports.len()))
+                    .map(|(_, _, number)| *number),
             };
-            endpoints.extend(number.map(|number| SocketAddr::new(*ip, number)));
+            if let Some(number) = number {
+                endpoints.push(SocketAddr::new(*ip, number));
+            }
         }
+
         let endpoints = by_name(self.cluster, service, endpoints.into_iter(), &targets);
         if endpoints.is_empty() {
             let mut ports: Vec<String> = found
@@ -451,9 +474,10 @@ impl Tracer<'_> {
                 .collect();
             ports.compact_sort();
             ports.dedup();
-            let reason = Reason::no_such_port(&key(&service.metadata), &requested_port(ask), &ports);
+            let reason = Reason::no_such_port(&key_of(&service.metadata), &requested_port(target), &ports);
             return Err((Stage::Endpoint, reason));
         }
+
         Ok(endpoints)
     }
 }
@@ -481,15 +505,25 @@ fn by_name(
 ) -> Vec<Endpoint> {
     let named = addresses.map(|at| {
         let Target { pod, node } = targets.get(&at.ip()).copied().unwrap_or_default();
-        // The slices of Gateways have pods of other namespaces.
-        let found = cluster.pod_at(at.ip()).filter(|_| is_of_gateway(service));
-        let pod = pod.map(|pod| format!("{}/{pod}", namespace(&service.metadata)));
-        Endpoint {
+        let endpoint = Endpoint {
             at,
-            pod: found.map(|pod| key(&pod.metadata)).or(pod),
-            node: node.or_else(|| pod::node_name(found?)).map(str::to_string),
+            pod: pod.map(|pod| format!("{}/{pod}", namespace_of(&service.metadata))),
+            node: node.map(str::to_string),
+        };
+
+        // The slices of Gateways have pods of other namespaces.
+        if is_of_gateway(service)
+            && let Some(found) = cluster.pod_at(at.ip())
+        {
+            return Endpoint {
+                at,
+                pod: Some(key_of(&found.metadata)),
+                node: node.or(pod::node_name(found)).map(str::to_string),
+            };
         }
+        endpoint
     });
+
     let mut endpoints: Vec<Endpoint> = named.collect();
     endpoints.compact_sort_by(|a, b| (&a.pod, a.at).cmp(&(&b.pod, b.at)));
     endpoints

@@ -2,6 +2,7 @@
 //! own sockets.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use svcnet_api::forwarded_port::ForwardedPort;
@@ -11,11 +12,11 @@ use svcnet_api::read::{node, pod};
 use svcnet_api::types::Pod;
 use svcnet_proxy::Protocol;
 
-use super::service::{TargetAddress, requested_port};
+use super::service::{TargetAddress, forwards_to, requested_port};
 use super::{ConnectionPath, Origin, Stopped, TraceResult, Tracer};
 use crate::args::{PortArg, TargetArg};
 use crate::check::Stage;
-use crate::cluster::{Cluster, key, name};
+use crate::cluster::{Cluster, key_of, name_of};
 use crate::explain::Endpoint;
 use crate::pod_problem::pod_problem;
 use crate::reason::{Reason, list, reason};
@@ -28,46 +29,50 @@ impl Tracer<'_> {
     pub(super) fn node_port(
         &mut self,
         origin: &Origin,
-        ask: &TargetArg,
+        target: &TargetArg,
         node: &Node,
         address: Option<IpAddr>,
     ) -> Result<TraceResult, Stopped> {
-        let (cluster, called) = (self.cluster, name(&node.metadata));
-        let of_family = || node::addresses(node).find(|ip| origin.address(ip.is_ipv6()).is_some());
+        let cluster = self.cluster;
+        let node_name = name_of(&node.metadata);
         let address = address
-            .or_else(of_family)
+            .or_else(|| node::addresses(node).find(|ip| origin.address(ip.is_ipv6()).is_some()))
             .or_else(|| node::addresses(node).next());
-        let (Some(address), Some(PortArg::Number(number))) = (address, &ask.port) else {
-            return Err((Stage::Frontend, no_such_node_port(cluster, ask)));
+        let Some(address) = address else {
+            return Err((Stage::Frontend, no_such_node_port(cluster, target)));
         };
+        let Some(PortArg::Number(number)) = &target.port else {
+            return Err((Stage::Frontend, no_such_node_port(cluster, target)));
+        };
+
         let to = SocketAddr::new(address, *number);
 
         // A node port waits while the node has granted its port to a LoadBalancer.
-        if let Some((service, port)) = service_at(cluster, node, *number, ask.protocol)
+        if let Some((service, port)) = service_at(cluster, node, *number, target.protocol)
             && balanced_at(cluster, node, *number, Some(port.protocol)).is_none()
         {
-            self.facts.service = Some(key(&service.metadata));
+            self.facts.service = Some(key_of(&service.metadata));
             let place = TargetAddress::NodePort {
                 node: address,
                 port: *number,
             };
-            return self.frontend(origin, service, port, place, Some(called.to_string()));
+            return self.frontend(origin, service, port, place, Some(node_name.to_string()));
         }
 
-        if let Some((service, port)) = balanced_at(cluster, node, *number, ask.protocol) {
-            self.facts.service = Some(key(&service.metadata));
+        if let Some((service, port)) = balanced_at(cluster, node, *number, target.protocol) {
+            self.facts.service = Some(key_of(&service.metadata));
             self.facts.is_node_load_balancer = true;
             return self.frontend(
                 origin,
                 service,
                 port,
                 TargetAddress::Address(address),
-                Some(called.to_string()),
+                Some(node_name.to_string()),
             );
         }
 
-        let protocol = ask.protocol.unwrap_or(Protocol::Tcp);
-        let endpoint = match host_port(cluster, called, to, protocol) {
+        let protocol = target.protocol.unwrap_or(Protocol::Tcp);
+        let endpoint = match host_port(cluster, node_name, to, protocol) {
             Some(endpoint) => {
                 let text = format!("{to}/{protocol}, host port of {endpoint} ({})", endpoint.at);
                 self.ok(Stage::Frontend, text);
@@ -75,11 +80,11 @@ impl Tracer<'_> {
             }
             None => {
                 if DEFAULT_NODE_PORTS.contains(number)
-                    && let Some(reason) = self.suspect(to, no_such_node_port(cluster, ask))
+                    && let Some(reason) = self.suspect(to, no_such_node_port(cluster, target))
                 {
                     return Err((Stage::Frontend, reason));
                 }
-                let text = format!("port {number} of the host {called}, which is not a node port");
+                let text = format!("port {number} of the host {node_name}, which is not a node port");
                 if !self.is_lenient {
                     return Ok(TraceResult::Leads(text));
                 }
@@ -87,13 +92,14 @@ impl Tracer<'_> {
                 Endpoint {
                     at: to,
                     pod: None,
-                    node: Some(called.to_string()),
+                    node: Some(node_name.to_string()),
                 }
             }
         };
+
         let connection = ConnectionPath {
-            node: Some(called.to_string()),
-            arrives: origin.node() != Some(called),
+            node: Some(node_name.to_string()),
+            arrives: origin.node() != Some(node_name),
             frontend: None,
             to,
             protocol,
@@ -106,35 +112,38 @@ impl Tracer<'_> {
     pub(super) fn pod(
         &mut self,
         origin: &Origin,
-        ask: &TargetArg,
+        target: &TargetArg,
         pod: &Pod,
         address: Option<IpAddr>,
     ) -> Result<TraceResult, Stopped> {
-        let shown = key(&pod.metadata);
-        let problem = pod_problem(self.cluster, pod, &format!("the pod {shown}"));
-        let Some(address) = address.filter(|_| problem.is_none() || self.is_lenient) else {
-            return Err((Stage::Endpoint, not_ready(&shown, problem)));
+        let pod_key = key_of(&pod.metadata);
+        let problem = pod_problem(self.cluster, pod, &format!("the pod {pod_key}"));
+        let address = match address {
+            Some(address) if problem.is_none() || self.is_lenient => address,
+            _ => return Err((Stage::Endpoint, not_ready(&pod_key, problem))),
         };
         if origin.node().is_none() {
-            let reason = Reason::only_inside(&format!("the pod {shown}"), &address.to_string());
+            let reason = Reason::only_inside(&format!("the pod {pod_key}"), &address.to_string());
             return Err((Stage::Endpoint, reason));
         }
-        let Some(PortArg::Number(port)) = ask.port else {
+        let Some(PortArg::Number(port)) = target.port else {
             let ports = ["only numeric ports, because it is a pod".to_string()];
-            let reason = Reason::no_such_port(&shown, &requested_port(ask), &ports);
+            let reason = Reason::no_such_port(&pod_key, &requested_port(target), &ports);
             return Err((Stage::Frontend, reason));
         };
+
         let endpoint = Endpoint {
             at: SocketAddr::new(address, port),
-            pod: Some(shown.clone()),
+            pod: Some(pod_key.clone()),
             node: pod::node_name(pod).map(str::to_string),
         };
         let state = if problem.is_some() { "not ready" } else { "ready" };
         self.ok(Stage::Endpoint, format!("{endpoint}, {state}"));
         if problem.is_some() {
-            self.suspect(endpoint.at, not_ready(&shown, problem));
+            self.suspect(endpoint.at, not_ready(&pod_key, problem));
         }
-        self.direct_path(origin, endpoint.at, ask.protocol, vec![endpoint])
+
+        self.direct_path(origin, endpoint.at, target.protocol, vec![endpoint])
     }
 
     /// A path without a frontend.
@@ -159,9 +168,12 @@ impl Tracer<'_> {
 }
 
 fn not_ready(pod: &str, problem: Option<Reason>) -> Reason {
-    let (why, hint) = problem.map_or((None, None), |problem| (Some(problem.text), problem.hint));
-    let why = why.unwrap_or_else(|| format!("the pod {pod} has no address"));
-    let mut reason = reason!("PodNotReady", {pod, why}, "{why}");
+    let (why, hint) = match problem {
+        Some(problem) => (problem.text, problem.hint),
+        None => (format!("the pod {pod} has no address"), None),
+    };
+
+    let mut reason = reason!(PodNotReady, {pod, why}, "{why}");
     reason.hint = hint;
     reason
 }
@@ -176,18 +188,20 @@ fn service_at<'a>(
     let forwarded: Vec<ForwardedPort> = ForwardedPort::of(node)
         .filter(|port| port.port == number)
         .collect();
-    let services = cluster.services.iter().map(AsRef::as_ref);
-    let ports =
-        services.flat_map(|service: &Service| service::ports(service).map(move |port| (service, port)));
-    let fitting = ports.filter(|(service, port)| {
-        let is_forwarded = forwarded.iter().any(|to| {
-            (to.port, to.protocol) == (port.number, port.protocol)
-                && to.service.to_string() == key(&service.metadata)
-        });
-        (port.node_port == Some(number) || is_forwarded)
-            && protocol.is_none_or(|asked| asked == port.protocol)
-    });
-    fitting.min_by_key(|(_, port)| port.protocol)
+
+    cluster
+        .services
+        .iter()
+        .map(Arc::as_ref)
+        .flat_map(|service| service::ports(service).map(move |port| (service, port)))
+        .filter(|(service, port)| {
+            let is_forwarded = forwarded
+                .iter()
+                .any(|to| forwards_to(to, &key_of(&service.metadata), *port));
+            (port.node_port == Some(number) || is_forwarded)
+                && protocol.is_none_or(|protocol| protocol == port.protocol)
+        })
+        .min_by_key(|(_, port)| port.protocol)
 }
 
 /// The LoadBalancer Service to which a port of the node's own addresses forwards.
@@ -202,43 +216,47 @@ fn balanced_at<'a>(
         .find_map(|(name, grant)| {
             let (namespace, name) = name.split_once('/')?;
             let service = cluster.service(namespace, name)?;
-            let is_asked = |port: &ServicePort<'_>| {
-                port.number == number && protocol.is_none_or(|asked| asked == port.protocol)
-            };
-            let port = service::ports(service)
-                .find(|port| is_asked(port) && grant.ports.contains(&Port(number, port.protocol)))?;
+            let port = service::ports(service).find(|port| {
+                port.number == number
+                    && protocol.is_none_or(|protocol| protocol == port.protocol)
+                    && grant.ports.contains(&Port(number, port.protocol))
+            })?;
             Some((service, port))
         })
 }
 
 /// The pod that has a host port. Pods on the host network listen there themselves.
 fn host_port(cluster: &Cluster, node: &str, to: SocketAddr, protocol: Protocol) -> Option<Endpoint> {
-    let is_here = |pod: &&Pod| {
-        pod::node_name(pod) == Some(node) && !pod::is_on_host_network(pod) && !pod::has_finished(pod)
-    };
-    cluster.pods.iter().filter(is_here).find_map(|pod| {
-        let (.., port) = pod::host_ports(pod).find(|(address, number, port)| {
-            (*number, port.protocol) == (to.port(), protocol)
-                && address.is_none_or(|address| address == to.ip())
-        })?;
-        let address = pod::addresses(pod)
-            .into_iter()
-            .find(|ip| ip.is_ipv6() == to.is_ipv6())?;
-        Some(Endpoint {
-            at: SocketAddr::new(address, port.number),
-            pod: Some(key(&pod.metadata)),
-            node: Some(node.to_string()),
+    cluster
+        .pods
+        .iter()
+        .filter(|pod| {
+            pod::node_name(pod) == Some(node) && !pod::is_on_host_network(pod) && !pod::has_finished(pod)
         })
-    })
+        .find_map(|pod| {
+            let (.., port) = pod::host_ports(pod).find(|(address, number, port)| {
+                *number == to.port()
+                    && port.protocol == protocol
+                    && address.is_none_or(|address| address == to.ip())
+            })?;
+            let address = pod::addresses(pod)
+                .into_iter()
+                .find(|ip| ip.is_ipv6() == to.is_ipv6())?;
+            Some(Endpoint {
+                at: SocketAddr::new(address, port.number),
+                pod: Some(key_of(&pod.metadata)),
+                node: Some(node.to_string()),
+            })
+        })
 }
 
-fn no_such_node_port(cluster: &Cluster, ask: &TargetArg) -> Reason {
+fn no_such_node_port(cluster: &Cluster, target: &TargetArg) -> Reason {
     let mut taken: Vec<String> = Vec::new();
     for service in &cluster.services {
         let numbers = service::ports(service).filter_map(|port| port.node_port);
-        taken.extend(numbers.map(|number| format!("{number} ({})", key(&service.metadata))));
+        taken.extend(numbers.map(|number| format!("{number} ({})", key_of(&service.metadata))));
     }
-    let port = requested_port(ask);
-    reason!("NoSuchNodePort", {port, ports: taken}, "no Service has the node port {port}")
+    let port = requested_port(target);
+    reason!(NoSuchNodePort, {port, ports: taken}, "no Service has the node port {port}")
         .hint(format!("node ports in use: {}", list(&taken)))
 }

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use svcnet_api::read::node;
-use svcnet_policy::verdict::{ConnectionEnd, Denied, Target, Verdict};
+use svcnet_policy::verdict::{Denied, Target, Verdict};
 use svcnet_policy::view::View;
 
 use super::{ClientAddress, ConnectionPath, Origin, Stopped, Tracer};
@@ -22,18 +22,26 @@ impl Tracer<'_> {
         if self.cluster.policies.is_empty() {
             return Ok(connection);
         }
+
         let view = View::of(
             &self.cluster.namespaces,
             &self.cluster.pods,
             &self.cluster.policies,
         );
-        let (mut reached, mut denied, mut judged) = (Vec::new(), 0, 0);
+
+        let mut reached = Vec::new();
+        let mut denied = 0;
+        let mut isolated = 0;
         for endpoint in std::mem::take(&mut connection.endpoints) {
             let Some(verdict) = self.evaluate_policy(&view, origin, &connection, &endpoint) else {
                 reached.push(endpoint);
                 continue;
             };
-            judged += usize::from(verdict != Verdict::Open);
+
+            if verdict != Verdict::Open {
+                isolated += 1;
+            }
+
             match verdict {
                 Verdict::Denied(why) => {
                     denied += 1;
@@ -45,13 +53,17 @@ impl Tracer<'_> {
                 Verdict::Open | Verdict::Allowed(_) => reached.push(endpoint),
             }
         }
+
         connection.endpoints = reached;
+
         if connection.endpoints.is_empty()
-            && let Some((_, reason)) = connection.dead.last().filter(|_| denied > 0)
+            && denied > 0
+            && let Some((_, reason)) = connection.dead.last()
         {
             return Err((Stage::Policy, reason.clone()));
         }
-        if judged > 0 && !(self.is_lenient && denied > 0) {
+
+        if isolated > 0 && !(self.is_lenient && denied > 0) {
             let all = connection.endpoints.len() + denied;
             let text = format!(
                 "NetworkPolicies allow it to {} of {}",
@@ -60,6 +72,7 @@ impl Tracer<'_> {
             );
             self.ok(Stage::Policy, text);
         }
+
         Ok(connection)
     }
 
@@ -72,47 +85,48 @@ impl Tracer<'_> {
         endpoint: &Endpoint,
     ) -> Option<Verdict> {
         let to = endpoint.at.ip();
-        let itself = match origin {
-            Origin::Node { name, .. } if endpoint.node.as_ref() == Some(name) => return None,
-            Origin::Node { .. } | Origin::Pod { .. } | Origin::Outside { .. } => origin.address(to.is_ipv6()),
-        };
+        if matches!(origin, Origin::Node { name, .. } if endpoint.node.as_ref() == Some(name)) {
+            return None;
+        }
+
         // If another node translates the connection, its source is that node.
-        let elsewhere = connection.node.is_some() && connection.node != endpoint.node;
-        let of_pods = |ip| self.cluster.is_of_pods(ip);
-        let from: IpAddr =
-            if elsewhere && connection.seen_as(origin, endpoint, of_pods) == ClientAddress::Node {
-                let node = self.cluster.node(connection.node.as_deref()?)?;
-                node::addresses(node).find(|ip| ip.is_ipv6() == to.is_ipv6())?
-            } else {
-                itself?
-            };
-        let target = Target {
-            protocol: svcnet_policy::model::Protocol::from_number(connection.protocol.number()),
-            port: endpoint.at.port(),
+        let is_translated_elsewhere = connection.node.is_some() && connection.node != endpoint.node;
+        let seen_as = connection.seen_as(origin, endpoint, |ip| self.cluster.is_of_pods(ip));
+        let from = if is_translated_elsewhere && seen_as == ClientAddress::Node {
+            let node = self.cluster.node(connection.node.as_deref()?)?;
+            node::addresses(node).find(|ip| ip.is_ipv6() == to.is_ipv6())?
+        } else {
+            origin.address(to.is_ipv6())?
         };
-        let end = |address| -> ConnectionEnd<'_> { view.end(address) };
-        Some(view.evaluate(end(from), end(to), target))
+
+        Some(evaluate(view, from, endpoint.at, connection.protocol.number()))
     }
 }
 
 /// The policies that deny a connection, given the addresses that the kernel filters it by.
 pub(crate) fn denial(cluster: &Cluster, from: IpAddr, to: SocketAddr, protocol: u8) -> Option<Reason> {
     let view = View::of(&cluster.namespaces, &cluster.pods, &cluster.policies);
-    let target = Target {
-        protocol: svcnet_policy::model::Protocol::from_number(protocol),
-        port: to.port(),
-    };
-    match view.evaluate(view.end(from), view.end(to.ip()), target) {
+    match evaluate(&view, from, to, protocol) {
         Verdict::Denied(why) => Some(describe(&why)),
         Verdict::Open | Verdict::Allowed(_) => None,
     }
 }
 
+fn evaluate(view: &View, from: IpAddr, to: SocketAddr, protocol: u8) -> Verdict {
+    let target = Target {
+        protocol: svcnet_policy::model::Protocol::from_number(protocol),
+        port: to.port(),
+    };
+    view.evaluate(view.end(from), view.end(to.ip()), target)
+}
+
 fn describe(why: &Denied) -> Reason {
     let policies: Vec<String> = why.policies.iter().map(ToString::to_string).collect();
-    let (pod, direction) = (why.pod.to_string(), why.direction.to_string());
+    let pod = why.pod.to_string();
+    let direction = why.direction.to_string();
+
     let mut reason = reason!(
-        "DeniedByNetworkPolicy",
+        DeniedByNetworkPolicy,
         {pod, direction, policies},
         "denied by NetworkPolicy {}, which isolates {pod} for {direction} and does not allow it",
         list(&policies)

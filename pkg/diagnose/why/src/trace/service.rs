@@ -16,7 +16,7 @@ use super::target::outside;
 use super::{DnsExpected, Origin, Stopped, TraceResult, Tracer};
 use crate::args::{PortArg, TargetArg};
 use crate::check::Stage;
-use crate::cluster::{key, name};
+use crate::cluster::{key_of, name_of, namespace_of};
 use crate::findings::node_address_remedy;
 use crate::names;
 use crate::reason::{Reason, reason};
@@ -36,57 +36,60 @@ impl Tracer<'_> {
     pub(super) fn service(
         &mut self,
         origin: &Origin,
-        ask: &TargetArg,
+        target: &TargetArg,
         service: &Service,
         by: &AddressedBy,
         hops: usize,
     ) -> Result<TraceResult, Stopped> {
-        let shown = key(&service.metadata);
-        self.facts.service = Some(shown.clone());
-        if let Some(leads_to) = service::external_name(service) {
-            return self.external_name(origin, ask, &shown, leads_to, hops);
+        let service_key = key_of(&service.metadata);
+        self.facts.service = Some(service_key.clone());
+        if let Some(canonical_name) = service::external_name(service) {
+            return self.external_name(origin, target, &service_key, canonical_name, hops);
         }
         if service::is_headless(service) {
-            return self.headless(origin, ask, service);
+            return self.headless(origin, target, service);
         }
+
         let addresses: Vec<IpAddr> = service::cluster_ips(service).collect();
         if matches!(by, AddressedBy::Name) {
             self.named(service, &addresses);
         }
+
         if let Some(proxy) = label(service, LABEL_SERVICE_PROXY_NAME) {
             let reason = reason!(
-                "OtherProxy",
-                {service: shown, proxy},
-                "the Service {shown} is assigned to another proxy, {proxy:?}"
+                OtherProxy,
+                {service: service_key, proxy},
+                "the Service {service_key} is assigned to another proxy, {proxy:?}"
             )
             .hint("remove the label service.kubernetes.io/service-proxy-name so that svcnet serves it");
             return Err((Stage::Frontend, reason));
         }
+
         if addresses.is_empty() {
-            let reason = Reason::no_service_address(&shown, "cluster IP yet", "ClusterIp");
+            let reason = Reason::no_service_address(&service_key, "cluster IP yet", "ClusterIp");
             return Err((
                 Stage::Frontend,
                 reason.hint("kubectl describe svc shows the allocator's Events"),
             ));
         }
-        let port = port_of(service, ask).map_err(|reason| (Stage::Frontend, reason))?;
+
+        let port = port_of(service, target).map_err(|reason| (Stage::Frontend, reason))?;
         let (at, node) = self.place(origin, service, port, by)?;
         self.frontend(origin, service, port, at, node)
     }
 
     /// Adds the name step and the expected DNS response.
     fn named(&mut self, service: &Service, addresses: &[IpAddr]) {
-        let (namespace, called) = (
-            crate::cluster::namespace(&service.metadata),
-            name(&service.metadata),
-        );
-        let dns = format!("{called}.{namespace}.svc.{}", self.cluster.domain);
+        let namespace = namespace_of(&service.metadata);
+        let name = name_of(&service.metadata);
+        let dns = format!("{name}.{namespace}.svc.{}", self.cluster.domain);
         let listed: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         let text = if listed.is_empty() {
-            format!("the Service {namespace}/{called}")
+            format!("the Service {namespace}/{name}")
         } else {
-            format!("the Service {namespace}/{called}: {dns} is {}", listed.join(", "))
+            format!("the Service {namespace}/{name}: {dns} is {}", listed.join(", "))
         };
+
         self.ok(Stage::Name, text);
         if !addresses.is_empty() {
             self.dns = Some(DnsExpected {
@@ -99,25 +102,28 @@ impl Tracer<'_> {
     fn external_name(
         &mut self,
         origin: &Origin,
-        ask: &TargetArg,
-        shown: &str,
-        leads_to: &str,
+        target: &TargetArg,
+        service_key: &str,
+        canonical_name: &str,
         hops: usize,
     ) -> Result<TraceResult, Stopped> {
         self.ok(
             Stage::Name,
-            format!("the Service {shown} is an ExternalName: DNS resolves it to {leads_to}"),
+            format!("the Service {service_key} is an ExternalName: DNS resolves it to {canonical_name}"),
         );
-        let inside = leads_to
+        let inside = canonical_name
             .trim_end_matches('.')
             .ends_with(&format!(".{}", self.cluster.domain));
+
         if inside && hops < HOPS_MAX {
-            let named = names::of_dns(leads_to, &self.cluster.domain).map_err(|why| (Stage::Name, why))?;
+            let named =
+                names::of_dns(canonical_name, &self.cluster.domain).map_err(|why| (Stage::Name, why))?;
             if let Some(named) = named {
-                return self.by_dns(origin, ask, leads_to, &named, hops + 1);
+                return self.by_dns(origin, target, canonical_name, &named, hops + 1);
             }
         }
-        Ok(outside(leads_to))
+
+        Ok(outside(canonical_name))
     }
 
     /// The address of the connection, and the node that translates it.
@@ -130,29 +136,33 @@ impl Tracer<'_> {
     ) -> Result<(TargetAddress, Option<String>), Stopped> {
         let own_node = origin.node().map(str::to_string);
         let outside = own_node.is_none();
-        let shown = key(&service.metadata);
+        let service_key = key_of(&service.metadata);
         let balanced: Vec<IpAddr> = service::load_balancer_ips(service).collect();
+
         match by {
             AddressedBy::Address(address)
                 if outside && service::cluster_ips(service).any(|ip| ip == *address) =>
             {
                 Err((
                     Stage::Frontend,
-                    Reason::only_inside(&format!("the Service {shown}"), &address.to_string()),
+                    Reason::only_inside(&format!("the Service {service_key}"), &address.to_string()),
                 ))
             }
             AddressedBy::Address(address) if outside && balanced.contains(address) => {
-                let node = self.announced(&shown, *address)?;
+                let node = self.announced(&service_key, *address)?;
                 Ok((TargetAddress::Address(*address), node))
             }
             AddressedBy::Address(address) => Ok((
                 TargetAddress::Address(*address),
-                own_node.or_else(|| self.announcer(&shown)),
+                own_node.or_else(|| self.announcer(&service_key)),
             )),
             AddressedBy::Name if !outside => {
                 let all: Vec<IpAddr> = service::cluster_ips(service).collect();
-                let fits = |ip: &&IpAddr| origin.address(ip.is_ipv6()).is_some();
-                let address = all.iter().find(fits).or(all.first()).copied();
+                let address = all
+                    .iter()
+                    .find(|ip| origin.address(ip.is_ipv6()).is_some())
+                    .or(all.first())
+                    .copied();
                 Ok((
                     TargetAddress::Address(address.unwrap_or_else(|| IpAddr::from([0, 0, 0, 0]))),
                     own_node,
@@ -164,19 +174,19 @@ impl Tracer<'_> {
             }
             AddressedBy::Name => match (balanced.first(), port.node_port) {
                 (Some(address), _) => {
-                    let node = self.announced(&shown, *address)?;
+                    let node = self.announced(&service_key, *address)?;
                     Ok((TargetAddress::Address(*address), node))
                 }
                 (None, Some(_)) => {
-                    let unassigned = self.cluster.unassigned.get(&shown);
+                    let unassigned = self.cluster.unassigned.get(&service_key);
                     if let Some(why) = unassigned.map(|(cause, _)| cause.as_str()).or(refusal(service)) {
                         let text = format!("no LoadBalancer address yet: {why}; its node port is reachable");
                         self.ok(Stage::Frontend, text);
                     }
-                    self.any_node(&shown, port)
+                    self.any_node(&service_key, port)
                 }
                 (None, None) => {
-                    let forwarded = self.forwarding_node(&shown, port);
+                    let forwarded = self.forwarding_node(&service_key, port);
                     forwarded.ok_or_else(|| (Stage::Frontend, self.outside_reason(service)))
                 }
             },
@@ -185,32 +195,29 @@ impl Tracer<'_> {
 
     /// The first address of a Service that uses the nodes' addresses, and its node.
     fn node_address(&self, service: &Service) -> Result<(TargetAddress, Option<String>), Stopped> {
-        let published = service::load_balancer_ingress(service).iter();
-        let found = published
-            .filter_map(|ingress| ingress.ip.as_ref()?.parse().ok())
-            .find_map(|address: IpAddr| {
-                let node = self
-                    .cluster
-                    .nodes
-                    .iter()
-                    .find(|node| node::internal_ips(node).any(|ip| ip == address))?;
-                Some((
-                    TargetAddress::Address(address),
-                    Some(name(&node.metadata).to_string()),
-                ))
-            });
-        found.ok_or_else(|| {
-            let why = node_addresses::refusal(service).unwrap_or("no controller has handled it");
-            let reason = Reason::no_service_address(
-                &key(&service.metadata),
-                &format!("node's address: {why}"),
-                "LoadBalancer",
-            );
-            (
-                Stage::Frontend,
-                reason.hint(node_address_remedy(self.cluster, service)),
-            )
-        })
+        let published = service::load_balancer_ingress(service)
+            .iter()
+            .filter_map(|ingress| ingress.ip.as_ref()?.parse::<IpAddr>().ok());
+        for address in published {
+            let node = self
+                .cluster
+                .nodes
+                .iter()
+                .find(|node| node::internal_ips(node).any(|ip| ip == address));
+            if let Some(node) = node {
+                let node_name = name_of(&node.metadata).to_string();
+                return Ok((TargetAddress::Address(address), Some(node_name)));
+            }
+        }
+
+        let why = node_addresses::refusal(service).unwrap_or("no controller has handled it");
+        let reason = Reason::no_service_address(
+            &key_of(&service.metadata),
+            &format!("node's address: {why}"),
+            "LoadBalancer",
+        )
+        .hint(node_address_remedy(self.cluster, service));
+        Err((Stage::Frontend, reason))
     }
 
     /// The node that announces the address, if known.
@@ -227,8 +234,9 @@ impl Tracer<'_> {
                 _ => Ok(node),
             };
         };
+
         let reason = reason!(
-            "NotAnnounced",
+            NotAnnounced,
             {service, address, why},
             "no node announces {address} of the Service {service}: {why}"
         )
@@ -241,23 +249,25 @@ impl Tracer<'_> {
 
     /// Why a Service has no address for clients outside the cluster.
     fn outside_reason(&self, service: &Service) -> Reason {
-        let shown = key(&service.metadata);
+        let service_key = key_of(&service.metadata);
         if !service::is_load_balancer(service) {
             let listed: Vec<String> = service::cluster_ips(service).map(|ip| ip.to_string()).collect();
-            return Reason::only_inside(&format!("the Service {shown}"), &listed.join(", "));
+            return Reason::only_inside(&format!("the Service {service_key}"), &listed.join(", "));
         }
-        let mut reason = Reason::no_service_address(&shown, "LoadBalancer address yet", "LoadBalancer");
-        let told = refusal(service);
-        if let Some(told) = told {
-            reason.details["told"] = json!(told);
+
+        let mut reason = Reason::no_service_address(&service_key, "LoadBalancer address yet", "LoadBalancer");
+        let refusal = refusal(service);
+        if let Some(refusal) = refusal {
+            reason = reason.with_detail("told", json!(refusal));
         }
-        match (self.cluster.unassigned.get(&shown), told) {
+
+        match (self.cluster.unassigned.get(&service_key), refusal) {
             (Some((cause, remedy)), _) => {
-                reason.text = format!("the Service {shown} has no LoadBalancer address: {cause}");
+                reason.text = format!("the Service {service_key} has no LoadBalancer address: {cause}");
                 reason.hint(remedy)
             }
-            (None, Some(told)) => {
-                reason.text += &format!(": {told}");
+            (None, Some(refusal)) => {
+                reason.text += &format!(": {refusal}");
                 reason.hint("kubectl describe svc shows the allocator's Events")
             }
             (None, None) => reason.hint(
@@ -274,38 +284,34 @@ impl Tracer<'_> {
     /// A node port on the first node that is up, for a client that only knows the name of the Service.
     fn any_node(
         &self,
-        shown: &str,
+        service_key: &str,
         port: ServicePort<'_>,
     ) -> Result<(TargetAddress, Option<String>), Stopped> {
-        let mut nodes = self.cluster.nodes.iter();
-        let node = nodes
-            .find(|node| self.cluster.node_down(name(&node.metadata)).is_none())
-            .and_then(|node| {
-                Some((
-                    TargetAddress::of_node(node, port)?,
-                    name(&node.metadata).to_string(),
-                ))
-            });
-        node.map(|(place, node)| (place, Some(node)))
-            .ok_or_else(|| no_node_port(shown))
-    }
-
-    /// A node that forwards the port of a Gateway's listener itself, because the Gateway has no address.
-    fn forwarding_node(&self, shown: &str, port: ServicePort<'_>) -> Option<(TargetAddress, Option<String>)> {
-        let is_wanted = |forwarded: ForwardedPort| {
-            (forwarded.port, forwarded.protocol) == (port.number, port.protocol)
-                && forwarded.service.to_string() == shown
-        };
         let node = self
             .cluster
             .nodes
             .iter()
-            .find(|node| ForwardedPort::of(node).any(is_wanted))?;
+            .find(|node| self.cluster.node_down(name_of(&node.metadata)).is_none())
+            .ok_or_else(|| no_node_port(service_key))?;
+        let address = TargetAddress::of_node(node, port).ok_or_else(|| no_node_port(service_key))?;
+
+        Ok((address, Some(name_of(&node.metadata).to_string())))
+    }
+
+    /// A node that forwards the port of a Gateway's listener itself, because the Gateway has no address.
+    fn forwarding_node(
+        &self,
+        service_key: &str,
+        port: ServicePort<'_>,
+    ) -> Option<(TargetAddress, Option<String>)> {
+        let node = self.cluster.nodes.iter().find(|node| {
+            ForwardedPort::of(node).any(|forwarded| forwards_to(&forwarded, service_key, port))
+        })?;
         let place = TargetAddress::NodePort {
             node: node::addresses(node).next()?,
             port: port.number,
         };
-        Some((place, Some(name(&node.metadata).to_string())))
+        Some((place, Some(name_of(&node.metadata).to_string())))
     }
 }
 
@@ -342,6 +348,13 @@ impl TargetAddress {
     }
 }
 
+/// Whether a node's forwarded port belongs to this port of the Service `namespace/name`.
+pub(super) fn forwards_to(forwarded: &ForwardedPort, service: &str, port: ServicePort<'_>) -> bool {
+    forwarded.port == port.number
+        && forwarded.protocol == port.protocol
+        && forwarded.service.to_string() == service
+}
+
 fn no_node_port(service: &str) -> Stopped {
     let reason = Reason::no_service_address(service, "node port", "NodePort");
     (
@@ -351,8 +364,9 @@ fn no_node_port(service: &str) -> Stopped {
 }
 
 /// The requested port, for messages.
-pub(super) fn requested_port(ask: &TargetArg) -> String {
-    ask.port
+pub(super) fn requested_port(target: &TargetArg) -> String {
+    target
+        .port
         .as_ref()
         .map_or_else(|| "(none was given)".to_string(), ToString::to_string)
 }
@@ -360,7 +374,7 @@ pub(super) fn requested_port(ask: &TargetArg) -> String {
 pub(crate) fn announcer_down(service: &str, address: IpAddr, node: Option<String>, why: &str) -> Reason {
     let node = node.unwrap_or_default();
     reason!(
-        "AnnouncerDown",
+        AnnouncerDown,
         {service, address, node, why},
         "{address} of the Service {service} is announced by the node {node}, which is down: {why}"
     )
@@ -376,31 +390,47 @@ fn label<'a>(service: &'a Service, of: &str) -> Option<&'a str> {
 }
 
 /// Resolves the requested port.
-pub(super) fn port_of<'a>(service: &'a Service, ask: &TargetArg) -> Result<ServicePort<'a>, Reason> {
+pub(super) fn port_of<'a>(service: &'a Service, target: &TargetArg) -> Result<ServicePort<'a>, Reason> {
     let ports: Vec<ServicePort<'_>> = service::ports(service).collect();
-    let fits = |port: &&ServicePort<'_>| {
-        let is_asked = match &ask.port {
-            Some(PortArg::Number(number)) => port.number == *number,
-            Some(PortArg::Name(called)) => port.name == called,
-            None => ports.len() == 1,
-        };
-        is_asked && ask.protocol.is_none_or(|protocol| protocol == port.protocol)
+    let found = ports
+        .iter()
+        .filter(|port| is_requested(target, (port.name, port.protocol, port.number), ports.len()))
+        .min_by_key(|port| port.protocol);
+    if let Some(port) = found {
+        return Ok(*port);
+    }
+
+    let requested = match (&target.port, target.protocol) {
+        (Some(port), Some(protocol)) => format!("{port}/{protocol}"),
+        _ => requested_port(target),
     };
-    let fitting = ports.iter().filter(fits).min_by_key(|port| port.protocol);
-    fitting.copied().ok_or_else(|| {
-        let asked = match (&ask.port, ask.protocol) {
-            (Some(port), Some(protocol)) => format!("{port}/{protocol}"),
-            _ => requested_port(ask),
-        };
-        let ports: Vec<String> = ports.iter().map(port_text).collect();
-        Reason::no_such_port(&key(&service.metadata), &asked, &ports)
-    })
+    let ports: Vec<String> = ports.iter().map(port_text).collect();
+
+    Err(Reason::no_such_port(
+        &key_of(&service.metadata),
+        &requested,
+        &ports,
+    ))
+}
+
+/// Whether the target selects this one of `port_count` ports. A target without a port selects the only one.
+pub(super) fn is_requested(
+    target: &TargetArg,
+    (name, protocol, number): (&str, Protocol, u16),
+    port_count: usize,
+) -> bool {
+    let has_port = match &target.port {
+        Some(PortArg::Number(requested)) => number == *requested,
+        Some(PortArg::Name(requested)) => name == requested,
+        None => port_count == 1,
+    };
+    has_port && target.protocol.is_none_or(|requested| requested == protocol)
 }
 
 fn port_text(port: &ServicePort<'_>) -> String {
     let text = format!("{}/{}", port.number, port.protocol);
     match port.name {
         "" => text,
-        called => format!("{text} ({called})"),
+        name => format!("{text} ({name})"),
     }
 }

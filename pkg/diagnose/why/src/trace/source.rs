@@ -14,17 +14,17 @@ use crate::cluster::{self, Cluster};
 use crate::names;
 use crate::pod_problem::pod_problem;
 use crate::reason::{Reason, count, reason, suggest};
-use crate::workload::{BUILT_IN_KINDS, Controller, bare_kind, shown_kind};
+use crate::workload::{BUILT_IN_KINDS, Controller, bare_kind, display_kind};
 
 /// An origin and its description.
 type Found = Result<(Origin, String), Reason>;
 
 impl Tracer<'_> {
-    pub(super) fn origin(&mut self, ask: &SourceArg) -> Found {
-        match ask {
+    pub(super) fn origin(&mut self, source: &SourceArg) -> Found {
+        match source {
             SourceArg::Outside => described(Origin::Outside { address: None }),
             SourceArg::Address(address) => self.origin_at(*address),
-            SourceArg::Named { namespace, name } => self.named_origin(ask, namespace.as_deref(), name),
+            SourceArg::Named { namespace, name } => self.named_origin(source, namespace.as_deref(), name),
         }
     }
 
@@ -40,24 +40,25 @@ impl Tracer<'_> {
             return Ok(found);
         }
 
-        let (of_services, of_pods) = (cluster.is_of_services(address), cluster.is_of_pods(address));
+        let of_services = cluster.is_of_services(address);
+        let of_pods = cluster.is_of_pods(address);
         if of_services || of_pods {
             return Err(Reason::unknown_address(address, of_services, of_pods));
         }
+
         described(Origin::Outside {
             address: Some(address),
         })
     }
 
     /// A pod takes precedence, so a namespace may be called `deploy`.
-    fn named_origin(&mut self, ask: &SourceArg, first: Option<&str>, rest: &str) -> Found {
+    fn named_origin(&mut self, source: &SourceArg, first: Option<&str>, rest: &str) -> Found {
         let cluster = self.cluster;
         if let Some(pod) = cluster.pod(first.unwrap_or(NAMESPACE_DEFAULT), rest) {
             return pod_origin(cluster, pod);
         }
-        if let Some(node) = cluster
-            .node(rest)
-            .filter(|_| matches!(first, None | Some("node")))
+        if matches!(first, None | Some("node"))
+            && let Some(node) = cluster.node(rest)
         {
             return node_origin(node);
         }
@@ -66,6 +67,7 @@ impl Tracer<'_> {
         {
             return Ok(found);
         }
+
         let (namespace, kind, name) = match rest.split_once('/') {
             Some((kind, name)) => (first, kind, name),
             None => (None, first.unwrap_or_default(), rest),
@@ -82,48 +84,53 @@ impl Tracer<'_> {
         let (name, what, otherwise) = match first {
             Some("vpn") => (rest.to_string(), "no VPN client", "svcnet vpn list"),
             _ => (
-                ask.to_string(),
+                source.to_string(),
                 "no pod or node",
                 "kubectl get pods -A; write NAMESPACE/NAME for a pod in another namespace, deploy/NAME for a workload, \
                  and an address for a client outside the cluster",
             ),
         };
-        let reason = reason!("UnknownSource", {name, near}, "there is {what} {name:?}");
+
+        let reason = reason!(UnknownSource, {name, near}, "there is {what} {name:?}");
         Err(reason.hint(suggest(&near, otherwise)))
     }
 
     /// Selects one pod to represent the workload. Like `kubectl exec`, it prefers a ready one.
     fn workload_origin(&mut self, namespace: &str, kind: &str, name: &str) -> Found {
-        let pods = self.cluster.pods.iter();
-        let pods =
-            pods.filter(|pod| cluster::namespace(&pod.metadata) == namespace && !pod::has_finished(pod));
-        let pods: Vec<&Pod> = pods
+        let pods: Vec<&Pod> = self
+            .cluster
+            .pods
+            .iter()
+            .filter(|pod| cluster::namespace_of(&pod.metadata) == namespace && !pod::has_finished(pod))
             .filter(|pod| belongs_to(self.cluster, pod, kind, name))
             .collect();
+
         let best = pods.iter().min_by_key(|pod| {
-            let is_leaving = pod.metadata.deletion_timestamp.is_some();
+            let is_terminating = pod.metadata.deletion_timestamp.is_some();
             (
-                is_leaving,
+                is_terminating,
                 !pod::is_ready(pod),
                 pod::addresses(pod).is_empty(),
-                cluster::name(&pod.metadata),
+                cluster::name_of(&pod.metadata),
             )
         });
 
-        let shown = shown_kind(kind);
+        let kind_name = display_kind(kind);
         let Some(pod) = best else {
             let reason = reason!(
-                "WorkloadWithoutPods",
-                {workload: shown, namespace, name},
-                "no running pod in the namespace {namespace} belongs to a {shown} {name:?}"
+                WorkloadWithoutPods,
+                {workload: kind_name, namespace, name},
+                "no running pod in the namespace {namespace} belongs to a {kind_name} {name:?}"
             );
             let word = kind.to_lowercase();
             return Err(reason.hint(format!(
                 "kubectl -n {namespace} describe {word} {name}; write NAMESPACE/{word}/NAME for another namespace"
             )));
         };
-        let (all, chosen) = (count(pods.len(), "pod"), cluster::name(&pod.metadata));
-        let text = format!("the {shown} {namespace}/{name} has {all}; the result is for {chosen}");
+
+        let all = count(pods.len(), "pod");
+        let chosen = cluster::name_of(&pod.metadata);
+        let text = format!("the {kind_name} {namespace}/{name} has {all}; the result is for {chosen}");
         self.ok(Stage::Source, text);
         pod_origin(self.cluster, pod)
     }
@@ -131,8 +138,9 @@ impl Tracer<'_> {
     fn vpn_client(&mut self, is_wanted: impl Fn(&VpnClient) -> bool) -> Option<(Origin, String)> {
         let (relay, client) = self.cluster.nodes.iter().find_map(|node| {
             let client = VpnClient::all_of(node).ok()?.into_iter().find(&is_wanted)?;
-            Some((cluster::name(&node.metadata), client))
+            Some((cluster::name_of(&node.metadata), client))
         })?;
+
         let text = format!(
             "the VPN client {} ({}) at {relay}",
             client.name,
@@ -156,28 +164,24 @@ impl Tracer<'_> {
 
 fn workload_kind(word: &str) -> Option<&'static str> {
     let singular = word.strip_suffix('s').unwrap_or(word);
-    let mut kinds = BUILT_IN_KINDS.into_iter();
-    let found = kinds.find(|(kind, short)| *short == word || kind.eq_ignore_ascii_case(singular));
-    found.map(|(kind, _)| kind)
+    BUILT_IN_KINDS
+        .into_iter()
+        .find(|(kind, short)| *short == word || kind.eq_ignore_ascii_case(singular))
+        .map(|(kind, _)| kind)
 }
 
 /// The qualified kind that `word` names, if an object of it controls a pod or a workload in the namespace.
 /// Among the kinds of several groups, the one that has the object `name` is preferred.
 fn custom_kind(cluster: &Cluster, namespace: &str, word: &str, name: &str) -> Option<String> {
-    let pods = cluster.pods.iter().map(|pod| &pod.metadata);
-    let pods = pods.filter(|pod| cluster::namespace(pod) == namespace);
-    let workloads = cluster.workloads.iter();
-    let workloads = workloads.filter(|workload| workload.namespace == namespace);
-
-    let owners = pods
-        .filter_map(Controller::qualified)
-        .chain(workloads.filter_map(|workload| workload.controller.clone()));
-    // A Node owns mirror Pods, but is a source of its own.
-    let named = owners.filter(|owner| owner.kind != "Node").filter(|owner| {
-        owner.kind.eq_ignore_ascii_case(word) || bare_kind(&owner.kind).eq_ignore_ascii_case(word)
-    });
-    let best = named.min_by_key(|owner| owner.name != name);
-    best.map(|owner| owner.kind)
+    cluster
+        .controllers(|other| other == namespace)
+        // A Node owns mirror Pods, but is a source of its own.
+        .filter(|owner| owner.kind != "Node")
+        .filter(|owner| {
+            owner.kind.eq_ignore_ascii_case(word) || bare_kind(&owner.kind).eq_ignore_ascii_case(word)
+        })
+        .min_by_key(|owner| owner.name != name)
+        .map(|owner| owner.kind)
 }
 
 /// Workloads are not always read. Deployments and CronJobs own pods through objects that they name after
@@ -186,17 +190,19 @@ fn belongs_to(cluster: &Cluster, pod: &Pod, kind: &str, name: &str) -> bool {
     let Some(owner) = Controller::qualified(&pod.metadata) else {
         return false;
     };
+
     let suffix = owner
         .name
         .strip_prefix(name)
         .and_then(|rest| rest.strip_prefix('-'));
     let labels = pod.metadata.labels.as_ref();
     let hash = labels.and_then(|labels| labels.get("pod-template-hash"));
+
     match (kind, &*owner.kind) {
         ("Deployment", "ReplicaSet") => suffix.is_some() && suffix == hash.map(String::as_str),
         ("CronJob", "Job") => suffix.is_some_and(|minutes| minutes.parse::<u64>().is_ok()),
         _ => {
-            let owners = cluster.owners(cluster::namespace(&pod.metadata), Some(owner.clone()));
+            let owners = cluster.owners(cluster::namespace_of(&pod.metadata), Some(owner.clone()));
             owners
                 .iter()
                 .any(|owner| owner.kind == kind && owner.name == name)
@@ -211,13 +217,13 @@ fn described(origin: Origin) -> Found {
 
 fn node_origin(node: &Node) -> Found {
     described(Origin::Node {
-        name: cluster::name(&node.metadata).to_string(),
+        name: cluster::name_of(&node.metadata).to_string(),
         addresses: node::addresses(node).collect(),
     })
 }
 
 fn pod_origin(cluster: &Cluster, pod: &Pod) -> Found {
-    let key = cluster::key(&pod.metadata);
+    let key = cluster::key_of(&pod.metadata);
     let addresses = pod::addresses(pod);
     match pod::node_name(pod) {
         Some(node) if pod::is_on_host_network(pod) => described(Origin::Node {
@@ -230,9 +236,10 @@ fn pod_origin(cluster: &Cluster, pod: &Pod) -> Found {
             node: node.to_string(),
         }),
         _ => {
-            let mut reason = reason!("SourceWithoutAddress", {pod: key}, "the pod {key} has no address yet");
+            let mut reason = reason!(SourceWithoutAddress, {pod: key}, "the pod {key} has no address yet");
             if let Some(problem) = pod_problem(cluster, pod, &format!("the pod {key}")) {
-                (reason.text, reason.hint) = (problem.text, problem.hint);
+                reason.text = problem.text;
+                reason.hint = problem.hint;
             }
             Err(reason)
         }

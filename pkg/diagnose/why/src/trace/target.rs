@@ -10,28 +10,29 @@ use super::service::{AddressedBy, port_of};
 use super::{Origin, Stopped, TraceResult, Tracer};
 use crate::args::{Host, PortArg, TargetArg};
 use crate::check::{Check, Stage};
-use crate::cluster::{Cluster, key, name, namespace as namespace_of};
+use crate::cluster::{Cluster, key_of, name_of, namespace_of};
 use crate::names;
 use crate::reason::{Reason, reason, suggest};
 
 impl Tracer<'_> {
-    pub(super) fn target(&mut self, origin: &Origin, ask: &TargetArg) -> Result<TraceResult, Stopped> {
-        match &ask.host {
-            Host::Address(address) => self.by_address(origin, ask, *address),
-            Host::Named { namespace, name } => self.by_name(origin, ask, namespace.as_deref(), name),
+    pub(super) fn target(&mut self, origin: &Origin, target: &TargetArg) -> Result<TraceResult, Stopped> {
+        match &target.host {
+            Host::Address(address) => self.by_address(origin, target, *address),
+            Host::Named { namespace, name } => self.by_name(origin, target, namespace.as_deref(), name),
         }
     }
 
     fn by_address(
         &mut self,
         origin: &Origin,
-        ask: &TargetArg,
+        target: &TargetArg,
         address: IpAddr,
     ) -> Result<TraceResult, Stopped> {
         let cluster = self.cluster;
-        if let Some(PortArg::Number(port)) = ask.port {
-            self.attempt(SocketAddr::new(address, port), ask.protocol, None);
+        if let Some(PortArg::Number(port)) = target.port {
+            self.attempt(SocketAddr::new(address, port), target.protocol, None);
         }
+
         if cluster.proxy.node_local.contains(&address) {
             self.ok(
                 Stage::Name,
@@ -41,44 +42,51 @@ impl Tracer<'_> {
                 "the DNS server of the client's own node".to_string(),
             ));
         }
+
         let is_host =
             cluster.node_at(address).is_some() || cluster.pod_at(address).is_some() || self.holder.is_some();
-        if let Some(service) = service_with_address(cluster, ask, address, is_host) {
+        if let Some(service) = service_with_address(cluster, target, address, is_host) {
             self.ok(
                 Stage::Name,
-                format!("{address} is the Service {}", key(&service.metadata)),
+                format!("{address} is the Service {}", key_of(&service.metadata)),
             );
-            return self.service(origin, ask, service, &AddressedBy::Address(address), 0);
+            return self.service(origin, target, service, &AddressedBy::Address(address), 0);
         }
+
         if let Some(node) = cluster.node_at(address) {
             self.ok(
                 Stage::Name,
-                format!("{address} is the node {}", name(&node.metadata)),
+                format!("{address} is the node {}", name_of(&node.metadata)),
             );
-            return self.node_port(origin, ask, node, Some(address));
+            return self.node_port(origin, target, node, Some(address));
         }
+
         if let Some(pod) = cluster.pod_at(address) {
             self.ok(
                 Stage::Name,
-                format!("{address} is the pod {}", key(&pod.metadata)),
+                format!("{address} is the pod {}", key_of(&pod.metadata)),
             );
-            return self.pod(origin, ask, pod, Some(address));
+            return self.pod(origin, target, pod, Some(address));
         }
-        let (of_services, of_pods) = (cluster.is_of_services(address), cluster.is_of_pods(address));
+
+        let of_services = cluster.is_of_services(address);
+        let of_pods = cluster.is_of_pods(address);
         if of_services || of_pods {
             return Err((
                 Stage::Name,
                 Reason::unknown_address(address, of_services, of_pods),
             ));
         }
+
         if let Some(node) = self.holder {
             let text = format!(
                 "{address} is a further address of the node {}",
-                name(&node.metadata)
+                name_of(&node.metadata)
             );
             self.checks.push(Check::ok(Stage::Name, text));
-            return self.node_port(origin, ask, node, Some(address));
+            return self.node_port(origin, target, node, Some(address));
         }
+
         self.ok(
             Stage::Name,
             format!("no Pod, Service or Node has the address {address}"),
@@ -89,54 +97,57 @@ impl Tracer<'_> {
     fn by_name(
         &mut self,
         origin: &Origin,
-        ask: &TargetArg,
+        target: &TargetArg,
         namespace: Option<&str>,
-        called: &str,
+        name: &str,
     ) -> Result<TraceResult, Stopped> {
         let cluster = self.cluster;
-        let own = namespace.unwrap_or_else(|| Self::namespace_of(origin));
-        if let Some(service) = cluster.service(own, called) {
-            return self.service(origin, ask, service, &AddressedBy::Name, 0);
+        let own = namespace.unwrap_or_else(|| Self::default_namespace(origin));
+        if let Some(service) = cluster.service(own, name) {
+            return self.service(origin, target, service, &AddressedBy::Name, 0);
         }
-        if let Some((namespace, gateway)) = gateway_of(namespace, called) {
-            return self.gateway(
-                origin,
-                ask,
-                namespace.unwrap_or_else(|| Self::namespace_of(origin)),
-                gateway,
-            );
+        if let Some((namespace, gateway)) = gateway_of(namespace, name) {
+            let namespace = namespace.unwrap_or_else(|| Self::default_namespace(origin));
+            return self.gateway(origin, target, namespace, gateway);
         }
+
         if namespace.is_none() {
-            if let Some(node) = cluster.node(called) {
-                self.ok(Stage::Name, format!("{called} is a node"));
-                return self.node_port(origin, ask, node, None);
+            if let Some(node) = cluster.node(name) {
+                self.ok(Stage::Name, format!("{name} is a node"));
+                return self.node_port(origin, target, node, None);
             }
-            if let Some(pod) = cluster.pod(own, called) {
-                self.ok(Stage::Name, format!("{called} is the pod {}", key(&pod.metadata)));
-                return self.pod(origin, ask, pod, pod::addresses(pod).first().copied());
+
+            if let Some(pod) = cluster.pod(own, name) {
+                self.ok(
+                    Stage::Name,
+                    format!("{name} is the pod {}", key_of(&pod.metadata)),
+                );
+                return self.pod(origin, target, pod, pod::addresses(pod).first().copied());
             }
-            if self.is_foreign(called) {
-                self.ok(Stage::Name, format!("{called} is not a name in this cluster"));
-                return Ok(outside(called));
+
+            if self.is_foreign(name) {
+                self.ok(Stage::Name, format!("{name} is not a name in this cluster"));
+                return Ok(outside(name));
             }
-            if let Some(named) = names::of_dns(called, &cluster.domain).map_err(|why| (Stage::Name, why))? {
-                return self.by_dns(origin, ask, called, &named, 0);
+            if let Some(named) = names::of_dns(name, &cluster.domain).map_err(|why| (Stage::Name, why))? {
+                return self.by_dns(origin, target, name, &named, 0);
             }
         }
-        Err((Stage::Name, self.unknown(own, called)))
+
+        Err((Stage::Name, self.unknown(own, name)))
     }
 
     /// A listener of a Gateway, through the Service that svcnet creates for it.
     fn gateway(
         &mut self,
         origin: &Origin,
-        ask: &TargetArg,
+        target: &TargetArg,
         namespace: &str,
         gateway: &str,
     ) -> Result<TraceResult, Stopped> {
         let Some(service) = self.cluster.service(namespace, &service_name(gateway)) else {
             let reason = reason!(
-                "UnknownGateway",
+                UnknownGateway,
                 {name: gateway, namespace},
                 "svcnet serves no Gateway {gateway:?} with a dedicated address in the namespace {namespace}"
             );
@@ -148,12 +159,13 @@ impl Tracer<'_> {
                 ),
             ));
         };
-        self.service(origin, ask, service, &AddressedBy::Name, 0)
+
+        self.service(origin, target, service, &AddressedBy::Name, 0)
     }
 
     /// Whether a name like `example.com` neither belongs to the cluster nor resembles one of its names.
-    fn is_foreign(&self, called: &str) -> bool {
-        let labels: Vec<&str> = called.trim_end_matches('.').split('.').collect();
+    fn is_foreign(&self, name: &str) -> bool {
+        let labels: Vec<&str> = name.trim_end_matches('.').split('.').collect();
         let (service, namespace) = match labels[..] {
             [service, namespace] | [_, service, namespace] => (service, namespace),
             // A longer name of the cluster ends in `svc` or like the cluster's domain.
@@ -162,13 +174,15 @@ impl Tracer<'_> {
             }
             _ => return false,
         };
+
         let cluster = self.cluster;
-        let namespaces = cluster.namespaces.iter().map(|found| name(&found.metadata));
+        let namespaces = cluster.namespaces.iter().map(|found| name_of(&found.metadata));
         let of_services = cluster
             .services
             .iter()
             .map(|service| namespace_of(&service.metadata));
         let of_pods = cluster.pods.iter().map(|pod| namespace_of(&pod.metadata));
+
         namespace != "svc"
             && !namespaces
                 .chain(of_services)
@@ -177,12 +191,12 @@ impl Tracer<'_> {
             && names::services_like(cluster, namespace, service).is_empty()
     }
 
-    fn unknown(&self, namespace: &str, called: &str) -> Reason {
-        let near = names::services_like(self.cluster, namespace, called);
+    fn unknown(&self, namespace: &str, name: &str) -> Reason {
+        let near = names::services_like(self.cluster, namespace, name);
         reason!(
-            "UnknownName",
-            {name: called, namespace, near},
-            "there is no Service {called:?} in the namespace {namespace}, and no node or pod with that name"
+            UnknownName,
+            {name, namespace, near},
+            "there is no Service {name:?} in the namespace {namespace}, and no node or pod with that name"
         )
         .hint(suggest(
             &near,
@@ -193,8 +207,8 @@ impl Tracer<'_> {
     pub(super) fn by_dns(
         &mut self,
         origin: &Origin,
-        ask: &TargetArg,
-        asked: &str,
+        target: &TargetArg,
+        dns_name: &str,
         named: &names::ServiceName,
         hops: usize,
     ) -> Result<TraceResult, Stopped> {
@@ -203,24 +217,34 @@ impl Tracer<'_> {
             return Err((Stage::Name, self.unknown(&named.namespace, &named.service)));
         };
         let Some(host) = &named.endpoint else {
-            return self.service(origin, ask, service, &AddressedBy::Name, hops);
+            return self.service(origin, target, service, &AddressedBy::Name, hops);
         };
-        let mut endpoints = cluster.slices_of(service).flat_map(endpoint_slice::endpoints);
-        let address = endpoints.find_map(|endpoint| {
-            let address = endpoint.address()?;
-            let dashed = || address.to_string().replace(['.', ':'], "-");
-            let called = endpoint.hostname.map_or_else(dashed, str::to_string);
-            (called == *host).then_some(address)
-        });
+
+        let address = cluster
+            .slices_of(service)
+            .flat_map(endpoint_slice::endpoints)
+            .find_map(|endpoint| {
+                let address = endpoint.address()?;
+                let hostname = match endpoint.hostname {
+                    Some(hostname) => hostname.to_string(),
+                    None => address.to_string().replace(['.', ':'], "-"),
+                };
+                if hostname == *host { Some(address) } else { None }
+            });
         let Some(address) = address else {
-            return Err((Stage::Name, self.unknown(&named.namespace, asked)));
+            return Err((Stage::Name, self.unknown(&named.namespace, dns_name)));
         };
+
         self.ok(
             Stage::Name,
-            format!("{asked} is one endpoint of {}: {address}", key(&service.metadata)),
+            format!(
+                "{dns_name} is one endpoint of {}: {address}",
+                key_of(&service.metadata)
+            ),
         );
+
         match cluster.pod_at(address) {
-            Some(pod) => self.pod(origin, ask, pod, Some(address)),
+            Some(pod) => self.pod(origin, target, pod, Some(address)),
             None => Ok(TraceResult::Leads(format!("{address}, which is not a pod"))),
         }
     }
@@ -236,7 +260,7 @@ pub(super) fn outside(name: &str) -> TraceResult {
 /// address of a node or a pod (`is_host`) belongs to a Service only at the ports that the proxy serves there.
 fn service_with_address<'a>(
     cluster: &'a Cluster,
-    ask: &TargetArg,
+    target: &TargetArg,
     address: IpAddr,
     is_host: bool,
 ) -> Option<&'a Service> {
@@ -245,15 +269,17 @@ fn service_with_address<'a>(
         .external_ranges
         .iter()
         .any(|net| net.contains(&address));
+
     let mut candidates: Vec<(u8, &Service)> = Vec::new();
     for service in &cluster.services {
-        let mut assigned = service::cluster_ips(service).chain(service::load_balancer_ips(service));
-        let is_assigned = assigned.any(|ip| ip == address);
+        let is_assigned = service::cluster_ips(service)
+            .chain(service::load_balancer_ips(service))
+            .any(|ip| ip == address);
         if !is_assigned && !service::external_ips(service).any(|ip| ip == address) {
             continue;
         }
 
-        let rank = match (is_assigned, port_of(service, ask).is_ok()) {
+        let rank = match (is_assigned, port_of(service, target).is_ok()) {
             (true, true) => 0,
             (false, true) if is_accepted => 1,
             (true, false) => 2,
@@ -264,8 +290,10 @@ fn service_with_address<'a>(
         candidates.push((rank, service));
     }
 
-    let best = candidates.into_iter().min_by_key(|(rank, _)| *rank);
-    best.map(|(_, service)| service)
+    candidates
+        .into_iter()
+        .min_by_key(|(rank, _)| *rank)
+        .map(|(_, service)| service)
 }
 
 /// The namespace and name in `gateway/NAME` or `NAMESPACE/gateway/NAME`.
@@ -274,5 +302,8 @@ fn gateway_of<'a>(first: Option<&'a str>, rest: &'a str) -> Option<(Option<&'a s
         Some(named) => (first, named),
         None => (None, (first?, rest)),
     };
-    matches!(kind, "gateway" | "gateways" | "gtw").then_some((namespace, name))
+    match kind {
+        "gateway" | "gateways" | "gtw" => Some((namespace, name)),
+        _ => None,
+    }
 }

@@ -141,9 +141,10 @@ impl<'a> Netfilter<'a> {
         let mut tables = socket.active_tables()?;
         // The bridge table only drops spoofed frames, which the simulated ones are not.
         tables.retain(|active| {
-            active.table.name != "svcnet-policy"
+            active.table.name != svcnet_policy::layout::TABLE
                 || !options.is_relayed && active.table.family != NfFamily::Bridge
         });
+
         Ok(Self {
             tables: tables.into(),
             rules: Rules {
@@ -162,21 +163,23 @@ impl<'a> Netfilter<'a> {
         routing: &mut Routing,
         notes: &mut Notes,
     ) -> Result<(), Stop> {
-        if matches!(hook, Hook::Prerouting | Hook::Output) {
-            notes.doubts.extend(legacy_iptables(skb.packet.to.ip()));
+        if matches!(hook, Hook::Prerouting | Hook::Output)
+            && let Some(text) = legacy_iptables(skb.packet.to.ip())
+        {
+            notes.unchecked.push(text);
         }
+
         let tables = Rc::clone(&self.tables);
-        let all = tables
+        let mut chains: Vec<_> = tables
             .iter()
-            .flat_map(|table| table.base_chains.iter().map(move |chain| (table, chain)));
-        let mut chains: Vec<_> = all
+            .flat_map(|table| table.base_chains.iter().map(move |chain| (table, chain)))
             .filter(|(table, chain)| is_on_hook(table, chain, hook, skb))
             .collect();
         chains.compact_sort_by_key(|(_, chain)| chain.priority);
         let (nat, filters): (Vec<_>, Vec<_>) = chains.into_iter().partition(|(_, chain)| chain.kind == "nat");
 
-        let filters = filters.into_iter();
         let mut stages: Vec<_> = filters
+            .into_iter()
             .map(|(table, chain)| (chain.priority, Stage::Chain(table, chain)))
             .collect();
         match hook {
@@ -189,6 +192,7 @@ impl<'a> Netfilter<'a> {
             Hook::Input | Hook::Postrouting => stages.push((PRIORITY_SRCNAT, Stage::Nat)),
             _ => {}
         }
+
         stages.compact_sort_by_key(|(priority, _)| *priority);
 
         for (_, stage) in stages {
@@ -202,6 +206,7 @@ impl<'a> Netfilter<'a> {
                 }
             }
         }
+
         self.remember(skb);
         Ok(())
     }
@@ -210,9 +215,15 @@ impl<'a> Netfilter<'a> {
         if skb.tracking != Tracking::Invalid {
             return;
         }
+
         let packet = skb.packet;
-        let mut known = self.memory.connections.iter();
-        skb.tracking = match known.find(|tracked| tracked.reply == packet) {
+        let known = self
+            .memory
+            .connections
+            .iter()
+            .find(|tracked| tracked.reply == packet);
+
+        skb.tracking = match known {
             Some(tracked) => Tracking::Reply(*tracked),
             None if packet.is_reply => Tracking::Invalid,
             None => Tracking::Original(Tracked {
@@ -259,8 +270,14 @@ impl<'a> Netfilter<'a> {
             (Tracking::Original(tracked), translation) => {
                 tracked.decided[side] = true;
                 match translation {
-                    Some(from) if is_source => (tracked.reply.to, skb.packet.from) = (from, from),
-                    Some(to) => (tracked.reply.from, skb.packet.to) = (to, to),
+                    Some(from) if is_source => {
+                        tracked.reply.to = from;
+                        skb.packet.from = from;
+                    }
+                    Some(to) => {
+                        tracked.reply.from = to;
+                        skb.packet.to = to;
+                    }
                     None => {}
                 }
             }
@@ -272,6 +289,7 @@ impl<'a> Netfilter<'a> {
             }
             _ => {}
         }
+
         skb.needs_rerouting |= hook == Hook::Output && before.to.ip() != skb.packet.to.ip();
         Ok(())
     }
@@ -290,16 +308,21 @@ impl<'a> Netfilter<'a> {
         if Owner::of(&table.table.name) != Owner::Svcnet && !notes.foreign_tables.contains(&name) {
             notes.foreign_tables.push(name.clone());
         }
-        let (mut pending, mut passed, mut dropped) = (vec![Vec::new()], None, None);
+
+        let mut pending = vec![Vec::new()];
+        let mut passed = None;
+        let mut dropped = None;
         let mut uncertain = None;
         for _ in 0..BRANCHES_MAX {
             let Some(choices) = pending.pop() else { break };
             let given = choices.len();
             let mut machine = Machine::new(table, &mut self.rules, routing, self.options);
             let run = machine.run(chain, skb.clone(), self.memory.clone(), choices)?;
+
             for index in given..run.choices.len() {
                 pending.push([&run.choices[..index], &[true]].concat());
             }
+
             uncertain = uncertain.or(run.uncertain);
 
             match (run.outcome, &passed) {
@@ -312,17 +335,22 @@ impl<'a> Netfilter<'a> {
                 }
             }
         }
+
         if !pending.is_empty() {
             return Err(anyhow!("too many rules of {name} cannot be evaluated for the packet").into());
         }
 
         match (passed, dropped) {
-            (Some(state), dropped) => {
-                let rule = uncertain.filter(|_| dropped.is_some());
-                notes
-                    .doubts
-                    .extend(rule.map(|rule| format!("{name} may drop the packet, depending on {rule}")));
-                (*skb, *self.memory) = state;
+            (Some((passed_skb, memory)), dropped) => {
+                if dropped.is_some()
+                    && let Some(rule) = uncertain
+                {
+                    notes
+                        .unchecked
+                        .push(format!("{name} may drop the packet, depending on {rule}"));
+                }
+                *skb = passed_skb;
+                *self.memory = memory;
                 Ok(())
             }
             (None, Some((name, by, packet))) => Err(self.dropped(table, chain, &name, by, packet)),
@@ -344,7 +372,9 @@ impl<'a> Netfilter<'a> {
             chain,
             by,
         };
-        let (from, to) = (packet.from.ip(), packet.to.ip());
+
+        let from = packet.from.ip();
+        let to = packet.to.ip();
         let flow = match packet.protocol {
             _ if packet.is_reply => Flow::between(from, to),
             svcnet_netlink::ip_protocol::UDP => Flow::between(from, to).udp(packet.to.port()),
@@ -357,6 +387,7 @@ impl<'a> Netfilter<'a> {
             protocol: packet.protocol,
             ports: Some((packet.from.port(), packet.to.port())),
         };
+
         match place.obstacle(&mut self.rules.socket, &flow, &traced) {
             Ok(obstacle) => Stop::Lost(Loss::Dropped {
                 packet,
@@ -369,14 +400,12 @@ impl<'a> Netfilter<'a> {
 
 /// Hook numbers are those of `NF_INET_…`, `NF_NETDEV_…` and `NF_BR_…`.
 fn is_on_hook(table: &ActiveTable, chain: &BaseChain, hook: Hook, skb: &Skb) -> bool {
-    let is_on = |link: &Option<Link>| {
-        link.as_ref()
-            .is_some_and(|link| chain.devices.contains(&link.name))
-    };
     let is_ipv6 = skb.packet.to.is_ipv6();
     match (table.table.family, hook, chain.hook) {
-        (NfFamily::NetDev, Hook::Ingress, 0) | (NfFamily::INet, Hook::Ingress, 5) => is_on(&skb.in_link),
-        (NfFamily::NetDev, Hook::Egress, 1) => is_on(&skb.out_link),
+        (NfFamily::NetDev, Hook::Ingress, 0) | (NfFamily::INet, Hook::Ingress, 5) => {
+            is_attached(chain, skb.in_link.as_ref())
+        }
+        (NfFamily::NetDev, Hook::Egress, 1) => is_attached(chain, skb.out_link.as_ref()),
         (NfFamily::Bridge, Hook::BridgeIn, 0 | 1) | (NfFamily::Bridge, Hook::BridgeOut, 3 | 4) => true,
         (
             family,
@@ -402,7 +431,11 @@ fn is_on_hook(table: &ActiveTable, chain: &BaseChain, hook: Hook, skb: &Skb) -> 
     }
 }
 
-/// A doubt if legacy iptables has tables, which are not simulated.
+fn is_attached(chain: &BaseChain, link: Option<&Link>) -> bool {
+    link.is_some_and(|link| chain.devices.contains(&link.name))
+}
+
+/// Describes the tables of legacy iptables, if it has any. They are not simulated.
 fn legacy_iptables(address: IpAddr) -> Option<String> {
     let (file, program) = match address {
         IpAddr::V4(_) => ("ip_tables_names", "iptables-legacy"),
@@ -410,10 +443,12 @@ fn legacy_iptables(address: IpAddr) -> Option<String> {
     };
     let names = std::fs::read_to_string(format!("/proc/thread-self/net/{file}")).ok()?;
     let names: Vec<&str> = names.lines().collect();
-    (!names.is_empty()).then(|| {
-        format!(
-            "the rules of {program} (tables {}) are not evaluated",
-            names.join(", ")
-        )
-    })
+    if names.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "the rules of {program} (tables {}) are not evaluated",
+        names.join(", ")
+    ))
 }

@@ -79,16 +79,18 @@ impl<'a> Host<'a> {
         if !arrival.routers.is_empty() {
             links = self.routing.links_towards(&arrival.routers)?;
         }
+
         let all = &self.routing.links;
         if let Some(name) = &arrival.link {
             let named = all.iter().find(|link| link.name == *name);
             links = vec![named.with_context(|| format!("it has no link {name}"))?.clone()];
         } else if arrival.mac.is_some() {
             // The ports of a bridge or bond, and VLANs, share a link-layer address.
-            let mut by_likelihood = links
+            let addressed = links
                 .iter()
-                .chain(all.iter().filter(|link| link.master.is_none()));
-            match by_likelihood.find(|link| link.mac == arrival.mac) {
+                .chain(all.iter().filter(|link| link.master.is_none()))
+                .find(|link| link.mac == arrival.mac);
+            match addressed {
                 Some(link) => links = vec![link.clone()],
                 None => self.notes.foreign_mac = arrival.mac,
             }
@@ -100,14 +102,15 @@ impl<'a> Host<'a> {
             .with_context(|| format!("the link on which packets for {to} arrive is unknown"))?;
         self.notes.arrived_on = Some(link.name.clone());
         self.notes.other_links = others.iter().map(|link| link.name.clone()).collect();
+
         if packet.from.ip().is_unspecified() {
-            let example = self.routing.example_neighbour(link.index, to);
-            packet
-                .from
-                .set_ip(example.with_context(|| {
-                    format!("{} has no network; specify the client's address", link.name)
-                })?);
+            let example = self
+                .routing
+                .example_neighbour(link.index, to)
+                .with_context(|| format!("{} has no network; specify the client's address", link.name))?;
+            packet.from.set_ip(example);
         }
+
         self.notes.sent.get_or_insert(packet);
         finish(self.input(packet, link, arrival.inner))
     }
@@ -124,15 +127,13 @@ impl<'a> Host<'a> {
     }
 
     pub(super) fn receive_from_node(&mut self, packet: Packet) -> anyhow::Result<Exit> {
-        let with_address = self
+        let link = self
             .routing
             .link_with(packet.to.ip())
-            .filter(|link| !link.loopback);
-        let veth = || self.routing.links.iter().find(|link| link.peer_netns.is_some());
-        let link = with_address
-            .or_else(veth)
-            .context("the pod has no link to its node")?;
-        let link = link.clone();
+            .filter(|link| !link.loopback)
+            .or_else(|| self.routing.links.iter().find(|link| link.peer_netns.is_some()))
+            .context("the pod has no link to its node")?
+            .clone();
         finish(self.input(packet, &link, None))
     }
 
@@ -147,6 +148,7 @@ impl<'a> Host<'a> {
         if link.kind == Kind::Bridge {
             self.hook(Hook::BridgeIn, &mut skb)?;
         }
+
         self.hook(Hook::Ingress, &mut skb)?;
         self.hook(Hook::Prerouting, &mut skb)?;
 
@@ -156,6 +158,7 @@ impl<'a> Host<'a> {
             self.hook(Hook::Forward, &mut skb)?;
             return self.transmit(skb, hop, None, None);
         }
+
         self.hook(Hook::Input, &mut skb)?;
         match inner {
             Some((inner, mac)) => self.decapsulate(skb.packet, inner, mac),
@@ -165,12 +168,17 @@ impl<'a> Host<'a> {
 
     /// `tunnel` is the link that an encapsulating packet is bound to, with what it carries.
     fn output(&mut self, mut skb: Skb, tunnel: Option<(Option<u32>, (Packet, Mac))>) -> Result<Exit, Stop> {
-        let (bound, inner) = tunnel.map_or((None, None), |(bound, inner)| (bound, Some(inner)));
+        let (bound, inner) = match tunnel {
+            Some((bound, inner)) => (bound, Some(inner)),
+            None => (None, None),
+        };
+
         // The ingress and the relays add their source address to the host with the first connection that
         // needs it.
         if self.options.is_relayed && !skb.packet.is_reply && !self.routing.is_local(skb.packet.from.ip())? {
             skb.packet.from.set_ip(unspecified(skb.packet.to.ip()));
         }
+
         let mut hop = self.routing.route(&skb, bound)?;
         if skb.packet.from.ip().is_unspecified() {
             let source = hop
@@ -180,6 +188,7 @@ impl<'a> Host<'a> {
             // A connecting socket looks the route up again with its source.
             hop = self.routing.route(&skb, bound)?;
         }
+
         self.notes.sent.get_or_insert(skb.packet);
 
         skb.out_link = Some(self.routing.link(hop.link)?);
@@ -188,6 +197,7 @@ impl<'a> Host<'a> {
             hop = self.routing.route(&skb, bound)?;
             skb.out_link = Some(self.routing.link(hop.link)?);
         }
+
         if !hop.local {
             return self.transmit(skb, hop, bound, inner);
         }
@@ -208,13 +218,17 @@ impl<'a> Host<'a> {
         inner: Option<(Packet, Mac)>,
     ) -> Result<Exit, Stop> {
         let link = self.routing.link(hop.link)?;
-        self.notes.detours.extend(self.routing.detour(&skb, hop, bound)?);
+        if let Some(detour) = self.routing.detour(&skb, hop, bound)? {
+            self.notes.detours.push(detour);
+        }
+
         skb.gateway = hop.gateway;
         self.hook(Hook::Postrouting, &mut skb)?;
         self.hook(Hook::Egress, &mut skb)?;
         if link.kind == Kind::Bridge {
             self.hook(Hook::BridgeOut, &mut skb)?;
         }
+
         check_link(&link)?;
 
         let packet = skb.packet;
@@ -222,6 +236,7 @@ impl<'a> Host<'a> {
         if matches!(link.kind, Kind::Vxlan(_)) && inner.is_none() {
             return self.encapsulate(&skb, &link, next);
         }
+
         // On the link between a node and a pod, follow the veth peer instead of resolving the address.
         let is_resolved = !link.no_arp
             && self
@@ -235,9 +250,8 @@ impl<'a> Host<'a> {
             None
         };
 
-        let peer = link
-            .lower
-            .filter(|_| link.kind == Kind::Veth && link.peer_netns.is_some());
+        let leaves_namespace = link.kind == Kind::Veth && link.peer_netns.is_some();
+        let peer = if leaves_namespace { link.lower } else { None };
         let departure = Departure {
             is_on_link: self.routing.has_network_of(link.index, packet.to.ip()),
             is_tunnel: link.no_arp,
@@ -251,7 +265,9 @@ impl<'a> Host<'a> {
     }
 
     fn resolve(&mut self, link: &Link, address: IpAddr) -> Result<Option<Mac>, Stop> {
-        let (rtnl, deadline) = (&mut self.routing.rtnl, Instant::now() + NEIGHBOUR_TIMEOUT);
+        let rtnl = &mut self.routing.rtnl;
+        let deadline = Instant::now() + NEIGHBOUR_TIMEOUT;
+
         loop {
             match rtnl.resolution(link.index, address)? {
                 Some(Resolution::Found(mac) | Resolution::Permanent(mac)) => return Ok(Some(mac)),
@@ -269,21 +285,22 @@ impl<'a> Host<'a> {
     }
 
     fn encapsulate(&mut self, skb: &Skb, link: &Link, next: IpAddr) -> Result<Exit, Stop> {
-        let (Kind::Vxlan(vxlan), name) = (&link.kind, &link.name) else {
-            return Err(anyhow::anyhow!("{} is not a VXLAN link", link.name).into());
+        let name = &link.name;
+        let Kind::Vxlan(vxlan) = &link.kind else {
+            return Err(anyhow::anyhow!("{name} is not a VXLAN link").into());
         };
-        let broken = |text: String| Stop::Lost(Loss::Overlay(text));
+
         let Some(Resolution::Permanent(mac) | Resolution::Found(mac)) =
             self.routing.rtnl.resolution(link.index, next)?
         else {
-            return Err(broken(format!("{name} has no neighbour entry for {next}")));
+            let text = format!("{name} has no neighbour entry for {next}");
+            return Err(Stop::Lost(Loss::Overlay(text)));
         };
+
         let entries = self.routing.rtnl.fdb(link.index)?;
         let Some(entry) = entries.iter().find(|entry| entry.mac == mac) else {
-            return Err(broken(format!(
-                "{name} has no forwarding entry for {}",
-                mac_text(mac)
-            )));
+            let text = format!("{name} has no forwarding entry for {}", mac_text(mac));
+            return Err(Stop::Lost(Loss::Overlay(text)));
         };
 
         let source = vxlan.local.unwrap_or_else(|| unspecified(entry.destination));
@@ -300,9 +317,10 @@ impl<'a> Host<'a> {
 
     fn decapsulate(&mut self, outer: Packet, inner: Packet, mac: Mac) -> Result<Exit, Stop> {
         let port = outer.to.port();
-        let has_port = |link: &&Link| matches!(&link.kind, Kind::Vxlan(vxlan) if vxlan.port == port);
-        let mut links = self.routing.links.iter().filter(has_port);
-        let Some(link) = links.find(|link| link.mac == Some(mac)).cloned() else {
+        let link = self.routing.links.iter().find(|link| {
+            matches!(&link.kind, Kind::Vxlan(vxlan) if vxlan.port == port) && link.mac == Some(mac)
+        });
+        let Some(link) = link.cloned() else {
             let text = format!("no VXLAN link with port {port} has the address {}", mac_text(mac));
             return Err(Stop::Lost(Loss::Overlay(text)));
         };
@@ -313,26 +331,34 @@ impl<'a> Host<'a> {
         if packet.is_reply || self.options.without_socket {
             return Ok(Exit::Socket(packet));
         }
+
         let protocol = match packet.protocol {
             TCP => "tcp",
             UDP => "udp",
             _ => {
-                self.notes.doubts.push("SCTP sockets are not listed".to_string());
+                self.notes
+                    .unchecked
+                    .push("SCTP sockets are not listed".to_string());
                 return Ok(Exit::Socket(packet));
             }
         };
 
         let at = packet.to;
-        let sockets = listening_processes(SocketAddr::from((Ipv4Addr::UNSPECIFIED, at.port())));
-        let sockets = sockets.into_iter().filter(|socket| socket.protocol == protocol);
-        let bound: Vec<SocketAddr> = sockets.map(|socket| socket.address).collect();
+        let bound: Vec<SocketAddr> =
+            listening_processes(SocketAddr::from((Ipv4Addr::UNSPECIFIED, at.port())))
+                .into_iter()
+                .filter(|socket| socket.protocol == protocol)
+                .map(|socket| socket.address)
+                .collect();
+
         // A socket on `::` also accepts IPv4, unless it has opted out, which /proc does not show.
-        let accepts = |socket: &SocketAddr| {
+        let is_accepted = bound.iter().any(|socket| {
             socket.ip() == at.ip() || socket.ip().is_unspecified() && (socket.is_ipv6() || at.is_ipv4())
-        };
-        if bound.iter().any(accepts) {
+        });
+        if is_accepted {
             return Ok(Exit::Socket(packet));
         }
+
         let protocol = protocol.to_string();
         Err(Stop::Lost(Loss::PortClosed { at, protocol, bound }))
     }

@@ -73,7 +73,7 @@ impl Detour {
     pub(crate) fn reason(&self, node: &str) -> Reason {
         let Self { to, by, expected, .. } = self;
         reason!(
-            "RouteAstray",
+            RouteAstray,
             {node, to, route: by, link: expected},
             "{node} sends packets for {to} along {by}, which overrides its route through {expected}"
         )
@@ -86,14 +86,14 @@ impl Loss {
     pub(crate) fn reason(&self, node: &str, host: &str, target: SocketAddr) -> Reason {
         match self {
             Self::Dropped { packet, obstacle } => dropped(node, host, target, packet, obstacle),
-            Self::NoRoute { to } => reason!("RouteMissing", {node, to}, "{host} has no route to {to}")
+            Self::NoRoute { to } => reason!(RouteMissing, {node, to}, "{host} has no route to {to}")
                 .hint(format!("on {host}: ip route get {to}; ip route show table all")),
             Self::Rejected { to, by, remedy } => {
-                reason!("RouteRefuses", {node, to, by}, "a route on {host} rejects packets to {to}: {by}")
+                reason!(RouteRefuses, {node, to, by}, "a route on {host} rejects packets to {to}: {by}")
                     .hint(format!("on {host}: {remedy}"))
             }
             Self::ForwardingDisabled { packet, sysctl } => reason!(
-                "ForwardingDisabled",
+                ForwardingDisabled,
                 {node, sysctl},
                 "{host} does not forward packets from {packet}: {sysctl} is 0"
             )
@@ -106,7 +106,7 @@ impl Loss {
                     |back| format!("replies would take {back}"),
                 );
                 reason!(
-                    "ReversePathFilter",
+                    ReversePathFilter,
                     {node, from, link},
                     "rp_filter on {host} drops packets from {from} that arrive on {link}: {back}"
                 )
@@ -115,7 +115,7 @@ impl Loss {
                 ))
             }
             Self::LocalSource { from, link } => reason!(
-                "SourceIsLocal",
+                SourceIsLocal,
                 {node, from, link},
                 "{host} drops packets from {from} that arrive on {link}, because it has that address itself"
             )
@@ -123,34 +123,31 @@ impl Loss {
                 "on {host}: ip address show to {from}; ip route show table local"
             )),
             Self::LinkDown { link, no_carrier } => {
-                let mut reason = Reason::link_down(host, link, *no_carrier);
-                reason.details["node"] = node.into();
-                reason
+                Reason::link_down(host, link, *no_carrier).with_detail("node", node.into())
             }
             Self::Overlay(what) => {
-                reason!("OverlayBroken", {node, what}, "on {host}, {what}").hint(OVERLAY_HINT)
+                reason!(OverlayBroken, {node, what}, "on {host}, {what}").hint(OVERLAY_HINT)
             }
             Self::NoNeighbour { address, link } => reason!(
-                "NeighbourFailed",
+                NeighbourFailed,
                 {node, address, link},
                 "{host} cannot resolve the neighbour {address} on {link}"
             )
             .hint(format!("check that the host with {address} is up and connected")),
             Self::PortClosed { at, protocol, bound } => {
-                let (port, others) = (at.port(), list(bound));
+                let port = at.port();
+                let others = list(bound);
                 let text = match bound[..] {
                     [] => format!("no process on {host} listens on port {port}/{protocol}"),
                     _ => format!("no process on {host} listens on {at}/{protocol}, only on {others}"),
                 };
-                reason!("PortClosed", {node, endpoint: at, port, protocol}, "{text}")
+                reason!(PortClosed, {node, endpoint: at, port, protocol}, "{text}")
                     .hint(format!("on {host}: ss -lntup"))
             }
-            Self::Loop { packet } => reason!(
-                "RoutingLoop",
-                { node },
-                "packets from {packet} loop through {host}"
-            )
-            .hint("ip rule; ip route show table all"),
+            Self::Loop { packet } => {
+                reason!(RoutingLoop, { node }, "packets from {packet} loop through {host}")
+                    .hint("ip rule; ip route show table all")
+            }
         }
     }
 }
@@ -162,22 +159,23 @@ fn dropped(node: &str, host: &str, to: SocketAddr, packet: &Packet, obstacle: &O
         } else {
             "packets for"
         };
-        return reason!("Dropped", {node, to, obstacle}, "on {host}, {what} {to} are {obstacle}");
+        return reason!(Dropped, {node, to, obstacle}, "on {host}, {what} {to} are {obstacle}");
     }
 
     let Obstacle {
         table, chain, rule, ..
     } = obstacle;
-    if table == "svcnet-policy" {
+    if table == svcnet_policy::layout::TABLE {
         return reason!(
-            "DeniedByNetworkPolicy",
+            DeniedByNetworkPolicy,
             {node, obstacle},
             "the NetworkPolicy rules on {host} drop packets from {packet} (chain {chain})"
         )
         .hint("kubectl get networkpolicies -A; policies must allow the source address that the pod sees");
     }
+
     reason!(
-        "DroppedBySvcnet",
+        DroppedBySvcnet,
         {node, to, obstacle},
         "svcnet's table {table} on {host} drops packets from {packet} (chain {chain}: {rule})"
     )

@@ -99,6 +99,7 @@ impl<'a> Machine<'a> {
             choices,
             uncertain: None,
         };
+
         run.outcome = match self.chain(&base.name, &mut run, 0)? {
             Some(outcome) => outcome,
             None if base.drops => Outcome::Drop {
@@ -115,14 +116,17 @@ impl<'a> Machine<'a> {
         if depth > DEPTH_MAX {
             bail!("the chains of {} are nested too deeply", self.table.table);
         }
+
         for rule in self.rules.of(&self.table.table, name)?.iter() {
             let verdict = self.rule(rule, run);
             match verdict.with_context(|| format!("{} {name}: `{}`", self.table.table, rule.text()))? {
                 None => {}
                 Some(Verdict::Accept) => return Ok(Some(Outcome::Accept)),
                 Some(Verdict::Drop) => {
-                    let (chain, by) = (name.to_string(), Decision::Rule(rule.handle));
-                    return Ok(Some(Outcome::Drop { chain, by }));
+                    return Ok(Some(Outcome::Drop {
+                        chain: name.to_string(),
+                        by: Decision::Rule(rule.handle),
+                    }));
                 }
                 Some(Verdict::Return) => return Ok(None),
                 Some(Verdict::Goto(next)) => return self.chain(&next, run, depth + 1),
@@ -133,6 +137,7 @@ impl<'a> Machine<'a> {
                 }
             }
         }
+
         Ok(None)
     }
 
@@ -152,6 +157,7 @@ impl<'a> Machine<'a> {
                 Step::Verdict(verdict) => return Ok(Some(verdict)),
             }
         }
+
         Ok(None)
     }
 
@@ -220,6 +226,7 @@ impl<'a> Machine<'a> {
             .zip(constant)
             .any(|(byte, wanted)| byte.is_some_and(|byte| byte != *wanted));
         let order = all_known(&value).map(|value| value.as_slice().cmp(constant));
+
         let matches = match attributes.number(2)? {
             0 if differs => Some(false),
             1 if differs => Some(true),
@@ -234,17 +241,13 @@ impl<'a> Machine<'a> {
     }
 
     fn range(&self, attributes: &Attributes<'_>) -> Option<Step> {
-        let (first, last, is_inverted) = (
-            attributes.value(3)?,
-            attributes.value(4)?,
-            attributes.number(2)? == 1,
-        );
+        let first = attributes.value(3)?;
+        let last = attributes.value(4)?;
+        let is_inverted = attributes.number(2)? == 1;
+
         let value = all_known(&self.read(attributes.number(1), first.len())?);
-        Some(
-            value
-                .map(|value| (first..=last).contains(&value.as_slice()) != is_inverted)
-                .into(),
-        )
+        let matches = value.map(|value| (first..=last).contains(&value.as_slice()) != is_inverted);
+        Some(matches.into())
     }
 
     fn bitwise(&mut self, attributes: &Attributes<'_>) -> Option<Step> {
@@ -252,12 +255,18 @@ impl<'a> Machine<'a> {
         match attributes.value(4).zip(attributes.value(5)) {
             Some((mask, xor)) => {
                 for ((byte, mask), xor) in value.iter_mut().zip(mask).zip(xor) {
-                    *byte = byte.or((*mask == 0).then_some(0)).map(|byte| (byte & mask) ^ xor);
+                    *byte = match *byte {
+                        Some(byte) => Some((byte & mask) ^ xor),
+                        // The mask clears the unknown bits.
+                        None if *mask == 0 => Some(*xor),
+                        None => None,
+                    };
                 }
             }
             // Shifts, and operations on two registers.
             None => value.fill(None),
         }
+
         self.store(attributes.number(2), &value)
     }
 
@@ -288,14 +297,18 @@ impl<'a> Machine<'a> {
 
     /// The name of a set within [`Memory`], and the key in the register if it is known.
     fn key(&self, set: &str, register: Option<u32>) -> anyhow::Result<(String, Option<Vec<u8>>)> {
-        let length = self.table.key_lengths.get(set);
-        let key = length.and_then(|length| self.read(register, *length));
-        let key = key.with_context(|| format!("the set {set} has just changed"))?;
+        let key = self
+            .table
+            .key_lengths
+            .get(set)
+            .and_then(|length| self.read(register, *length))
+            .with_context(|| format!("the set {set} has just changed"))?;
         Ok((format!("{} {set}", self.table.table), all_known(&key)))
     }
 
     fn lookup(&mut self, attributes: &Attributes<'_>, run: &Run) -> anyhow::Result<Step> {
-        let (set, destination) = (attributes.text(1).unwrap_or_default(), attributes.number(3));
+        let set = attributes.text(1).unwrap_or_default();
+        let destination = attributes.number(3);
         let is_inverted = attributes.number(5).unwrap_or_default() & 1 != 0;
         let (name, Some(key)) = self.key(set, attributes.number(2))? else {
             if destination == Some(0) {
@@ -305,16 +318,22 @@ impl<'a> Machine<'a> {
             return Ok(Step::Uncertain);
         };
 
-        let mut changes = run.memory.elements.iter().rev();
-        if let Some((.., is_present)) = changes.find(|(of, changed, _)| *of == name && *changed == key) {
+        let latest_change = run
+            .memory
+            .elements
+            .iter()
+            .rfind(|(of, changed, _)| *of == name && *changed == key);
+        if let Some((.., is_present)) = latest_change {
             return Ok(Some(*is_present != is_inverted).into());
         }
+
         let element = self
             .rules
             .socket
             .element(&self.table.table, set, &key, |element| {
                 Some((element.value.map(<[u8]>::to_vec), element.verdict()))
             })?;
+
         Ok(match element {
             Some((_, Some(verdict))) if destination.is_some() => Step::Verdict(verdict),
             Some((Some(value), _)) if destination.is_some() => {

@@ -31,8 +31,9 @@ impl Routing {
     }
 
     pub(super) fn link(&self, index: u32) -> anyhow::Result<Link> {
-        let found = self.links.iter().find(|link| link.index == index);
-        found
+        self.links
+            .iter()
+            .find(|link| link.index == index)
             .cloned()
             .with_context(|| format!("the link #{index} has just been created or deleted"))
     }
@@ -43,8 +44,18 @@ impl Routing {
     }
 
     pub(super) fn has_network_of(&self, link: u32, address: IpAddr) -> bool {
-        let mut networks = self.addresses.iter().filter(|own| own.link == link);
-        networks.any(|own| own.net.contains(&address))
+        self.addresses
+            .iter()
+            .any(|own| own.link == link && own.net.contains(&address))
+    }
+
+    fn links_with_network(&self, links: &[&Link], address: IpAddr) -> Vec<Link> {
+        links
+            .iter()
+            .copied()
+            .filter(|link| self.has_network_of(link.index, address))
+            .cloned()
+            .collect()
     }
 
     /// The links on which a packet from another host may arrive. `announcing` holds the links on which the
@@ -54,23 +65,20 @@ impl Routing {
         packet: &Packet,
         announcing: &[String],
     ) -> Result<Vec<Link>, rt::Error> {
-        let (from, to) = (packet.from.ip(), packet.to.ip());
+        let from = packet.from.ip();
         let back = self.route_to(from)?.map(|hop| hop.link);
-        let links = self.links.iter().filter(|link| !link.loopback && link.up);
-        let links: Vec<&Link> = links
+        let links: Vec<&Link> = self
+            .links
+            .iter()
+            .filter(|link| !link.loopback && link.up)
             .filter(|link| announcing.is_empty() || announcing.contains(&link.name))
             .collect();
-        let on_network = |address: IpAddr| -> Vec<Link> {
-            let found = links
-                .iter()
-                .filter(|link| self.has_network_of(link.index, address));
-            found.copied().cloned().collect()
-        };
 
-        let mut found = on_network(to);
+        let mut found = self.links_with_network(&links, packet.to.ip());
         if found.is_empty() {
-            found = on_network(from);
+            found = self.links_with_network(&links, from);
         }
+
         if announcing.is_empty() {
             // With reverse path filtering, the kernel answers ARP requests only on the link towards their
             // sender.
@@ -79,6 +87,7 @@ impl Routing {
         } else if found.is_empty() {
             found = links.into_iter().cloned().collect();
         }
+
         Ok(found)
     }
 
@@ -86,7 +95,9 @@ impl Routing {
     pub(super) fn links_towards(&mut self, addresses: &[IpAddr]) -> Result<Vec<Link>, rt::Error> {
         let mut indexes = Vec::new();
         for address in addresses {
-            indexes.extend(self.route_to(*address)?.map(|hop| hop.link));
+            if let Some(hop) = self.route_to(*address)? {
+                indexes.push(hop.link);
+            }
         }
         let links = self.links.iter().filter(|link| indexes.contains(&link.index));
         Ok(links.cloned().collect())
@@ -94,12 +105,25 @@ impl Routing {
 
     /// An address that a host on the link could have: the one before the last of its network.
     pub(super) fn example_neighbour(&self, link: u32, like: IpAddr) -> Option<IpAddr> {
-        let networks = self.addresses.iter().filter(|own| own.link == link);
-        let networks =
-            networks.filter(|own| is_global(own.net.addr()) && own.net.addr().is_ipv6() == like.is_ipv6());
-        let network = networks.min_by_key(|own| !own.net.contains(&like))?.net;
-        let mut hosts = network.hosts().rev().take(8).skip(1);
-        hosts.find(|address| *address != like && self.link_with(*address).is_none())
+        let network = self
+            .global_addresses(like)
+            .filter(|own| own.link == link)
+            .min_by_key(|own| !own.net.contains(&like))?
+            .net;
+
+        network
+            .hosts()
+            .rev()
+            .take(8)
+            .skip(1)
+            .find(|address| *address != like && self.link_with(*address).is_none())
+    }
+
+    /// This host's global addresses in the family of `like`.
+    fn global_addresses(&self, like: IpAddr) -> impl Iterator<Item = &Address> {
+        self.addresses
+            .iter()
+            .filter(move |own| is_global(own.net.addr()) && own.net.addr().is_ipv6() == like.is_ipv6())
     }
 
     /// The route of this host's own packets to an address.
@@ -116,13 +140,9 @@ impl Routing {
 
     /// The address that masquerading and redirection use on a link, like the kernel's `inet_select_addr`.
     pub(super) fn address_on(&self, link: u32, towards: IpAddr) -> Option<IpAddr> {
-        let of_family = self
-            .addresses
-            .iter()
-            .filter(|own| own.net.addr().is_ipv6() == towards.is_ipv6());
-        let global = of_family.filter(|own| is_global(own.net.addr()));
-        let best = global.min_by_key(|own| (own.link != link, !own.net.contains(&towards)));
-        best.map(|own| own.net.addr())
+        self.global_addresses(towards)
+            .min_by_key(|own| (own.link != link, !own.net.contains(&towards)))
+            .map(|own| own.net.addr())
     }
 
     /// `bound` is the link that the sender is bound to.
@@ -141,31 +161,34 @@ impl Routing {
         };
 
         match found {
-            Lookup::Found(hop) => {
-                // An IPv6 lookup succeeds even if the host does not forward.
-                if let Some(loss) = forwarding_disabled(skb).filter(|_| !hop.local) {
-                    return Err(Stop::Lost(loss));
-                }
-                let loopback = self.links.iter().find(|link| link.loopback && hop.local);
+            Lookup::Found(hop) if hop.local => {
+                let loopback = self.links.iter().find(|link| link.loopback);
                 let link = loopback.map_or(hop.link, |link| link.index);
                 Ok(NextHop { link, ..hop })
             }
+            // An IPv6 lookup succeeds even if the host does not forward.
+            Lookup::Found(hop) => match forwarding_disabled(skb) {
+                Some(loss) => Err(Stop::Lost(loss)),
+                None => Ok(hop),
+            },
             Lookup::Rejected => Err(Stop::Lost(self.rejection(skb, &flow)?)),
         }
     }
 
     fn route_in_user_space(&mut self, flow: &Flow) -> Result<Lookup, rt::Error> {
-        let route = self.rtnl.fib_decision(flow)?.route;
-        let route = route.filter(|route| matches!(route.kind, Kind::Unicast | Kind::Local));
-        let hop = route.and_then(|route| {
-            Some(NextHop {
+        let Some(route) = self.rtnl.fib_decision(flow)?.route else {
+            return Ok(Lookup::Rejected);
+        };
+
+        Ok(match (route.kind, route.link) {
+            (Kind::Unicast | Kind::Local, Some((link, _))) => Lookup::Found(NextHop {
                 local: route.kind == Kind::Local,
-                link: route.link?.0,
+                link,
                 gateway: route.gateway,
                 source: None,
-            })
-        });
-        Ok(hop.map_or(Lookup::Rejected, Lookup::Found))
+            }),
+            _ => Lookup::Rejected,
+        })
     }
 
     /// Why the kernel has rejected a flow.
@@ -176,14 +199,17 @@ impl Routing {
             .route
             .as_ref()
             .is_some_and(|route| route.kind == Kind::Local);
-        if let Some(loss) = forwarding_disabled(skb).filter(|_| !is_local) {
+        if !is_local && let Some(loss) = forwarding_disabled(skb) {
             return Ok(loss);
         }
 
         let Some((by, remedy)) = describe(&decision) else {
             // A link that is down has lost the routes to its networks.
-            let mut down = self.links.iter().filter(|link| !link.up);
-            return Ok(match down.find(|link| self.has_network_of(link.index, to)) {
+            let down = self
+                .links
+                .iter()
+                .find(|link| !link.up && self.has_network_of(link.index, to));
+            return Ok(match down {
                 Some(link) => Loss::LinkDown {
                     link: link.name.clone(),
                     no_carrier: false,
@@ -191,24 +217,23 @@ impl Routing {
                 None => Loss::NoRoute { to },
             });
         };
+
         if decision.route.is_none_or(|route| route.kind.rejects()) {
             return Ok(Loss::Rejected { to, by, remedy });
         }
 
-        let (Some(link), Some(from)) = (&skb.in_link, flow.source) else {
+        let Some((link, from)) = skb.in_link.as_ref().zip(flow.source) else {
             anyhow::bail!("the kernel rejects packets to {to} despite {by}");
         };
         let link = link.name.clone();
         if self.is_local(from)? {
             return Ok(Loss::LocalSource { from, link });
         }
-        let is_filtering = |name: &str| {
-            let value = sysctl::read(&format!("net/ipv4/conf/{name}/rp_filter"));
-            value.is_ok_and(|value| value != "0")
-        };
-        if !is_filtering("all") && !is_filtering(&link) {
+
+        if !has_rp_filter("all") && !has_rp_filter(&link) {
             anyhow::bail!("the kernel rejects packets from {from} to {to} on {link} despite {by}");
         }
+
         let reverse = Flow {
             source: Some(to),
             ..Flow::to(from)
@@ -230,23 +255,29 @@ impl Routing {
         for protocol in [PROTOCOL_KERNEL, PROTOCOL_SVCNET].map(Some) {
             own.extend(self.rtnl.routes(RouteFilter { link: None, protocol })?);
         }
+
         own.retain(|route| route.destination.contains(&to) && route.destination.prefix_len() > 0);
+
         let longest = own.iter().max_by_key(|route| route.destination.prefix_len());
         let is_taken = own
             .iter()
-            .any(|route| (route.link, route.gateway) == (hop.link, hop.gateway));
-        let Some(expected) = longest.filter(|_| !is_taken) else {
+            .any(|route| route.link == hop.link && route.gateway == hop.gateway);
+        if is_taken {
+            return Ok(None);
+        }
+        let Some(expected) = longest else {
             return Ok(None);
         };
 
-        let mut decision = self.rtnl.fib_decision(&flow(skb, bound))?;
+        let decision = self.rtnl.fib_decision(&flow(skb, bound))?;
         if decision
             .route
-            .take_if(|route| route.protocol == PROTOCOL_SVCNET)
-            .is_some()
+            .as_ref()
+            .is_some_and(|route| route.protocol == PROTOCOL_SVCNET)
         {
             return Ok(None);
         }
+
         let expected = self.link(expected.link)?.name;
         Ok(describe(&decision).map(|(by, remedy)| Detour {
             to,
@@ -265,9 +296,15 @@ fn flow(skb: &Skb, bound: Option<u32>) -> Flow {
     let Packet {
         from, to, protocol, ..
     } = skb.packet;
+    let source = if from.ip().is_unspecified() {
+        None
+    } else {
+        Some(from.ip())
+    };
+
     Flow {
         destination: to.ip(),
-        source: Some(from.ip()).filter(|source| !source.is_unspecified()),
+        source,
         in_link: skb.in_link.as_ref().map(|link| link.index),
         out_link: bound,
         mark: skb.mark,
@@ -293,13 +330,14 @@ fn describe(decision: &Decision) -> Option<(String, String)> {
 /// Drops a packet from another host if this host does not forward.
 fn forwarding_disabled(skb: &Skb) -> Option<Loss> {
     let link = &skb.in_link.as_ref()?.name;
-    let is_off = |name: &str| sysctl::read(name).is_ok_and(|value| value == "0");
     let sysctl = if skb.packet.to.is_ipv6() {
         // Linux 6.17 added force_forwarding, which overrides the global setting for a link.
         let is_forced =
             sysctl::read(&format!("net/ipv6/conf/{link}/force_forwarding")).is_ok_and(|value| value == "1");
-        (is_off("net/ipv6/conf/all/forwarding") && !is_forced)
-            .then(|| "net.ipv6.conf.all.forwarding".to_string())?
+        if is_forced || !is_off("net/ipv6/conf/all/forwarding") {
+            return None;
+        }
+        "net.ipv6.conf.all.forwarding".to_string()
     } else if !is_off(&format!("net/ipv4/conf/{link}/forwarding")) {
         return None;
     } else if is_off("net/ipv4/ip_forward") {
@@ -308,6 +346,15 @@ fn forwarding_disabled(skb: &Skb) -> Option<Loss> {
         // sysctl writes the dots of a link's name as slashes.
         format!("net.ipv4.conf.{}.forwarding", link.replace('.', "/"))
     };
+
     let packet = skb.packet;
     Some(Loss::ForwardingDisabled { packet, sysctl })
+}
+
+fn is_off(name: &str) -> bool {
+    sysctl::read(name).is_ok_and(|value| value == "0")
+}
+
+fn has_rp_filter(link: &str) -> bool {
+    sysctl::read(&format!("net/ipv4/conf/{link}/rp_filter")).is_ok_and(|value| value != "0")
 }

@@ -72,15 +72,15 @@ impl Network {
         let (mut host, mut start, mut doubts) = (CLIENT, Start::Host, Vec::new());
         let mut memories: [BTreeMap<String, Memory>; 3] = Default::default();
         loop {
-            let leg = Leg {
+            let query = HopQuery {
                 start,
                 packet,
                 options: Options::default(),
                 memory: memories[host].clone(),
             };
-            let walked = leg.walk_in(&self.hosts[host]);
+            let walked = query.walk_in(&self.hosts[host]);
             memories[host] = walked.memory;
-            doubts.extend(walked.notes.doubts);
+            doubts.extend(walked.notes.unchecked);
             (host, start, packet) = match walked.end {
                 End::Delivered { packet, .. } if packet.is_reply => {
                     assert_eq!((host, packet.from.to_string()), (CLIENT, to.to_string()));

@@ -11,7 +11,9 @@ use super::routing::Routing;
 
 /// Whether the packet matches. `None` for unsupported extensions, revisions and options.
 pub(super) fn matches(attributes: &Attributes<'_>, skb: &Skb, routing: &mut Routing) -> Option<bool> {
-    let (info, packet) = (attributes.bytes(3)?, &skb.packet);
+    let info = attributes.bytes(3)?;
+    let packet = &skb.packet;
+
     match (attributes.text(1)?, attributes.number(2)?) {
         ("comment", _) => Some(true),
         ("conntrack", 2 | 3) => conntrack(info, skb.tracking),
@@ -20,7 +22,12 @@ pub(super) fn matches(attributes: &Attributes<'_>, skb: &Skb, routing: &mut Rout
             let &[option, mask, expected, inverted] = info.get(8..)?.first_chunk()?;
             let has_flags = (tcp_flags(packet) & mask == expected) != (inverted & 4 != 0);
             let matches = ports(info, inverted, packet)? && has_flags;
-            (!matches || option == 0).then_some(matches)
+            // The packet's TCP options are unknown.
+            if matches && option != 0 {
+                None
+            } else {
+                Some(matches)
+            }
         }
         ("multiport", 1) => multiport(info, packet),
         ("addrtype", 1) => address_types(info, packet, routing),
@@ -51,7 +58,14 @@ fn number(info: &[u8], offset: usize) -> Option<u16> {
 fn conntrack(info: &[u8], tracking: Tracking) -> Option<bool> {
     const STATE: u16 = 1;
     const STATE_ALIAS: u16 = 1 << 13;
-    let (options, inverted, wanted) = (number(info, 146)?, number(info, 148)?, number(info, 150)?);
+
+    let options = number(info, 146)?;
+    let inverted = number(info, 148)?;
+    let wanted = number(info, 150)?;
+    if options & !STATE_ALIAS != STATE {
+        return None;
+    }
+
     let state = match tracking {
         Tracking::Untracked => 1 << 8,
         Tracking::Invalid => 1,
@@ -61,7 +75,7 @@ fn conntrack(info: &[u8], tracking: Tracking) -> Option<bool> {
                 | u32::from(tracked.has_dnat()) << 7
         }
     };
-    (options & !STATE_ALIAS == STATE).then_some((state & u32::from(wanted) != 0) != (inverted & STATE != 0))
+    Some((state & u32::from(wanted) != 0) != (inverted & STATE != 0))
 }
 
 fn ports(info: &[u8], inverted: u8, packet: &Packet) -> Option<bool> {
@@ -78,7 +92,8 @@ fn multiport(info: &[u8], packet: &Packet) -> Option<bool> {
         _ => vec![packet.from.port(), packet.to.port()],
     };
 
-    let (mut index, mut is_listed) = (0, false);
+    let mut index = 0;
+    let mut is_listed = false;
     while index < usize::from(count) {
         // A flag marks the first port of a range.
         let last = index + usize::from(*info.get(32 + index)? != 0);
@@ -86,22 +101,31 @@ fn multiport(info: &[u8], packet: &Packet) -> Option<bool> {
         is_listed |= ports.iter().any(|port| range.contains(port));
         index = last + 1;
     }
+
     Some(is_listed != (*info.get(47)? != 0))
 }
 
 fn address_types(info: &[u8], packet: &Packet, routing: &mut Routing) -> Option<bool> {
+    let flags = u32::from_ne_bytes(*info.get(4..)?.first_chunk()?);
+    // Higher bits limit the lookup to a link.
+    if flags >= 4 {
+        return None;
+    }
+
+    if !has_address_type(routing, packet.from.ip(), number(info, 0)?, flags & 1 != 0)? {
+        return Some(false);
+    }
+    has_address_type(routing, packet.to.ip(), number(info, 2)?, flags & 2 != 0)
+}
+
+fn has_address_type(routing: &mut Routing, address: IpAddr, wanted: u16, is_inverted: bool) -> Option<bool> {
     const UNICAST: u16 = 1 << 1;
     const LOCAL: u16 = 1 << 2;
-    // Higher bits limit the lookup to a link.
-    let flags = Some(u32::from_ne_bytes(*info.get(4..)?.first_chunk()?)).filter(|flags| *flags < 4)?;
-    let mut matches = |address: IpAddr, wanted: u16, is_inverted: bool| {
-        let kind = if routing.is_local(address).ok()? {
-            LOCAL
-        } else {
-            UNICAST
-        };
-        Some(wanted == 0 || (wanted & kind != 0) != is_inverted)
+
+    let kind = if routing.is_local(address).ok()? {
+        LOCAL
+    } else {
+        UNICAST
     };
-    let source = matches(packet.from.ip(), number(info, 0)?, flags & 1 != 0)?;
-    Some(source && matches(packet.to.ip(), number(info, 2)?, flags & 2 != 0)?)
+    Some(wanted == 0 || (wanted & kind != 0) != is_inverted)
 }

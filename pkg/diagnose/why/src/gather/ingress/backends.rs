@@ -11,15 +11,15 @@ use svcnet_ingress::responses::{RESPONSES, RecentResponses, RouteResponses};
 use svcnet_proxy::Protocol;
 
 use crate::check::{Check, Stage};
-use crate::cluster::{Cluster, key, name};
-use crate::confirm::journey_checks;
+use crate::cluster::{Cluster, key_of, name_of};
+use crate::confirm::round_trip_checks;
+use crate::evidence::RoundTrip;
 use crate::explain::{BrokenEndpoint, Endpoint, Outcome};
 use crate::gather::alternatives::{Alternative, add_new, combine};
-use crate::gather::inquiry::{Inquiry, unasked};
-use crate::gather::itineraries::{ENDPOINTS_MAX, relayed};
+use crate::gather::collector::{Collector, not_queried};
+use crate::gather::paths::{ENDPOINTS_MAX, relayed};
 use crate::gather::url::Policies;
-use crate::journey::Journey;
-use crate::reason::{Reason, count, reason};
+use crate::reason::{Reason, ReasonKind, count, reason};
 use crate::report::Report;
 
 /// The maximum number of working paths to list.
@@ -35,7 +35,7 @@ struct Paths<'a> {
     policies: Option<&'a Policies>,
 }
 
-impl Inquiry<'_> {
+impl Collector<'_> {
     /// Continues a report whose endpoints are the ingresses of nodes.
     pub(super) async fn backends(&self, cluster: &Cluster, resolution: &Resolution, report: &mut Report) {
         let Outcome::Reaches {
@@ -46,6 +46,7 @@ impl Inquiry<'_> {
         else {
             return;
         };
+
         let nodes: BTreeSet<&str> = ingresses
             .iter()
             .filter_map(|ingress| ingress.node.as_deref())
@@ -68,7 +69,9 @@ impl Inquiry<'_> {
                     let outcome = self
                         .backend(&paths, addresses, Vec::new(), &mut report.checks)
                         .await;
-                    alternatives.extend(alternative(cluster, addresses, outcome));
+                    if let Some(alternative) = alternative(cluster, addresses, outcome) {
+                        alternatives.push(alternative);
+                    }
                 }
                 Err(why) => {
                     let reason = unavailable(&other.name, why);
@@ -77,16 +80,21 @@ impl Inquiry<'_> {
                 }
             }
         }
+
         if let Some(more @ 1..) = resolution.other_backends.len().checked_sub(OTHER_BACKENDS_MAX) {
             let text = format!("no packet was simulated to {}", count(more, "more backend"));
-            report.checks.push(Check::unseen(Stage::Backend, text));
+            report.checks.push(Check::not_checked(Stage::Backend, text));
         }
+
         report.checks.extend(self.traffic(&nodes, resolution).await);
 
         if !alternatives.is_empty() {
-            alternatives.splice(..0, alternative(cluster, &resolution.endpoints, outcome.clone()));
+            if let Some(main) = alternative(cluster, &resolution.endpoints, outcome.clone()) {
+                alternatives.insert(0, main);
+            }
             outcome = combine(alternatives).unwrap_or(outcome);
         }
+
         report.outcome = refusal.map_or(outcome, Outcome::NotReached);
     }
 
@@ -104,10 +112,11 @@ impl Inquiry<'_> {
         let mut denial = None;
         for at in addresses {
             match paths.policies.and_then(|policies| policies.denied(*at)) {
-                Some(why) => denial = Some(reason!("DeniedByNetworkPolicy", {endpoint: at}, "{at}: {why}")),
+                Some(why) => denial = Some(reason!(DeniedByNetworkPolicy, {endpoint: at}, "{at}: {why}")),
                 None => endpoints.push(endpoint(cluster, *at)),
             }
         }
+
         // The ingress skips denied endpoints as long as it has others.
         if endpoints.is_empty()
             && let Some(denial) = denial
@@ -116,23 +125,30 @@ impl Inquiry<'_> {
             return Outcome::NotReached(denial);
         }
 
-        let pairs = nodes
+        let pairs: Vec<(&str, &Endpoint)> = nodes
             .iter()
-            .flat_map(|node| endpoints.iter().map(move |endpoint| (*node, endpoint)));
-        let pairs: Vec<(&str, &Endpoint)> = pairs.take(ENDPOINTS_MAX).collect();
-        let journeys = pairs
+            .flat_map(|node| endpoints.iter().map(move |endpoint| (*node, endpoint)))
+            .take(ENDPOINTS_MAX)
+            .collect();
+        let simulations = pairs
             .iter()
             .map(|(node, endpoint)| self.to_backend(cluster, node, endpoint));
-        let journeys = join_all(journeys).await;
+        let round_trips = join_all(simulations).await;
 
         let mut lost = Vec::new();
-        for (index, ((node, endpoint), journey)) in pairs.iter().zip(&journeys).enumerate() {
-            let steps = journey_checks(journey, &endpoint.to_string(), [Stage::Backend, Stage::Response]);
-            let is_plain = journey.end.is_none() && steps.iter().all(|check| check.doubt.is_none());
-            if index < LISTED_MAX || !is_plain {
+        for (index, ((node, endpoint), round_trip)) in pairs.iter().zip(&round_trips).enumerate() {
+            let steps = round_trip_checks(
+                round_trip,
+                &endpoint.to_string(),
+                [Stage::Backend, Stage::Response],
+            );
+            let has_passed = round_trip.end.is_none() && steps.iter().all(|check| check.doubt.is_none());
+            if index < LISTED_MAX || !has_passed {
                 add_new(checks, steps);
             }
-            lost.extend(journey.loss().map(|reason| (*node, *endpoint, reason)));
+            if let Some(reason) = round_trip.loss() {
+                lost.push((*node, *endpoint, reason));
+            }
         }
 
         let unchecked = match nodes.len() * endpoints.len() - pairs.len() {
@@ -144,63 +160,71 @@ impl Inquiry<'_> {
                 count(more, "more path")
             )),
         };
-        add_new(
-            checks,
-            Vec::from_iter(unchecked.map(|text| Check::unseen(Stage::Backend, text))),
-        );
+
+        if let Some(text) = unchecked {
+            add_new(checks, vec![Check::not_checked(Stage::Backend, text)]);
+        }
         outcome(nodes.len(), &endpoints, &lost, broken)
     }
 
-    async fn to_backend(&self, cluster: &Cluster, node: &str, endpoint: &Endpoint) -> Journey {
-        let mut itinerary = relayed(cluster, node, endpoint, Protocol::Tcp);
-        let (mut journey, _) = self.follow(cluster, itinerary.clone()).await;
-        let Some(end) = journey
+    async fn to_backend(&self, cluster: &Cluster, node: &str, endpoint: &Endpoint) -> RoundTrip {
+        let mut query = relayed(cluster, node, endpoint, Protocol::Tcp);
+        let (mut round_trip, _) = self.simulate(cluster, query.clone()).await;
+        let Some(end) = round_trip
             .end
             .as_mut()
-            .filter(|end| end.is_lost && end.reason.kind == "Dropped")
+            .filter(|end| end.is_lost && end.reason.is(ReasonKind::Dropped))
         else {
-            return journey;
+            return round_trip;
         };
 
-        itinerary.options.is_established = true;
-        if self.follow(cluster, itinerary).await.0.loss().is_none() {
+        query.options.is_established = true;
+        if self.simulate(cluster, query).await.0.loss().is_none() {
             end.reason.text += "; connections that the ingress has kept open still work";
             end.reason = end.reason.clone().suspected();
         }
-        journey
+        round_trip
     }
 
     /// The recent responses of the ingresses for the route. A successful query also shows that they are
     /// running.
     async fn traffic(&self, nodes: &BTreeSet<&str>, resolution: &Resolution) -> Vec<Check> {
-        let asked = nodes.iter().take(ENDPOINTS_MAX);
-        let answers =
-            join_all(asked.map(|node| self.post::<RecentResponses>(node, RESPONSES, &NoParameters {}))).await;
-        let (mut checks, mut sum) = (Vec::new(), RouteResponses::default());
+        let requests = nodes
+            .iter()
+            .take(ENDPOINTS_MAX)
+            .map(|node| self.post::<RecentResponses>(node, RESPONSES, &NoParameters {}));
+        let answers = join_all(requests).await;
+
+        let mut checks = Vec::new();
+        let mut sum = RouteResponses::default();
         for (node, answer) in nodes.iter().zip(answers) {
             match answer {
-                Err(error) => checks.push(Check::doubt(Stage::Traffic, unasked(node, &error))),
-                Ok(recent) => recent
-                    .routes
-                    .iter()
-                    .filter(|row| is_of(row, resolution))
-                    .for_each(|row| sum.add(row)),
+                Err(error) => checks.push(Check::unchecked(Stage::Traffic, not_queried(node, &error))),
+                Ok(recent) => {
+                    for row in recent.routes.iter().filter(|row| is_of(row, resolution)) {
+                        sum.add(row);
+                    }
+                }
             }
         }
 
         let Some(latest) = sum.latest() else {
             return checks;
         };
-        let (all, errors, status) = (sum.count(), sum.server_errors(), latest.status);
+
+        let all = sum.count();
+        let errors = sum.server_errors();
+        let status = latest.status;
         let text = format!(
             "in the last minute, {errors} of {all} responses were server errors; the latest had the status {status}"
         );
+
         checks.push(if status < 500 {
             Check::ok(Stage::Traffic, text)
         } else {
             let error = latest.error.as_ref().map(|error| format!(" ({error})"));
-            let reason: Reason = reason!("RecentErrors", { status }, "{text}{}", error.unwrap_or_default());
-            Check::doubt(
+            let reason: Reason = reason!(RecentErrors, { status }, "{text}{}", error.unwrap_or_default());
+            Check::unchecked(
                 Stage::Traffic,
                 reason.hint("--probe sends a new request; svcnet ingress log shows client requests"),
             )
@@ -223,7 +247,7 @@ fn unavailable(backend: &str, why: &str) -> Reason {
         "" => "one backend".to_string(),
         name => format!("the backend {name}"),
     };
-    reason!("IngressBackendUnavailable", {backend, why}, "the share of {which} gets an error: {why}")
+    reason!(IngressBackendUnavailable, {backend, why}, "the share of {which} gets an error: {why}")
         .hint("repair the backend, or set its weight to 0")
 }
 
@@ -235,33 +259,32 @@ fn outcome(
     lost: &[(&str, &Endpoint, &Reason)],
     mut broken: Vec<BrokenEndpoint>,
 ) -> Outcome {
-    // The ingress retries a request with another endpoint, so only a node that reaches none certainly fails.
-    let is_cut_off = |node: &str| {
-        let certain = lost
-            .iter()
-            .filter(|(from, _, reason)| *from == node && !reason.is_suspected());
-        certain.count() == endpoints.len()
-    };
     for (node, endpoint, reason) in lost {
-        let reason = (*reason).clone();
-        let reason = if is_cut_off(node) {
-            reason
-        } else {
-            reason.suspected()
-        };
+        // The ingress retries a request with another endpoint, so only a node that reaches none certainly
+        // fails.
+        let certain_failures = lost
+            .iter()
+            .filter(|(from, _, reason)| from == node && !reason.is_suspected())
+            .count();
+        let reason = (*reason)
+            .clone()
+            .suspected_if(certain_failures != endpoints.len());
+
         if !broken.iter().any(|known| known.reason == reason) {
             let endpoint = (*endpoint).clone();
             broken.push(BrokenEndpoint { endpoint, reason });
         }
     }
-    let is_reached = |endpoint: &&Endpoint| lost.iter().filter(|(_, to, _)| to == endpoint).count() < nodes;
-    let reached: Vec<Endpoint> = endpoints.iter().filter(is_reached).cloned().collect();
-    match (
-        broken.iter().min_by_key(|broken| broken.reason.is_suspected()),
-        &reached[..],
-    ) {
-        (Some(first), []) => Outcome::NotReached(first.reason.clone()),
-        (None, []) => Outcome::Leads("a backend outside the cluster".to_string()),
+
+    let reached: Vec<Endpoint> = endpoints
+        .iter()
+        .filter(|endpoint| lost.iter().filter(|(_, to, _)| to == endpoint).count() < nodes)
+        .cloned()
+        .collect();
+
+    match broken.iter().min_by_key(|broken| broken.reason.is_suspected()) {
+        Some(first) if reached.is_empty() => Outcome::NotReached(first.reason.clone()),
+        None if reached.is_empty() => Outcome::Leads("a backend outside the cluster".to_string()),
         _ => Outcome::Reaches {
             endpoints: reached,
             broken,
@@ -273,17 +296,21 @@ fn outcome(
 fn is_of(row: &RouteResponses, resolution: &Resolution) -> bool {
     let route = &row.route;
     resolution.route.as_ref().is_some_and(|(key, host, path)| {
-        (&*key.namespace, &*key.name, host, path)
-            == (&*route.namespace, &*route.name, &route.host, &route.path)
+        *key.namespace == *route.namespace
+            && *key.name == *route.name
+            && *host == route.host
+            && *path == route.path
     })
 }
 
 fn endpoint(cluster: &Cluster, at: SocketAddr) -> Endpoint {
     let pod = cluster.pod_at(at.ip());
-    let host = || Some(name(&cluster.node_at(at.ip())?.metadata));
+    let node = pod
+        .and_then(pod::node_name)
+        .or_else(|| Some(name_of(&cluster.node_at(at.ip())?.metadata)));
     Endpoint {
         at,
-        pod: pod.map(|pod| key(&pod.metadata)),
-        node: pod.and_then(pod::node_name).or_else(host).map(str::to_string),
+        pod: pod.map(|pod| key_of(&pod.metadata)),
+        node: node.map(str::to_string),
     }
 }

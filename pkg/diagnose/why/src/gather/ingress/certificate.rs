@@ -13,8 +13,8 @@ use svcnet_ingress::explain::{Resolution, ServedCertificate};
 use crate::check::{Check, Stage};
 use crate::explain::{Mark, Outcome};
 use crate::gather::alternatives::add_new;
-use crate::gather::inquiry::{Inquiry, unasked};
-use crate::gather::itineraries::ENDPOINTS_MAX;
+use crate::gather::collector::{Collector, not_queried};
+use crate::gather::paths::ENDPOINTS_MAX;
 use crate::reason::{Reason, list, reason};
 use crate::report::Report;
 
@@ -29,7 +29,7 @@ struct DefaultCertificate {
     expires: i64,
 }
 
-impl Inquiry<'_> {
+impl Collector<'_> {
     /// Adds the step to a report whose endpoints are the ingresses of nodes. Returns why clients reject the
     /// connection, as a suspicion unless `is_certain`.
     pub(super) async fn certificate(
@@ -42,13 +42,14 @@ impl Inquiry<'_> {
         let Outcome::Reaches { endpoints, .. } = &report.outcome else {
             return None;
         };
+
         let host = host.trim_end_matches('.').to_ascii_lowercase();
 
         let mut results = Vec::new();
         match resolution.certificate.as_ref()? {
             ServedCertificate::HandshakeRejected => {
                 let reason = reason!(
-                    "HandshakeRejected",
+                    HandshakeRejected,
                     { host },
                     "the ingress rejects TLS connections for {host}"
                 );
@@ -59,34 +60,36 @@ impl Inquiry<'_> {
                 results.push(mismatch(&host, "certificate", names));
             }
             ServedCertificate::Default => {
-                let nodes = endpoints.iter().filter_map(|ingress| ingress.node.as_deref());
-                let nodes: BTreeSet<&str> = nodes.take(ENDPOINTS_MAX).collect();
+                let nodes: BTreeSet<&str> = endpoints
+                    .iter()
+                    .filter_map(|ingress| ingress.node.as_deref())
+                    .take(ENDPOINTS_MAX)
+                    .collect();
                 for node in nodes {
                     results.push(match self.status(node).await {
                         Ok(status) => {
-                            let facts = status.get("ingress").map(|role| &role.facts);
-                            of_default(
-                                &host,
-                                facts.and_then(|facts| facts.get("defaultCertificate")),
-                                Timestamp::now(),
-                            )
+                            let reported = status
+                                .get("ingress")
+                                .and_then(|role| role.facts.get("defaultCertificate"));
+                            of_default(&host, reported, Timestamp::now())
                         }
-                        Err(error) => Ok(Check::doubt(Stage::Ingress, unasked(node, &error))),
+                        Err(error) => Ok(Check::unchecked(Stage::Ingress, not_queried(node, &error))),
                     });
                 }
             }
             _ => {}
         }
 
-        let mut fault = results.iter().find_map(|result| result.as_ref().err()).cloned();
-        if !is_certain {
-            fault = fault.map(Reason::suspected);
-        }
+        let fault = results
+            .iter()
+            .find_map(|result| result.as_ref().err())
+            .map(|fault| fault.clone().suspected_if(!is_certain));
         let mut checks: Vec<Check> = results.into_iter().flatten().collect();
         if let Some(fault) = &fault {
             checks.retain(|check| check.mark != Mark::Ok);
             checks.push(Check::no(Stage::Ingress, fault));
         }
+
         add_new(&mut report.checks, checks);
         fault
     }
@@ -96,11 +99,11 @@ impl Inquiry<'_> {
 fn of_default(host: &str, reported: Option<&Value>, now: Timestamp) -> Result<Check, Reason> {
     let Some(Ok(certificate)) = reported.map(Option::<DefaultCertificate>::deserialize) else {
         let text = format!("{host} gets the default certificate, which the agent does not report");
-        return Ok(Check::unseen(Stage::Ingress, text));
+        return Ok(Check::not_checked(Stage::Ingress, text));
     };
     let Some(DefaultCertificate { names, expires }) = certificate else {
         let text = format!("{host} gets the self-signed default certificate, which clients reject");
-        return Err(reason!("DefaultCertificate", { host }, "{text}").hint(HINT));
+        return Err(reason!(DefaultCertificate, { host }, "{text}").hint(HINT));
     };
 
     if !names
@@ -109,14 +112,16 @@ fn of_default(host: &str, reported: Option<&Value>, now: Timestamp) -> Result<Ch
     {
         return mismatch(host, "default certificate", &names);
     }
+
     if expires < now.as_second() {
         let reason = reason!(
-            "CertificateExpired",
+            CertificateExpired,
             { host },
             "{host} gets the default certificate, which has expired"
         );
         return Err(reason.hint("renew the Secret of --default-ssl-certificate"));
     }
+
     Ok(Check::ok(
         Stage::Ingress,
         format!("the default certificate is for {}", list(&names)),
@@ -127,10 +132,10 @@ fn mismatch(host: &str, what: &str, names: &[String]) -> Result<Check, Reason> {
     // The ingress only reads the DNS names of a certificate.
     if host.parse::<IpAddr>().is_ok() {
         let text = format!("whether the {what} is for the address {host} is not checked");
-        return Ok(Check::unseen(Stage::Ingress, text));
+        return Ok(Check::not_checked(Stage::Ingress, text));
     }
     let text = format!("{host} gets the {what} for {}, which clients reject", list(names));
-    Err(reason!("CertificateMismatch", {host, names}, "{text}").hint(HINT))
+    Err(reason!(CertificateMismatch, {host, names}, "{text}").hint(HINT))
 }
 
 #[cfg(test)]

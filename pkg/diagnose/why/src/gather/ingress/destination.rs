@@ -7,8 +7,8 @@ use svcnet_ingress::explain::Resolution;
 
 use crate::args::{SourceArg, TargetArg};
 use crate::check::{Check, Stage};
-use crate::cluster::{Cluster, name};
-use crate::gather::inquiry::Inquiry;
+use crate::cluster::{Cluster, name_of};
+use crate::gather::collector::Collector;
 use crate::gather::lookup::Lookup;
 use crate::gather::query::{Query, target};
 use crate::reason::{Reason, reason};
@@ -19,11 +19,11 @@ pub(super) struct Destination {
     /// Whether the connection goes to a Service, a pod or another host, without an ingress.
     pub(super) is_direct: bool,
     pub(super) lookup: Option<Lookup>,
-    /// An assumption that the entry rests on.
-    pub(super) doubt: Option<Check>,
+    /// An assumption that the entry depends on, as an unchecked step.
+    pub(super) assumption: Option<Check>,
 }
 
-impl Inquiry<'_> {
+impl Collector<'_> {
     pub(super) async fn destination(
         &self,
         cluster: &Cluster,
@@ -36,7 +36,7 @@ impl Inquiry<'_> {
             entry: assumed_entry(cluster, query, host, port, resolution),
             is_direct: false,
             lookup: None,
-            doubt: None,
+            assumption: None,
         };
         if query.via.is_some() {
             return destination;
@@ -71,11 +71,12 @@ impl Inquiry<'_> {
             destination.lookup = Some(Lookup::Missing(reason));
         } else if resolution.knows_host && is_foreign {
             let text = format!("{address} is outside the cluster, and is assumed to forward to the ingress");
-            destination.doubt = Some(Check::unseen(Stage::Name, text));
+            destination.assumption = Some(Check::not_checked(Stage::Name, text));
         } else {
             destination.entry = resolved;
             destination.is_direct = is_direct;
         }
+
         destination
     }
 }
@@ -88,10 +89,10 @@ fn name_taken(host: &str, address: IpAddr, is_foreign: bool, published: &[IpAddr
     }
 
     let text = format!("{host} resolves to {address}, where the ingress does not serve it");
-    let reason = reason!("NameTaken", {name: host, address}, "{text}");
-    let reason = reason.hint("another host or object has the name: svcnet status shows which");
+    let reason = reason!(NameTaken, {name: host, address}, "{text}")
+        .hint("another host or object has the name: svcnet status shows which");
     // A host outside the cluster may forward to the ingress.
-    Some(if is_foreign { reason.suspected() } else { reason })
+    Some(reason.suspected_if(is_foreign))
 }
 
 fn is_outside(plan: &Plan) -> bool {
@@ -118,25 +119,33 @@ fn assumed_entry(
     port: u16,
     resolution: &Resolution,
 ) -> TargetArg {
-    let is_explicit = host.parse::<IpAddr>().is_ok() || cluster.node(host).is_some();
-    if let Some(given) = query.via.as_deref().or(is_explicit.then_some(host)) {
-        return target(given, port);
+    if let Some(via) = &query.via {
+        return target(via, port);
+    }
+    if host.parse::<IpAddr>().is_ok() || cluster.node(host).is_some() {
+        return target(host, port);
     }
 
     let is_ipv6 = matches!(query.source, SourceArg::Address(IpAddr::V6(_)));
-    let service = cluster.service(&resolution.entry.namespace, &resolution.entry.name);
-    let addresses = service.into_iter().flat_map(service::load_balancer_ips);
-    let addresses = addresses.chain(resolution.addresses.iter().copied());
-    if let Some(address) = addresses.min_by_key(|address| address.is_ipv6() != is_ipv6) {
+    let published = cluster
+        .service(&resolution.entry.namespace, &resolution.entry.name)
+        .into_iter()
+        .flat_map(service::load_balancer_ips)
+        .chain(resolution.addresses.iter().copied())
+        .min_by_key(|address| address.is_ipv6() != is_ipv6);
+    if let Some(address) = published {
         return target(&address.to_string(), port);
     }
-    let nodes = cluster.nodes.iter().map(|node| name(&node.metadata));
-    let node = nodes.min_by_key(|node| cluster.node_down(node).is_some());
-    let address = node.and_then(|node| node::addresses(cluster.node(node)?).next());
-    target(
-        &address.map_or_else(|| host.to_string(), |address| address.to_string()),
-        port,
-    )
+
+    let node = cluster
+        .nodes
+        .iter()
+        .map(|node| name_of(&node.metadata))
+        .min_by_key(|node| cluster.node_down(node).is_some());
+    match node.and_then(|node| node::addresses(cluster.node(node)?).next()) {
+        Some(address) => target(&address.to_string(), port),
+        None => target(host, port),
+    }
 }
 
 #[cfg(test)]

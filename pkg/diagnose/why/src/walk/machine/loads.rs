@@ -17,11 +17,11 @@ const RTN_LOCAL: u32 = 2;
 
 impl Machine<'_> {
     pub(super) fn load(&mut self, name: &str, attributes: &Attributes<'_>, skb: &Skb) -> Option<Step> {
-        let unknown = || vec![None; NAME_LENGTH];
         let value = match name {
             "payload" => {
                 let header = header(&skb.packet, attributes.number(2)?);
-                let (start, length) = (attributes.number(3)? as usize, attributes.number(4)? as usize);
+                let start = attributes.number(3)? as usize;
+                let length = attributes.number(4)? as usize;
                 let bytes = (start..).take(length.min(super::REGISTER_BYTES));
                 bytes.map(|index| header.get(index).copied().flatten()).collect()
             }
@@ -29,9 +29,7 @@ impl Machine<'_> {
                 let key = attributes.number(2)?;
                 // In the bridge family, the links are ports.
                 let is_port = self.table.table.family == NfFamily::Bridge && (4..=9).contains(&key);
-                meta(skb, key)
-                    .filter(|_| !is_port)
-                    .map_or_else(unknown, |value| known(&value))
+                known_or_unknown(if is_port { None } else { meta(skb, key) })
             }
             _ => match (attributes.number(2)?, skb.tracking) {
                 (0, tracking) => known(&connection_state(tracking).to_ne_bytes()),
@@ -40,10 +38,11 @@ impl Machine<'_> {
                 (21 | 22, _) if skb.packet.to.is_ipv4() => return Some(Step::Break),
                 (key, tracking) => {
                     let of_reply = attributes.bytes(3) == Some(&[1]);
-                    connection(tracking, key, of_reply).map_or_else(unknown, |value| known(&value))
+                    known_or_unknown(connection(tracking, key, of_reply))
                 }
             },
         };
+
         self.store(attributes.number(1), &value)
     }
 
@@ -53,6 +52,7 @@ impl Machine<'_> {
         const IIF: u32 = 8;
         const OIF: u32 = 16;
         const PRESENT: u32 = 32;
+
         let flags = attributes.number(3).unwrap_or_default();
         let address = if flags & SADDR == 0 {
             skb.packet.to
@@ -75,13 +75,15 @@ impl Machine<'_> {
             }
             // NFT_FIB_RESULT_OIF, as in reverse path filters. Packets on loopback always pass them.
             Some(1) => {
-                let found = hop.filter(|hop| !hop.local).map(|hop| hop.link);
-                let found =
-                    found.filter(|link| flags & IIF == 0 || in_link.is_some_and(|own| own.index == *link));
-                let found = in_link
-                    .filter(|link| link.loopback)
-                    .map(|link| link.index)
-                    .or(found);
+                let found = match (in_link, hop) {
+                    (Some(link), _) if link.loopback => Some(link.index),
+                    (_, Some(hop)) if !hop.local => {
+                        let is_allowed =
+                            flags & IIF == 0 || in_link.is_some_and(|link| link.index == hop.link);
+                        if is_allowed { Some(hop.link) } else { None }
+                    }
+                    _ => None,
+                };
                 Some(match flags & PRESENT {
                     0 => found.unwrap_or(0).to_ne_bytes().to_vec(),
                     _ => vec![u8::from(found.is_some())],
@@ -89,44 +91,52 @@ impl Machine<'_> {
             }
             _ => None,
         };
-        let value = value.map_or_else(|| vec![None; NAME_LENGTH], |value| known(&value));
-        self.store(attributes.number(1), &value)
+        self.store(attributes.number(1), &known_or_unknown(value))
             .context("the expression fib has an unknown form")
+    }
+}
+
+fn known_or_unknown(value: Option<Vec<u8>>) -> Bytes {
+    match value {
+        Some(value) => known(&value),
+        None => vec![None; NAME_LENGTH],
     }
 }
 
 /// The link-layer (0), network (1) or transport header (2), as far as it is the same for every such packet.
 fn header(packet: &Packet, base: u32) -> Bytes {
     let mut header = vec![None; 40];
-    let mut put = |start: usize, bytes: &[u8]| {
-        header.splice(start..start + bytes.len(), known(bytes));
-    };
     match base {
-        0 => put(12, &ether_type(packet)),
+        0 => put(&mut header, 12, &ether_type(packet)),
         1 => {
             let (source, destination, _) = address_fields(packet);
-            put(source, &octets(packet.from.ip()));
-            put(destination, &octets(packet.to.ip()));
+            put(&mut header, source, &octets(packet.from.ip()));
+            put(&mut header, destination, &octets(packet.to.ip()));
             if packet.to.is_ipv6() {
-                put(0, &[0x60]);
-                put(6, &[packet.protocol]);
+                put(&mut header, 0, &[0x60]);
+                put(&mut header, 6, &[packet.protocol]);
             } else {
                 // Version and header length, TOS; "don't fragment" without an offset.
-                put(0, &[0x45, 0]);
-                put(6, &[0x40, 0]);
-                put(9, &[packet.protocol]);
+                put(&mut header, 0, &[0x45, 0]);
+                put(&mut header, 6, &[0x40, 0]);
+                put(&mut header, 9, &[packet.protocol]);
             }
         }
         2 => {
-            put(0, &packet.from.port().to_be_bytes());
-            put(2, &packet.to.port().to_be_bytes());
+            put(&mut header, 0, &packet.from.port().to_be_bytes());
+            put(&mut header, 2, &packet.to.port().to_be_bytes());
             if packet.protocol == TCP {
-                put(13, &[tcp_flags(packet)]);
+                put(&mut header, 13, &[tcp_flags(packet)]);
             }
         }
         _ => {}
     }
+
     header
+}
+
+fn put(header: &mut Bytes, start: usize, bytes: &[u8]) {
+    header.splice(start..start + bytes.len(), known(bytes));
 }
 
 fn ether_type(packet: &Packet) -> [u8; 2] {
@@ -144,30 +154,16 @@ fn family(packet: &Packet) -> u8 {
 
 /// `NFT_META_…`
 fn meta(skb: &Skb, key: u32) -> Option<Vec<u8>> {
-    let index = |link: &Option<Link>| link.as_ref().map_or(0, |link| link.index).to_ne_bytes().to_vec();
-    let name = |link: &Option<Link>| {
-        let mut name = link
-            .as_ref()
-            .map(|link| link.name.clone().into_bytes())
-            .unwrap_or_default();
-        name.resize(NAME_LENGTH, 0);
-        name
-    };
-    // ARPHRD_LOOPBACK, ARPHRD_ETHER
-    let kind = |link: &Option<Link>| match link.as_ref()? {
-        link if link.loopback => Some(772u16.to_ne_bytes().to_vec()),
-        link => link.mac.map(|_| 1u16.to_ne_bytes().to_vec()),
-    };
     Some(match key {
         1 => ether_type(&skb.packet).to_vec(),
         2 => skb.priority.to_ne_bytes().to_vec(),
         3 => skb.mark.to_ne_bytes().to_vec(),
-        4 => index(&skb.in_link),
-        5 => index(&skb.out_link),
-        6 => name(&skb.in_link),
-        7 => name(&skb.out_link),
-        8 => kind(&skb.in_link)?,
-        9 => kind(&skb.out_link)?,
+        4 => link_index(skb.in_link.as_ref()),
+        5 => link_index(skb.out_link.as_ref()),
+        6 => link_name(skb.in_link.as_ref()),
+        7 => link_name(skb.out_link.as_ref()),
+        8 => link_type(skb.in_link.as_ref()?)?,
+        9 => link_type(skb.out_link.as_ref()?)?,
         15 => vec![family(&skb.packet)],
         16 => vec![skb.packet.protocol],
         // PACKET_HOST
@@ -176,29 +172,57 @@ fn meta(skb: &Skb, key: u32) -> Option<Vec<u8>> {
     })
 }
 
+fn link_index(link: Option<&Link>) -> Vec<u8> {
+    link.map_or(0, |link| link.index).to_ne_bytes().to_vec()
+}
+
+fn link_name(link: Option<&Link>) -> Vec<u8> {
+    let mut name = link
+        .map(|link| link.name.clone().into_bytes())
+        .unwrap_or_default();
+    name.resize(NAME_LENGTH, 0);
+    name
+}
+
+fn link_type(link: &Link) -> Option<Vec<u8>> {
+    const ARPHRD_ETHER: u16 = 1;
+    const ARPHRD_LOOPBACK: u16 = 772;
+
+    if link.loopback {
+        Some(ARPHRD_LOOPBACK.to_ne_bytes().to_vec())
+    } else if link.mac.is_some() {
+        Some(ARPHRD_ETHER.to_ne_bytes().to_vec())
+    } else {
+        None
+    }
+}
+
 /// `NFT_CT_…`, except the state.
 fn connection(tracking: Tracking, key: u32, of_reply: bool) -> Option<Vec<u8>> {
     const SEEN_REPLY_AND_CONFIRMED: u32 = 0x2 | 0x8;
     const SRC_NAT: u32 = 0x10;
     const DST_NAT: u32 = 0x20;
+
     let (Tracking::Original(tracked) | Tracking::Reply(tracked)) = tracking else {
         return None;
     };
+
     let is_reply = matches!(tracking, Tracking::Reply(_));
     let tuple = if of_reply { tracked.reply } else { tracked.original };
+
     Some(match key {
         1 => vec![u8::from(is_reply)],
         2 => {
-            let bits = [
-                (is_reply, SEEN_REPLY_AND_CONFIRMED),
-                (tracked.has_snat(), SRC_NAT),
-                (tracked.has_dnat(), DST_NAT),
-            ];
-            let status: u32 = bits
-                .iter()
-                .filter(|(is_set, _)| *is_set)
-                .map(|(_, bit)| bit)
-                .sum();
+            let mut status = 0;
+            if is_reply {
+                status |= SEEN_REPLY_AND_CONFIRMED;
+            }
+            if tracked.has_snat() {
+                status |= SRC_NAT;
+            }
+            if tracked.has_dnat() {
+                status |= DST_NAT;
+            }
             status.to_ne_bytes().to_vec()
         }
         3 => tracked.mark.to_ne_bytes().to_vec(),

@@ -34,6 +34,7 @@ impl Machine<'_> {
         run: &mut Run,
     ) -> anyhow::Result<Step> {
         const UNKNOWN_VALUE: &str = "it writes a value that is not known in advance";
+
         let skb = &mut run.skb;
         let name = if name == "target" {
             attributes.text(1).unwrap_or(name)
@@ -57,6 +58,7 @@ impl Machine<'_> {
             "redir" => self.redirect(attributes, skb),
             _ => bail!("{name} is not simulated"),
         };
+
         skb.translation = Some(translation.context(UNKNOWN_VALUE)?);
         Ok(Step::Verdict(Verdict::Accept))
     }
@@ -70,21 +72,25 @@ impl Machine<'_> {
     }
 
     fn port(&self, register: Option<u32>) -> Option<u16> {
-        Some(u16::from_be_bytes(
-            all_known(&self.read(register, 2)?)?.try_into().ok()?,
-        ))
+        let bytes = all_known(&self.read(register, 2)?)?;
+        Some(u16::from_be_bytes(bytes.try_into().ok()?))
+    }
+
+    fn number(&self, register: Option<u32>) -> Option<u32> {
+        let bytes = all_known(&self.read(register, 4)?)?;
+        Some(u32::from_ne_bytes(bytes.try_into().ok()?))
     }
 
     /// Applies a NAT statement. The first address or port of a range represents all of it.
     fn nat(&self, attributes: &Attributes<'_>, skb: &Skb) -> Option<SocketAddr> {
         let is_destination = attributes.number(1)? == 1;
-        if let Some(endpoint) = self
-            .options
-            .endpoint
-            .filter(|_| is_destination && self.is_proxy())
+        if is_destination
+            && self.is_proxy()
+            && let Some(endpoint) = self.options.endpoint
         {
             return Some(endpoint);
         }
+
         let mut translated = if is_destination {
             skb.packet.to
         } else {
@@ -96,6 +102,7 @@ impl Machine<'_> {
         if let register @ Some(_) = attributes.number(5) {
             translated.set_port(self.port(register)?);
         }
+
         Some(translated)
     }
 
@@ -124,48 +131,56 @@ impl Machine<'_> {
     }
 
     fn write_header(&self, attributes: &Attributes<'_>, skb: &mut Skb) -> Option<Step> {
-        let (register, packet) = (attributes.number(5), &mut skb.packet);
-        let (source, destination, length) = address_fields(packet);
+        let register = attributes.number(5);
+        let packet = &mut skb.packet;
+        let (source, destination, address_length) = address_fields(packet);
         let is_ipv6 = packet.to.is_ipv6();
-        let field = (attributes.number(3)? as usize, attributes.number(4)? as usize);
-        match attributes.number(2)? {
-            1 if field == (source, length) => packet.from.set_ip(self.address(register, is_ipv6)?),
-            1 if field == (destination, length) => packet.to.set_ip(self.address(register, is_ipv6)?),
-            2 if field == (0, 2) => packet.from.set_port(self.port(register)?),
-            2 if field == (2, 2) => packet.to.set_port(self.port(register)?),
+        let offset = attributes.number(3)? as usize;
+        let length = attributes.number(4)? as usize;
+
+        match (attributes.number(2)?, offset, length) {
+            (1, ..) if offset == source && length == address_length => {
+                packet.from.set_ip(self.address(register, is_ipv6)?)
+            }
+            (1, ..) if offset == destination && length == address_length => {
+                packet.to.set_ip(self.address(register, is_ipv6)?)
+            }
+            (2, 0, 2) => packet.from.set_port(self.port(register)?),
+            (2, 2, 2) => packet.to.set_port(self.port(register)?),
             // DSCP, TTL and the like.
-            1 if field.0 + field.1 <= source => {}
+            (1, ..) if offset + length <= source => {}
             _ => return None,
         }
+
         Some(Step::Next)
     }
 
     fn write_metadata(&self, name: &str, attributes: &Attributes<'_>, skb: &mut Skb) -> Option<Step> {
         let register = attributes.number(if name == "meta" { 3 } else { 4 });
-        let value = || {
-            Some(u32::from_ne_bytes(
-                all_known(&self.read(register, 4)?)?.try_into().ok()?,
-            ))
-        };
         match (name, attributes.number(2)?, &mut skb.tracking) {
-            ("meta", 2, _) => skb.priority = value()?,
-            ("meta", 3, _) => skb.mark = value()?,
-            ("ct", 3, Tracking::Original(tracked) | Tracking::Reply(tracked)) => tracked.mark = value()?,
+            ("meta", 2, _) => skb.priority = self.number(register)?,
+            ("meta", 3, _) => skb.mark = self.number(register)?,
+            ("ct", 3, Tracking::Original(tracked) | Tracking::Reply(tracked)) => {
+                tracked.mark = self.number(register)?
+            }
             // Tracing, labels, zones and event masks.
             _ => {}
         }
+
         Some(Step::Next)
     }
 
     fn update_set(&self, attributes: &Attributes<'_>, run: &mut Run) -> anyhow::Result<Step> {
         const DELETE: u32 = 2;
+
         let (name, key) = self.key(attributes.text(1).unwrap_or_default(), attributes.number(4))?;
         let is_map = attributes.number(5).is_some();
-        if let Some(key) = key.filter(|_| !is_map) {
+        if !is_map && let Some(key) = key {
             run.memory
                 .elements
                 .push((name, key, attributes.number(3) != Some(DELETE)));
         }
+
         // A meter matches depending on the state of its element's expressions.
         let is_meter = attributes.bytes(7).or(attributes.bytes(10)).is_some();
         Ok(if is_meter { Step::Uncertain } else { Step::Next })

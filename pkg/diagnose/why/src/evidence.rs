@@ -6,36 +6,37 @@ use std::net::{IpAddr, SocketAddr};
 
 use svcnet_announcer::inspect::{BGP_ADVERTISED, State};
 
-use crate::reason::Reason;
+use crate::reason::{Reason, ReasonKind};
 use crate::walk::Packet;
 
 /// The first packet of a connection and its reply, followed from node to node.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Journey {
-    pub(crate) request: Trip,
+pub(crate) struct RoundTrip {
+    pub(crate) request: PacketPath,
     /// Empty unless the request arrives.
-    pub(crate) reply: Trip,
+    pub(crate) reply: PacketPath,
     /// Where the packets stop, if they do not complete the round trip.
-    pub(crate) end: Option<Interruption>,
+    pub(crate) end: Option<PathEnd>,
     /// The source address as the client sends it, and as the server sees it.
     pub(crate) sources: Option<(IpAddr, IpAddr)>,
     /// The node on which the request arrives.
     pub(crate) server_node: Option<String>,
 }
 
-/// One direction of a journey.
+/// One direction of a round trip.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Trip {
+pub(crate) struct PacketPath {
     /// Hosts and links, in order.
     pub(crate) hops: Vec<String>,
-    /// Whether the trip crosses a network or host that was not inspected.
+    /// Whether the path crosses a network or host that was not inspected.
     pub(crate) is_inferred: bool,
-    /// What may stop the packet although the trip continues.
-    pub(crate) doubts: Vec<Reason>,
+    /// What could not be checked, and may drop the packet although the simulation continues.
+    pub(crate) unchecked: Vec<Reason>,
 }
 
+/// Where and why a simulated packet stops.
 #[derive(Debug, Clone)]
-pub(crate) struct Interruption {
+pub(crate) struct PathEnd {
     pub(crate) is_in_reply: bool,
     /// Whether the packet is dropped, or suspected to be. Otherwise it could not be simulated further.
     pub(crate) is_lost: bool,
@@ -44,15 +45,22 @@ pub(crate) struct Interruption {
     pub(crate) packet: Option<Packet>,
 }
 
-impl Journey {
+impl RoundTrip {
     pub(crate) fn loss(&self) -> Option<&Reason> {
         self.end.as_ref().filter(|end| end.is_lost).map(|end| &end.reason)
     }
 
+    /// Whether the packets are known to arrive or to be dropped.
+    pub(crate) fn is_conclusive(&self) -> bool {
+        self.end.as_ref().is_none_or(|end| end.is_lost)
+    }
+
     /// Why an agent on the path could not be queried, if it should be running.
     pub(crate) fn silent_agent(&self) -> Option<&Reason> {
-        let reason = &self.end.as_ref()?.reason;
-        (reason.kind == "AgentSilent").then_some(reason)
+        self.end
+            .as_ref()
+            .map(|end| &end.reason)
+            .filter(|reason| reason.is(ReasonKind::AgentSilent))
     }
 }
 
@@ -61,37 +69,40 @@ impl Journey {
 pub(crate) struct Announcers {
     pub(crate) states: BTreeMap<String, State>,
     /// The nodes that could not be queried.
-    pub(crate) unasked: BTreeMap<String, Reason>,
+    pub(crate) not_queried: BTreeMap<String, Reason>,
 }
 
 impl Announcers {
     /// The nodes that announce the address, with their links.
     pub(crate) fn holders(&self, address: IpAddr) -> impl Iterator<Item = (&String, &Vec<String>)> {
-        let states = self.states.iter();
-        let links =
-            states.filter_map(move |(node, state)| Some((node, &state.addresses.get(&address)?.links)));
-        links.filter(|(_, links)| !links.is_empty())
+        self.states
+            .iter()
+            .filter_map(move |(node, state)| Some((node, &state.addresses.get(&address)?.links)))
+            .filter(|(_, links)| !links.is_empty())
     }
 
     /// The nodes that advertise the address with BGP, with their routers.
     pub(crate) fn advertisers(&self, address: IpAddr) -> impl Iterator<Item = (&String, Vec<IpAddr>)> {
         self.states.iter().filter_map(move |(node, state)| {
             let cause = state.addresses.get(&address)?.not_announced.as_ref()?;
+            if cause.name != BGP_ADVERTISED {
+                return None;
+            }
             let routers = cause.text.split(", ").filter_map(|router| router.parse().ok());
-            (cause.name == BGP_ADVERTISED).then(|| (node, routers.collect()))
+            Some((node, routers.collect()))
         })
     }
 }
 
 /// All evidence about a connection besides the [`crate::Observations`].
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Journeys {
-    /// The journey to each endpoint.
-    pub(crate) to: BTreeMap<SocketAddr, Journey>,
-    /// The journey to whatever the kernel selects, if the API has no endpoint for the connection.
-    pub(crate) attempt: Option<Journey>,
-    /// The journey of an unanswered DNS query.
-    pub(crate) dns: Option<Journey>,
+pub(crate) struct PathEvidence {
+    /// The round trip to each endpoint.
+    pub(crate) to: BTreeMap<SocketAddr, RoundTrip>,
+    /// The round trip to whatever the kernel selects, if the API has no endpoint for the connection.
+    pub(crate) attempt: Option<RoundTrip>,
+    /// The round trip of an unanswered DNS query.
+    pub(crate) dns: Option<RoundTrip>,
     pub(crate) announcers: Option<Announcers>,
     /// The client's open connections that the fast path of the forwarding node has cached, or why they are
     /// unknown.

@@ -1,5 +1,5 @@
-//! Sends the requests of one query to the agents. A hanging agent costs one timeout, however often it is
-//! needed.
+//! Collects the evidence for one query from the agents. A hanging agent costs one timeout, however often it
+//! is needed.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,8 +17,8 @@ use tokio::time::timeout;
 
 use super::query::ClientHost;
 use super::{LocalNode, ObservationSources};
-use crate::cluster::{Cluster, name};
-use crate::journey::Announcers;
+use crate::cluster::{Cluster, name_of};
+use crate::evidence::Announcers;
 use crate::reason::{Reason, reason};
 
 /// The timeout for an agent's status, which it serves from memory.
@@ -32,7 +32,7 @@ const SEARCHED_MAX: usize = 64;
 /// The component of an agent that has BGP sessions.
 const BGP_COMPONENT: &str = "bgp";
 
-pub(super) struct Inquiry<'a> {
+pub(super) struct Collector<'a> {
     pub(super) agents: &'a Agents,
     pub(super) here: Option<&'a LocalNode>,
     pub(super) client: Option<Arc<ClientHost>>,
@@ -41,13 +41,17 @@ pub(super) struct Inquiry<'a> {
     statuses: BTreeMap<String, OnceCell<Result<Status, AskError>>>,
 }
 
-impl<'a> Inquiry<'a> {
+impl<'a> Collector<'a> {
     pub(super) fn new(
         sources: ObservationSources<'a>,
         cluster: &Cluster,
         client: Option<Arc<ClientHost>>,
     ) -> Self {
-        let nodes = cluster.nodes.iter().map(|node| name(&node.metadata).to_string());
+        let nodes = cluster
+            .nodes
+            .iter()
+            .map(|node| name_of(&node.metadata).to_string());
+
         Self {
             agents: sources.agents,
             here: sources.here,
@@ -63,21 +67,30 @@ impl<'a> Inquiry<'a> {
                 node: node.to_string(),
             });
         };
-        let ask = || with_timeout(STATUS_TIMEOUT, node, self.agents.get(node, "/status"));
-        status.get_or_init(ask).await.as_ref().map_err(Clone::clone)
+
+        status
+            .get_or_init(|| with_timeout(STATUS_TIMEOUT, node, self.agents.get(node, "/status")))
+            .await
+            .as_ref()
+            .map_err(Clone::clone)
     }
 
     /// The status of the agents that respond. Nodes that are down are not queried.
-    pub(super) async fn living_agents<'s>(&'s self, cluster: &Cluster) -> Vec<(&'s str, &'s Status)> {
-        let nodes = self
+    pub(super) async fn live_agents<'s>(&'s self, cluster: &Cluster) -> Vec<(&'s str, &'s Status)> {
+        let nodes: Vec<&str> = self
             .statuses
             .keys()
-            .filter(|node| cluster.node_down(node).is_none());
-        let nodes: Vec<&str> = nodes.take(SEARCHED_MAX).map(String::as_str).collect();
-        let requests: Vec<_> = nodes.iter().map(|node| self.status(node)).collect();
+            .filter(|node| cluster.node_down(node).is_none())
+            .take(SEARCHED_MAX)
+            .map(String::as_str)
+            .collect();
 
-        let answers = nodes.into_iter().zip(join_all(requests).await);
-        answers
+        let requests: Vec<_> = nodes.iter().map(|node| self.status(node)).collect();
+        let answers = join_all(requests).await;
+
+        nodes
+            .into_iter()
+            .zip(answers)
             .filter_map(|(node, status)| Some((node, status.ok()?)))
             .collect()
     }
@@ -95,31 +108,35 @@ impl<'a> Inquiry<'a> {
     /// Queries the node that announces the address according to the API, and the other nodes unless it
     /// confirms. With BGP, any number of nodes may advertise the address too.
     pub(super) async fn announcers(&self, address: IpAddr, expected: Option<&String>) -> Announcers {
-        let question = inspect::Question {
+        let query = inspect::Question {
             addresses: vec![address],
         };
         let others = self.statuses.keys().filter(|node| Some(*node) != expected);
+
         let mut announcers = Announcers::default();
         let mut has_bgp = false;
         for nodes in [Vec::from_iter(expected), others.take(ANNOUNCERS_MAX).collect()] {
-            let answers = join_all(
-                nodes
-                    .iter()
-                    .map(|node| self.post::<State>(node, STATE, &question)),
-            )
-            .await;
+            let requests = nodes.iter().map(|node| self.post::<State>(node, STATE, &query));
+            let answers = join_all(requests).await;
             for (node, answer) in nodes.into_iter().cloned().zip(answers) {
                 let status = self.status(&node).await;
                 has_bgp |= status
                     .as_ref()
                     .is_ok_and(|roles| roles.contains_key(BGP_COMPONENT));
                 let has_role = status.map(|roles| roles.contains_key("announcer"));
+
                 match answer {
-                    Ok(state) => _ = announcers.states.insert(node, state),
+                    Ok(state) => {
+                        announcers.states.insert(node, state);
+                    }
                     Err(_) if has_role == Ok(false) => {}
-                    Err(error) => _ = announcers.unasked.insert(node.clone(), unasked(&node, &error)),
+                    Err(error) => {
+                        let reason = not_queried(&node, &error);
+                        announcers.not_queried.insert(node, reason);
+                    }
                 }
             }
+
             if announcers.holders(address).next().is_some() && !has_bgp {
                 return announcers;
             }
@@ -129,8 +146,9 @@ impl<'a> Inquiry<'a> {
             let reason = Reason::not_checked(format!(
                 "only {ANNOUNCERS_MAX} nodes were queried for the announcer of {address}"
             ));
-            announcers.unasked.insert(String::new(), reason);
+            announcers.not_queried.insert(String::new(), reason);
         }
+
         announcers
     }
 }
@@ -149,13 +167,14 @@ async fn with_timeout<T>(
 }
 
 /// Why a node's part of the path is unchecked.
-pub(super) fn unasked(node: &str, error: &AskError) -> Reason {
+pub(super) fn not_queried(node: &str, error: &AskError) -> Reason {
     match error {
-        AskError::Silent { .. } | AskError::NoAgent { .. } => reason!("AgentSilent", { node }, "{error}")
-            .hint(format!(
+        AskError::Silent { .. } | AskError::NoAgent { .. } => {
+            reason!(AgentSilent, { node }, "{error}").hint(format!(
                 "check the svcnet agent on {node}. Without it the node keeps forwarding, but applies no \
              changes and does not serve DNS, the ingress or LoadBalancer addresses"
-            )),
-        _ => reason!("NotChecked", { node }, "{node} was not checked: {error}"),
+            ))
+        }
+        _ => reason!(NotChecked, { node }, "{node} was not checked: {error}"),
     }
 }

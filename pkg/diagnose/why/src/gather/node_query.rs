@@ -1,4 +1,4 @@
-//! The request that is sent to nodes about a connection. All nodes get the same request, and each observes
+//! The query that is sent to nodes about a connection. All nodes get the same query, and each observes
 //! its own part of the path.
 
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ const ENDPOINT_NODES_MAX: usize = 16;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Question {
+pub struct NodeQuery {
     pub(super) origin: Option<Origin>,
     /// The node that translates or routes the connection.
     pub(super) node: String,
@@ -52,8 +52,8 @@ impl ExpectedFrontend {
     }
 }
 
-impl Question {
-    /// Builds the request. `any_node` is used if the API does not determine the forwarding node.
+impl NodeQuery {
+    /// Builds the query. `any_node` is used if the API does not determine the forwarding node.
     pub(super) fn of(trace: &Trace, connection: &ConnectionPath, any_node: &str, probe: bool) -> Self {
         Self {
             origin: trace.origin.clone(),
@@ -75,17 +75,21 @@ impl Question {
 
     /// The nodes on the path.
     pub(super) fn nodes(&self) -> BTreeSet<&str> {
-        let of_endpoints = self
+        let endpoint_nodes: BTreeSet<&str> = self
             .endpoints
             .iter()
-            .filter_map(|endpoint| endpoint.node.as_deref());
-        let of_endpoints: BTreeSet<&str> = of_endpoints.collect();
-        let some = of_endpoints.into_iter().take(ENDPOINT_NODES_MAX);
-        some.chain([self.first_node(), &self.node]).collect()
+            .filter_map(|endpoint| endpoint.node.as_deref())
+            .collect();
+
+        endpoint_nodes
+            .into_iter()
+            .take(ENDPOINT_NODES_MAX)
+            .chain([self.first_node(), &self.node])
+            .collect()
     }
 
     /// Whether open connections may go to an endpoint. Terminating endpoints keep their connections.
-    pub(super) fn may_lead_to(&self, at: SocketAddr) -> bool {
+    pub(super) fn may_route_to(&self, at: SocketAddr) -> bool {
         let frontend = self.frontend.as_ref();
         frontend.is_none_or(|frontend| frontend.endpoints.contains(&at) || frontend.draining.contains(&at))
     }

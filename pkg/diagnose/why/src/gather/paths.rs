@@ -8,12 +8,12 @@ use svcnet_api::read::node;
 use svcnet_api::wellknown::VPN_NAME;
 use svcnet_proxy::{Mode, Protocol};
 
-use super::follow::{Itinerary, Place};
-use super::inquiry::Inquiry;
+use super::collector::Collector;
+use super::simulator::{Location, PathQuery};
 use crate::cluster::Cluster;
+use crate::evidence::{Announcers, PathEvidence, RoundTrip};
 use crate::explain::Endpoint;
-use crate::journey::{Announcers, Interruption, Journey, Journeys};
-use crate::reason::Reason;
+use crate::reason::{PROBE_HINT, Reason};
 use crate::trace::{Attempt, ConnectionPath, Origin, Plan, TraceResult};
 use crate::walk::{Arrival, CLIENT_PORT, Options, Packet, Start, unspecified};
 
@@ -22,34 +22,35 @@ pub(super) const ENDPOINTS_MAX: usize = 16;
 /// The maximum number of additional links on which an external request is simulated.
 const OTHER_LINKS_MAX: usize = 3;
 
-impl Inquiry<'_> {
-    pub(super) async fn journeys(
+impl Collector<'_> {
+    pub(super) async fn path_evidence(
         &self,
         cluster: &Cluster,
         plan: &Plan,
         announcers: Option<Announcers>,
-    ) -> Journeys {
-        let mut journeys = Journeys {
+    ) -> PathEvidence {
+        let mut evidence = PathEvidence {
             announcers,
-            ..Journeys::default()
+            ..PathEvidence::default()
         };
         let attempt = plan.facts.attempt.as_ref();
-        let Some(itinerary) =
-            attempt.and_then(|attempt| self.itinerary(plan, attempt, journeys.announcers.as_ref()))
+        let Some(query) =
+            attempt.and_then(|attempt| self.path_query(plan, attempt, evidence.announcers.as_ref()))
         else {
-            return journeys;
+            return evidence;
         };
         let TraceResult::Path(connection) = &plan.trace.end else {
-            journeys.attempt = Some(self.over_all_links(cluster, itinerary).await);
-            return journeys;
+            evidence.attempt = Some(self.over_all_links(cluster, query).await);
+            return evidence;
         };
+
         // An example address would probably lie outside the source ranges.
         let is_restricted = connection
             .frontend
             .as_ref()
             .is_some_and(|frontend| frontend.sources.is_some());
         if is_restricted && plan.trace.origin == Some(Origin::Outside { address: None }) {
-            return journeys;
+            return evidence;
         }
 
         // One endpoint of each node comes first.
@@ -57,48 +58,54 @@ impl Inquiry<'_> {
         let mut endpoints: Vec<&Endpoint> = connection.endpoints.iter().collect();
         endpoints.sort_by_cached_key(|endpoint| !nodes.insert(&endpoint.node));
         endpoints.truncate(ENDPOINTS_MAX);
-        let all = endpoints
+
+        let simulations = endpoints
             .iter()
-            .map(|endpoint| self.to_endpoint(cluster, connection, endpoint, itinerary.clone()));
-        journeys.to = endpoints
+            .map(|endpoint| self.to_endpoint(cluster, connection, endpoint, query.clone()));
+        evidence.to = endpoints
             .iter()
             .map(|endpoint| endpoint.at)
-            .zip(join_all(all).await)
+            .zip(join_all(simulations).await)
             .collect();
-        journeys
+        evidence
     }
 
     /// Where the client's first packet starts. `None` if no node is known to receive it.
-    pub(super) fn itinerary(
+    pub(super) fn path_query(
         &self,
         plan: &Plan,
         attempt: &Attempt,
         announcers: Option<&Announcers>,
-    ) -> Option<Itinerary> {
-        let (origin, to) = (plan.trace.origin.as_ref()?, attempt.to);
+    ) -> Option<PathQuery> {
+        let origin = plan.trace.origin.as_ref()?;
+        let to = attempt.to;
         let any = unspecified(to.ip());
         let own = origin.address(to.is_ipv6());
-        let mut advertisers = announcers.into_iter().flat_map(|all| all.advertisers(to.ip()));
-        let advertiser = advertisers.find(|(node, _)| Some(*node) == attempt.node.as_ref());
-        let routers = advertiser.map(|(_, routers)| routers).unwrap_or_default();
+        let routers = announcers
+            .into_iter()
+            .flat_map(|all| all.advertisers(to.ip()))
+            .find(|(node, _)| Some(*node) == attempt.node.as_ref())
+            .map(|(_, routers)| routers)
+            .unwrap_or_default();
 
-        let (place, start, from) = match origin {
+        let (location, start, from) = match origin {
             Origin::Pod { node, .. } if plan.facts.is_vpn => {
                 let arrival = Arrival {
                     link: Some(VPN_NAME.to_string()),
                     ..Arrival::default()
                 };
-                (Place::Node(node.clone()), Start::Wire(arrival), own?)
+                (Location::Node(node.clone()), Start::Wire(arrival), own?)
             }
             Origin::Pod { node, addresses, .. } => {
-                (Place::Node(node.clone()), Start::Pod(*addresses.first()?), any)
+                (Location::Node(node.clone()), Start::Pod(*addresses.first()?), any)
             }
-            Origin::Node { name, .. } => (Place::Node(name.clone()), Start::Host, any),
-            Origin::Outside { .. } if self.client.is_some() => (Place::Client, Start::Host, any),
+            Origin::Node { name, .. } => (Location::Node(name.clone()), Start::Host, any),
+            Origin::Outside { .. } if self.client.is_some() => (Location::Client, Start::Host, any),
             Origin::Outside { address } => {
                 let node = attempt.node.as_ref()?;
-                let mut holders = announcers.into_iter().flat_map(|all| all.holders(to.ip()));
-                let links = holders
+                let links = announcers
+                    .into_iter()
+                    .flat_map(|all| all.holders(to.ip()))
                     .find(|(holder, _)| *holder == node)
                     .map(|(_, links)| links.clone());
                 let arrival = Arrival {
@@ -107,20 +114,22 @@ impl Inquiry<'_> {
                     ..Arrival::default()
                 };
                 let from = if address.is_some() { own? } else { any };
-                (Place::Node(node.clone()), Start::Wire(arrival), from)
+                (Location::Node(node.clone()), Start::Wire(arrival), from)
             }
         };
 
-        let options = Options {
-            assumed_client: matches!(start, Start::Wire(_)).then_some(from),
-            ..Options::default()
-        };
+        let mut options = Options::default();
+        if matches!(start, Start::Wire(_)) {
+            options.assumed_client = Some(from);
+        }
+
         let mut packet = first_packet(from, to, attempt.protocol);
         packet
             .from
             .set_port(plan.facts.client_port.unwrap_or(CLIENT_PORT));
-        Some(Itinerary {
-            place,
+
+        Some(PathQuery {
+            location,
             start,
             packet,
             routers,
@@ -135,100 +144,121 @@ impl Inquiry<'_> {
         cluster: &Cluster,
         connection: &ConnectionPath,
         endpoint: &Endpoint,
-        mut itinerary: Itinerary,
-    ) -> Journey {
+        mut query: PathQuery,
+    ) -> RoundTrip {
         let mode = cluster.proxy.mode;
         if connection.frontend.is_none() || mode == Mode::Nftables {
             // The name of a headless Service resolves to each of its endpoints.
             if connection.frontend.is_none()
                 && connection.endpoints.iter().any(|first| first.at == connection.to)
             {
-                itinerary.packet.to = endpoint.at;
+                query.packet.to = endpoint.at;
             }
-            itinerary.server = Some(endpoint.at);
-            itinerary.options.endpoint = connection.frontend.as_ref().map(|_| endpoint.at);
-            return self.over_all_links(cluster, itinerary).await;
+            query.server = Some(endpoint.at);
+            if connection.frontend.is_some() {
+                query.options.endpoint = Some(endpoint.at);
+            }
+            return self.over_all_links(cluster, query).await;
         }
 
         // In the other modes the node receives the packet, and sends a new one to the endpoint.
-        itinerary.options.without_socket = mode == Mode::Ipvs;
-        let mut journey = self.over_all_links(cluster, itinerary).await;
-        let (None, Some(node)) = (&journey.end, journey.server_node.clone()) else {
-            return journey;
+        query.options.without_socket = mode == Mode::Ipvs;
+        let mut round_trip = self.over_all_links(cluster, query).await;
+        if round_trip.end.is_some() {
+            return round_trip;
+        }
+        let Some(node) = round_trip.server_node.clone() else {
+            return round_trip;
         };
+
         let (onward, _) = self
-            .follow(cluster, relayed(cluster, &node, endpoint, connection.protocol))
+            .simulate(cluster, relayed(cluster, &node, endpoint, connection.protocol))
             .await;
-        journey
+        round_trip
             .request
             .hops
             .extend(onward.request.hops.into_iter().skip(1));
-        journey.request.doubts.extend(onward.request.doubts);
-        journey.reply.hops.splice(..1, onward.reply.hops);
-        journey.reply.doubts.extend(onward.reply.doubts);
-        (journey.end, journey.sources, journey.server_node) = (onward.end, None, onward.server_node);
+        round_trip.request.unchecked.extend(onward.request.unchecked);
+        round_trip.reply.hops.splice(..1, onward.reply.hops);
+        round_trip.reply.unchecked.extend(onward.reply.unchecked);
+        round_trip.end = onward.end;
+        round_trip.sources = None;
+        round_trip.server_node = onward.server_node;
 
         if mode == Mode::Ipvs {
             let text = format!(
                 "IPVS is not simulated: the path from {node} was checked for the node's own packets only"
             );
-            journey
+            round_trip
                 .request
-                .doubts
-                .push(Reason::not_checked(text).hint("--probe tries a real connection"));
-            if let Some(end) = journey.end.as_mut().filter(|end| end.is_lost) {
+                .unchecked
+                .push(Reason::not_checked(text).hint(PROBE_HINT));
+            if let Some(end) = round_trip.end.as_mut().filter(|end| end.is_lost) {
                 end.reason = end.reason.clone().suspected();
             }
         }
-        journey
+
+        round_trip
     }
 
     /// Simulates all links on which an external request may arrive. A result is certain only if they all
     /// agree.
-    async fn over_all_links(&self, cluster: &Cluster, itinerary: Itinerary) -> Journey {
-        let (first, links) = self.follow(cluster, itinerary.clone()).await;
+    async fn over_all_links(&self, cluster: &Cluster, query: PathQuery) -> RoundTrip {
+        let (first, links) = self.simulate(cluster, query.clone()).await;
         let others = links.into_iter().take(OTHER_LINKS_MAX).map(|link| {
             let arrival = Arrival {
                 link: Some(link),
                 ..Arrival::default()
             };
             let start = Start::Wire(arrival);
-            self.follow(
+            self.simulate(
                 cluster,
-                Itinerary {
+                PathQuery {
                     start,
-                    ..itinerary.clone()
+                    ..query.clone()
                 },
             )
         });
-        let mut all = vec![first];
-        all.extend(join_all(others).await.into_iter().map(|(journey, _)| journey));
 
-        let is_certain = all.iter().all(|journey| journey.loss().is_some());
-        let worst = all.iter().position(|journey| journey.loss().is_some());
-        let worst = worst.or_else(|| all.iter().position(|journey| journey.end.is_some()));
-        let mut journey = all.swap_remove(worst.unwrap_or(0));
-        if let Some(Interruption {
-            is_lost: true,
-            reason,
-            ..
-        }) = journey.end.as_mut().filter(|_| !is_certain)
+        let mut all = vec![first];
+        all.extend(
+            join_all(others)
+                .await
+                .into_iter()
+                .map(|(round_trip, _)| round_trip),
+        );
+
+        let is_certain = all.iter().all(|round_trip| round_trip.loss().is_some());
+        let worst = all
+            .iter()
+            .position(|round_trip| round_trip.loss().is_some())
+            .or_else(|| all.iter().position(|round_trip| round_trip.end.is_some()))
+            .unwrap_or(0);
+
+        let mut round_trip = all.swap_remove(worst);
+        if !is_certain
+            && let Some(end) = &mut round_trip.end
+            && end.is_lost
         {
-            *reason = reason.clone().suspected();
+            end.reason = end.reason.clone().suspected();
         }
-        journey
+
+        round_trip
     }
 }
 
 /// A connection that a node's agent opens, as the ingress or as a relay.
-pub(super) fn relayed(cluster: &Cluster, from: &str, endpoint: &Endpoint, protocol: Protocol) -> Itinerary {
+pub(super) fn relayed(cluster: &Cluster, from: &str, endpoint: &Endpoint, protocol: Protocol) -> PathQuery {
     let to = endpoint.at;
     let is_remote_pod = cluster.is_of_pods(to.ip()) && endpoint.node.as_deref() != Some(from);
     let networks = cluster.node(from).map(node::pod_cidrs).unwrap_or_default();
-    let mut relays = networks.into_iter().filter_map(|network| network.relay());
-    let source = relays.find(|address| is_remote_pod && address.is_ipv6() == to.is_ipv6());
-    Itinerary {
-        place: Place::Node(from.to_string()),
+    let source = networks
+        .into_iter()
+        .filter_map(|network| network.relay())
+        .find(|address| is_remote_pod && address.is_ipv6() == to.is_ipv6());
+
+    PathQuery {
+        location: Location::Node(from.to_string()),
         start: Start::Host,
         packet: first_packet(source.unwrap_or_else(|| unspecified(to.ip())), to, protocol),
         options: Options {
