@@ -8,9 +8,9 @@ use svcnet_runtime::Context;
 use svcnet_status::{NodeReport, REPORT};
 use svcnet_why::gather::lan_query::{LAN_NAME, LanQuery};
 use svcnet_why::gather::observer::{OBSERVE, Observer, WATCH};
-use svcnet_why::gather::{ADDRESSES, FETCH, Fetch, LocalNode, Question, own_addresses};
+use svcnet_why::gather::{ADDRESSES, FETCH, Fetch, LocalNode, NodeQuery, own_addresses};
 use svcnet_why::node_ports::{PORTS, Withheld};
-use svcnet_why::walk::{Leg, WALK};
+use svcnet_why::walk::{HopQuery, WALK};
 
 use crate::process::Process;
 
@@ -54,12 +54,12 @@ pub(super) fn serve(
     });
 
     let this = node.clone();
-    routes.add(OBSERVE, move |question: Question| {
+    routes.add(OBSERVE, move |question: NodeQuery| {
         Ok(this.observer(&this.here()).observe(&question))
     });
 
     let data_dir = ctx.data_dir.clone();
-    routes.add(WALK, move |leg: Leg| Ok(leg.walk(&data_dir)));
+    routes.add(WALK, move |leg: HopQuery| Ok(leg.walk(&data_dir)));
     let data_dir = ctx.data_dir.clone();
     routes.add_for_administrators(FETCH, move |fetch: Fetch| fetch.send(&data_dir));
     routes.add(ADDRESSES, |NoParameters {}| own_addresses());
@@ -73,7 +73,7 @@ pub(super) fn serve(
     let health = ctx.health.clone();
     routes.add(LAN_NAME, move |query: LanQuery| query.send(&health.components()));
 
-    routes.add(WATCH, move |question: Question| {
+    routes.add(WATCH, move |question: NodeQuery| {
         node.observer(&node.here()).watch(&question)
     });
 }
