@@ -33,11 +33,13 @@ impl Address {
         message.header.prefix_len = self.net.prefix_len();
         message.header.family = family(self.net.addr());
         message.header.scope = AddressScope::Universe;
+
         let address = self.net.addr();
         message.attributes = vec![
             AddressAttribute::Address(address),
             AddressAttribute::Local(address),
         ];
+
         match self.net {
             IpNet::V4(net) if net.prefix_len() < 31 => {
                 message
@@ -50,11 +52,13 @@ impl Address {
                 .attributes
                 .push(AddressAttribute::Flags(AddressFlags::Nodad)),
         }
+
         message
     }
 
     pub(crate) fn from_message(message: &AddressMessage) -> Option<Self> {
-        let (mut local, mut address) = (None, None);
+        let mut local = None;
+        let mut address = None;
         for attribute in &message.attributes {
             match attribute {
                 AddressAttribute::Local(ip) => local = Some(*ip),
@@ -62,6 +66,7 @@ impl Address {
                 _ => {}
             }
         }
+
         // On a point-to-point link `Address` is the peer's; for IPv6 `Local` is missing.
         Some(Self {
             link: message.header.index,
@@ -78,6 +83,11 @@ fn is_lasting(message: &AddressMessage) -> bool {
     let is_temporary =
         message.header.family == AddressFamily::Inet6 && flags.contains(AddressHeaderFlags::Secondary);
     !is_expiring && !is_temporary
+}
+
+fn is_autoconfigured(message: &AddressMessage) -> bool {
+    message.header.scope == AddressScope::Universe
+        && !message.header.flags.contains(AddressHeaderFlags::Permanent)
 }
 
 pub(crate) fn family(address: IpAddr) -> AddressFamily {
@@ -124,9 +134,11 @@ impl<S: Socket> Rtnl<S> {
     /// Adds an address that the kernel removes unless this is called again in time. It is deprecated from the
     /// start, so that the kernel never chooses it as a source.
     pub fn lease_address(&mut self, address: Address, seconds: u32) -> Answer<'_, S, ()> {
-        let (mut message, mut lifetimes) = (address.message(), CacheInfo::default());
+        let mut message = address.message();
+        let mut lifetimes = CacheInfo::default();
         lifetimes.ifa_valid = seconds;
         message.attributes.push(AddressAttribute::CacheInfo(lifetimes));
+
         let message = RouteNetlinkMessage::NewAddress(message);
         self.request(("set address", address), message, NLM_F_CREATE | NLM_F_REPLACE)
     }
@@ -136,14 +148,15 @@ impl<S: Socket> Rtnl<S> {
         let mut message = AddressMessage::default();
         message.header.family = AddressFamily::Inet6;
         let message = RouteNetlinkMessage::GetAddress(message);
-        let read = |answer| match answer {
-            RouteNetlinkMessage::NewAddress(m) => (m.header.scope == AddressScope::Universe
-                && !m.header.flags.contains(AddressHeaderFlags::Permanent))
-            .then_some(m.header.index),
-            _ => None,
-        };
+
         self.run(|mut rt| async move {
-            let links = rt.dump(("list addresses of", "all links"), message, read).await?;
+            let about = ("list addresses of", "all links");
+            let links = rt
+                .dump(about, message, |answer| match answer {
+                    RouteNetlinkMessage::NewAddress(m) if is_autoconfigured(&m) => Some(m.header.index),
+                    _ => None,
+                })
+                .await?;
             Ok(links.into_iter().collect())
         })
     }

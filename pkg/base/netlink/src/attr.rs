@@ -1,5 +1,7 @@
 //! Netlink attributes.
 
+use std::net::IpAddr;
+
 /// `NLA_F_NESTED`
 const NESTED: u16 = 1 << 15;
 /// `NLA_TYPE_MASK`
@@ -91,7 +93,9 @@ impl<'a> Reader<'a> {
 
     /// The value of the first attribute of a type.
     pub(crate) fn find(&self, kind: u16) -> Option<&'a [u8]> {
-        self.clone().find_map(|(k, value)| (k == kind).then_some(value))
+        // The inherent method shadows that of `Iterator`.
+        let (_, value) = Iterator::find(&mut self.clone(), |(found, _)| *found == kind)?;
+        Some(value)
     }
 
     pub(crate) fn be32(&self, kind: u16) -> Option<u32> {
@@ -125,6 +129,7 @@ impl<'a> Iterator for Reader<'a> {
         let &[a, b, c, d, ..] = self.bytes else {
             return None;
         };
+
         let length = usize::from(u16::from_ne_bytes([a, b]));
         let value = self.bytes.get(HEADER..length)?;
         self.bytes = self.bytes.get(length.next_multiple_of(4)..).unwrap_or(&[]);
@@ -134,6 +139,29 @@ impl<'a> Iterator for Reader<'a> {
 
 pub(crate) fn be32(bytes: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(bytes.get(..4)?.try_into().ok()?))
+}
+
+/// Parses an IPv4 or IPv6 address, depending on the length.
+pub(crate) fn ip(bytes: &[u8]) -> Option<IpAddr> {
+    match <[u8; 4]>::try_from(bytes) {
+        Ok(octets) => Some(octets.into()),
+        Err(_) => <[u8; 16]>::try_from(bytes).map(IpAddr::from).ok(),
+    }
+}
+
+/// Reads `N` bytes at an offset, if there are enough.
+pub(crate) fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+    bytes.get(at..at + N)?.try_into().ok()
+}
+
+/// Reads a `u16` in host byte order at an offset.
+pub(crate) fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
+    bytes_at(bytes, at).map(u16::from_ne_bytes)
+}
+
+/// Reads a `u32` in host byte order at an offset.
+pub(crate) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
+    bytes_at(bytes, at).map(u32::from_ne_bytes)
 }
 
 /// A string up to its NUL.

@@ -28,6 +28,7 @@ impl BridgeFilter {
             ip6: false,
         };
         let mut is_bridge = false;
+
         for attribute in &message.attributes {
             match attribute {
                 LinkAttribute::IfName(name) => filter.name.clone_from(name),
@@ -49,6 +50,7 @@ impl BridgeFilter {
                 _ => {}
             }
         }
+
         is_bridge.then_some(filter)
     }
 }
@@ -67,12 +69,14 @@ impl<S: Socket> Rtnl<S> {
             Family::Ip => InfoBridge::NfCallIpTables(on),
             Family::Ip6 => InfoBridge::NfCallIp6Tables(on),
         };
+
         let mut message = LinkMessage::default();
         message.header.index = index;
         message.attributes.push(LinkAttribute::LinkInfo(vec![
             LinkInfo::Kind(InfoKind::Bridge),
             LinkInfo::Data(InfoData::Bridge(vec![setting])),
         ]));
+
         let what = format_args!("#{index} {family}: {on}");
         self.request(
             ("set bridge filter", what),
@@ -90,8 +94,9 @@ pub fn note(bridge: &str, family: Family) -> String {
 /// Parses a key from [`note`] into its bridge and family.
 pub fn of_note(note: &str) -> Option<(&str, Family)> {
     let (bridge, family) = note.strip_prefix(NOTE)?.rsplit_once('/')?;
-    let all = [Family::Ip, Family::Ip6].into_iter();
-    let family = all.into_iter().find(|known| known.to_string() == family)?;
+    let family = [Family::Ip, Family::Ip6]
+        .into_iter()
+        .find(|known| known.to_string() == family)?;
     Some((bridge, family))
 }
 

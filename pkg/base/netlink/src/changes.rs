@@ -65,6 +65,7 @@ impl AnyRoute {
             _ => return None,
         };
         let mut link = 0;
+
         for attribute in &message.attributes {
             match attribute {
                 RouteAttribute::Destination(destination) => address = ip_of(destination)?,
@@ -105,6 +106,7 @@ impl Notification {
             M::DelRoute(_) | M::DelRule(_) => ChangeKind::Deleted,
             _ => ChangeKind::Set,
         };
+
         match message {
             M::NewRoute(route) | M::DelRoute(route) => {
                 Some(Self::Route(change, AnyRoute::from_message(route)?))
@@ -143,6 +145,7 @@ impl ChangeListener {
                 Topic::Ipv4Settings => groups.push(libc::RTNLGRP_IPV4_NETCONF),
             }
         }
+
         Subscription::open(NETLINK_ROUTE, &groups, PENDING_BYTES)
             .map(Self)
             .map_err(subscription_error)
@@ -156,10 +159,15 @@ impl ChangeListener {
             Some(message) if message.kind == NEW_NETCONF => found.push(Notification::Ipv4Settings),
             Some(message) => {
                 let Some(message) = parse(&message) else { return };
-                found.extend(Notification::from_message(&message));
-                found.extend(Event::from_message(message).map(Notification::Event));
+                if let Some(notification) = Notification::from_message(&message) {
+                    found.push(notification);
+                }
+                if let Some(event) = Event::from_message(message) {
+                    found.push(Notification::Event(event));
+                }
             }
         })?;
+
         Ok(found)
     }
 }
@@ -225,18 +233,21 @@ impl PeerMonitor {
     /// # Panics
     /// Outside a tokio runtime with I/O.
     pub fn open() -> Result<Self, Error> {
-        let open = || {
-            let mut socket = netlink_sys::Socket::new(NETLINK_ROUTE)?;
-            socket.bind_auto()?;
-            socket.set_non_blocking(true)?;
-            socket.set_listen_all_namespaces(true)?;
-            for group in members(&[Group::Address, Group::Route]) {
-                socket.add_membership(group as u32)?;
-            }
-            // SAFETY: the socket owns its descriptor, and never replaces it.
-            Ok(unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE) }?)
-        };
-        open().map(Self).map_err(subscription_error)
+        Self::subscribe().map_err(subscription_error)
+    }
+
+    fn subscribe() -> io::Result<Self> {
+        let mut socket = netlink_sys::Socket::new(NETLINK_ROUTE)?;
+        socket.bind_auto()?;
+        socket.set_non_blocking(true)?;
+        socket.set_listen_all_namespaces(true)?;
+        for group in members(&[Group::Address, Group::Route]) {
+            socket.add_membership(group as u32)?;
+        }
+
+        // SAFETY: the socket owns its descriptor, and never replaces it.
+        let socket = unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE) }?;
+        Ok(Self(socket))
     }
 
     /// Waits for a deletion. Cancel safe.
@@ -272,6 +283,7 @@ fn receive_deletion(socket: &netlink_sys::Socket) -> Result<Option<i32>, Errno> 
         Some(&mut control),
         MsgFlags::empty(),
     )?;
+
     let netns = received.cmsgs()?.find_map(|message| match message {
         ControlMessageOwned::Unknown(message)
             if message.cmsg_header.cmsg_type == libc::NETLINK_LISTEN_ALL_NSID =>
@@ -281,8 +293,10 @@ fn receive_deletion(socket: &netlink_sys::Socket) -> Result<Option<i32>, Errno> 
         _ => None,
     });
 
-    let kind = u16::from_ne_bytes([header[4], header[5]]);
-    Ok(netns.filter(|_| [libc::RTM_DELADDR, libc::RTM_DELROUTE].contains(&kind)))
+    match u16::from_ne_bytes([header[4], header[5]]) {
+        libc::RTM_DELADDR | libc::RTM_DELROUTE => Ok(netns),
+        _ => Ok(None),
+    }
 }
 
 fn subscription_error(error: io::Error) -> Error {

@@ -27,6 +27,7 @@ pub fn send(stream: &UnixStream, descriptors: &[BorrowedFd<'_>]) -> io::Result<(
             ),
         ));
     }
+
     let raw: Vec<RawFd> = descriptors.iter().map(AsRawFd::as_raw_fd).collect();
     let message = [ControlMessage::ScmRights(&raw)];
     sendmsg::<()>(
@@ -36,6 +37,7 @@ pub fn send(stream: &UnixStream, descriptors: &[BorrowedFd<'_>]) -> io::Result<(
         MsgFlags::MSG_NOSIGNAL,
         None,
     )?;
+
     Ok(())
 }
 
@@ -44,12 +46,14 @@ pub fn receive(stream: &UnixStream) -> io::Result<Vec<OwnedFd>> {
     let mut byte = [0];
     let mut vectors = [IoSliceMut::new(&mut byte)];
     let mut space = cmsg_space!([RawFd; MAX]);
+
     let message = recvmsg::<()>(
         stream.as_raw_fd(),
         &mut vectors,
         Some(&mut space),
         MsgFlags::MSG_CMSG_CLOEXEC,
     )?;
+
     let mut received = Vec::new();
     for control in message.cmsgs()? {
         if let ControlMessageOwned::ScmRights(raw) = control {
@@ -58,6 +62,7 @@ pub fn receive(stream: &UnixStream) -> io::Result<Vec<OwnedFd>> {
             received.extend(raw.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
         }
     }
+
     Ok(received)
 }
 
@@ -87,6 +92,7 @@ pub fn release_locks_and_listeners(retained: &[u64]) -> io::Result<()> {
         // SAFETY: the kernel has just listed the descriptor, and no other thread can close it.
         let descriptor = unsafe { BorrowedFd::borrow_raw(raw) };
         let Ok(file) = fstat(descriptor) else { continue };
+
         let blocks_others = match file.st_mode & libc::S_IFMT {
             libc::S_IFSOCK => getsockopt(&descriptor, sockopt::AcceptConn) == Ok(true),
             libc::S_IFREG | libc::S_IFDIR => {
@@ -95,11 +101,13 @@ pub fn release_locks_and_listeners(retained: &[u64]) -> io::Result<()> {
             }
             _ => false,
         };
+
         if blocks_others && !retained.contains(&file.st_ino) {
             // SAFETY: the descriptor stays open, so its owner can still use and close it.
             unsafe { libc::dup3(null.as_raw_fd(), raw, libc::O_CLOEXEC) };
         }
     }
+
     Ok(())
 }
 

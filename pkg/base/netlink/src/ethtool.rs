@@ -43,23 +43,27 @@ impl Ethtool {
 
     fn transact(&self, link: &str, command: u32, data: u32) -> io::Result<u32> {
         let mut value = Value { command, data };
+
         // SAFETY: the struct contains only bytes, integers and pointers, for which all-zero is valid.
         let mut request: libc::ifreq = unsafe { mem::zeroed() };
         // The name needs a terminating NUL.
         if link.len() >= request.ifr_name.len() {
             return Err(io::ErrorKind::InvalidInput.into());
         }
+
         for (to, from) in request.ifr_name.iter_mut().zip(link.bytes()) {
             // `c_char` is signed on some architectures.
             *to = libc::c_char::from_ne_bytes([from]);
         }
         request.ifr_ifru.ifru_data = (&raw mut value).cast();
+
         // SAFETY: the link's name is NUL-terminated, and the pointed-to value outlives the call; for these
         // two commands the kernel accesses only that value.
         let done = unsafe { libc::ioctl(self.0.as_raw_fd(), SIOCETHTOOL, &raw mut request) };
         if done < 0 {
             return Err(io::Error::last_os_error());
         }
+
         Ok(value.data)
     }
 }

@@ -62,11 +62,13 @@ impl Exchange {
         let mut socket = Socket::new(protocol)?;
         let port = socket.bind_auto()?.port_number();
         socket.connect(&SocketAddr::new(0, 0))?;
+
         // Errors should include an extended ACK, but need not echo the request, which may be 64 KiB.
         socket.set_cap_ack(true)?;
         socket.set_ext_ack(true)?;
         let timeout = TimeVal::new(RESPONSE_TIMEOUT.as_secs().cast_signed(), 0);
         setsockopt(&socket, sockopt::ReceiveTimeout, &timeout)?;
+
         Ok(Self {
             socket,
             port,
@@ -90,6 +92,7 @@ impl Exchange {
     ) -> Result<T, Failure> {
         let (first, count) = self.number(bytes);
         self.send(bytes)?;
+
         loop {
             self.receive()?;
             for message in Messages(&self.buffer) {
@@ -123,6 +126,7 @@ impl Exchange {
                 }
             }
         })??;
+
         Ok(consistent)
     }
 
@@ -134,13 +138,15 @@ impl Exchange {
     /// Assigns sequence numbers to the messages, and returns the first one and the count.
     fn number(&mut self, bytes: &mut [u8]) -> (u32, usize) {
         let first = self.sequence.wrapping_add(1);
-        let (mut at, mut count) = (0, 0);
+        let mut at = 0;
+        let mut count = 0;
         while let Some(length) = message_length(bytes, at) {
             self.sequence = self.sequence.wrapping_add(1);
             bytes[at + 8..at + 12].copy_from_slice(&self.sequence.to_ne_bytes());
             at += length.next_multiple_of(4);
             count += 1;
         }
+
         (first, count)
     }
 
@@ -164,6 +170,7 @@ impl Exchange {
         if bytes < self.send_buffer {
             return;
         }
+
         let wanted = bytes + (bytes / 8) + (1 << 20);
         // Without CAP_NET_ADMIN in the initial user namespace only the plain option works, up to
         // net.core.wmem_max.
@@ -191,8 +198,11 @@ impl Exchange {
 
 /// The length of the message that begins at `at`, if the message is complete.
 fn message_length(bytes: &[u8], at: usize) -> Option<usize> {
-    let length = u32::from_ne_bytes(bytes.get(at..at + 4)?.try_into().ok()?) as usize;
-    (length >= NLMSG_HEADER && at + length <= bytes.len()).then_some(length)
+    let length = attr::u32_at(bytes, at)? as usize;
+    if length < NLMSG_HEADER || at + length > bytes.len() {
+        return None;
+    }
+    Some(length)
 }
 
 /// The messages in `bytes`, with their headers.
@@ -221,28 +231,35 @@ impl RawMessage<'_> {
         if !matches!(self.kind, NLMSG_ERROR | NLMSG_DONE) {
             return None;
         }
-        let number = |at: usize| Some(i32::from_ne_bytes(self.body.get(at..at + 4)?.try_into().ok()?));
-        let code = number(0).filter(|code| *code != 0)?;
-        let mut detail = None;
-        if self.flags & NLM_F_ACK_TLVS != 0 {
-            let repeated = match self.flags & NLM_F_CAPPED {
-                0 => number(4).map_or(0, i32::cast_unsigned) as usize,
-                _ => NLMSG_HEADER,
-            };
-            // In `NLMSG_DONE`, the attributes directly follow the error number.
-            let at = if self.kind == NLMSG_DONE {
-                4
-            } else {
-                4 + repeated.next_multiple_of(4)
-            };
-            let attributes = attr::Reader::new(self.body.get(at..).unwrap_or_default());
-            detail = attributes.text(NLMSGERR_ATTR_MSG).map(str::to_string);
+
+        let code = attr::u32_at(self.body, 0)?.cast_signed();
+        if code == 0 {
+            return None;
         }
+
         Some(Failure::Refused {
             index,
             errno: Errno::from_raw(-code),
-            detail,
+            detail: self.extended_ack().map(str::to_string),
         })
+    }
+
+    /// Returns the extended ACK message of an error.
+    fn extended_ack(&self) -> Option<&str> {
+        if self.flags & NLM_F_ACK_TLVS == 0 {
+            return None;
+        }
+
+        // The attributes follow the error number and, except in `NLMSG_DONE`, the echoed request.
+        let echoed = if self.kind == NLMSG_DONE {
+            0
+        } else if self.flags & NLM_F_CAPPED != 0 {
+            NLMSG_HEADER
+        } else {
+            attr::u32_at(self.body, 4).unwrap_or(0) as usize
+        };
+        let attributes = self.body.get(4 + echoed.next_multiple_of(4)..)?;
+        attr::Reader::new(attributes).text(NLMSGERR_ATTR_MSG)
     }
 }
 
@@ -253,16 +270,15 @@ impl<'a> Iterator for Messages<'a> {
     type Item = RawMessage<'a>;
 
     fn next(&mut self) -> Option<RawMessage<'a>> {
-        let number = |at: usize| Some(u32::from_ne_bytes(self.0.get(at..at + 4)?.try_into().ok()?));
-        let half = |at: usize| Some(u16::from_ne_bytes(self.0.get(at..at + 2)?.try_into().ok()?));
         let length = message_length(self.0, 0)?;
         let received = RawMessage {
-            kind: half(4)?,
-            flags: half(6)?,
-            sequence: number(8)?,
-            port: number(12)?,
+            kind: attr::u16_at(self.0, 4)?,
+            flags: attr::u16_at(self.0, 6)?,
+            sequence: attr::u32_at(self.0, 8)?,
+            port: attr::u32_at(self.0, 12)?,
             body: self.0.get(NLMSG_HEADER..length)?,
         };
+
         self.0 = self.0.get(length.next_multiple_of(4)..).unwrap_or_default();
         Some(received)
     }

@@ -165,37 +165,13 @@ impl Rtnl {
     /// Queries the kernel, like `ip route get`. The source of a locally generated packet must be a local
     /// address.
     pub fn fib_lookup(&mut self, flow: &Flow) -> Result<Lookup, Error> {
-        let bits = if flow.destination.is_ipv4() { 32 } else { 128 };
-        let mut message = RouteMessage::default();
-        message.header.address_family = family(flow.destination);
-        message.header.destination_prefix_length = bits;
-        message.header.source_prefix_length = flow.source.map_or(0, |_| bits);
-        let attributes = [
-            Some(RouteAttribute::Destination(flow.destination.into())),
-            flow.source.map(|source| RouteAttribute::Source(source.into())),
-            flow.in_link.map(RouteAttribute::Iif),
-            flow.out_link.map(RouteAttribute::Oif),
-            (flow.mark != 0).then_some(RouteAttribute::Mark(flow.mark)),
-        ];
-        message.attributes = attributes.into_iter().flatten().collect();
-        // The kernel rejects other protocols here.
-        if let Some((protocol @ (TCP | UDP), from, to)) = flow.transport {
-            message.attributes.extend([
-                RouteAttribute::IpProto(protocol),
-                RouteAttribute::Sport(from),
-                RouteAttribute::Dport(to),
-            ]);
-        }
-
+        let message = RouteNetlinkMessage::GetRoute(lookup_message(flow));
         let about = ("look up the route to", flow.destination);
-        let found = self.get(
-            about,
-            RouteNetlinkMessage::GetRoute(message),
-            |answer| match answer {
-                RouteNetlinkMessage::NewRoute(route) => next_hop(&route),
-                _ => None,
-            },
-        );
+        let found = self.get(about, message, |answer| match answer {
+            RouteNetlinkMessage::NewRoute(route) => next_hop(&route),
+            _ => None,
+        });
+
         let found = found.map(|found| match found {
             Ok(hop) => Ok(hop.map_or(Lookup::Rejected, Lookup::Found)),
             Err(error) => match error.source.kind() {
@@ -212,16 +188,19 @@ impl Rtnl {
 
     /// Finds the rule and the route that apply to a flow. Ignores forwarding and reverse path filtering.
     pub fn fib_decision(&mut self, flow: &Flow) -> Result<Decision, Error> {
-        let (destination, links) = (flow.destination, self.links()?);
+        let destination = flow.destination;
+        let links = self.links()?;
         let routes = self.any_routes(move |route| route.destination.contains(&destination))?;
         let mut rules = self.any_rules()?;
         rules.retain(|rule| rule.ipv6 == destination.is_ipv6());
+
         if rules.is_empty() {
             // A kernel without policy routing.
             rules.extend(
                 [LOCAL, MAIN].map(|table| AnyRule::new(destination.is_ipv6(), Action::Lookup(table))),
             );
         }
+
         Ok(decide(&rules, &routes, &links, flow))
     }
 
@@ -236,21 +215,59 @@ impl Rtnl {
         is_wanted: impl Fn(&AnyRoute) -> bool + Send + Sync,
     ) -> Result<Vec<AnyRoute>, Error> {
         let links = self.links()?;
+
         let mut found = Vec::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
             let mut message = RouteMessage::default();
             message.header.address_family = family;
-            let read = |answer| match answer {
+            let message = RouteNetlinkMessage::GetRoute(message);
+
+            let routes = self.dump(("list", "routes"), message, |answer| match answer {
                 // A kernel without IPv6 responds with the routes of all families.
                 RouteNetlinkMessage::NewRoute(route) if route.header.address_family == family => {
                     AnyRoute::read(&route, &links).filter(&is_wanted)
                 }
                 _ => None,
-            };
-            found.extend(self.dump(("list", "routes"), RouteNetlinkMessage::GetRoute(message), read)?);
+            })?;
+            found.extend(routes);
         }
+
         Ok(found)
     }
+}
+
+fn lookup_message(flow: &Flow) -> RouteMessage {
+    let bits = if flow.destination.is_ipv4() { 32 } else { 128 };
+    let mut message = RouteMessage::default();
+    message.header.address_family = family(flow.destination);
+    message.header.destination_prefix_length = bits;
+
+    let attributes = &mut message.attributes;
+    attributes.push(RouteAttribute::Destination(flow.destination.into()));
+    if let Some(source) = flow.source {
+        message.header.source_prefix_length = bits;
+        attributes.push(RouteAttribute::Source(source.into()));
+    }
+    if let Some(link) = flow.in_link {
+        attributes.push(RouteAttribute::Iif(link));
+    }
+    if let Some(link) = flow.out_link {
+        attributes.push(RouteAttribute::Oif(link));
+    }
+    if flow.mark != 0 {
+        attributes.push(RouteAttribute::Mark(flow.mark));
+    }
+
+    // The kernel rejects other protocols here.
+    if let Some((protocol @ (TCP | UDP), from, to)) = flow.transport {
+        attributes.extend([
+            RouteAttribute::IpProto(protocol),
+            RouteAttribute::Sport(from),
+            RouteAttribute::Dport(to),
+        ]);
+    }
+
+    message
 }
 
 fn next_hop(message: &RouteMessage) -> Option<NextHop> {
@@ -259,6 +276,7 @@ fn next_hop(message: &RouteMessage) -> Option<NextHop> {
         RouteType::Local => true,
         _ => return None,
     };
+
     let mut hop = NextHop {
         local,
         link: 0,
@@ -274,6 +292,7 @@ fn next_hop(message: &RouteMessage) -> Option<NextHop> {
             _ => {}
         }
     }
+
     Some(hop)
 }
 
@@ -283,6 +302,7 @@ fn decide(rules: &[AnyRule], routes: &[AnyRoute], links: &[Link], flow: &Flow) -
         if rule.priority < skip_to || !rule.matches(flow, links) {
             continue;
         }
+
         let route = match rule.action {
             Action::Nop => continue,
             Action::Goto(priority) => {
@@ -290,28 +310,34 @@ fn decide(rules: &[AnyRule], routes: &[AnyRoute], links: &[Link], flow: &Flow) -
                 continue;
             }
             Action::Reject(_) => None,
-            Action::Lookup(table) => {
-                let is_usable = |route: &&AnyRoute| {
-                    let links = flow.out_link.zip(route.link.as_ref());
-                    route.table == table && links.is_none_or(|(bound, (link, _))| bound == *link)
-                };
-                let candidates = routes.iter().filter(is_usable);
-                let best = candidates
-                    .min_by_key(|route| (std::cmp::Reverse(route.destination.prefix_len()), route.metric));
-                let is_suppressed = |route: &AnyRoute| {
-                    let length = u32::from(route.destination.prefix_len());
-                    !route.kind.rejects() && rule.suppress_prefix_length.is_some_and(|limit| length <= limit)
-                };
-                match best {
-                    Some(route) if route.kind != Kind::Throw && !is_suppressed(route) => Some(route.clone()),
-                    _ => continue,
-                }
-            }
+            Action::Lookup(table) => match best_route(routes, table, flow) {
+                Some(route) if route.kind != Kind::Throw && !rule.suppresses(route) => Some(route.clone()),
+                _ => continue,
+            },
         };
+
         let rule = Some(rule.clone());
         return Decision { rule, route };
     }
+
     Decision::default()
+}
+
+/// Returns the route of a table with the longest prefix and the lowest metric.
+fn best_route<'a>(routes: &'a [AnyRoute], table: u32, flow: &Flow) -> Option<&'a AnyRoute> {
+    routes
+        .iter()
+        .filter(|route| route.table == table)
+        .filter(|route| match (flow.out_link, &route.link) {
+            (Some(bound), Some((link, _))) => bound == *link,
+            _ => true,
+        })
+        .min_by_key(|route| (std::cmp::Reverse(route.destination.prefix_len()), route.metric))
+}
+
+fn link_name(links: &[Link], index: Option<u32>) -> Option<&str> {
+    let link = links.iter().find(|link| Some(link.index) == index)?;
+    Some(&link.name)
 }
 
 impl AnyRoute {
@@ -320,11 +346,14 @@ impl AnyRoute {
         if header.flags.contains(RouteFlags::Cloned) {
             return None;
         }
+
         let mut destination: IpAddr = match header.address_family {
             AddressFamily::Inet => [0; 4].into(),
             _ => [0; 16].into(),
         };
-        let (mut link, mut gateway, mut metric) = (None, None, 0);
+        let mut link = None;
+        let mut gateway = None;
+        let mut metric = 0;
         for attribute in &message.attributes {
             match attribute {
                 RouteAttribute::Destination(address) => destination = ip_of(address)?,
@@ -345,10 +374,12 @@ impl AnyRoute {
             RouteType::Throw => Kind::Throw,
             _ => Kind::Other,
         };
+
         // Rejecting routes of IPv6 point to lo.
         let link = links
             .iter()
             .find(|found| Some(found.index) == link && !kind.rejects());
+
         Some(Self {
             table: table_of(message),
             kind,
@@ -375,11 +406,13 @@ impl fmt::Display for AnyRoute {
         if self.kind != Kind::Unicast {
             write!(f, "{} ", self.kind.word())?;
         }
+
         match self.destination.prefix_len() {
             0 => f.write_str("default")?,
             length if length == self.destination.max_prefix_len() => self.destination.addr().fmt(f)?,
             _ => self.destination.fmt(f)?,
         }
+
         if let Some(gateway) = self.gateway {
             write!(f, " via {gateway}")?;
         }
@@ -389,6 +422,7 @@ impl fmt::Display for AnyRoute {
         if self.table != MAIN {
             write!(f, " table {}", table_name(self.table))?;
         }
+
         Ok(())
     }
 }
@@ -417,11 +451,18 @@ impl AnyRule {
 
     fn read(message: &RuleMessage) -> Option<Self> {
         let header = &message.header;
+        if !matches!(header.family, AddressFamily::Inet | AddressFamily::Inet6) {
+            return None;
+        }
+
         let mut rule = Self::new(header.family == AddressFamily::Inet6, Action::Nop);
         rule.inverted = header.flags.contains(RuleFlags::Invert);
         rule.has_other_selectors = header.tos != 0;
 
-        let (mut table, mut target, mut mark, mut mask) = (header.table.into(), 0, None, None);
+        let mut table = header.table.into();
+        let mut target = 0;
+        let mut mark = None;
+        let mut mask = None;
         for attribute in &message.attributes {
             match attribute {
                 RuleAttribute::Source(address) => rule.from = IpNet::new(*address, header.src_len).ok(),
@@ -447,9 +488,9 @@ impl AnyRule {
             }
         }
 
-        rule.mark = mark
-            .or(mask)
-            .map(|_| (mark.unwrap_or(0), mask.unwrap_or(u32::MAX)));
+        if mark.is_some() || mask.is_some() {
+            rule.mark = Some((mark.unwrap_or(0), mask.unwrap_or(u32::MAX)));
+        }
         rule.action = match header.action {
             RuleAction::ToTable => Action::Lookup(table),
             RuleAction::Goto => Action::Goto(target),
@@ -458,36 +499,41 @@ impl AnyRule {
             RuleAction::Prohibit => Action::Reject(Kind::Prohibit),
             _ => Action::Nop,
         };
-        matches!(header.family, AddressFamily::Inet | AddressFamily::Inet6).then_some(rule)
+
+        Some(rule)
     }
 
     fn matches(&self, flow: &Flow, links: &[Link]) -> bool {
-        let name = |index: Option<u32>| {
-            let link = links.iter().find(|link| Some(link.index) == index);
-            link.map(|link| link.name.as_str())
-        };
         let (protocol, source_port, port) = flow.transport.unwrap_or_default();
-        let selectors = [
-            self.from
-                .map(|net| flow.source.is_some_and(|source| net.contains(&source))),
-            self.to.map(|net| net.contains(&flow.destination)),
-            // Locally generated packets count as arriving on lo.
-            self.in_link
-                .as_deref()
-                .map(|link| link == name(flow.in_link).unwrap_or("lo")),
-            self.out_link
-                .as_deref()
-                .map(|link| Some(link) == name(flow.out_link)),
-            self.mark.map(|(mark, mask)| (mark ^ flow.mark) & mask == 0),
-            self.ip_protocol.map(|wanted| wanted == protocol),
-            self.source_ports
+        // Locally generated packets count as arriving on lo.
+        let in_link = link_name(links, flow.in_link).unwrap_or("lo");
+        let out_link = link_name(links, flow.out_link);
+
+        let is_selected = self
+            .from
+            .is_none_or(|net| flow.source.is_some_and(|source| net.contains(&source)))
+            && self.to.is_none_or(|net| net.contains(&flow.destination))
+            && self.in_link.as_deref().is_none_or(|link| link == in_link)
+            && self.out_link.as_deref().is_none_or(|link| Some(link) == out_link)
+            && self
+                .mark
+                .is_none_or(|(mark, mask)| (mark ^ flow.mark) & mask == 0)
+            && self.ip_protocol.is_none_or(|wanted| wanted == protocol)
+            && self
+                .source_ports
                 .as_ref()
-                .map(|range| range.contains(&source_port)),
-            self.ports.as_ref().map(|range| range.contains(&port)),
-            self.users.as_ref().map(|range| range.contains(&0)),
-            Some(!self.has_other_selectors),
-        ];
-        selectors.into_iter().flatten().all(|matches| matches) != self.inverted
+                .is_none_or(|range| range.contains(&source_port))
+            && self.ports.as_ref().is_none_or(|range| range.contains(&port))
+            && self.users.as_ref().is_none_or(|range| range.contains(&0))
+            && !self.has_other_selectors;
+
+        is_selected != self.inverted
+    }
+
+    /// Whether `suppress_prefixlength` makes the rule ignore a route.
+    fn suppresses(&self, route: &AnyRoute) -> bool {
+        let length = u32::from(route.destination.prefix_len());
+        !route.kind.rejects() && self.suppress_prefix_length.is_some_and(|limit| length <= limit)
     }
 
     /// Whether it is one of the rules that the kernel creates for the tables local, main and default.
@@ -507,36 +553,52 @@ impl AnyRule {
 
 impl fmt::Display for AnyRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ports =
-            |word: &str, range: &RangeInclusive<u16>| format!("{word} {}-{}", range.start(), range.end());
-        let words = [
-            Some(format!("pref {}", self.priority)),
-            self.inverted.then(|| "not".to_string()),
-            Some(
-                self.from
-                    .map_or_else(|| "from all".to_string(), |net| format!("from {net}")),
-            ),
-            self.to.map(|net| format!("to {net}")),
-            self.mark
-                .map(|(mark, mask)| format!("fwmark {mark:#x}/{mask:#x}")),
-            self.in_link.as_ref().map(|link| format!("iif {link}")),
-            self.out_link.as_ref().map(|link| format!("oif {link}")),
-            self.ip_protocol.map(|protocol| format!("ipproto {protocol}")),
-            self.source_ports.as_ref().map(|range| ports("sport", range)),
-            self.ports.as_ref().map(|range| ports("dport", range)),
-            self.users
-                .as_ref()
-                .map(|range| format!("uidrange {}-{}", range.start(), range.end())),
-            Some(match self.action {
-                Action::Lookup(table) => format!("lookup {}", table_name(table)),
-                Action::Goto(priority) => format!("goto {priority}"),
-                Action::Reject(kind) => kind.word().to_string(),
-                Action::Nop => "nop".to_string(),
-            }),
-            self.suppress_prefix_length
-                .map(|length| format!("suppress_prefixlength {length}")),
-        ];
-        f.write_str(&words.into_iter().flatten().collect::<Vec<_>>().join(" "))
+        write!(f, "pref {}", self.priority)?;
+        if self.inverted {
+            f.write_str(" not")?;
+        }
+
+        match self.from {
+            Some(net) => write!(f, " from {net}")?,
+            None => f.write_str(" from all")?,
+        }
+        if let Some(net) = self.to {
+            write!(f, " to {net}")?;
+        }
+        if let Some((mark, mask)) = self.mark {
+            write!(f, " fwmark {mark:#x}/{mask:#x}")?;
+        }
+        if let Some(link) = &self.in_link {
+            write!(f, " iif {link}")?;
+        }
+        if let Some(link) = &self.out_link {
+            write!(f, " oif {link}")?;
+        }
+
+        if let Some(protocol) = self.ip_protocol {
+            write!(f, " ipproto {protocol}")?;
+        }
+        if let Some(range) = &self.source_ports {
+            write!(f, " sport {}-{}", range.start(), range.end())?;
+        }
+        if let Some(range) = &self.ports {
+            write!(f, " dport {}-{}", range.start(), range.end())?;
+        }
+        if let Some(range) = &self.users {
+            write!(f, " uidrange {}-{}", range.start(), range.end())?;
+        }
+
+        match self.action {
+            Action::Lookup(table) => write!(f, " lookup {}", table_name(table))?,
+            Action::Goto(priority) => write!(f, " goto {priority}")?,
+            Action::Reject(kind) => write!(f, " {}", kind.word())?,
+            Action::Nop => f.write_str(" nop")?,
+        }
+        if let Some(length) = self.suppress_prefix_length {
+            write!(f, " suppress_prefixlength {length}")?;
+        }
+
+        Ok(())
     }
 }
 

@@ -41,6 +41,7 @@ impl Follow {
                 tracing::warn!(%error, "cannot watch this node's address for changes");
                 return std::future::pending().await;
             }
+
             let found = underlay::find(&mut self.rt, &self.choice, self.ours).await;
             self.changed = false;
             match found {
@@ -58,10 +59,12 @@ impl Follow {
                 .monitor
                 .insert(Monitor::open(&[Group::Link, Group::Address, Group::Route])?),
         };
+
         while !self.changed {
             let events = monitor.next().await?;
             self.changed = events.iter().any(|event| concerns(event, self.ours));
         }
+
         tokio::time::sleep(SETTLE).await;
         Ok(())
     }

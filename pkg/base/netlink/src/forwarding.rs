@@ -1,4 +1,4 @@
-//! Tells caches of forwarding decisions when this process has changed rules, connections, routes or links.
+//! Notifies caches of forwarding decisions when this process has changed rules, connections, routes or links.
 //!
 //! The kernel's notifications arrive later, so a role would report a change as applied while a cache still
 //! bypasses it.

@@ -70,6 +70,7 @@ pub(crate) fn message(
     // Sequence number and port are set when it is sent.
     bytes.extend_from_slice(&[0; 8]);
     bytes.extend_from_slice(&[command, version, 0, 0]);
+
     attributes(&mut Writer::new(&mut bytes));
     finish_header(&mut bytes, 0);
     bytes
@@ -93,13 +94,16 @@ impl Socket {
         const CTRL_CMD_GETFAMILY: u8 = 3;
         const CTRL_ATTR_FAMILY_ID: u16 = 1;
         const CTRL_ATTR_FAMILY_NAME: u16 = 2;
+
         let request = message(CONTROL, (CTRL_CMD_GETFAMILY, 1), NLM_F_ACK, |w| {
             w.text(CTRL_ATTR_FAMILY_NAME, name);
         });
+
         let found = self.transact(request, &format!("find the family {name}"), |body| {
             let id = Reader::new(body).find(CTRL_ATTR_FAMILY_ID)?;
             Some(u16::from_ne_bytes(id.try_into().ok()?))
         });
+
         match found {
             Err(error) if error.errno() == Some(Errno::ENOENT) => Ok(None),
             other => other,
@@ -123,9 +127,11 @@ impl Socket {
             }
             ControlFlow::Continue(())
         });
+
         outcome
             .flatten()
             .map_err(|failure| Error::of(failure, |_| what.to_string()))?;
+
         Ok(found)
     }
 
@@ -139,6 +145,7 @@ impl Socket {
         let Some(last) = requests.len().checked_sub(1) else {
             return Ok(0);
         };
+
         let mut bytes = requests.concat();
         let mut failure = None;
         let outcome = self.exchange.transact(&mut bytes, |index, message| {
@@ -152,6 +159,7 @@ impl Socket {
                 ControlFlow::Continue(())
             }
         });
+
         match outcome.err().or(failure) {
             Some(failure) => Err(Error::of(failure, what)),
             None => Ok(bytes.len()),
@@ -170,12 +178,15 @@ impl Socket {
         for _ in 0..ATTEMPTS_MAX {
             found.clear();
             let outcome = self.exchange.dump_once(&mut request, |message| {
-                found.extend(read(attributes(message.body)))
+                if let Some(item) = read(attributes(message.body)) {
+                    found.push(item);
+                }
             });
             if outcome.map_err(|failure| Error::of(failure, |_| what.to_string()))? {
                 break;
             }
         }
+
         Ok(found)
     }
 }

@@ -23,32 +23,42 @@ const MULTICAST: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xff00, 0, 0
 
 /// The routes that the kernel adds for an address (`fib_add_ifaddr`, `inet6_addr_add`).
 fn routes_of(net: IpNet, link: &Link) -> Vec<AnyRoute> {
-    let route = |table, kind, destination| AnyRoute {
+    let mut routes = vec![kernel_route(LOCAL, RouteType::Local, net.addr().into(), link)];
+
+    match net {
+        _ if link.loopback && net.addr().is_ipv4() => {}
+        IpNet::V4(_) => {
+            if net.prefix_len() < 32 {
+                routes.push(kernel_route(MAIN, RouteType::Unicast, net.trunc(), link));
+            }
+            if net.prefix_len() < 31 {
+                routes.push(kernel_route(
+                    LOCAL,
+                    RouteType::Broadcast,
+                    net.broadcast().into(),
+                    link,
+                ));
+            }
+        }
+        IpNet::V6(_) => {
+            routes.push(kernel_route(MAIN, RouteType::Unicast, net.trunc(), link));
+            if !link.loopback {
+                routes.push(kernel_route(LOCAL, RouteType::Multicast, MULTICAST, link));
+            }
+        }
+    }
+
+    routes
+}
+
+fn kernel_route(table: u32, kind: RouteType, destination: IpNet, link: &Link) -> AnyRoute {
+    AnyRoute {
         table,
         protocol: PROTOCOL_KERNEL,
         destination,
         link: link.index,
         kind,
-    };
-    let mut routes = vec![route(LOCAL, RouteType::Local, net.addr().into())];
-    match net {
-        _ if link.loopback && net.addr().is_ipv4() => {}
-        IpNet::V4(_) => {
-            if net.prefix_len() < 32 {
-                routes.push(route(MAIN, RouteType::Unicast, net.trunc()));
-            }
-            if net.prefix_len() < 31 {
-                routes.push(route(LOCAL, RouteType::Broadcast, net.broadcast().into()));
-            }
-        }
-        IpNet::V6(_) => {
-            routes.push(route(MAIN, RouteType::Unicast, net.trunc()));
-            if !link.loopback {
-                routes.push(route(LOCAL, RouteType::Multicast, MULTICAST));
-            }
-        }
     }
-    routes
 }
 
 fn route_message(route: &AnyRoute, address: IpAddr) -> RouteMessage {
@@ -62,6 +72,7 @@ fn route_message(route: &AnyRoute, address: IpAddr) -> RouteMessage {
         RouteType::Local => RouteScope::Host,
         _ => RouteScope::Link,
     };
+
     message.attributes = vec![
         RouteAttribute::Table(route.table),
         RouteAttribute::Destination(route.destination.addr().into()),
@@ -97,6 +108,7 @@ impl<S: Socket> Rtnl<S> {
             if !link.up || link.master.is_some() {
                 return Ok(0);
             }
+
             let mut addresses = address_messages(&mut rt, link.index).await?;
             let has_ipv6 = addresses
                 .iter()
@@ -111,11 +123,15 @@ impl<S: Socket> Rtnl<S> {
 
             let mut restored = 0;
             let needs_link_local = has_ipv6 && link.lower_up && !link.loopback;
-            if let Some(mac) = link.mac.filter(|_| needs_link_local)
+            if needs_link_local
+                && let Some(mac) = link.mac
                 && !addresses.iter().any(|(net, _)| is_link_local(*net))
             {
-                let (link, net) = (link.index, link_local(mac));
-                rt.replace_address(Address { link, net }).await?;
+                let address = Address {
+                    link: link.index,
+                    net: link_local(mac),
+                };
+                rt.replace_address(address).await?;
                 restored += 1;
             }
 
@@ -133,6 +149,7 @@ impl<S: Socket> Rtnl<S> {
                     restored += 1;
                 }
             }
+
             Ok(restored)
         })
     }
@@ -144,14 +161,20 @@ impl<S: Socket> Rtnl<S> {
             for family in [AddressFamily::Inet, AddressFamily::Inet6] {
                 let mut message = RouteMessage::default();
                 message.header.address_family = family;
-                message.attributes.extend(link.map(RouteAttribute::Oif));
-                let read = |answer| match answer {
-                    RouteNetlinkMessage::NewRoute(m) => AnyRoute::from_message(&m),
-                    _ => None,
-                };
+                if let Some(link) = link {
+                    message.attributes.push(RouteAttribute::Oif(link));
+                }
                 let message = RouteNetlinkMessage::GetRoute(message);
-                found.extend(rt.dump(("list", "routes"), message, read).await?);
+
+                let routes = rt
+                    .dump(("list", "routes"), message, |answer| match answer {
+                        RouteNetlinkMessage::NewRoute(m) => AnyRoute::from_message(&m),
+                        _ => None,
+                    })
+                    .await?;
+                found.extend(routes);
             }
+
             found.retain(|route| link.is_none_or(|link| route.link == link));
             Ok(found)
         })
@@ -166,6 +189,7 @@ impl<S: Socket> Rtnl<S> {
         message.header.state = NeighbourState::Permanent;
         message.header.flags = NeighbourFlags::Own;
         message.attributes = vec![NeighbourAttribute::LinkLayerAddress(mac.to_vec())];
+
         let about = ("set the FDB entry of bridge", format_args!("#{bridge}"));
         self.request(about, RouteNetlinkMessage::NewNeighbour(message), NLM_F_CREATE)
     }
@@ -173,8 +197,9 @@ impl<S: Socket> Rtnl<S> {
 
 /// Before Linux 5.11 the multicast route has the type unicast, so only local routes are told apart by type.
 fn is_same(a: &AnyRoute, b: &AnyRoute) -> bool {
-    let key = |route: &AnyRoute| (route.table, route.destination, route.kind == RouteType::Local);
-    key(a) == key(b)
+    a.table == b.table
+        && a.destination == b.destination
+        && (a.kind == RouteType::Local) == (b.kind == RouteType::Local)
 }
 
 async fn restore_route(
@@ -207,11 +232,12 @@ async fn restore_route(
 async fn address_messages(rt: &mut Rtnl<Shared>, link: u32) -> Result<Vec<(IpNet, AddressMessage)>, Error> {
     let mut message = AddressMessage::default();
     message.header.index = link;
+    let message = RouteNetlinkMessage::GetAddress(message);
+
     let about = ("list addresses of", format!("dev #{link}"));
-    let read = |answer| match answer {
+    rt.dump(about, message, |answer| match answer {
         RouteNetlinkMessage::NewAddress(m) => Some((Address::from_message(&m)?.net, m)),
         _ => None,
-    };
-    rt.dump(about, RouteNetlinkMessage::GetAddress(message), read)
-        .await
+    })
+    .await
 }

@@ -50,9 +50,19 @@ pub struct Link {
 impl Link {
     /// Whether it is a bridge that connects only containers and virtual machines.
     pub fn is_inner_bridge(&self, links: &[Self]) -> bool {
-        let mut ports = links.iter().filter(|link| link.master == Some(self.index));
-        let is_virtual = |port: &Self| port.kind == Kind::Veth || port.kind == Kind::Other("tun".to_string());
-        self.kind == Kind::Bridge && ports.all(is_virtual)
+        self.kind == Kind::Bridge
+            && links
+                .iter()
+                .filter(|link| link.master == Some(self.index))
+                .all(Self::is_virtual_port)
+    }
+
+    fn is_virtual_port(&self) -> bool {
+        match &self.kind {
+            Kind::Veth => true,
+            Kind::Other(kind) => kind == "tun",
+            _ => false,
+        }
     }
 }
 
@@ -69,13 +79,9 @@ pub enum Kind {
 
 impl fmt::Display for Port {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let word = |on| if on { "on" } else { "off" };
-        write!(
-            f,
-            "isolated {} hairpin {}",
-            word(self.isolated),
-            word(self.hairpin)
-        )
+        let isolated = if self.isolated { "on" } else { "off" };
+        let hairpin = if self.hairpin { "on" } else { "off" };
+        write!(f, "isolated {isolated} hairpin {hairpin}")
     }
 }
 
@@ -139,9 +145,10 @@ impl fmt::Display for Change {
         if let Some(master) = self.master {
             write!(f, " master #{master}")?;
         }
-        self.name
-            .as_ref()
-            .map_or(Ok(()), |name| write!(f, " name {name}"))
+        if let Some(name) = &self.name {
+            write!(f, " name {name}")?;
+        }
+        Ok(())
     }
 }
 
@@ -179,6 +186,7 @@ impl Link {
             kind: Kind::Device,
             port: None,
         };
+
         for attribute in &message.attributes {
             match attribute {
                 LinkAttribute::IfName(name) => link.name.clone_from(name),
@@ -191,6 +199,7 @@ impl Link {
                 _ => {}
             }
         }
+
         link
     }
 
@@ -227,6 +236,7 @@ fn vxlan(data: &[InfoVxlan]) -> Vxlan {
         device: None,
         learning: false,
     };
+
     for item in data {
         match item {
             InfoVxlan::Id(vni) => vxlan.vni = *vni,
@@ -238,6 +248,7 @@ fn vxlan(data: &[InfoVxlan]) -> Vxlan {
             _ => {}
         }
     }
+
     vxlan
 }
 
@@ -258,7 +269,12 @@ fn with_port(link: LinkMessageBuilder<LinkBridgePort>, port: Port) -> LinkMessag
         .hairpin(port.hairpin)
 }
 
-fn read_link(answer: RouteNetlinkMessage) -> Option<Link> {
+/// Builds a request that sets a bridge port up. With index 0 the kernel finds the link by name.
+fn port_up(name: &str, port: Port) -> LinkMessageBuilder<LinkBridgePort> {
+    with_port(LinkBridgePort::new(0).name(name), port).up()
+}
+
+pub(crate) fn read_link(answer: RouteNetlinkMessage) -> Option<Link> {
     match answer {
         RouteNetlinkMessage::NewLink(message) => Some(Link::from_message(&message)),
         _ => None,
@@ -296,6 +312,7 @@ impl<S: Socket> Rtnl<S> {
             .with(change.mtu, LinkMessageBuilder::mtu)
             .with(change.mac, |link, mac| link.address(mac.to_vec()))
             .with(change.master, LinkMessageBuilder::controller);
+
         let message = RouteNetlinkMessage::SetLink(link.build());
         self.request(("change link", format_args!("#{index}:{change}")), message, 0)
     }
@@ -374,9 +391,11 @@ impl<S: Socket> Rtnl<S> {
                 .with(end.master, LinkMessageBuilder::controller)
                 .with(end.netns, |link, netns| link.setns_by_fd(netns.as_raw_fd()))
         }
+
         let peer = end(LinkMessageBuilder::<LinkUnspec>::new(), far, mtu).build();
         let kind = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth);
         let pair = end(kind, near, mtu).set_info_data(InfoData::Veth(InfoVeth::Peer(peer)));
+
         let names = format_args!("{} with peer {}", near.name, far.name);
         self.add_link(("add veth", names), if up { pair.up() } else { pair })
     }
@@ -404,15 +423,17 @@ impl<S: Socket> Rtnl<S> {
     pub fn open_port<'a>(&'a mut self, name: &'a str, port: Port) -> Answer<'a, S, ()> {
         let no_address = vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)];
         let no_address = LinkAttribute::AfSpecUnspec(vec![AfSpecUnspec::Inet6(no_address)]);
-        // With index 0 the kernel finds the link by name.
-        let link = move || with_port(LinkBridgePort::new(0).name(name), port).up();
         let about = ("open bridge port", format!("{name}: {port}"));
-        let message = |link: LinkMessageBuilder<LinkBridgePort>| RouteNetlinkMessage::NewLink(link.build());
-        self.run(|mut rt| async move {
-            let without_address = message(link().append_extra_attribute(no_address));
-            match rt.request(about.clone(), without_address, 0).await {
+
+        self.run(move |mut rt| async move {
+            let link = port_up(name, port).append_extra_attribute(no_address);
+            let message = RouteNetlinkMessage::NewLink(link.build());
+            match rt.request(about.clone(), message, 0).await {
                 // There is no IPv6, or the link's MTU is too small for it.
-                Err(error) if error.is_unsupported() => rt.request(about, message(link()), 0).await,
+                Err(error) if error.is_unsupported() => {
+                    let message = RouteNetlinkMessage::NewLink(port_up(name, port).build());
+                    rt.request(about, message, 0).await
+                }
                 other => other,
             }
         })

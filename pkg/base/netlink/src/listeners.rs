@@ -52,13 +52,18 @@ pub fn list() -> Result<BTreeSet<Listener>, Error> {
             let mut request = request(family, number, 1 << state);
             // An inconsistent list is good enough: callers poll.
             socket
-                .dump_once(&mut request, |message| found.extend(read(message.body, protocol)))
+                .dump_once(&mut request, |message| {
+                    if let Some(listener) = read(message.body, protocol) {
+                        found.insert(listener);
+                    }
+                })
                 .map_err(|failure| {
                     let (error, detail) = failure.into_parts();
                     Error(detail.unwrap_or_else(|| error.to_string()))
                 })?;
         }
     }
+
     Ok(found)
 }
 
@@ -71,9 +76,14 @@ pub fn clients_of(local: SocketAddr) -> Result<BTreeSet<SocketAddr>, Error> {
     for family in [libc::AF_INET, libc::AF_INET6] {
         let mut request = request(family, libc::IPPROTO_TCP, UNFINISHED_STATES);
         socket
-            .dump_once(&mut request, |message| found.extend(client(message.body, local)))
+            .dump_once(&mut request, |message| {
+                if let Some(peer) = client(message.body, local) {
+                    found.insert(peer);
+                }
+            })
             .map_err(|failure| Error(failure.into_parts().0.to_string()))?;
     }
+
     Ok(found)
 }
 
@@ -81,6 +91,7 @@ pub fn clients_of(local: SocketAddr) -> Result<BTreeSet<SocketAddr>, Error> {
 fn client(body: &[u8], local: SocketAddr) -> Option<SocketAddr> {
     let is_ipv4 = i32::from(*body.first()?) == libc::AF_INET;
     let own = endpoint(is_ipv4, body.get(8..)?, body.get(4..)?)?;
+
     if own != local {
         return None;
     }
@@ -101,6 +112,7 @@ fn endpoint(is_ipv4: bool, address: &[u8], port: &[u8]) -> Option<SocketAddr> {
 fn request(family: i32, protocol: i32, states: u32) -> Vec<u8> {
     let length = HEADER_LENGTH + REQUEST_LENGTH;
     let mut bytes = Vec::with_capacity(length);
+
     bytes.extend(u32::try_from(length).unwrap_or_default().to_ne_bytes());
     bytes.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
     bytes.extend((NLM_F_REQUEST | NLM_F_DUMP).to_ne_bytes());
@@ -109,6 +121,7 @@ fn request(family: i32, protocol: i32, states: u32) -> Vec<u8> {
     bytes.extend([family, protocol].map(|n| u8::try_from(n).unwrap_or_default()));
     bytes.extend([0; 2]);
     bytes.extend(states.to_ne_bytes());
+
     bytes.resize(length, 0);
     bytes
 }
@@ -116,8 +129,12 @@ fn request(family: i32, protocol: i32, states: u32) -> Vec<u8> {
 fn read(body: &[u8], protocol: Protocol) -> Option<Listener> {
     let message: &[u8; MESSAGE_LENGTH] = body.first_chunk()?;
     let port = u16::from_be_bytes([message[4], message[5]]);
+    if port == 0 {
+        return None;
+    }
+
     let inode = u32::from_ne_bytes([message[68], message[69], message[70], message[71]]);
-    (port != 0).then_some(Listener {
+    Some(Listener {
         protocol,
         port,
         inode,

@@ -45,58 +45,68 @@ pub fn listening_processes(wanted: SocketAddr) -> Vec<ListeningProcess> {
         let Ok(text) = fs::read_to_string(format!("/proc/thread-self/net/{file}")) else {
             continue;
         };
+
         for (address, inode) in text.lines().filter_map(|line| listener(line, protocol)) {
             let is_shared =
                 address.ip() == wanted.ip() || address.ip().is_unspecified() || wanted.ip().is_unspecified();
-            if address.port() == wanted.port() && is_shared {
-                let (pid, name) = owner(inode).map_or((None, String::new()), |(pid, name)| (Some(pid), name));
-                let holder = ListeningProcess {
-                    pid,
-                    name,
-                    address,
-                    protocol,
-                };
-                if !found.contains(&holder) {
-                    found.push(holder);
-                }
+            if address.port() != wanted.port() || !is_shared {
+                continue;
+            }
+
+            let (pid, name) = owner(inode).unzip();
+            let process = ListeningProcess {
+                pid,
+                name: name.unwrap_or_default(),
+                address,
+                protocol,
+            };
+            if !found.contains(&process) {
+                found.push(process);
             }
         }
     }
+
     found
 }
 
 /// The local address and the inode in a line of /proc/net/{tcp,udp}{,6}, if the socket listens.
 fn listener(line: &str, protocol: &str) -> Option<(SocketAddr, u64)> {
     let words: Vec<&str> = line.split_ascii_whitespace().collect();
-    let state = *words.get(3)?;
     // TCP_LISTEN, or TCP_CLOSE for an unconnected UDP socket.
-    if state != if protocol == "tcp" { "0A" } else { "07" } {
+    let listening = if protocol == "tcp" { "0A" } else { "07" };
+    if *words.get(3)? != listening {
         return None;
     }
-    Some((parse_address(words.get(1)?)?, words.get(9)?.parse().ok()?))
+
+    let address = parse_address(words.get(1)?)?;
+    let inode = words.get(9)?.parse().ok()?;
+    Some((address, inode))
 }
 
 /// Reads `0100007F:0035`, whose words are in host byte order.
 fn parse_address(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
-    let word = |at: usize| {
-        u32::from_str_radix(ip.get(at..at + 8)?, 16)
-            .ok()
-            .map(u32::to_ne_bytes)
-    };
+
     let ip: IpAddr = match ip.len() {
-        8 => Ipv4Addr::from(word(0)?).into(),
+        8 => Ipv4Addr::from(parse_word(ip, 0)?).into(),
         32 => {
             let mut bytes = [0; 16];
             for (at, chunk) in bytes.chunks_exact_mut(4).enumerate() {
-                chunk.copy_from_slice(&word(at * 8)?);
+                chunk.copy_from_slice(&parse_word(ip, at * 8)?);
             }
             Ipv6Addr::from(bytes).to_canonical()
         }
         _ => return None,
     };
+
     Some((ip, port).into())
+}
+
+/// Parses eight hexadecimal digits at an offset.
+fn parse_word(text: &str, at: usize) -> Option<[u8; 4]> {
+    let word = u32::from_str_radix(text.get(at..at + 8)?, 16).ok()?;
+    Some(word.to_ne_bytes())
 }
 
 fn owner(inode: u64) -> Option<(u32, String)> {
@@ -107,14 +117,16 @@ fn owner(inode: u64) -> Option<(u32, String)> {
         let Ok(open) = fs::read_dir(process.path().join("fd")) else {
             continue;
         };
-        let has = open
+
+        let has_socket = open
             .flatten()
             .any(|file| fs::metadata(file.path()).is_ok_and(|meta| meta.ino() == inode));
-        if has {
+        if has_socket {
             let name = fs::read_to_string(process.path().join("comm")).unwrap_or_default();
             return Some((pid, name.trim().to_string()));
         }
     }
+
     None
 }
 

@@ -50,12 +50,14 @@ fn message(purpose: LocalFor, address: IpAddr, source: Option<IpAddr>) -> RouteM
         IpAddr::V4(_) => (32, RouteScope::Host),
         IpAddr::V6(_) => (128, RouteScope::Universe),
     };
+
     message.header.address_family = family(address);
     message.header.destination_prefix_length = prefix;
     message.header.table = TABLE_LOCAL;
     message.header.protocol = purpose.protocol();
     message.header.scope = scope;
     message.header.kind = RouteType::Local;
+
     message.attributes = vec![
         RouteAttribute::Destination(address.into()),
         RouteAttribute::Oif(LOOPBACK),
@@ -63,21 +65,24 @@ fn message(purpose: LocalFor, address: IpAddr, source: Option<IpAddr>) -> RouteM
     if purpose == LocalFor::IngressSource && address.is_ipv6() {
         message.attributes.push(RouteAttribute::Priority(SECOND_METRIC));
     }
-    message
-        .attributes
-        .extend(source.map(|source| RouteAttribute::PrefSource(source.into())));
+    if let Some(source) = source {
+        message.attributes.push(RouteAttribute::PrefSource(source.into()));
+    }
+
     message
 }
 
 /// The address that a route makes local for that purpose.
 pub(crate) fn address_of(purpose: LocalFor, message: &RouteMessage) -> Option<IpAddr> {
     let header = &message.header;
-    let is_ours = header.kind == RouteType::Local && header.protocol == purpose.protocol();
-    let destination = message.attributes.iter().find_map(|attribute| match attribute {
+    if header.kind != RouteType::Local || header.protocol != purpose.protocol() {
+        return None;
+    }
+
+    message.attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::Destination(address) => ip_of(address),
         _ => None,
-    });
-    destination.filter(|_| is_ours)
+    })
 }
 
 impl Rtnl {
@@ -90,6 +95,7 @@ impl Rtnl {
             message.header.table = TABLE_LOCAL;
             message.header.kind = RouteType::Local;
             message.header.protocol = purpose.protocol();
+
             let message = RouteNetlinkMessage::GetRoute(message);
             found.extend(self.dump(
                 ("list routes of", "the local table"),
@@ -100,6 +106,7 @@ impl Rtnl {
                 },
             )?);
         }
+
         Ok(found)
     }
 

@@ -43,13 +43,15 @@ pub enum Group {
 }
 
 pub(crate) fn members(groups: &[Group]) -> impl Iterator<Item = MulticastGroup> {
-    let members = |group: &Group| match group {
-        Group::Link => &[MulticastGroup::Link][..],
-        Group::Neighbour => &[MulticastGroup::Neigh],
-        Group::Address => &[MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr],
-        Group::Route => &[MulticastGroup::Ipv4Route, MulticastGroup::Ipv6Route],
-    };
-    groups.iter().flat_map(members).copied()
+    groups
+        .iter()
+        .flat_map(|group| match group {
+            Group::Link => &[MulticastGroup::Link][..],
+            Group::Neighbour => &[MulticastGroup::Neigh],
+            Group::Address => &[MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr],
+            Group::Route => &[MulticastGroup::Ipv4Route, MulticastGroup::Ipv6Route],
+        })
+        .copied()
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,6 +82,7 @@ impl Event {
     pub(crate) fn from_message(message: RouteNetlinkMessage) -> Option<Self> {
         use ChangeKind::{Deleted, Set};
         use RouteNetlinkMessage as M;
+
         match message {
             // Messages of the bridge family report port settings. No link is added or deleted.
             M::NewLink(m) | M::DelLink(m) if m.header.interface_family == AddressFamily::Bridge => None,
@@ -96,8 +99,8 @@ impl Event {
                 Some(entry) => Some(Self::Fdb(Set, entry)),
                 None => {
                     let mac = Neighbour::from_message(&m).map(|neighbour| neighbour.mac);
-                    let happened = if mac.is_some() { Set } else { Deleted };
-                    address_of(&m).map(|address| Self::Neighbour(happened, m.header.ifindex, address, mac))
+                    let change = if mac.is_some() { Set } else { Deleted };
+                    address_of(&m).map(|address| Self::Neighbour(change, m.header.ifindex, address, mac))
                 }
             },
             M::DelNeighbour(m) => match FdbEntry::from_message(&m) {
@@ -138,7 +141,9 @@ impl Listener {
                 Some(message) => parse(&message).and_then(Event::from_message),
                 None => Some(Event::Lost),
             };
-            event.into_iter().for_each(&mut each);
+            if let Some(event) = event {
+                each(event);
+            }
         });
         drained.map_err(|error| Error::new("receive", "network changes", error))
     }
@@ -176,19 +181,27 @@ impl Monitor {
 
     /// All pending events.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Vec<Event>>> {
-        let ended = Pin::new(&mut self.connection).poll(context).is_ready();
+        let is_closed = Pin::new(&mut self.connection).poll(context).is_ready();
+
         let mut events = Vec::new();
         while let Ok((message, _)) = self.messages.try_recv() {
             match message.payload {
-                NetlinkPayload::InnerMessage(message) => events.extend(Event::from_message(message)),
+                NetlinkPayload::InnerMessage(message) => {
+                    if let Some(event) = Event::from_message(message) {
+                        events.push(event);
+                    }
+                }
                 NetlinkPayload::Overrun(_) => events.push(Event::Lost),
                 _ => {}
             }
         }
-        match (events.is_empty(), ended) {
-            (false, _) => Poll::Ready(Ok(events)),
-            (true, true) => Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
-            (true, false) => Poll::Pending,
+
+        if !events.is_empty() {
+            Poll::Ready(Ok(events))
+        } else if is_closed {
+            Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()))
+        } else {
+            Poll::Pending
         }
     }
 }

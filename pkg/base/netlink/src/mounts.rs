@@ -23,6 +23,7 @@ impl DetachedMount {
         let Some(raw) = RawFd::try_from(opened).ok().filter(|raw| *raw >= 0) else {
             return Err(io::Error::last_os_error());
         };
+
         // SAFETY: the kernel has just opened this descriptor for us.
         let mount = Self(unsafe { OwnedFd::from_raw_fd(raw) });
         mount.restrict(read_only)?;
@@ -39,6 +40,7 @@ impl DetachedMount {
             propagation: libc::MS_PRIVATE,
             userns_fd: 0,
         };
+
         // SAFETY: the kernel reads an empty string and one `mount_attr` of the size given.
         let result = unsafe {
             libc::syscall(
@@ -50,6 +52,7 @@ impl DetachedMount {
                 size_of::<libc::mount_attr>(),
             )
         };
+
         if result == 0 {
             Ok(())
         } else {
@@ -70,6 +73,7 @@ impl DetachedMount {
                 libc::MOVE_MOUNT_F_EMPTY_PATH | libc::MOVE_MOUNT_T_EMPTY_PATH,
             )
         };
+
         if result == 0 {
             Ok(())
         } else {

@@ -11,6 +11,7 @@ use netlink_packet_route::neighbour::{
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use crate::addr::family;
+use crate::attr;
 use crate::link::{Mac, mac_text};
 use crate::rt::{Answer, Blocking, Error, Rtnl, Socket};
 
@@ -24,8 +25,13 @@ pub struct Neighbour {
 
 impl fmt::Display for Neighbour {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (address, mac) = (self.address, mac_text(self.mac));
-        write!(f, "{address} lladdr {mac} dev #{}", self.link)
+        write!(
+            f,
+            "{} lladdr {} dev #{}",
+            self.address,
+            mac_text(self.mac),
+            self.link
+        )
     }
 }
 
@@ -40,8 +46,13 @@ pub struct FdbEntry {
 
 impl fmt::Display for FdbEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mac, destination) = (mac_text(self.mac), self.destination);
-        write!(f, "{mac} dst {destination} dev #{}", self.link)
+        write!(
+            f,
+            "{} dst {} dev #{}",
+            mac_text(self.mac),
+            self.destination,
+            self.link
+        )
     }
 }
 
@@ -80,6 +91,7 @@ fn permanent(family: AddressFamily, link: u32, address: IpAddr, mac: Mac) -> Nei
     message.header.family = family;
     message.header.ifindex = link;
     message.header.state = NeighbourState::Permanent;
+
     let address = match address {
         IpAddr::V4(a) => NeighbourAddress::Inet(a),
         IpAddr::V6(a) => NeighbourAddress::Inet6(a),
@@ -88,6 +100,7 @@ fn permanent(family: AddressFamily, link: u32, address: IpAddr, mac: Mac) -> Nei
         NeighbourAttribute::Destination(address),
         NeighbourAttribute::LinkLayerAddress(mac.to_vec()),
     ];
+
     message
 }
 
@@ -134,11 +147,7 @@ pub(crate) fn destination(message: &NeighbourMessage) -> Option<IpAddr> {
         NeighbourAttribute::Destination(NeighbourAddress::Inet(a)) => Some(IpAddr::V4(*a)),
         NeighbourAttribute::Destination(NeighbourAddress::Inet6(a)) => Some(IpAddr::V6(*a)),
         // Messages of the bridge family do not specify the address family.
-        NeighbourAttribute::Destination(NeighbourAddress::Other(bytes)) => match bytes.len() {
-            4 => <[u8; 4]>::try_from(bytes.as_slice()).ok().map(IpAddr::from),
-            16 => <[u8; 16]>::try_from(bytes.as_slice()).ok().map(IpAddr::from),
-            _ => None,
-        },
+        NeighbourAttribute::Destination(NeighbourAddress::Other(bytes)) => attr::ip(bytes),
         _ => None,
     })
 }
@@ -181,12 +190,16 @@ impl<S: Socket> Rtnl<S> {
         message.header.family = family(address);
         message.attributes.push(NeighbourAttribute::IfIndex(link));
         let about = ("find neighbour", format!("{address} dev #{link}"));
-        let read = move |m: &NeighbourMessage| {
-            let matches = m.header.ifindex == link && destination(m) == Some(address);
-            matches.then(|| Resolution::of(m)).flatten()
-        };
-        self.run(|mut rt| async move {
-            let found = rt.list_neighbours(about, message, read).await?;
+
+        self.run(move |mut rt| async move {
+            let found = rt
+                .list_neighbours(about, message, move |m| {
+                    if m.header.ifindex != link || destination(m) != Some(address) {
+                        return None;
+                    }
+                    Resolution::of(m)
+                })
+                .await?;
             Ok(found.into_iter().next())
         })
     }
@@ -200,6 +213,7 @@ impl<S: Socket> Rtnl<S> {
         message
             .attributes
             .retain(|attribute| matches!(attribute, NeighbourAttribute::Destination(_)));
+
         let about = ("resolve neighbour", format_args!("{address} dev #{link}"));
         self.request(about, RouteNetlinkMessage::NewNeighbour(message), NLM_F_CREATE)
     }
@@ -269,7 +283,8 @@ impl Rtnl {
     /// The tunnel endpoint of an Ethernet address on a VXLAN link.
     pub fn tunnel_endpoint(&mut self, link: u32, mac: Mac) -> Result<Option<IpAddr>, Error> {
         let mut message = fdb_key(mac);
-        (message.header.ifindex, message.header.flags) = (link, NeighbourFlags::Own);
+        message.header.ifindex = link;
+        message.header.flags = NeighbourFlags::Own;
         self.find_neighbour(message, destination)
     }
 
@@ -284,6 +299,7 @@ impl Rtnl {
             RouteNetlinkMessage::NewNeighbour(found) => read(&found),
             _ => None,
         });
+
         Blocking::output(found.map(|found| found.or_else(Error::unless_gone)).boxed())
     }
 }

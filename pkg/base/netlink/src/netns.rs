@@ -80,6 +80,7 @@ impl NetNs {
     pub fn create(name: &str) -> Result<Self, Error> {
         let path = path_of(name)?;
         prepare_directory().map_err(failed("share /run/netns for", name))?;
+
         let created = OpenOptions::new()
             .read(true)
             .write(true)
@@ -90,6 +91,7 @@ impl NetNs {
             io::ErrorKind::AlreadyExists => Error::Exists(name.to_string()),
             _ => failed("create the file of", name)(error),
         })?;
+
         let bound = on_own_thread(|| {
             unshare(CloneFlags::CLONE_NEWNET).map_err(failed("create", name))?;
             mount(
@@ -105,6 +107,7 @@ impl NetNs {
             let _ = fs::remove_file(&path);
             return Err(error);
         }
+
         Self::open_path(&path)
     }
 
@@ -129,6 +132,7 @@ impl NetNs {
         if fstatfs(&file).map(|fs| fs.filesystem_type()) != Ok(NSFS_MAGIC) {
             return Err(Error::NotANamespace(path));
         }
+
         Ok(Self { file, path })
     }
 
@@ -197,6 +201,7 @@ impl OwnedNetNs {
     pub fn unique(prefix: &str) -> Result<Self, Error> {
         use std::sync::atomic::{AtomicU32, Ordering};
         static COUNT: AtomicU32 = AtomicU32::new(0);
+
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         Self::create(&format!("{prefix}-{}-{count}", std::process::id()))
     }
@@ -230,6 +235,7 @@ pub fn delete(name: &str) -> Result<(), Error> {
         Ok(()) | Err(Errno::EINVAL) => {}
         Err(error) => return Err(failed("unmount", name)(error)),
     }
+
     fs::remove_file(&path).map_err(failed("delete", name))
 }
 
@@ -240,11 +246,15 @@ pub fn list() -> Result<Vec<String>, Error> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(failed("list", DIRECTORY)(error)),
     };
+
     let mut names = Vec::new();
     for entry in entries {
         let entry = entry.map_err(failed("list", DIRECTORY))?;
-        names.extend(entry.file_name().into_string());
+        if let Ok(name) = entry.file_name().into_string() {
+            names.push(name);
+        }
     }
+
     names.compact_sort();
     Ok(names)
 }
@@ -261,23 +271,25 @@ pub fn path_of(name: &str) -> Result<PathBuf, Error> {
 /// see new namespaces and keep deleted ones.
 fn prepare_directory() -> io::Result<()> {
     fs::create_dir_all(DIRECTORY)?;
-    let mount = |source, flags| {
-        mount(
-            source,
-            DIRECTORY,
-            None::<&str>,
-            flags | MsFlags::MS_REC,
-            None::<&str>,
-        )
-    };
-    match mount(None, MsFlags::MS_SHARED) {
+
+    match mount_directory(None, MsFlags::MS_SHARED) {
         // Not a mount point yet.
         Err(Errno::EINVAL) => {
-            mount(Some(DIRECTORY), MsFlags::MS_BIND)?;
-            Ok(mount(None, MsFlags::MS_SHARED)?)
+            mount_directory(Some(DIRECTORY), MsFlags::MS_BIND)?;
+            Ok(mount_directory(None, MsFlags::MS_SHARED)?)
         }
         other => Ok(other?),
     }
+}
+
+fn mount_directory(source: Option<&str>, flags: MsFlags) -> nix::Result<()> {
+    mount(
+        source,
+        DIRECTORY,
+        None::<&str>,
+        flags | MsFlags::MS_REC,
+        None::<&str>,
+    )
 }
 
 /// Runs the closure on a new thread and joins it.

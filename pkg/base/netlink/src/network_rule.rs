@@ -34,7 +34,9 @@ impl NetworkRule {
     }
 
     pub(crate) fn from_message(message: &RuleMessage) -> Option<Self> {
-        let (mut priority, mut source, mut table) = (0, None, message.header.table.into());
+        let mut priority = 0;
+        let mut source = None;
+        let mut table = message.header.table.into();
         for attribute in &message.attributes {
             match attribute {
                 RuleAttribute::Source(address) => source = Some(*address),
@@ -43,6 +45,7 @@ impl NetworkRule {
                 _ => {}
             }
         }
+
         Some(Self {
             priority,
             source: IpNet::new(source?, message.header.src_len).ok()?,
@@ -74,6 +77,7 @@ impl<S: Socket> Rtnl<S> {
                 let mut message = RuleMessage::default();
                 message.header.family = family;
                 let message = RouteNetlinkMessage::GetRule(message);
+
                 let listed = rt.dump(("list", "routing rules"), message, |answer| match answer {
                     RouteNetlinkMessage::NewRule(rule) => read(&rule),
                     _ => None,
@@ -85,6 +89,7 @@ impl<S: Socket> Rtnl<S> {
                     Err(error) => return Err(error),
                 }
             }
+
             Ok(found)
         })
     }

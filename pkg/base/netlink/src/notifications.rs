@@ -22,6 +22,7 @@ impl Subscription {
         let mut socket = Socket::new(protocol)?;
         socket.bind_auto()?;
         socket.set_non_blocking(true)?;
+
         // Without the privilege to force the size, the buffer is smaller and overruns sooner.
         let _ = setsockopt(&socket, sockopt::RcvBufForce, &pending_bytes);
         let subscription = Self {
@@ -34,13 +35,17 @@ impl Subscription {
     }
 
     pub(crate) fn pause(&self) -> io::Result<()> {
-        let mut groups = self.groups.iter();
-        groups.try_for_each(|group| self.socket.drop_membership(*group))
+        for group in &self.groups {
+            self.socket.drop_membership(*group)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn resume(&self) -> io::Result<()> {
-        let mut groups = self.groups.iter();
-        groups.try_for_each(|group| self.socket.add_membership(*group))
+        for group in &self.groups {
+            self.socket.add_membership(*group)?;
+        }
+        Ok(())
     }
 
     /// Passes all pending messages to `each`, and None where the kernel dropped some. Does not wait.

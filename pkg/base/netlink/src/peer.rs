@@ -10,26 +10,28 @@ use netlink_packet_route::link::{LinkAttribute, LinkMessage};
 use netlink_packet_route::nsid::{NsidAttribute, NsidMessage};
 
 use crate::addr::Address;
-use crate::link::Link;
+use crate::link::{Link, read_link};
 use crate::netns::NetNs;
 use crate::rt::{Error, Rtnl};
 
 impl Rtnl {
     /// The far end of a veth pair with its addresses; `None` unless it is in another namespace.
     pub fn peer_of(&mut self, link: &Link) -> Result<Option<(Link, Vec<IpNet>)>, Error> {
-        let (Some(index), Some(netns)) = (link.lower, link.peer_netns) else {
+        let Some(index) = link.lower else {
             return Ok(None);
         };
+        let Some(netns) = link.peer_netns else {
+            return Ok(None);
+        };
+
         let about = ("read the peer of", link.name.as_str());
         self.run(|mut rt| async move {
             let mut message = LinkMessage::default();
             message.header.index = index;
             message.attributes.push(LinkAttribute::IfNetnsId(netns));
-            let read = |answer| match answer {
-                RouteNetlinkMessage::NewLink(m) => Some(Link::from_message(&m)),
-                _ => None,
-            };
-            let peer = rt.get(about, RouteNetlinkMessage::GetLink(message), read).await;
+            let peer = rt
+                .get(about, RouteNetlinkMessage::GetLink(message), read_link)
+                .await;
             let Some(peer) = peer.or_else(Error::unless_gone)? else {
                 return Ok(None);
             };
@@ -37,12 +39,8 @@ impl Rtnl {
             let mut message = AddressMessage::default();
             message.header.index = index;
             message.attributes.push(AddressAttribute::TargetNetNsId(netns));
-            let read = |answer| match answer {
-                RouteNetlinkMessage::NewAddress(m) => Address::from_message(&m).map(|address| address.net),
-                _ => None,
-            };
             let addresses = rt
-                .dump(about, RouteNetlinkMessage::GetAddress(message), read)
+                .dump(about, RouteNetlinkMessage::GetAddress(message), read_net)
                 .await?;
             Ok(Some((peer, addresses)))
         })
@@ -55,13 +53,27 @@ impl Rtnl {
             .attributes
             .push(NsidAttribute::Fd(netns.as_raw_fd().unsigned_abs()));
         let about = ("look up the ID of", netns.path().display().to_string());
-        let read = |answer| match answer {
-            RouteNetlinkMessage::NewNsId(m) => m.attributes.iter().find_map(|attribute| match attribute {
-                NsidAttribute::Id(id) if *id >= 0 => Some(*id),
-                _ => None,
-            }),
-            _ => None,
-        };
-        self.run(|mut rt| async move { rt.get(about, RouteNetlinkMessage::GetNsId(message), read).await })
+
+        self.run(|mut rt| async move {
+            rt.get(about, RouteNetlinkMessage::GetNsId(message), read_id)
+                .await
+        })
     }
+}
+
+fn read_net(answer: RouteNetlinkMessage) -> Option<IpNet> {
+    match answer {
+        RouteNetlinkMessage::NewAddress(message) => Some(Address::from_message(&message)?.net),
+        _ => None,
+    }
+}
+
+fn read_id(answer: RouteNetlinkMessage) -> Option<i32> {
+    let RouteNetlinkMessage::NewNsId(message) = answer else {
+        return None;
+    };
+    message.attributes.iter().find_map(|attribute| match attribute {
+        NsidAttribute::Id(id) if *id >= 0 => Some(*id),
+        _ => None,
+    })
 }

@@ -36,6 +36,7 @@ impl fmt::Display for TooSmallForIpv6 {
         } = self;
         let place = if *overhead > 0 { " inside the tunnel" } else { "" };
         write!(f, "IPv6 needs packets of {IPV6_MTU_MIN} bytes{place}, and ")?;
+
         let needed = IPV6_MTU_MIN + overhead;
         if *link_mtu < needed {
             let left = link_mtu.saturating_sub(*overhead);

@@ -74,6 +74,7 @@ pub fn limit_capabilities(kept: Capabilities) -> io::Result<()> {
             return Err(error);
         }
     }
+
     Ok(())
 }
 
@@ -94,23 +95,30 @@ struct CapabilityWord {
     inheritable: u32,
 }
 
+impl CapabilityWord {
+    /// Makes the lower 32 of these capabilities effective and permitted.
+    fn new(bits: u64) -> Self {
+        let bits = u32::try_from(bits & u64::from(u32::MAX)).unwrap_or_default();
+        Self {
+            effective: bits,
+            permitted: bits,
+            inheritable: 0,
+        }
+    }
+}
+
 /// Drops all capabilities of this process except `kept`.
 pub fn set_capabilities(kept: Capabilities) -> io::Result<()> {
     let header = CapabilityHeader {
         version: CAPABILITY_VERSION,
         pid: 0,
     };
-    let word = |bits: u64| {
-        let bits = u32::try_from(bits & u64::from(u32::MAX)).unwrap_or_default();
-        CapabilityWord {
-            effective: bits,
-            permitted: bits,
-            inheritable: 0,
-        }
-    };
-    let words = [word(kept.0), word(kept.0 >> 32)];
+
+    let words = [CapabilityWord::new(kept.0), CapabilityWord::new(kept.0 >> 32)];
+
     // SAFETY: the kernel reads one header and, with this version, two words.
     let result = unsafe { libc::syscall(libc::SYS_capset, &raw const header, words.as_ptr()) };
+
     if result == 0 {
         Ok(())
     } else {
@@ -124,6 +132,7 @@ pub fn reset_signals() -> io::Result<()> {
         // SAFETY: the default action runs none of our code in signal context.
         unsafe { signal(each, SigHandler::SigDfl) }?;
     }
+
     Ok(SigSet::empty().thread_set_mask()?)
 }
 

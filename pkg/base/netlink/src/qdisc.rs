@@ -54,6 +54,7 @@ impl TokenBucket {
         let rate32 = u32::try_from(self.rate_bytes).unwrap_or(u32::MAX);
         let queue = self.rate_bytes.saturating_mul(QUEUE_MS) / 1000;
         let limit = u32::try_from(queue.saturating_add(self.burst_bytes.into())).unwrap_or(u32::MAX);
+
         // struct tc_tbf_qopt: rate, peakrate (struct tc_ratespec of 12 bytes each), limit, buffer, mtu
         let mut parms = vec![0, LINKLAYER_ETHERNET, 0, 0, 0, 0, 0, 0];
         parms.extend_from_slice(&rate32.to_ne_bytes());
@@ -61,6 +62,7 @@ impl TokenBucket {
         parms.extend_from_slice(&limit.to_ne_bytes());
         // TCA_TBF_BURST replaces `buffer`, whose unit is the kernel's clock ticks.
         parms.extend_from_slice(&[0; 8]);
+
         attributes(|w| {
             w.raw(TCA_TBF_PARMS, &parms);
             if self.rate_bytes > u64::from(u32::MAX) {
@@ -112,6 +114,7 @@ impl Rtnl {
             ingress,
             NLM_F_CREATE | NLM_F_REPLACE,
         )?;
+
         // struct tc_mirred: tc_gen (index, capab, action, refcnt, bindcnt), eaction, ifindex
         let mut parms = vec![0; 8];
         parms.extend_from_slice(&ACT_STOLEN.to_ne_bytes());
@@ -120,16 +123,17 @@ impl Rtnl {
         parms.extend_from_slice(&over.to_ne_bytes());
         let action_options = attributes(|w| _ = w.raw(TCA_MIRRED_PARMS, &parms));
         let action = attributes(|w| {
-            _ = w
-                .text(TCA_ACT_KIND, "mirred")
-                .raw(TCA_ACT_OPTIONS, &action_options)
+            w.text(TCA_ACT_KIND, "mirred")
+                .raw(TCA_ACT_OPTIONS, &action_options);
         });
+
         // A u32 filter with a key that matches every packet: many kernels lack `matchall`. struct tc_u32_sel:
         // flags, shift, number of keys, and offsets; struct tc_u32_key: mask, value, offsets.
         let mut selector = vec![U32_TERMINAL, 0, 1];
         selector.resize(16 + 16, 0);
         let actions = attributes(|w| _ = w.raw(1, &action));
         let options = attributes(|w| _ = w.raw(TCA_U32_SEL, &selector).raw(TCA_U32_ACT, &actions));
+
         let mut filter = discipline(link, handle, TcHandle::UNSPEC, "u32", options);
         filter.header.info = 1 << 16 | ALL_PROTOCOLS;
         let filter = RouteNetlinkMessage::NewTrafficFilter(filter);
@@ -145,6 +149,7 @@ impl Rtnl {
         if !self.qdiscs(link)?.iter().any(|qdisc| qdisc.kind == "ingress") {
             return Ok(());
         }
+
         let ingress = discipline(link, TcHandle::INGRESS, TcHandle::UNSPEC, "ingress", Vec::new());
         let about = ("delete ingress discipline", format_args!("#{link}"));
         self.delete(about, RouteNetlinkMessage::DelQueueDiscipline(ingress))
@@ -167,6 +172,7 @@ fn read(message: &TcMessage) -> Qdisc {
         root: message.header.parent == TcHandle::ROOT,
         rate_bytes: None,
     };
+
     for attribute in &message.attributes {
         match attribute {
             TcAttribute::Kind(kind) => qdisc.kind.clone_from(kind),
@@ -174,6 +180,7 @@ fn read(message: &TcMessage) -> Qdisc {
             _ => {}
         }
     }
+
     qdisc
 }
 
@@ -182,6 +189,7 @@ fn rate_of(options: &[TcOption]) -> Option<u64> {
     let [TcOption::Other(all)] = options else {
         return None;
     };
+
     let mut bytes = vec![0; all.value_len()];
     all.emit_value(&mut bytes);
     let options = Reader::new(&bytes);
@@ -201,6 +209,7 @@ fn discipline(link: u32, parent: TcHandle, handle: TcHandle, kind: &str, options
         parent,
         ..TcHeader::default()
     };
+
     let mut attributes = vec![TcAttribute::Kind(kind.to_string())];
     if !options.is_empty() {
         attributes.push(TcAttribute::Other(DefaultNla::new(TCA_OPTIONS, options)));

@@ -97,22 +97,33 @@ impl Route {
             Scope::Link => RouteScope::Link,
             Scope::Universe => RouteScope::Universe,
         };
+
         message.header.kind = RouteType::Unicast;
         if self.onlink {
             message.header.flags = RouteFlags::Onlink;
         }
-        let destination = (self.destination.prefix_len() > 0).then(|| self.destination.network());
-        let attributes = [
-            destination.map(|ip| RouteAttribute::Destination(ip.into())),
-            Some(RouteAttribute::Oif(self.link)),
-            (message.header.table == RouteHeader::RT_TABLE_UNSPEC).then_some(RouteAttribute::Table(table)),
-            self.gateway.map(|ip| RouteAttribute::Gateway(ip.into())),
-            self.source.map(|ip| RouteAttribute::PrefSource(ip.into())),
-            (self.metric != 0).then_some(RouteAttribute::Priority(self.metric)),
-            self.mtu
-                .map(|mtu| RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)])),
-        ];
-        message.attributes = attributes.into_iter().flatten().collect();
+
+        let attributes = &mut message.attributes;
+        if self.destination.prefix_len() > 0 {
+            attributes.push(RouteAttribute::Destination(self.destination.network().into()));
+        }
+        attributes.push(RouteAttribute::Oif(self.link));
+        if message.header.table == RouteHeader::RT_TABLE_UNSPEC {
+            attributes.push(RouteAttribute::Table(table));
+        }
+        if let Some(gateway) = self.gateway {
+            attributes.push(RouteAttribute::Gateway(gateway.into()));
+        }
+        if let Some(source) = self.source {
+            attributes.push(RouteAttribute::PrefSource(source.into()));
+        }
+        if self.metric != 0 {
+            attributes.push(RouteAttribute::Priority(self.metric));
+        }
+        if let Some(mtu) = self.mtu {
+            attributes.push(RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)]));
+        }
+
         message
     }
 
@@ -129,11 +140,13 @@ impl Route {
         if header.kind != RouteType::Unicast || header.flags.contains(RouteFlags::Cloned) {
             return None;
         }
+
         let any: IpAddr = match header.address_family {
             AddressFamily::Inet => [0; 4].into(),
             AddressFamily::Inet6 => [0; 16].into(),
             _ => return None,
         };
+
         let mut route = Self {
             destination: IpNet::new(any, 0).ok()?,
             gateway: None,
@@ -148,6 +161,7 @@ impl Route {
             metric: 0,
             mtu: None,
         };
+
         for attribute in &message.attributes {
             match attribute {
                 RouteAttribute::Destination(a) => {
@@ -166,6 +180,7 @@ impl Route {
                 _ => {}
             }
         }
+
         Some(route)
     }
 
@@ -202,7 +217,10 @@ impl fmt::Display for Route {
         if let Some(source) = self.source {
             write!(f, " src {source}")?;
         }
-        f.write_str(if self.onlink { " onlink" } else { "" })
+        if self.onlink {
+            f.write_str(" onlink")?;
+        }
+        Ok(())
     }
 }
 
@@ -237,6 +255,27 @@ impl Packet {
             ..Self::to(destination)
         }
     }
+
+    fn message(&self) -> RouteMessage {
+        let mut message = RouteMessage::default();
+        message.header.address_family = family(self.destination);
+        message.header.destination_prefix_length = IpNet::from(self.destination).prefix_len();
+
+        let attributes = &mut message.attributes;
+        attributes.push(RouteAttribute::Destination(self.destination.into()));
+        if let Some(source) = self.source {
+            message.header.source_prefix_length = IpNet::from(source).prefix_len();
+            attributes.push(RouteAttribute::Source(source.into()));
+        }
+        if let Some(link) = self.in_link {
+            attributes.push(RouteAttribute::Iif(link));
+        }
+        if self.mark != 0 {
+            attributes.push(RouteAttribute::Mark(self.mark));
+        }
+
+        message
+    }
 }
 
 impl fmt::Display for Packet {
@@ -245,7 +284,10 @@ impl fmt::Display for Packet {
         if let Some(source) = self.source {
             write!(f, " from {source}")?;
         }
-        self.in_link.map_or(Ok(()), |link| write!(f, " iif #{link}"))
+        if let Some(link) = self.in_link {
+            write!(f, " iif #{link}")?;
+        }
+        Ok(())
     }
 }
 
@@ -279,7 +321,10 @@ impl<S: Socket> Rtnl<S> {
                 message.header.table = RouteHeader::RT_TABLE_MAIN;
                 message.header.kind = RouteType::Unicast;
                 message.header.protocol = filter.protocol.unwrap_or(0).into();
-                message.attributes.extend(filter.link.map(RouteAttribute::Oif));
+                if let Some(link) = filter.link {
+                    message.attributes.push(RouteAttribute::Oif(link));
+                }
+
                 let message = RouteNetlinkMessage::GetRoute(message);
                 let routes = rt.dump(
                     ("list routes of", "the main table"),
@@ -297,6 +342,7 @@ impl<S: Socket> Rtnl<S> {
                     Err(error) => return Err(error),
                 }
             }
+
             found.retain(|r| {
                 filter.link.is_none_or(|l| r.link == l) && filter.protocol.is_none_or(|p| r.protocol == p)
             });
@@ -326,7 +372,7 @@ impl<S: Socket> Rtnl<S> {
             _ => Some(RouteLookup::Refused),
         });
         let found = found.map(|found| match found {
-            Ok(way) => Ok(way.unwrap_or(RouteLookup::NoRoute)),
+            Ok(lookup) => Ok(lookup.unwrap_or(RouteLookup::NoRoute)),
             Err(error) => match error.errno() {
                 // The kernel also reports EHOSTUNREACH when it has no route to forward a packet.
                 Errno::ENETUNREACH | Errno::EHOSTUNREACH => Ok(RouteLookup::NoRoute),
@@ -342,19 +388,7 @@ impl<S: Socket> Rtnl<S> {
         packet: Packet,
         read: impl Fn(RouteMessage) -> Option<T> + Send + 'a,
     ) -> Answer<'a, Shared, Option<T>> {
-        let bits = |address: IpAddr| if address.is_ipv4() { 32 } else { 128 };
-        let mut message = RouteMessage::default();
-        message.header.address_family = family(packet.destination);
-        message.header.destination_prefix_length = bits(packet.destination);
-        message.header.source_prefix_length = packet.source.map_or(0, bits);
-        let attributes = [
-            Some(RouteAttribute::Destination(packet.destination.into())),
-            packet.source.map(|source| RouteAttribute::Source(source.into())),
-            packet.in_link.map(RouteAttribute::Iif),
-            (packet.mark != 0).then_some(RouteAttribute::Mark(packet.mark)),
-        ];
-        message.attributes = attributes.into_iter().flatten().collect();
-        let message = RouteNetlinkMessage::GetRoute(message);
+        let message = RouteNetlinkMessage::GetRoute(packet.message());
         self.get(
             ("look up the route to", packet),
             message,
@@ -407,6 +441,7 @@ impl<S: Socket> Rtnl<S> {
                     Err(error) => return Err(error),
                 }
             }
+
             Ok(found)
         })
     }
@@ -427,17 +462,23 @@ impl<S: Socket> Rtnl<S> {
                 let mut message = RouteMessage::default();
                 message.header.address_family = family;
                 message.header.kind = RouteType::Unicast;
-                let read = |answer| match answer {
-                    // A kernel without IPv6 responds with the routes of all families.
-                    RouteNetlinkMessage::NewRoute(m) if m.header.address_family == family => {
-                        let (table, route) = (table_of(&m), Route::of_any_table(&m)?);
-                        is_wanted(table, &route).then_some((table, route))
-                    }
-                    _ => None,
-                };
                 let message = RouteNetlinkMessage::GetRoute(message);
-                found.extend(rt.dump(("list", "routes"), message, read).await?);
+
+                let routes = rt
+                    .dump(("list", "routes"), message, |answer| match answer {
+                        // A kernel without IPv6 responds with the routes of all families.
+                        RouteNetlinkMessage::NewRoute(m) if m.header.address_family == family => {
+                            let table = table_of(&m);
+                            Route::of_any_table(&m)
+                                .filter(|route| is_wanted(table, route))
+                                .map(|route| (table, route))
+                        }
+                        _ => None,
+                    })
+                    .await?;
+                found.extend(routes);
             }
+
             Ok(found)
         })
     }

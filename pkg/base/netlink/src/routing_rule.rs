@@ -37,15 +37,19 @@ impl RoutingRule {
     fn message(&self) -> RuleMessage {
         let mut message = self.of_network().message();
         message.attributes.push(protocol());
-        message
-            .attributes
-            .extend(self.without_default.then_some(WITHOUT_DEFAULT));
+        if self.without_default {
+            message.attributes.push(WITHOUT_DEFAULT);
+        }
         message
     }
 
     fn from_message(message: &RuleMessage) -> Option<Self> {
+        if !message.attributes.contains(&protocol()) {
+            return None;
+        }
+
         let rule = NetworkRule::from_message(message)?;
-        message.attributes.contains(&protocol()).then(|| Self {
+        Some(Self {
             priority: rule.priority,
             source: rule.source.addr(),
             table: rule.table,
@@ -76,13 +80,18 @@ impl Rtnl {
         let priorities = self.rules(|message| {
             let is_foreign =
                 !message.attributes.contains(&protocol()) && u32::from(message.header.table) != LOCAL;
+            let is_of_family = (message.header.family == AddressFamily::Inet6) == is_ipv6;
+            if !is_foreign || !is_of_family {
+                return None;
+            }
+
             let priority = message.attributes.iter().find_map(|attribute| match attribute {
                 RuleAttribute::Priority(priority) => Some(*priority),
                 _ => None,
             });
-            let is_of_family = (message.header.family == AddressFamily::Inet6) == is_ipv6;
-            (is_foreign && is_of_family).then_some(priority.unwrap_or(0))
+            Some(priority.unwrap_or(0))
         })?;
+
         Ok(priorities.into_iter().min())
     }
 

@@ -163,6 +163,26 @@ type Request = NetlinkMessage<RouteNetlinkMessage>;
 type Each<'e> = &'e mut (dyn FnMut(RouteNetlinkMessage) + Send);
 
 impl Transport {
+    fn socket() -> io::Result<Self> {
+        let exchange = Exchange::open(NETLINK_ROUTE)?;
+        // Makes the kernel filter dumps.
+        exchange.socket.set_netlink_get_strict_chk(true)?;
+        Ok(Self::Socket(Arc::new(Mutex::new(exchange))))
+    }
+
+    fn connection() -> io::Result<Self> {
+        let (mut connection, handle, _) = rtnetlink::new_connection_with_strict_check()?;
+        connection.set_forward_ack(true);
+        connection.set_forward_done(true);
+
+        let socket = connection.socket_mut().socket_mut();
+        socket.set_ext_ack(true)?;
+        socket.set_cap_ack(true)?;
+
+        tokio::spawn(connection);
+        Ok(Self::Connection(handle))
+    }
+
     /// Passes the objects in the response to `each`. Returns false if a concurrent change interrupted the
     /// dump.
     async fn exchange(&mut self, mut request: Request, each: Each<'_>) -> Result<bool, Refusal> {
@@ -172,9 +192,15 @@ impl Transport {
                 request.finalize();
                 let mut bytes = vec![0; request.buffer_len()];
                 request.serialize(&mut bytes);
-                let each = |message: &RawMessage<'_>| parse(message).into_iter().for_each(&mut *each);
+
                 let mut socket = socket.lock().unwrap_or_else(PoisonError::into_inner);
-                socket.dump_once(&mut bytes, each).map_err(Failure::into_parts)
+                socket
+                    .dump_once(&mut bytes, |message| {
+                        if let Some(message) = parse(message) {
+                            each(message);
+                        }
+                    })
+                    .map_err(Failure::into_parts)
             }
         }
     }
@@ -182,13 +208,10 @@ impl Transport {
 
 /// The request methods of `rtnetlink` hide interrupted dumps and extended ACK messages.
 async fn exchange_over(handle: &mut Handle, request: Request, each: Each<'_>) -> Result<bool, Refusal> {
-    let refused = |code: i32, attributes| {
-        let hint = Reader::new(attributes).text(NLMSGERR_ATTR_MSG);
-        let error = io::Error::from_raw_os_error(code.saturating_neg());
-        Err((error, hint.map(str::to_string)))
-    };
-    let answers = handle.request(request);
-    let mut answers = answers.map_err(|error| (io::Error::other(error), None))?;
+    let mut answers = handle
+        .request(request)
+        .map_err(|error| (io::Error::other(error), None))?;
+
     let mut is_consistent = true;
     while let Some(answer) = answers.next().await {
         is_consistent &= answer.header.flags & NLM_F_DUMP_INTR == 0;
@@ -197,17 +220,22 @@ async fn exchange_over(handle: &mut Handle, request: Request, each: Each<'_>) ->
             NetlinkPayload::Error(error) if error.code.is_none() => return Ok(is_consistent),
             // The attributes follow the header of the request, which the kernel echoes.
             NetlinkPayload::Error(error) => {
-                return refused(
-                    error.raw_code(),
-                    error.header.get(NLMSG_HEADER..).unwrap_or_default(),
-                );
+                let attributes = error.header.get(NLMSG_HEADER..).unwrap_or_default();
+                return Err(refusal(error.raw_code(), attributes));
             }
             NetlinkPayload::Done(done) if done.code == 0 => return Ok(is_consistent),
-            NetlinkPayload::Done(done) => return refused(done.code, &done.extended_ack),
+            NetlinkPayload::Done(done) => return Err(refusal(done.code, &done.extended_ack)),
             _ => {}
         }
     }
+
     Err((io::ErrorKind::ConnectionAborted.into(), None))
+}
+
+fn refusal(code: i32, attributes: &[u8]) -> Refusal {
+    let error = io::Error::from_raw_os_error(code.saturating_neg());
+    let hint = Reader::new(attributes).text(NLMSGERR_ATTR_MSG);
+    (error, hint.map(str::to_string))
 }
 
 /// The object in a message; none if the crate does not know it.
@@ -220,13 +248,9 @@ pub(crate) fn parse(message: &RawMessage<'_>) -> Option<RouteNetlinkMessage> {
 impl Rtnl {
     /// Opens a socket in the namespace of the calling thread.
     pub fn open() -> Result<Self, Error> {
-        let open = || {
-            let exchange = Exchange::open(NETLINK_ROUTE)?;
-            // Makes the kernel filter dumps.
-            exchange.socket.set_netlink_get_strict_chk(true)?;
-            Ok(Self::over(Transport::Socket(Arc::new(Mutex::new(exchange)))))
-        };
-        open().map_err(|error| Error::new("open", "the rtnetlink socket", error))
+        Transport::socket()
+            .map(Self::over)
+            .map_err(|error| Error::new("open", "the rtnetlink socket", error))
     }
 
     /// Opens a socket in another namespace.
@@ -244,17 +268,9 @@ impl Rtnl<Shared> {
     /// # Panics
     /// Outside a tokio runtime with I/O.
     pub fn shared() -> Result<Self, Error> {
-        let open = || {
-            let (mut connection, handle, _) = rtnetlink::new_connection_with_strict_check()?;
-            connection.set_forward_ack(true);
-            connection.set_forward_done(true);
-            let socket = connection.socket_mut().socket_mut();
-            socket.set_ext_ack(true)?;
-            socket.set_cap_ack(true)?;
-            tokio::spawn(connection);
-            Ok(Self::over(Transport::Connection(handle)))
-        };
-        open().map_err(|error| Error::new("open", "the rtnetlink connection", error))
+        Transport::connection()
+            .map(Self::over)
+            .map_err(|error| Error::new("open", "the rtnetlink connection", error))
     }
 }
 
@@ -295,9 +311,11 @@ impl<S: Socket> Rtnl<S> {
         message: RouteNetlinkMessage,
         flags: u16,
     ) -> Answer<'_, S, ()> {
-        let acknowledged = self.list(about, message, NLM_F_ACK | flags, nothing);
-        let done = acknowledged.inspect(|_| forwarding::notify());
-        S::output(done.map(|found| found.map(drop)).boxed())
+        let done = self
+            .list(about, message, NLM_F_ACK | flags, nothing)
+            .inspect(|_| forwarding::notify())
+            .map(|found| found.map(drop));
+        S::output(done.boxed())
     }
 
     /// Sends a delete request. Succeeds if the object does not exist.
@@ -306,9 +324,10 @@ impl<S: Socket> Rtnl<S> {
         about: (&'static str, impl Display),
         message: RouteNetlinkMessage,
     ) -> Answer<'_, S, ()> {
-        let acknowledged = self.list(about, message, NLM_F_ACK, nothing);
-        let done = acknowledged.inspect(|_| forwarding::notify());
-        let deleted = done.map(|found| found.map(drop).or_else(Error::unless_gone));
+        let deleted = self
+            .list(about, message, NLM_F_ACK, nothing)
+            .inspect(|_| forwarding::notify())
+            .map(|found| found.map(drop).or_else(Error::unless_gone));
         S::output(deleted.boxed())
     }
 
@@ -319,8 +338,9 @@ impl<S: Socket> Rtnl<S> {
         message: RouteNetlinkMessage,
         read: impl FnMut(RouteNetlinkMessage) -> Option<T> + Send + 'a,
     ) -> Answer<'a, Shared, Option<T>> {
-        let listed = self.list(about, message, NLM_F_ACK, read);
-        listed.map(|found| Ok(found?.into_iter().next())).boxed()
+        self.list(about, message, NLM_F_ACK, read)
+            .map(|found| Ok(found?.into_iter().next()))
+            .boxed()
     }
 
     /// Lists the objects that `read` accepts.
@@ -344,14 +364,24 @@ impl<S: Socket> Rtnl<S> {
         let object = object.to_string();
         let mut request = NetlinkMessage::from(message);
         request.header.flags = NLM_F_REQUEST | flags;
+
         let list = async move {
             let mut attempt = 0;
             loop {
                 attempt += 1;
                 self.requests.fetch_add(1, Ordering::Relaxed);
+
                 let mut found = Vec::new();
-                let each = &mut |answer| found.extend(read(answer));
-                match self.transport.exchange(request.clone(), each).await {
+                let outcome = self
+                    .transport
+                    .exchange(request.clone(), &mut |answer| {
+                        if let Some(object) = read(answer) {
+                            found.push(object);
+                        }
+                    })
+                    .await;
+
+                match outcome {
                     Ok(is_consistent) if is_consistent || attempt == DUMP_ATTEMPTS_MAX => return Ok(found),
                     Ok(_) => {}
                     Err((source, hint)) => {

@@ -27,10 +27,12 @@ pub fn interrupt(thread: &JoinHandle<()>) {
     let action = SigAction::new(SigHandler::Handler(nothing), SaFlags::empty(), SigSet::empty());
     // SAFETY: the handler does nothing, which is safe in signal context.
     let result = unsafe { sigaction(INTERRUPTION, &action) };
+
     if let Err(error) = result {
         tracing::debug!(%error, "cannot handle SIGURG");
         return;
     }
+
     // SAFETY: the handle is neither joined nor detached while it is borrowed, so the thread ID is valid.
     unsafe { libc::pthread_kill(thread.as_pthread_t(), INTERRUPTION as libc::c_int) };
 }

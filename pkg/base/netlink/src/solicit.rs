@@ -13,6 +13,7 @@ pub fn routers(link: u32) -> io::Result<()> {
     socket.set_multicast_if_v6(link)?;
     // Routers drop solicitations with another hop limit.
     socket.set_multicast_hops_v6(255)?;
+
     // The kernel computes the checksum.
     let message = [ROUTER_SOLICITATION, 0, 0, 0, 0, 0, 0, 0];
     let to = SocketAddrV6::new(ALL_ROUTERS, 0, 0, link);

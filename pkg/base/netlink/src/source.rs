@@ -24,13 +24,13 @@ pub(crate) struct SourceRank {
 
 impl SourceRank {
     fn of(flags: AddressHeaderFlags, address: Address) -> Self {
-        let has = |flag| flags.contains(flag);
-        let is_tentative = has(AddressHeaderFlags::Tentative) && !has(AddressHeaderFlags::Optimistic);
+        let is_tentative =
+            flags.contains(AddressHeaderFlags::Tentative) && !flags.contains(AddressHeaderFlags::Optimistic);
         Self {
-            unconfirmed: has(AddressHeaderFlags::Dadfailed) || is_tentative,
-            deprecated: has(AddressHeaderFlags::Deprecated),
-            temporary: has(AddressHeaderFlags::Secondary),
-            lone: address.net.prefix_len() == 128 && has(AddressHeaderFlags::Permanent),
+            unconfirmed: flags.contains(AddressHeaderFlags::Dadfailed) || is_tentative,
+            deprecated: flags.contains(AddressHeaderFlags::Deprecated),
+            temporary: flags.contains(AddressHeaderFlags::Secondary),
+            lone: address.net.prefix_len() == 128 && flags.contains(AddressHeaderFlags::Permanent),
         }
     }
 }
@@ -39,28 +39,29 @@ impl Rtnl<Shared> {
     /// The addresses of all links. On each link, the preferred source address comes first in its family.
     pub(crate) async fn addresses_by_use(&mut self, routes: &[Route]) -> Result<Vec<Address>, Error> {
         let message = RouteNetlinkMessage::GetAddress(AddressMessage::default());
-        let read = |answer| match answer {
-            RouteNetlinkMessage::NewAddress(m) => {
-                let address = Address::from_message(&m)?;
-                Some((address, SourceRank::of(m.header.flags, address)))
-            }
-            _ => None,
-        };
         let found = self
-            .dump(("list addresses of", "all links"), message, read)
+            .dump(("list addresses of", "all links"), message, read_ranked)
             .await?;
         Ok(by_use(found, routes))
     }
 }
 
+fn read_ranked(answer: RouteNetlinkMessage) -> Option<(Address, SourceRank)> {
+    let RouteNetlinkMessage::NewAddress(message) = answer else {
+        return None;
+    };
+    let address = Address::from_message(&message)?;
+    Some((address, SourceRank::of(message.header.flags, address)))
+}
+
 fn by_use(mut addresses: Vec<(Address, SourceRank)>, routes: &[Route]) -> Vec<Address> {
     let all: Vec<Address> = addresses.iter().map(|(address, _)| *address).collect();
-    addresses.sort_by_cached_key(|(address, flaws)| match address.net.addr() {
+    addresses.sort_by_cached_key(|(address, rank)| match address.net.addr() {
         ip @ IpAddr::V4(_) => (
             source_on(address.link, &all, routes) != Some(ip),
             SourceRank::default(),
         ),
-        IpAddr::V6(_) => (false, *flaws),
+        IpAddr::V6(_) => (false, *rank),
     });
     addresses.into_iter().map(|(address, _)| address).collect()
 }
@@ -78,14 +79,19 @@ fn source_on(link: u32, addresses: &[Address], routes: &[Route]) -> Option<IpAdd
     if let Some(source) = default.and_then(|route| route.source) {
         return Some(source);
     }
+
     let gateway = default.and_then(|route| route.gateway);
     // The kernel adds such a route with each address.
-    let mut networks: Vec<&Route> = routes.filter(|r| r.gateway.is_none()).collect();
-    networks.retain(|r| (1..32).contains(&r.destination.prefix_len()));
-    networks.retain(|r| gateway.is_none_or(|gateway| r.destination.contains(&gateway)));
-    let mut addresses = addresses.iter().filter(|address| address.link == link);
-    let found = addresses.find(|address| networks.iter().any(|r| r.source == Some(address.net.addr())))?;
-    Some(found.net.addr())
+    let networks: Vec<&Route> = routes
+        .filter(|r| r.gateway.is_none() && (1..32).contains(&r.destination.prefix_len()))
+        .filter(|r| gateway.is_none_or(|gateway| r.destination.contains(&gateway)))
+        .collect();
+
+    addresses
+        .iter()
+        .filter(|address| address.link == link)
+        .map(|address| address.net.addr())
+        .find(|ip| networks.iter().any(|r| r.source == Some(*ip)))
 }
 
 #[cfg(test)]

@@ -36,6 +36,7 @@ pub fn refuse(calls: &[Refused]) -> io::Result<()> {
         len: u16::try_from(program.len()).map_err(io::Error::other)?,
         filter: program.as_mut_ptr(),
     };
+
     // SAFETY: the kernel copies the program, which lives until the call returns.
     let result = unsafe {
         libc::syscall(
@@ -45,6 +46,7 @@ pub fn refuse(calls: &[Refused]) -> io::Result<()> {
             &raw const description,
         )
     };
+
     if result == 0 {
         Ok(())
     } else {
@@ -53,11 +55,6 @@ pub fn refuse(calls: &[Refused]) -> io::Result<()> {
 }
 
 fn program(calls: &[Refused]) -> Vec<sock_filter> {
-    let load = |offset| instruction(BPF_LD | BPF_W | BPF_ABS, offset, 0, 0);
-    let returns = |action| instruction(BPF_RET | BPF_K, action, 0, 0);
-    let error = |error: libc::c_int| returns(libc::SECCOMP_RET_ERRNO | error.cast_unsigned());
-    // Runs the next instructions only if the value is this one, or has one of these bits.
-    let only_if = |operator, value, count| instruction(BPF_JMP | operator | BPF_K, value, 0, count);
     let mut program = vec![
         load(ARCHITECTURE_AT),
         // Other architectures use different system call numbers.
@@ -67,6 +64,7 @@ fn program(calls: &[Refused]) -> Vec<sock_filter> {
         only_if(BPF_JSET, X32, 1),
         error(libc::ENOSYS),
     ];
+
     for call in calls {
         match *call {
             Refused::Always(number, reason) => {
@@ -87,8 +85,26 @@ fn program(calls: &[Refused]) -> Vec<sock_filter> {
             }
         }
     }
+
     program.push(returns(libc::SECCOMP_RET_ALLOW));
     program
+}
+
+fn load(offset: u32) -> sock_filter {
+    instruction(BPF_LD | BPF_W | BPF_ABS, offset, 0, 0)
+}
+
+fn returns(action: u32) -> sock_filter {
+    instruction(BPF_RET | BPF_K, action, 0, 0)
+}
+
+fn error(errno: libc::c_int) -> sock_filter {
+    returns(libc::SECCOMP_RET_ERRNO | errno.cast_unsigned())
+}
+
+/// Runs the next `count` instructions only if the loaded value is this one, or has one of these bits.
+fn only_if(operator: u32, value: u32, count: u8) -> sock_filter {
+    instruction(BPF_JMP | operator | BPF_K, value, 0, count)
 }
 
 fn call_number(number: libc::c_long) -> u32 {

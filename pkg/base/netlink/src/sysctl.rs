@@ -50,6 +50,7 @@ pub fn set(name: &str, value: &str) -> Result<Option<String>, Error> {
     if former == value {
         return Ok(None);
     }
+
     fs::write(path(name), value).map_err(|source| Error::Write {
         name: name.to_string(),
         value: value.to_string(),

@@ -75,9 +75,15 @@ impl Sysctls {
 
     /// The records of every role that has a file in the directory.
     pub fn all(run_dir: &Path) -> Vec<Self> {
-        let entries = fs::read_dir(run_dir).into_iter().flatten().flatten();
-        let is_ours = |path: &PathBuf| path.to_string_lossy().ends_with(FILE_SUFFIX);
-        let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(is_ours).collect();
+        let Ok(entries) = fs::read_dir(run_dir) else {
+            return Vec::new();
+        };
+
+        let mut paths: Vec<PathBuf> = entries
+            .flatten()
+            .map(|entry| entry.path())
+            .filter(|path| path.to_string_lossy().ends_with(FILE_SUFFIX))
+            .collect();
         paths.compact_sort();
         paths.into_iter().map(|path| Self { path }).collect()
     }
@@ -106,22 +112,26 @@ impl Sysctls {
         if current == value {
             return Ok(());
         }
+
         let before = self.former();
         let mut former = before.clone();
         former.entry(name.into()).or_insert(current);
-        for follower in dependent_parameters(name) {
-            if let Ok(current) = sysctl::read(&follower) {
-                former.entry(follower).or_insert(current);
+        for dependent in dependent_parameters(name) {
+            if let Ok(current) = sysctl::read(&dependent) {
+                former.entry(dependent).or_insert(current);
             }
         }
+
         if former != before {
             self.write(&former)?;
         }
+
         if let Err(error) = sysctl::set(name, value) {
             // There is nothing to restore.
             self.write(&before)?;
             return Err(error.into());
         }
+
         Ok(())
     }
 
@@ -132,6 +142,7 @@ impl Sysctls {
         if former.contains_key(name) {
             return Ok(());
         }
+
         former.insert(name.into(), value.into());
         self.write(&former)
     }
@@ -151,6 +162,7 @@ impl Sysctls {
         let _lock = Lock::of(&self.path);
         let mut former = self.former();
         let mut changed = false;
+
         for (name, value) in self.former_in_order() {
             if names.contains(&name.as_str()) {
                 match sysctl::set(&name, &value) {
@@ -162,21 +174,23 @@ impl Sysctls {
                 self.write(&former)?;
             }
         }
+
         Ok(changed)
     }
 
     fn write(&self, former: &BTreeMap<String, String>) -> Result<(), Error> {
-        let write = || -> io::Result<()> {
-            if former.is_empty() {
-                return svcnet_files::remove(&self.path);
-            }
-            svcnet_files::replace(&self.path, &serde_json::to_vec(former)?, READABLE)
-        };
-        write().map_err(|source| Error::Write {
+        write_record(&self.path, former).map_err(|source| Error::Write {
             path: self.path.clone(),
             source,
         })
     }
+}
+
+fn write_record(path: &Path, former: &BTreeMap<String, String>) -> io::Result<()> {
+    if former.is_empty() {
+        return svcnet_files::remove(path);
+    }
+    svcnet_files::replace(path, &serde_json::to_vec(former)?, READABLE)
 }
 
 /// The parameters that the kernel sets together with this one.
@@ -186,15 +200,19 @@ fn dependent_parameters(name: &str) -> Vec<String> {
         IPV6_FORWARD => ("net/ipv6/conf", &[]),
         _ => return Vec::new(),
     };
-    let links = fs::read_dir(Path::new("/proc/sys").join(family))
-        .into_iter()
-        .flatten()
-        .flatten();
-    let links = links.map(|entry| entry.file_name().to_string_lossy().into_owned());
-    let forwarding = links
-        .filter(|link| link != "all")
-        .map(|link| format!("{family}/{link}/forwarding"));
-    forwarding.chain(fixed.iter().map(ToString::to_string)).collect()
+
+    let mut names = Vec::new();
+    if let Ok(entries) = fs::read_dir(Path::new("/proc/sys").join(family)) {
+        for entry in entries.flatten() {
+            let link = entry.file_name();
+            if link != "all" {
+                names.push(format!("{family}/{}/forwarding", link.to_string_lossy()));
+            }
+        }
+    }
+
+    names.extend(fixed.iter().map(ToString::to_string));
+    names
 }
 
 #[cfg(test)]

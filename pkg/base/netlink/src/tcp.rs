@@ -19,9 +19,12 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 pub fn listen_beside(address: SocketAddr, others: &[SocketAddr]) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
     if address.ip() == Ipv6Addr::UNSPECIFIED {
-        let has_ipv4 = |other: &SocketAddr| other.is_ipv4() && other.port() == address.port();
-        socket.set_only_v6(others.iter().any(has_ipv4))?;
+        let has_ipv4 = others
+            .iter()
+            .any(|other| other.is_ipv4() && other.port() == address.port());
+        socket.set_only_v6(has_ipv4)?;
     }
+
     socket.set_reuse_address(true)?;
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
@@ -52,7 +55,9 @@ pub fn segment_size(socket: &impl AsFd) -> io::Result<u32> {
 fn info(socket: &impl AsFd) -> io::Result<libc::tcp_info> {
     // SAFETY: the struct contains only integers, for which zero is valid.
     let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
-    let (fd, mut length) = (socket.as_fd().as_raw_fd(), size_of_val(&info) as libc::socklen_t);
+    let mut length = size_of_val(&info) as libc::socklen_t;
+    let fd = socket.as_fd().as_raw_fd();
+
     // SAFETY: the descriptor is open, and the kernel writes at most `length` bytes.
     let result = unsafe {
         libc::getsockopt(
@@ -63,6 +68,7 @@ fn info(socket: &impl AsFd) -> io::Result<libc::tcp_info> {
             &raw mut length,
         )
     };
+
     if result == 0 {
         Ok(info)
     } else {
@@ -76,6 +82,7 @@ pub fn set_md5_key(socket: &impl AsFd, peer: IpAddr, key: &[u8]) -> io::Result<(
     // interface, and the key.
     const KEY_LENGTH_AT: usize = 130;
     const KEY_AT: usize = 136;
+
     let mut option = [0_u8; KEY_AT + libc::TCP_MD5SIG_MAXKEYLEN];
     let family = match peer {
         IpAddr::V4(address) => {
@@ -87,15 +94,20 @@ pub fn set_md5_key(socket: &impl AsFd, peer: IpAddr, key: &[u8]) -> io::Result<(
             libc::AF_INET6
         }
     };
+
     option[..2].copy_from_slice(&(family as u16).to_ne_bytes());
-    let too_long = || io::Error::new(io::ErrorKind::InvalidInput, "the key is longer than 80 bytes");
-    option[KEY_AT..]
-        .get_mut(..key.len())
-        .ok_or_else(too_long)?
-        .copy_from_slice(key);
+
+    let Some(field) = option[KEY_AT..].get_mut(..key.len()) else {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            "the key is longer than 80 bytes",
+        ));
+    };
+    field.copy_from_slice(key);
     option[KEY_LENGTH_AT..KEY_LENGTH_AT + 2].copy_from_slice(&(key.len() as u16).to_ne_bytes());
 
-    let (fd, length) = (socket.as_fd().as_raw_fd(), option.len() as libc::socklen_t);
+    let fd = socket.as_fd().as_raw_fd();
+    let length = option.len() as libc::socklen_t;
     // SAFETY: the descriptor is open, and the kernel copies exactly `length` bytes from the buffer.
     let result = unsafe {
         libc::setsockopt(
@@ -106,6 +118,7 @@ pub fn set_md5_key(socket: &impl AsFd, peer: IpAddr, key: &[u8]) -> io::Result<(
             length,
         )
     };
+
     if result == 0 {
         Ok(())
     } else {

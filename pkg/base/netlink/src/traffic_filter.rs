@@ -53,6 +53,7 @@ impl Rtnl {
                 _ => None,
             })?);
         }
+
         filters.dedup();
         Ok(filters)
     }

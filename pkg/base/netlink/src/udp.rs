@@ -54,6 +54,19 @@ struct DatagramBuffer {
     reply: Vec<u8>,
 }
 
+impl DatagramBuffer {
+    fn new(size: usize) -> Self {
+        Self {
+            input: vec![0; size].into(),
+            length: 0,
+            cut: false,
+            peer: Peer::zeroed(),
+            peer_length: Peer::LENGTH,
+            reply: Vec::with_capacity(size),
+        }
+    }
+}
+
 /// A received datagram, with a buffer for the reply.
 pub struct Datagram<'a> {
     pub bytes: &'a [u8],
@@ -79,16 +92,8 @@ pub struct Batch {
 impl Batch {
     /// Buffers for [`BATCH`] datagrams of up to `size` bytes.
     pub fn new(size: usize) -> Self {
-        let slot = || DatagramBuffer {
-            input: vec![0; size].into(),
-            length: 0,
-            cut: false,
-            peer: Peer::zeroed(),
-            peer_length: Peer::LENGTH,
-            reply: Vec::with_capacity(size),
-        };
         Self {
-            slots: (0..BATCH).map(|_| slot()).collect(),
+            slots: (0..BATCH).map(|_| DatagramBuffer::new(size)).collect(),
             filled: 0,
         }
     }
@@ -112,6 +117,7 @@ impl Batch {
             iov_len: 0,
         }; BATCH];
         let mut headers = [empty_header(); BATCH];
+
         for ((slot, vector), header) in self.slots.iter_mut().zip(&mut vectors).zip(&mut headers) {
             slot.peer = Peer::zeroed();
             vector.iov_base = slot.input.as_mut_ptr().cast();
@@ -121,6 +127,7 @@ impl Batch {
             header.msg_hdr.msg_name = (&raw mut slot.peer).cast();
             header.msg_hdr.msg_namelen = Peer::LENGTH;
         }
+
         // SAFETY: each header points at a vector and a peer that outlive the call and that nothing else uses
         // meanwhile; each vector points at a buffer of the length that it names. The kernel writes within
         // those bounds.
@@ -133,6 +140,7 @@ impl Batch {
                 std::ptr::null_mut(),
             )
         };
+
         let Ok(count) = usize::try_from(got) else {
             let error = io::Error::last_os_error();
             self.filled = 0;
@@ -141,12 +149,14 @@ impl Batch {
                 _ => Err(error),
             };
         };
+
         for (slot, header) in self.slots.iter_mut().zip(&headers).take(count) {
             slot.length = header.msg_len as usize;
             slot.cut = header.msg_hdr.msg_flags & libc::MSG_TRUNC != 0;
             slot.peer_length = header.msg_hdr.msg_namelen;
             slot.reply.clear();
         }
+
         self.filled = count;
         Ok(count)
     }
@@ -170,11 +180,13 @@ impl Batch {
         }; BATCH];
         let mut headers = [empty_header(); BATCH];
         let mut count = 0;
+
         for slot in self.slots[..self.filled]
             .iter_mut()
             .filter(|slot| !slot.reply.is_empty())
         {
-            let (vector, header) = (&mut vectors[count], &mut headers[count]);
+            let vector = &mut vectors[count];
+            let header = &mut headers[count];
             vector.iov_base = slot.reply.as_mut_ptr().cast();
             vector.iov_len = slot.reply.len();
             header.msg_hdr.msg_iov = vector;
@@ -183,8 +195,11 @@ impl Batch {
             header.msg_hdr.msg_namelen = slot.peer_length;
             count += 1;
         }
+
         self.filled = 0;
-        let (mut at, mut failed) = (0, 0);
+
+        let mut at = 0;
+        let mut failed = 0;
         while at < count {
             let rest = &mut headers[at..count];
             // SAFETY: as in `receive`; the kernel only reads through these pointers.
@@ -196,6 +211,7 @@ impl Batch {
                     0,
                 )
             };
+
             match usize::try_from(sent) {
                 Ok(sent) if sent > 0 => at += sent,
                 _ if io::Error::last_os_error().kind() == io::ErrorKind::Interrupted => {}
@@ -206,6 +222,7 @@ impl Batch {
                 }
             }
         }
+
         failed
     }
 }

@@ -56,7 +56,11 @@ impl Underlay {
     }
 
     fn too_small(&self, pod_mtu: u32, overhead: u32) -> Option<TooSmallForIpv6> {
-        (pod_mtu < IPV6_MTU_MIN).then(|| TooSmallForIpv6 {
+        if pod_mtu >= IPV6_MTU_MIN {
+            return None;
+        }
+
+        Some(TooSmallForIpv6 {
             link: self.name.clone(),
             link_mtu: self.mtu,
             pod_mtu,
@@ -79,13 +83,15 @@ impl FromStr for LinkSelector {
         if let Ok(address) = text.parse() {
             return Ok(Self::Address(address));
         }
+
         // IFNAMSIZ, and the characters that the kernel rejects (dev_valid_name).
-        let bad = |c: char| c.is_whitespace() || c == '/' || c == ':';
-        if matches!(text, "" | "." | "..") || text.len() > 15 || text.contains(bad) {
+        let has_invalid_char = text.contains(|c: char| c.is_whitespace() || c == '/' || c == ':');
+        if matches!(text, "" | "." | "..") || text.len() > 15 || has_invalid_char {
             return Err(format!(
                 "{text:?} is neither a link name like eth0 nor an address"
             ));
         }
+
         Ok(Self::Name(text.to_string()))
     }
 }
@@ -129,6 +135,7 @@ impl FromStr for Pattern {
             }
             format!("{text:?} is not a regular expression: {cause}")
         })?;
+
         let text = text.to_string();
         Ok(Self { text, dfa })
     }
@@ -200,6 +207,7 @@ pub fn find<'a, S: Socket>(
         links.retain(|l| !ours.contains(&l.name.as_str()));
         let mut routes = rt.routes(RouteFilter::default()).await?;
         let mut addresses = rt.addresses_by_use(&routes).await?;
+
         let reaching = match choice.reach {
             Some(to) => rt.route_to(to).await?,
             None => None,
@@ -207,6 +215,7 @@ pub fn find<'a, S: Socket>(
         if let Some(source) = reaching.and_then(|route| route.source) {
             addresses.compact_sort_by_key(|address| address.net.addr() != source);
         }
+
         let candidates = Candidates {
             links: &links,
             addresses: &addresses,
@@ -217,6 +226,7 @@ pub fn find<'a, S: Socket>(
         } else {
             reaching.map(|route| route.link)
         };
+
         Ok(candidates.choose(choice, routed))
     })
 }
@@ -231,29 +241,32 @@ impl Candidates<'_> {
     /// The link of the best usable default route. A router may advertise one on a link that never gets an
     /// address.
     fn best_of(&self, default_routes: &[Route]) -> Option<u32> {
-        let usable = default_routes.iter().filter_map(|route| {
-            let link = self.links.iter().find(|l| l.index == route.link)?;
-            let has_address = self.first_of(link).is_ok();
-            Some((
-                (!has_address, route.destination.addr().is_ipv6(), route.metric),
-                link.index,
-            ))
-        });
-        usable.min().map(|(_, link)| link)
+        default_routes
+            .iter()
+            .filter_map(|route| {
+                let link = self.links.iter().find(|l| l.index == route.link)?;
+                let has_address = self.first_of(link).is_ok();
+                let rank = (!has_address, route.destination.addr().is_ipv6(), route.metric);
+                Some((rank, link.index))
+            })
+            .min()
+            .map(|(_, link)| link)
     }
 
     /// `routed` is the link of the default route or of the route to [`Choice::reach`].
     fn choose(&self, choice: &Choice, routed: Option<u32>) -> Result<Underlay, NoUnderlay> {
-        let available = || self.available();
         if let Some(address) = choice.address {
-            let found = self.holder(address).map(|link| underlay(link, address));
-            return found.ok_or_else(|| NoUnderlay::AddressNotHere {
-                address,
-                available: available(),
-            });
+            return match self.holder(address) {
+                Some(link) => Ok(underlay(link, address)),
+                None => Err(NoUnderlay::AddressNotHere {
+                    address,
+                    available: self.available(),
+                }),
+            };
         }
-        for which in &choice.interfaces {
-            match which {
+
+        for selector in &choice.interfaces {
+            match selector {
                 LinkSelector::Address(address) => {
                     if let Some(link) = self.holder(*address) {
                         return Ok(underlay(link, *address));
@@ -266,25 +279,24 @@ impl Candidates<'_> {
                 }
             }
         }
+
         if let Some(pattern) = &choice.pattern {
             for link in self.links.iter().filter(|l| !l.loopback) {
                 let by_name = pattern.matches(&link.name);
-                let mut addresses = self.addresses_of(link).into_iter();
-                if let Some(address) = addresses.find(|a| by_name || pattern.matches(&a.to_string())) {
+                let found = self
+                    .addresses_of(link)
+                    .into_iter()
+                    .find(|a| by_name || pattern.matches(&a.to_string()));
+                if let Some(address) = found {
                     return Ok(underlay(link, address));
                 }
             }
         }
+
         if let Some(to) = choice.reach {
-            let link = self.links.iter().find(|l| Some(l.index) == routed && !l.loopback);
-            let link = link.ok_or_else(|| NoUnderlay::NoWay {
-                to,
-                available: available(),
-            })?;
-            let mut addresses = self.addresses_of(link).into_iter();
-            let same_family = addresses.find(|a| a.is_ipv4() == to.is_ipv4());
-            return same_family.map_or_else(|| self.first_of(link), |address| Ok(underlay(link, address)));
+            return self.choose_reaching(to, routed);
         }
+
         let flag = match &choice.pattern {
             Some(pattern) => format!("--iface-regex {}", pattern.text),
             None if choice.interfaces.is_empty() => return self.choose_default(routed),
@@ -295,8 +307,24 @@ impl Candidates<'_> {
         };
         Err(NoUnderlay::NoSuchLink {
             flag,
-            available: available(),
+            available: self.available(),
         })
+    }
+
+    /// The link of the route to an address, preferably with an address of the same family.
+    fn choose_reaching(&self, to: IpAddr, routed: Option<u32>) -> Result<Underlay, NoUnderlay> {
+        let Some(link) = self.links.iter().find(|l| Some(l.index) == routed && !l.loopback) else {
+            return Err(NoUnderlay::NoWay {
+                to,
+                available: self.available(),
+            });
+        };
+
+        let addresses = self.addresses_of(link);
+        match addresses.iter().find(|a| a.is_ipv4() == to.is_ipv4()) {
+            Some(address) => Ok(underlay(link, *address)),
+            None => self.first_of(link),
+        }
     }
 
     /// The link of the default route, or the only link.
@@ -304,15 +332,21 @@ impl Candidates<'_> {
         if let Some(link) = self.links.iter().find(|l| Some(l.index) == routed) {
             return self.first_of(link);
         }
-        let up = self.links.iter().filter(|l| l.up && !l.loopback);
-        let (mut outer, inner): (Vec<&Link>, Vec<&Link>) =
-            up.partition(|link| !link.is_inner_bridge(self.links));
+
+        let (mut outer, inner): (Vec<&Link>, Vec<&Link>) = self
+            .links
+            .iter()
+            .filter(|l| l.up && !l.loopback)
+            .partition(|link| !link.is_inner_bridge(self.links));
         // On a booting host, Docker's bridge has an address before DHCP answers. A port's address is that of
         // its master.
-        let may_get_address = |l: &&Link| l.lower_up && l.master.is_none() && l.kind != Kind::Veth;
-        if !outer.iter().any(may_get_address) {
+        let may_get_address = outer
+            .iter()
+            .any(|l| l.lower_up && l.master.is_none() && l.kind != Kind::Veth);
+        if !may_get_address {
             outer.extend(inner);
         }
+
         let mut candidates: Vec<_> = outer.into_iter().filter_map(|l| self.first_of(l).ok()).collect();
         match candidates.len() {
             0 => Err(NoUnderlay::NoLink),
@@ -331,8 +365,10 @@ impl Candidates<'_> {
 
     /// Addresses of the link that other nodes can reach, IPv4 first.
     fn addresses_of(&self, link: &Link) -> Vec<IpAddr> {
-        let of_link = self.addresses.iter().filter(|a| a.link == link.index);
-        let mut usable: Vec<IpAddr> = of_link
+        let mut usable: Vec<IpAddr> = self
+            .addresses
+            .iter()
+            .filter(|a| a.link == link.index)
             .map(|a| a.net.addr())
             .filter(|a| is_reachable(*a))
             .collect();
@@ -350,18 +386,25 @@ impl Candidates<'_> {
 
     /// The links to choose from, for the operator.
     fn available(&self) -> String {
-        let described = |link: &Link| {
-            let addresses: Vec<String> = self.addresses_of(link).iter().map(IpAddr::to_string).collect();
-            match addresses.as_slice() {
-                [] => format!("{} (no address)", link.name),
-                addresses => format!("{} ({})", link.name, addresses.join(", ")),
-            }
-        };
-        let links: Vec<String> = self.links.iter().filter(|l| !l.loopback).map(described).collect();
+        let links: Vec<String> = self
+            .links
+            .iter()
+            .filter(|l| !l.loopback)
+            .map(|l| self.describe(l))
+            .collect();
         if links.is_empty() {
             "none".to_string()
         } else {
             links.join(", ")
+        }
+    }
+
+    fn describe(&self, link: &Link) -> String {
+        let addresses: Vec<String> = self.addresses_of(link).iter().map(IpAddr::to_string).collect();
+        if addresses.is_empty() {
+            format!("{} (no address)", link.name)
+        } else {
+            format!("{} ({})", link.name, addresses.join(", "))
         }
     }
 }

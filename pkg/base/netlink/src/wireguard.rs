@@ -12,7 +12,7 @@ use netlink_packet_route::link::InfoKind;
 use rtnetlink::{LinkMessageBuilder, LinkUnspec};
 use serde::{Deserialize, Serialize};
 
-use crate::attr::{Reader, Writer};
+use crate::attr::{Reader, Writer, bytes_at};
 use crate::genl::{self, Socket};
 use crate::rt::{self, Answer, Rtnl};
 
@@ -127,6 +127,7 @@ impl Wireguard {
             });
             self.socket.transact(request, &what, |_| Some(()))?;
         }
+
         Ok(())
     }
 }
@@ -134,13 +135,16 @@ impl Wireguard {
 /// Changes that each fit a message.
 fn split(change: &Change) -> Vec<Change> {
     match change {
-        Change::Peer(peer) if peer.allowed.len() > ALLOWED_MAX => {
-            let parts = peer.allowed.chunks(ALLOWED_MAX).map(|allowed| PeerChange {
-                allowed: allowed.to_vec(),
-                ..*peer
-            });
-            parts.map(Change::Peer).collect()
-        }
+        Change::Peer(peer) if peer.allowed.len() > ALLOWED_MAX => peer
+            .allowed
+            .chunks(ALLOWED_MAX)
+            .map(|allowed| {
+                Change::Peer(PeerChange {
+                    allowed: allowed.to_vec(),
+                    ..*peer
+                })
+            })
+            .collect(),
         _ => vec![change.clone()],
     }
 }
@@ -164,6 +168,7 @@ fn write_peer(w: &mut Writer<'_>, peer: &PeerChange) {
     if let Some(endpoint) = peer.endpoint {
         w.raw(PEER_ENDPOINT, &sockaddr(endpoint));
     }
+
     w.nest(PEER_ALLOWED, |w| {
         for net in &peer.allowed {
             w.nest(0, |w| {
@@ -185,27 +190,24 @@ fn sockaddr(endpoint: SocketAddr) -> Vec<u8> {
     match endpoint {
         SocketAddr::V4(v4) => [&AF_INET.to_ne_bytes()[..], &port, &v4.ip().octets(), &[0; 8]].concat(),
         SocketAddr::V6(v6) => {
-            let (address, scope) = (v6.ip().octets(), v6.scope_id().to_ne_bytes());
+            let address = v6.ip().octets();
+            let scope = v6.scope_id().to_ne_bytes();
             [&AF_INET6.to_ne_bytes()[..], &port, &[0; 4], &address, &scope].concat()
         }
     }
 }
 
-fn bytes<const N: usize>(value: &[u8], offset: usize) -> Option<[u8; N]> {
-    value.get(offset..offset + N)?.try_into().ok()
-}
-
 fn field<const N: usize>(attributes: &Reader<'_>, kind: u16) -> Option<[u8; N]> {
-    bytes(attributes.find(kind)?, 0)
+    bytes_at(attributes.find(kind)?, 0)
 }
 
 fn read_endpoint(value: &[u8]) -> Option<SocketAddr> {
-    let port = u16::from_be_bytes(bytes(value, 2)?);
-    match u16::from_ne_bytes(bytes(value, 0)?) {
-        AF_INET => Some((bytes::<4>(value, 4)?, port).into()),
+    let port = u16::from_be_bytes(bytes_at(value, 2)?);
+    match u16::from_ne_bytes(bytes_at(value, 0)?) {
+        AF_INET => Some((bytes_at::<4>(value, 4)?, port).into()),
         AF_INET6 => {
-            let scope = u32::from_ne_bytes(bytes(value, 24)?);
-            Some(SocketAddrV6::new(bytes::<16>(value, 8)?.into(), port, 0, scope).into())
+            let scope = u32::from_ne_bytes(bytes_at(value, 24)?);
+            Some(SocketAddrV6::new(bytes_at::<16>(value, 8)?.into(), port, 0, scope).into())
         }
         _ => None,
     }
@@ -214,6 +216,7 @@ fn read_endpoint(value: &[u8]) -> Option<SocketAddr> {
 fn read_device(body: &[u8]) -> Device {
     let device = Reader::new(body);
     let peers = device.nested(DEVICE_PEERS).into_iter().flatten();
+
     Device {
         public_key: field(&device, DEVICE_PUBLIC_KEY),
         port: field(&device, DEVICE_PORT).map_or(0, u16::from_ne_bytes),
@@ -224,25 +227,34 @@ fn read_device(body: &[u8]) -> Device {
 }
 
 fn read_peer(peer: &Reader<'_>) -> Option<Peer> {
-    let allowed = peer.nested(PEER_ALLOWED).into_iter().flatten();
-    let allowed = allowed.filter_map(|(_, net)| {
-        let net = Reader::new(net);
-        let address: IpAddr = match u16::from_ne_bytes(field(&net, ALLOWED_FAMILY)?) {
-            AF_INET => field::<4>(&net, ALLOWED_ADDRESS)?.into(),
-            _ => field::<16>(&net, ALLOWED_ADDRESS)?.into(),
-        };
-        IpNet::new(address, u8::from_ne_bytes(field(&net, ALLOWED_PREFIX)?)).ok()
-    });
-    let seconds = field(peer, PEER_HANDSHAKE).map_or(0, u64::from_ne_bytes);
-    let last_handshake = SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds));
+    let allowed = peer
+        .nested(PEER_ALLOWED)
+        .into_iter()
+        .flatten()
+        .filter_map(|(_, net)| read_allowed(&Reader::new(net)))
+        .collect();
+    let last_handshake = match field(peer, PEER_HANDSHAKE).map(u64::from_ne_bytes) {
+        None | Some(0) => None,
+        Some(seconds) => SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds)),
+    };
+
     Some(Peer {
         key: field(peer, PEER_KEY)?,
         endpoint: peer.find(PEER_ENDPOINT).and_then(read_endpoint),
         keepalive_seconds: field(peer, PEER_KEEPALIVE).map_or(0, u16::from_ne_bytes),
-        allowed: allowed.collect(),
-        last_handshake: last_handshake.filter(|_| seconds > 0),
+        allowed,
+        last_handshake,
         received_bytes: field(peer, PEER_RECEIVED).map_or(0, u64::from_ne_bytes),
     })
+}
+
+fn read_allowed(net: &Reader<'_>) -> Option<IpNet> {
+    let address: IpAddr = match u16::from_ne_bytes(field(net, ALLOWED_FAMILY)?) {
+        AF_INET => field::<4>(net, ALLOWED_ADDRESS)?.into(),
+        _ => field::<16>(net, ALLOWED_ADDRESS)?.into(),
+    };
+    let [prefix] = field(net, ALLOWED_PREFIX)?;
+    IpNet::new(address, prefix).ok()
 }
 
 /// Joins the messages of a large device. Only the first has its settings, and a peer's networks may continue
@@ -251,11 +263,12 @@ fn join(parts: Vec<Device>) -> Device {
     let mut parts = parts.into_iter();
     let mut device = parts.next().unwrap_or_default();
     for peer in parts.flat_map(|part| part.peers) {
-        match device.peers.last_mut().filter(|last| last.key == peer.key) {
-            Some(last) => last.allowed.extend(peer.allowed),
-            None => device.peers.push(peer),
+        match device.peers.last_mut() {
+            Some(last) if last.key == peer.key => last.allowed.extend(peer.allowed),
+            _ => device.peers.push(peer),
         }
     }
+
     device
 }
 

@@ -80,14 +80,22 @@ pub struct EndTimeouts {
 impl EndTimeouts {
     /// Reads the timeouts of the calling thread's network namespace. Falls back to the kernel's defaults.
     pub fn read() -> Self {
-        let seconds = |state: &str| {
-            let text = crate::sysctl::read(&format!("net/netfilter/nf_conntrack_tcp_timeout_{state}"));
-            text.ok()?.parse().ok()
-        };
         Self {
-            time_wait: seconds("time_wait").unwrap_or(120),
-            close: seconds("close").unwrap_or(10),
+            time_wait: seconds("tcp_timeout_time_wait", 120),
+            close: close_seconds(),
         }
+    }
+}
+
+fn close_seconds() -> u32 {
+    seconds("tcp_timeout_close", 10)
+}
+
+/// Reads a timeout of the calling thread's network namespace.
+fn seconds(name: &str, default: u32) -> u32 {
+    match crate::sysctl::read(&format!("net/netfilter/nf_conntrack_{name}")) {
+        Ok(text) => text.parse().unwrap_or(default),
+        Err(_) => default,
     }
 }
 
@@ -115,6 +123,7 @@ impl Entry {
             TCP_CLOSE => timeouts.close,
             _ => return None,
         };
+
         Some(timeout.saturating_sub(self.seconds_left))
     }
 }
@@ -162,12 +171,13 @@ pub fn list_unanswered(
     family: Family,
     mut keep: impl FnMut(&Entry) -> bool,
 ) -> Result<Vec<Entry>, Error> {
-    let no_reply = |w: &mut Writer<'_>| {
-        w.be32(CTA_STATUS, 0).be32(CTA_STATUS_MASK, SEEN_REPLY);
-    };
-    list_with(socket, family, &[TCP], no_reply, |entry| {
+    list_with(socket, family, &[TCP], write_no_reply_filter, |entry| {
         entry.is_unanswered() && keep(entry)
     })
+}
+
+fn write_no_reply_filter(w: &mut Writer<'_>) {
+    w.be32(CTA_STATUS, 0).be32(CTA_STATUS_MASK, SEEN_REPLY);
 }
 
 fn list_with(
@@ -178,13 +188,22 @@ fn list_with(
     mut keep: impl FnMut(&Entry) -> bool,
 ) -> Result<Vec<Entry>, Error> {
     let mut request = request(SUBSYSTEM | IPCTNL_MSG_CT_GET, NLM_F_DUMP, family.number(), filter);
+
     let mut found = Vec::new();
     socket.dump(
         &mut request,
         "connections",
         || {},
-        |_, body| found.extend(read(body).filter(|e| protocols.contains(&e.original.protocol) && keep(e))),
+        |_, body| {
+            if let Some(entry) = read(body)
+                && protocols.contains(&entry.original.protocol)
+                && keep(&entry)
+            {
+                found.push(entry);
+            }
+        },
     )?;
+
     Ok(found)
 }
 
@@ -199,6 +218,7 @@ pub fn delete(socket: &mut Socket, entry: &Entry) -> Result<bool, Error> {
             w.raw(CTA_ZONE, &entry.zone.to_be_bytes());
         }
     });
+
     match socket.request(&mut request, "delete a connection") {
         Ok(()) => {
             crate::forwarding::notify();
@@ -220,6 +240,7 @@ fn write_tuple(w: &mut Writer<'_>, tuple: &Tuple) {
         // The kernel's tuples have one family.
         _ => {}
     });
+
     w.nest(2, |w| {
         w.raw(1, &[tuple.protocol]);
         w.raw(2, &tuple.source.port().to_be_bytes())
@@ -233,6 +254,7 @@ pub(crate) fn read(body: &[u8]) -> Option<Entry> {
         .nested(CTA_PROTOINFO)
         .and_then(|info| info.nested(CTA_PROTOINFO_TCP));
     let zone = attributes.find(CTA_ZONE).and_then(|zone| zone.try_into().ok());
+
     Some(Entry {
         original: read_tuple(&attributes.nested(CTA_TUPLE_ORIG)?)?,
         reply: read_tuple(&attributes.nested(CTA_TUPLE_REPLY)?)?,
@@ -246,21 +268,27 @@ pub(crate) fn read(body: &[u8]) -> Option<Entry> {
 }
 
 fn read_tuple(tuple: &Reader<'_>) -> Option<Tuple> {
-    let (ip, proto) = (tuple.nested(1)?, tuple.nested(2)?);
-    let address = |v4: u16, v6: u16| match ip.find(v4) {
-        Some(bytes) => <[u8; 4]>::try_from(bytes).map(IpAddr::from).ok(),
-        None => <[u8; 16]>::try_from(ip.find(v6)?).map(IpAddr::from).ok(),
-    };
-    // ICMP has no ports.
-    let port = |kind| {
-        proto
-            .find(kind)
-            .and_then(|b| b.try_into().ok())
-            .map_or(0, u16::from_be_bytes)
-    };
+    let ip = tuple.nested(1)?;
+    let proto = tuple.nested(2)?;
     Some(Tuple {
-        source: SocketAddr::new(address(1, 3)?, port(2)),
-        destination: SocketAddr::new(address(2, 4)?, port(3)),
+        source: SocketAddr::new(read_address(&ip, 1, 3)?, read_port(&proto, 2)),
+        destination: SocketAddr::new(read_address(&ip, 2, 4)?, read_port(&proto, 3)),
         protocol: *proto.find(1)?.first()?,
     })
+}
+
+/// Reads the attribute of type `v4`, or else that of type `v6`.
+fn read_address(ip: &Reader<'_>, v4: u16, v6: u16) -> Option<IpAddr> {
+    match ip.find(v4) {
+        Some(bytes) => <[u8; 4]>::try_from(bytes).map(IpAddr::from).ok(),
+        None => <[u8; 16]>::try_from(ip.find(v6)?).map(IpAddr::from).ok(),
+    }
+}
+
+/// Returns 0 for protocols without ports, such as ICMP.
+fn read_port(proto: &Reader<'_>, kind: u16) -> u16 {
+    proto
+        .find(kind)
+        .and_then(|bytes| bytes.try_into().ok())
+        .map_or(0, u16::from_be_bytes)
 }

@@ -5,7 +5,7 @@ use nix::errno::Errno;
 
 use super::{
     CTA_PROTOINFO, CTA_PROTOINFO_TCP, CTA_STATUS, CTA_TIMEOUT, CTA_TUPLE_ORIG, Entry, IPCTNL_MSG_CT_GET,
-    SEEN_REPLY, SUBSYSTEM, TCP_ESTABLISHED, Tuple, UDP, read, write_tuple,
+    SEEN_REPLY, SUBSYSTEM, TCP_CLOSE, TCP_ESTABLISHED, Tuple, UDP, close_seconds, read, seconds, write_tuple,
 };
 use crate::nft::batch::request;
 use crate::nft::{Error, Family, Socket};
@@ -24,8 +24,6 @@ const MAXACK_SET: u8 = 0x20;
 /// `TCP_CONNTRACK_FIN_WAIT` and `TCP_CONNTRACK_CLOSE_WAIT`: one side has closed the connection.
 const TCP_FIN_WAIT: u8 = 4;
 const TCP_CLOSE_WAIT: u8 = 5;
-/// `TCP_CONNTRACK_CLOSE`: after a reset.
-const TCP_CLOSE: u8 = 8;
 /// The kernel's default.
 const TIME_WAIT_SECONDS: u32 = 120;
 
@@ -83,16 +81,6 @@ impl Timeouts {
     }
 }
 
-fn close_seconds() -> u32 {
-    seconds("tcp_timeout_close", 10)
-}
-
-/// A timeout of the calling thread's network namespace.
-fn seconds(name: &str, default: u32) -> u32 {
-    let text = crate::sysctl::read(&format!("net/netfilter/nf_conntrack_{name}"));
-    text.ok().and_then(|text| text.parse().ok()).unwrap_or(default)
-}
-
 impl Tuple {
     /// The tuple of a reply, without NAT.
     pub fn inverse(&self) -> Self {
@@ -108,12 +96,16 @@ impl Entry {
     /// Whether it is a UDP flow or an established TCP connection, and NAT is all that its packets need.
     pub fn can_be_offloaded(&self) -> bool {
         // IPVS changes the reply tuple without these flags, and must see the packets itself.
-        let is_explained = |from, to, flag| from == to || self.status & flag != 0;
+        let source_is_consistent =
+            self.original.source == self.reply.destination || self.status & SOURCE_NAT != 0;
+        let destination_is_consistent =
+            self.original.destination == self.reply.source || self.status & DESTINATION_NAT != 0;
+
         (self.original.protocol == UDP || self.tcp_state == Some(TCP_ESTABLISHED))
             && !self.has_helper
             && self.status & OTHERWISE_PROCESSED == 0
-            && is_explained(self.original.source, self.reply.destination, SOURCE_NAT)
-            && is_explained(self.original.destination, self.reply.source, DESTINATION_NAT)
+            && source_is_consistent
+            && destination_is_consistent
     }
 }
 
@@ -123,9 +115,11 @@ pub fn find(socket: &mut Socket, tuple: &Tuple) -> Result<Option<Entry>, Error> 
     let mut request = request(SUBSYSTEM | IPCTNL_MSG_CT_GET, 0, family, |w| {
         w.nest(CTA_TUPLE_ORIG, |w| write_tuple(w, tuple));
     });
+
     let found = socket.transact(&mut request, "look up a connection", |message| {
         Some(message.body.get(4..).and_then(read))
     });
+
     match found {
         Err(error) if error.errno() == Some(Errno::ENOENT) => Ok(None),
         other => other,
@@ -136,6 +130,7 @@ pub fn find(socket: &mut Socket, tuple: &Tuple) -> Result<Option<Entry>, Error> 
 /// Returns whether the entry still exists.
 pub fn update(socket: &mut Socket, entry: &Entry, seconds: Option<u32>) -> Result<bool, Error> {
     let family = Family::of(entry.original.source.ip()).number();
+
     let mut request = request(SUBSYSTEM | IPCTNL_MSG_CT_NEW, NLM_F_ACK, family, |w| {
         w.nest(CTA_TUPLE_ORIG, |w| write_tuple(w, &entry.original));
         if let Some(seconds) = seconds {
@@ -144,6 +139,7 @@ pub fn update(socket: &mut Socket, entry: &Entry, seconds: Option<u32>) -> Resul
                 w.be32(CTA_STATUS, entry.status | ASSURED);
             }
         }
+
         if entry.tcp_state.is_some() {
             // `struct nf_ct_tcp_flags`: flags and mask.
             let flags = [BE_LIBERAL, BE_LIBERAL | DATA_UNACKNOWLEDGED | MAXACK_SET];
@@ -154,6 +150,7 @@ pub fn update(socket: &mut Socket, entry: &Entry, seconds: Option<u32>) -> Resul
             });
         }
     });
+
     match socket.request(&mut request, "update a connection") {
         Ok(()) => Ok(true),
         // The entry is expiring, or another one has replaced it.
@@ -167,8 +164,12 @@ pub fn release(socket: &mut Socket, tuple: &Tuple) -> Result<Option<Entry>, Erro
     let Some(entry) = find(socket, tuple)? else {
         return Ok(None);
     };
+
     let seconds = match entry.tcp_state {
-        Some(TCP_ESTABLISHED) => return Ok(update(socket, &entry, None)?.then_some(entry)),
+        Some(TCP_ESTABLISHED) => {
+            let exists = update(socket, &entry, None)?;
+            return Ok(exists.then_some(entry));
+        }
         // The acknowledgement of the first FIN may have bypassed conntrack. It would have set the timeout for
         // half-closed connections, which is an hour on a node.
         Some(TCP_FIN_WAIT | TCP_CLOSE_WAIT) => seconds("tcp_timeout_close_wait", 60),
@@ -177,6 +178,7 @@ pub fn release(socket: &mut Socket, tuple: &Tuple) -> Result<Option<Entry>, Erro
         _ if entry.seconds_left > TIME_WAIT_SECONDS => TIME_WAIT_SECONDS,
         _ => return Ok(None),
     };
+
     update(socket, &entry, Some(seconds))?;
     Ok(None)
 }

@@ -3,11 +3,13 @@
 //! change.
 
 use std::collections::BTreeSet;
+use std::ffi::CStr;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 
-use super::{Layout, Table, half, number};
+use super::{Layout, Table, offset_at, socket_level};
+use crate::attr::u32_at;
 use crate::nft::Family;
 
 /// `IPT_SO_SET_REPLACE`, `IP6T_SO_SET_REPLACE`
@@ -28,8 +30,9 @@ pub fn legacy_chains(family: Family, table: &str) -> io::Result<Vec<String>> {
     let Some(table) = Table::read(family, table)? else {
         return Ok(Vec::new());
     };
+
     let entries = parse(&Layout::of(family), table.entries());
-    Ok(entries.into_iter().filter_map(|entry| entry.heads).collect())
+    Ok(entries.into_iter().filter_map(|entry| entry.chain_name).collect())
 }
 
 /// Removes the chains with these names, and the rules that jump to them. Returns whether any existed.
@@ -41,14 +44,17 @@ pub fn remove_legacy_chains(family: Family, table: &str, which: impl Fn(&str) ->
         .write(true)
         .open(LOCK)?;
     lock.lock()?;
+
     let Some(read) = Table::read(family, table)? else {
         return Ok(false);
     };
+
     let layout = Layout::of(family);
     let before = parse(&layout, read.entries());
     let Some(after) = without(&layout, read.entries(), &before, which) else {
         return Ok(false);
     };
+
     replace(family, table, &read, before.len(), &after)?;
     Ok(true)
 }
@@ -58,7 +64,7 @@ struct Entry {
     at: usize,
     length: usize,
     /// The name of the chain that begins here.
-    heads: Option<String>,
+    chain_name: Option<String>,
     /// The offset of the entry that a rule jumps to.
     target: Option<usize>,
 }
@@ -67,33 +73,37 @@ fn parse(layout: &Layout, table: &[u8]) -> Vec<Entry> {
     let mut entries = Vec::new();
     let mut at = 0;
     while let Some(entry) = table.get(at..)
-        && let Some(length) = half(entry, layout.offsets + 2).filter(|length| *length > 0)
+        && let Some(length) = offset_at(entry, layout.offsets + 2).filter(|length| *length > 0)
     {
         let verdict = layout.verdict(entry);
         entries.push(Entry {
             at,
             length,
-            heads: head(layout, entry),
+            chain_name: head(layout, entry),
             target: verdict.and_then(|verdict| usize::try_from(verdict).ok()),
         });
         at += length;
     }
+
     // The table's terminator looks like the head of an unnamed chain.
     if let Some(last) = entries.last_mut() {
-        last.heads = None;
+        last.chain_name = None;
     }
     entries
 }
 
 /// The name of a chain, if the entry has the target `ERROR`, which contains it.
 fn head(layout: &Layout, entry: &[u8]) -> Option<String> {
-    let text = |bytes: &[u8]| {
-        let end = bytes.iter().position(|byte| *byte == 0)?;
-        String::from_utf8(bytes[..end].to_vec()).ok()
-    };
-    let target = entry.get(half(entry, layout.offsets)?..)?;
-    let is_head = text(target.get(2..31)?)? == "ERROR";
-    is_head.then(|| text(target.get(32..62)?)).flatten()
+    let target = entry.get(offset_at(entry, layout.offsets)?..)?;
+    if c_string(target.get(2..31)?)? != "ERROR" {
+        return None;
+    }
+    c_string(target.get(32..62)?).map(str::to_string)
+}
+
+/// Returns `None` if the NUL is missing or the string is not UTF-8.
+fn c_string(bytes: &[u8]) -> Option<&str> {
+    CStr::from_bytes_until_nul(bytes).ok()?.to_str().ok()
 }
 
 /// The new contents of a table.
@@ -121,70 +131,78 @@ fn without(
     entries: &[Entry],
     which: impl Fn(&str) -> bool,
 ) -> Option<Contents> {
-    let (mut gone, mut is_gone) = (BTreeSet::new(), false);
-    for (number, entry) in entries.iter().enumerate() {
-        match &entry.heads {
-            Some(name) => is_gone = which(name),
+    let mut removed = BTreeSet::new();
+    let mut in_removed_chain = false;
+    for (index, entry) in entries.iter().enumerate() {
+        match &entry.chain_name {
+            Some(name) => in_removed_chain = which(name),
             // The end of the table.
-            None if number + 1 == entries.len() => is_gone = false,
+            None if index + 1 == entries.len() => in_removed_chain = false,
             None => {}
         }
-        if is_gone {
-            gone.insert(entry.at);
+        if in_removed_chain {
+            removed.insert(entry.at);
         }
     }
-    if gone.is_empty() {
+    if removed.is_empty() {
         return None;
     }
-    let leads_nowhere = |entry: &Entry| entry.target.is_some_and(|target| gone.contains(&target));
-    let kept = entries
-        .iter()
-        .filter(|entry| !gone.contains(&entry.at) && !leads_nowhere(entry));
+
     let mut contents = Contents {
         entries: Vec::new(),
         moved: Vec::new(),
         counters: Vec::new(),
     };
     let mut jumps = Vec::new();
-    for entry in kept {
+    for entry in entries {
+        let jumps_to_removed = entry.target.is_some_and(|target| removed.contains(&target));
+        if removed.contains(&entry.at) || jumps_to_removed {
+            continue;
+        }
+
         let at = contents.entries.len();
         let bytes = table.get(entry.at..entry.at + entry.length)?;
         contents.moved.push((entry.at, at));
         contents
             .counters
             .extend(bytes.get(layout.counters..layout.counters + COUNTERS)?);
+
         // The verdict follows the header of the target.
-        let verdict = at + half(bytes, layout.offsets)? + 32;
-        jumps.extend(entry.target.map(|target| (verdict, target)));
+        let verdict = at + offset_at(bytes, layout.offsets)? + 32;
+        if let Some(target) = entry.target {
+            jumps.push((verdict, target));
+        }
         contents.entries.extend(bytes);
     }
+
     for (verdict, target) in jumps {
         let target = u32::try_from(contents.find(target)).ok()?;
         contents.entries[verdict..verdict + 4].copy_from_slice(&target.to_ne_bytes());
     }
+
     Some(contents)
 }
 
 /// Writes a table that had `former` entries, and restores the counters of its rules.
 fn replace(family: Family, name: &str, read: &Table, former: usize, after: &Contents) -> io::Result<()> {
-    let number_of = |count: usize| u32::try_from(count).map_err(io::Error::other);
-    let count = number_of(after.moved.len())?;
+    let count = to_u32(after.moved.len())?;
+
     // The kernel returns the old counters here.
     let mut counters = vec![0u64; former * 2];
     let mut request = vec![0; NAME];
     request[..name.len()].copy_from_slice(name.as_bytes());
-    let hooks = number(&read.info, 32).unwrap_or_default();
-    request.extend(
-        [hooks, count, number_of(after.entries.len())?]
-            .iter()
-            .flat_map(|n| n.to_ne_bytes()),
-    );
+    let hooks = u32_at(&read.info, 32).unwrap_or_default();
+    request.extend(hooks.to_ne_bytes());
+    request.extend(count.to_ne_bytes());
+    request.extend(to_u32(after.entries.len())?.to_ne_bytes());
+
     // First and last entry of each built-in chain.
     for at in (36..76).step_by(4) {
-        let offset = number(&read.info, at).unwrap_or_default() as usize;
-        request.extend(number_of(after.find(offset))?.to_ne_bytes());
+        let offset = u32_at(&read.info, at).unwrap_or_default() as usize;
+        request.extend(to_u32(after.find(offset))?.to_ne_bytes());
     }
-    request.extend(number_of(former)?.to_ne_bytes());
+
+    request.extend(to_u32(former)?.to_ne_bytes());
     debug_assert_eq!(request.len(), REPLACE_HEADER);
     request.extend((counters.as_mut_ptr() as usize).to_ne_bytes());
     request.extend(&after.entries);
@@ -198,12 +216,14 @@ fn replace(family: Family, name: &str, read: &Table, former: usize, after: &Cont
     write(read, family, ADD_COUNTERS, &request)
 }
 
+fn to_u32(value: usize) -> io::Result<u32> {
+    u32::try_from(value).map_err(io::Error::other)
+}
+
 fn write(table: &Table, family: Family, option: libc::c_int, request: &[u8]) -> io::Result<()> {
-    let level = match family {
-        Family::Ip => libc::IPPROTO_IP,
-        Family::Ip6 => libc::IPPROTO_IPV6,
-    };
+    let level = socket_level(family);
     let length = libc::socklen_t::try_from(request.len()).map_err(io::Error::other)?;
+
     // SAFETY: the kernel reads `length` bytes of `request`, which is that long and lives through the call. It
     // writes as many counters as the table had entries to the buffer that `replace` allocates for them, which
     // outlives this call.
@@ -216,6 +236,7 @@ fn write(table: &Table, family: Family, option: libc::c_int, request: &[u8]) -> 
             length,
         )
     };
+
     if outcome == 0 {
         Ok(())
     } else {

@@ -10,6 +10,7 @@ use std::os::fd::AsRawFd;
 use ipnet::IpNet;
 use socket2::{Domain, Protocol, Socket, Type};
 
+use crate::attr::{u16_at, u32_at};
 use crate::nft::Family;
 
 pub use chains::{legacy_chains, remove_legacy_chains};
@@ -60,20 +61,24 @@ impl Table {
             Family::Ip => ("/proc/thread-self/net/ip_tables_names", Domain::IPV4),
             Family::Ip6 => ("/proc/thread-self/net/ip6_tables_names", Domain::IPV6),
         };
+
         // A request for a missing table would create it.
         let names = std::fs::read_to_string(names).unwrap_or_default();
         if !names.lines().any(|known| known == name) {
             return Ok(None);
         }
+
         let socket = Socket::new(domain, Type::RAW, Some(Protocol::from(libc::IPPROTO_RAW)))?;
         let mut info = [0; INFO_LENGTH];
         info[..name.len()].copy_from_slice(name.as_bytes());
         read(&socket, family, GET_INFO, &mut info)?;
-        let size = number(&info, 80).unwrap_or_default();
+
+        let size = u32_at(&info, 80).unwrap_or_default();
         let mut listing = vec![0; ENTRIES_HEADER + size as usize];
         listing[..name.len()].copy_from_slice(name.as_bytes());
         listing[32..36].copy_from_slice(&size.to_ne_bytes());
         read(&socket, family, GET_ENTRIES, &mut listing)?;
+
         Ok(Some(Self {
             socket,
             info,
@@ -111,76 +116,85 @@ impl Layout {
     /// The verdict of an entry with the standard target.
     fn verdict(&self, entry: &[u8]) -> Option<i32> {
         // `struct xt_entry_target`: the standard target has an empty name, and the verdict follows.
-        let target = entry.get(half(entry, self.offsets)?..)?;
-        let plain = *target.get(2)? == 0;
-        number(target, 32).filter(|_| plain).map(u32::cast_signed)
+        let target = entry.get(offset_at(entry, self.offsets)?..)?;
+        if *target.get(2)? != 0 {
+            return None;
+        }
+        u32_at(target, 32).map(u32::cast_signed)
     }
 
     fn source(&self, entry: &[u8]) -> Option<IpNet> {
-        let address = |at: usize| {
-            let bytes = entry.get(at..at + self.address)?;
-            let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-            four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
-                .ok()
-        };
-        IpNet::with_netmask(address(0)?, address(2 * self.address)?).ok()
+        let address = self.address_at(entry, 0)?;
+        let mask = self.address_at(entry, 2 * self.address)?;
+        IpNet::with_netmask(address, mask).ok()
     }
+
+    fn address_at(&self, entry: &[u8], at: usize) -> Option<IpAddr> {
+        crate::attr::ip(entry.get(at..at + self.address)?)
+    }
+}
+
+fn policies(family: Family, info: &[u8], entries: &[u8]) -> Vec<DropPolicy> {
+    let layout = Layout::of(family);
+    let valid_hooks = u32_at(info, 32).unwrap_or_default();
+
+    (0..CHAINS.len())
+        .filter(|hook| valid_hooks & 1 << hook != 0)
+        .filter_map(|hook| drop_policy(&layout, info, entries, hook))
+        .collect()
 }
 
 /// The last entry of a chain is its policy. `hook_entry` and `underflow` are the offsets of the first and the
 /// last one.
-fn policies(family: Family, info: &[u8], entries: &[u8]) -> Vec<DropPolicy> {
+fn drop_policy(layout: &Layout, info: &[u8], entries: &[u8], hook: usize) -> Option<DropPolicy> {
     // -NF_DROP - 1, -NF_ACCEPT - 1
     const DROP: i32 = -1;
     const ACCEPT: i32 = -2;
-    let layout = Layout::of(family);
-    let valid = number(info, 32).unwrap_or_default();
-    let hooks = CHAINS
-        .iter()
-        .enumerate()
-        .filter(|(hook, _)| valid & 1 << hook != 0);
-    let found = hooks.filter_map(|(hook, chain)| {
-        let chain = (*chain)?;
-        let last = number(info, 56 + 4 * hook)? as usize;
-        let policy = entries.get(last..)?;
-        if layout.verdict(policy)? != DROP {
-            return None;
+
+    let chain = CHAINS[hook]?;
+    let last = u32_at(info, 56 + 4 * hook)? as usize;
+    let policy = entries.get(last..)?;
+    if layout.verdict(policy)? != DROP {
+        return None;
+    }
+    let packets = policy.get(layout.counters..layout.counters + 8)?;
+
+    let mut accepted = Vec::new();
+    let mut at = u32_at(info, 36 + 4 * hook)? as usize;
+    while at < last {
+        let entry = entries.get(at..)?;
+        if layout.verdict(entry) == Some(ACCEPT)
+            && let Some(source) = layout.source(entry)
+        {
+            accepted.push(source);
         }
-        let packets = policy.get(layout.counters..layout.counters + 8)?;
-        let (mut accepted, mut at) = (Vec::new(), number(info, 36 + 4 * hook)? as usize);
-        while at < last {
-            let entry = entries.get(at..)?;
-            accepted.extend(
-                layout
-                    .source(entry)
-                    .filter(|_| layout.verdict(entry) == Some(ACCEPT)),
-            );
-            // Guards against an entry of length zero.
-            at += half(entry, layout.offsets + 2)?.max(1);
-        }
-        Some(DropPolicy {
-            chain,
-            packets: u64::from_ne_bytes(packets.try_into().ok()?),
-            accepted,
-        })
-    });
-    found.collect()
+        // Guards against an entry of length zero.
+        at += offset_at(entry, layout.offsets + 2)?.max(1);
+    }
+
+    Some(DropPolicy {
+        chain,
+        packets: u64::from_ne_bytes(packets.try_into().ok()?),
+        accepted,
+    })
 }
 
-fn half(bytes: &[u8], at: usize) -> Option<usize> {
-    Some(u16::from_ne_bytes(bytes.get(at..at + 2)?.try_into().ok()?).into())
+/// Reads one of the 16-bit offsets of an entry.
+fn offset_at(entry: &[u8], at: usize) -> Option<usize> {
+    u16_at(entry, at).map(usize::from)
 }
 
-fn number(bytes: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_ne_bytes(bytes.get(at..at + 4)?.try_into().ok()?))
+fn socket_level(family: Family) -> libc::c_int {
+    match family {
+        Family::Ip => libc::IPPROTO_IP,
+        Family::Ip6 => libc::IPPROTO_IPV6,
+    }
 }
 
 fn read(socket: &Socket, family: Family, option: libc::c_int, buffer: &mut [u8]) -> io::Result<()> {
-    let level = match family {
-        Family::Ip => libc::IPPROTO_IP,
-        Family::Ip6 => libc::IPPROTO_IPV6,
-    };
+    let level = socket_level(family);
     let mut length = libc::socklen_t::try_from(buffer.len()).map_err(io::Error::other)?;
+
     // SAFETY: the kernel reads and writes at most `length` bytes of `buffer`, which is that long and lives
     // through the call.
     let outcome = unsafe {
@@ -192,6 +206,7 @@ fn read(socket: &Socket, family: Family, option: libc::c_int, buffer: &mut [u8])
             &raw mut length,
         )
     };
+
     if outcome == 0 {
         Ok(())
     } else {

@@ -8,7 +8,7 @@ use super::{
     Connections, Destination, Flags, Forward, Identity, Info, Operation, Persistence, Service, Timeouts,
     Virtual,
 };
-use crate::attr::{Reader, Writer, text};
+use crate::attr::{Reader, Writer, text, u32_at};
 use crate::genl;
 use crate::nft::Family;
 
@@ -101,6 +101,7 @@ pub(super) fn op(family: u16, op: &Operation, flags: u16) -> Vec<u8> {
         Operation::SetDestination(..) => SET_DEST,
         Operation::DeleteDestination(..) => DEL_DEST,
     };
+
     genl::message(family, (command, VERSION), flags, |w| match op {
         Operation::AddService(service) | Operation::SetService(service) => {
             w.nest(command::SERVICE, |w| write_service(w, service));
@@ -159,6 +160,7 @@ fn identity(w: &mut Writer<'_>, identity: Identity) {
 fn write_service(w: &mut Writer<'_>, service: &Service) {
     identity(w, service.identity);
     w.text(service::SCHED_NAME, &service.scheduler);
+
     let persistent = if service.persistence.is_some() {
         PERSISTENT
     } else {
@@ -168,6 +170,7 @@ fn write_service(w: &mut Writer<'_>, service: &Service) {
     let flags = [service.flags.0 | persistent, u32::MAX].map(u32::to_ne_bytes);
     w.raw(service::FLAGS, flags.as_flattened());
     host32(w, service::TIMEOUT, service.persistence.map_or(0, |p| p.seconds));
+
     match family_of(service.identity) {
         Family::Ip => {
             let prefix = service.persistence.map_or(32, |p| u32::from(p.prefix));
@@ -236,18 +239,22 @@ pub(super) fn read_info(body: &[u8]) -> Option<Info> {
 
 /// Parses the timeouts. The kernel omits those of protocols that it lacks.
 pub(super) fn read_timeouts(body: &[u8]) -> Option<Timeouts> {
+    if body.is_empty() {
+        return None;
+    }
+
     let values = Attributes(Reader::new(body));
-    let timeouts = Timeouts {
+    Some(Timeouts {
         tcp: values.host32(command::TIMEOUT_TCP).unwrap_or(0),
         tcp_fin: values.host32(command::TIMEOUT_TCP_FIN).unwrap_or(0),
         udp: values.host32(command::TIMEOUT_UDP).unwrap_or(0),
-    };
-    (!body.is_empty()).then_some(timeouts)
+    })
 }
 
 pub(super) fn read_service(body: &[u8]) -> Option<Service> {
     let values = Attributes(Reader::new(Reader::new(body).find(command::SERVICE)?));
     let family = values.family(service::AF)?;
+
     let identity = match values.host32(service::FWMARK) {
         Some(mark) if mark != 0 => Identity::Mark { family, mark },
         _ => Identity::Address(Virtual {
@@ -256,17 +263,19 @@ pub(super) fn read_service(body: &[u8]) -> Option<Service> {
             port: values.port(service::PORT)?,
         }),
     };
-    let flags = values.0.find(service::FLAGS)?;
-    let flags = u32::from_ne_bytes(flags.get(..4)?.try_into().ok()?);
+
+    let flags = u32_at(values.0.find(service::FLAGS)?, 0)?;
     let netmask = values.0.find(service::NETMASK)?;
     let prefix = match family {
         Family::Ip => u32::from_be_bytes(netmask.try_into().ok()?).leading_ones(),
         Family::Ip6 => u32::from_ne_bytes(netmask.try_into().ok()?),
     };
+
     let persistence = Persistence {
         seconds: values.host32(service::TIMEOUT)?,
         prefix: u8::try_from(prefix).ok()?,
     };
+
     Some(Service {
         identity,
         scheduler: text(values.0.find(service::SCHED_NAME)?).to_string().into(),
@@ -280,6 +289,7 @@ pub(super) fn read_destination(body: &[u8], of: Family) -> Option<(Destination, 
     // Kernels before 3.18 omit the family, which then equals that of the service.
     let family = values.family(dest::ADDR_FAMILY).unwrap_or(of);
     let at = SocketAddr::new(values.address(dest::ADDR, family)?, values.port(dest::PORT)?);
+
     let forward = match values.host32(dest::FWD_METHOD)? & 0x7 {
         0 => Forward::Masquerade,
         1 => Forward::Local,
@@ -287,6 +297,7 @@ pub(super) fn read_destination(body: &[u8], of: Family) -> Option<(Destination, 
         3 => Forward::Route,
         _ => Forward::Bypass,
     };
+
     let destination = Destination {
         at,
         forward,
@@ -294,6 +305,7 @@ pub(super) fn read_destination(body: &[u8], of: Family) -> Option<(Destination, 
         upper: values.host32(dest::U_THRESH).unwrap_or(0),
         lower: values.host32(dest::L_THRESH).unwrap_or(0),
     };
+
     let connections = Connections {
         active: values.host32(dest::ACTIVE_CONNS).unwrap_or(0),
         inactive: values.host32(dest::INACT_CONNS).unwrap_or(0),

@@ -31,7 +31,8 @@ const REQUESTS_AT_ONCE: usize = 64;
 /// Reads the body of a message as each kind of object.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn read_any(body: &[u8]) {
-    _ = (codec::read_info(body), codec::read_timeouts(body));
+    _ = codec::read_info(body);
+    _ = codec::read_timeouts(body);
     if let Some(service) = codec::read_service(body) {
         codec::get_destinations(1, service.identity);
         codec::op(1, &Operation::AddService(service), 0);
@@ -295,14 +296,17 @@ impl Socket {
         let mut bytes = 0;
         for chunk in ops.chunks(REQUESTS_AT_ONCE) {
             let last = chunk.len() - 1;
-            let flags = |index| if index == last { NLM_F_ACK } else { 0 };
-            let requests = chunk.iter().enumerate();
-            let requests: Vec<_> = requests
-                .map(|(index, op)| codec::op(self.family, op, flags(index)))
-                .collect();
-            let what = |index| chunk.get(index).map_or_else(String::new, Operation::to_string);
-            bytes += self.socket.request_all(&requests, what)?;
+            let mut requests = Vec::with_capacity(chunk.len());
+            for (index, op) in chunk.iter().enumerate() {
+                let flags = if index == last { NLM_F_ACK } else { 0 };
+                requests.push(codec::op(self.family, op, flags));
+            }
+
+            bytes += self.socket.request_all(&requests, |index| {
+                chunk.get(index).map_or_else(String::new, Operation::to_string)
+            })?;
         }
+
         Ok(bytes)
     }
 }

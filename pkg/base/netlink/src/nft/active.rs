@@ -85,13 +85,18 @@ impl Socket {
     pub fn active_tables(&mut self) -> Result<Vec<ActiveTable>, Error> {
         let tables = self.list(Message::GetTable, NFPROTO_UNSPEC, &[], |protocol, table| {
             let flags = table.be32(NFTA_TABLE_FLAGS).unwrap_or_default();
-            Table::read(protocol, table.text(NFTA_TABLE_NAME)?).filter(|_| flags & NFT_TABLE_F_DORMANT == 0)
+            if flags & NFT_TABLE_F_DORMANT != 0 {
+                return None;
+            }
+            Table::read(protocol, table.text(NFTA_TABLE_NAME)?)
         })?;
 
         let mut active = Vec::new();
         for table in tables {
-            let (protocol, names) = (table.protocol(), [&*table.name]);
+            let protocol = table.protocol();
+            let names = [&*table.name];
             let base_chains = self.list(Message::GetChain, protocol, &names, |_, chain| base_chain(chain))?;
+
             let sets = self.list(Message::GetSet, protocol, &names, |_, set| {
                 let length = usize::try_from(set.be32(NFTA_SET_KEY_LEN)?).ok()?;
                 Some((set.text(NFTA_SET_NAME)?.to_string(), length))
@@ -102,28 +107,35 @@ impl Socket {
                 Err(error) if error.errno() == Some(nix::errno::Errno::ENOENT) => continue,
                 Err(error) => return Err(error),
             };
+
             active.push(ActiveTable {
                 table,
                 base_chains,
                 key_lengths,
             });
         }
+
         Ok(active)
     }
 }
 
 fn base_chain(chain: &Reader<'_>) -> Option<BaseChain> {
     let hook = chain.nested(NFTA_CHAIN_HOOK)?;
-    let listed = hook.nested(NFTA_HOOK_DEVS).into_iter().flatten();
-    let devices = listed
-        .map(|(_, name)| attr::text(name))
-        .chain(hook.text(NFTA_HOOK_DEV));
+
+    let mut devices = Vec::new();
+    if let Some(listed) = hook.nested(NFTA_HOOK_DEVS) {
+        devices.extend(listed.map(|(_, name)| attr::text(name).to_string()));
+    }
+    if let Some(name) = hook.text(NFTA_HOOK_DEV) {
+        devices.push(name.to_string());
+    }
+
     Some(BaseChain {
         name: chain.text(NFTA_CHAIN_NAME)?.to_string(),
         kind: chain.text(NFTA_CHAIN_TYPE).unwrap_or("filter").to_string(),
         hook: hook.be32(NFTA_HOOK_HOOKNUM)?,
         priority: hook.be32(NFTA_HOOK_PRIORITY)?.cast_signed(),
         drops: chain.be32(NFTA_CHAIN_POLICY) == Some(NF_DROP),
-        devices: devices.map(str::to_string).collect(),
+        devices,
     })
 }

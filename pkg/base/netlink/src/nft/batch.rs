@@ -200,7 +200,7 @@ impl Batch {
     /// Deletes an empty chain without references.
     pub fn delete_chain(&mut self, table: &Table, chain: &str) {
         self.message(Message::DelChain, 0, table, |w| {
-            _ = w.text(NFTA_CHAIN_NAME, chain)
+            w.text(NFTA_CHAIN_NAME, chain);
         });
     }
 
@@ -222,7 +222,7 @@ impl Batch {
     /// Deletes the rule with this handle.
     pub fn delete_rule(&mut self, table: &Table, chain: &str, handle: u64) {
         self.message(Message::DelRule, 0, table, |w| {
-            _ = w.text(NFTA_RULE_CHAIN, chain).be64(NFTA_RULE_HANDLE, handle)
+            w.text(NFTA_RULE_CHAIN, chain).be64(NFTA_RULE_HANDLE, handle);
         });
     }
 
@@ -265,6 +265,7 @@ impl Batch {
     ) {
         for (first, last) in ranges {
             self.element(Message::NewSetElem, table, set, &Element::key(first));
+
             // Such a set stores the start of each range and of the gap that follows it. Nothing follows the
             // highest key.
             let mut next = last.to_vec();
@@ -298,6 +299,7 @@ impl Batch {
                 Data::Value(value) => _ = w.nest(NFTA_SET_ELEM_DATA, |w| _ = w.raw(NFTA_DATA_VALUE, value)),
                 Data::Verdict(verdict) => _ = w.nest(NFTA_SET_ELEM_DATA, |w| verdict.encode(w)),
             }
+
             if let Some(comment) = element.comment {
                 w.raw(NFTA_SET_ELEM_USERDATA, &userdata::comment(comment));
             }
@@ -327,6 +329,7 @@ impl Batch {
         if !fits {
             self.open_element_list(message, table, set);
         }
+
         Writer::new(&mut self.bytes).nest(NFTA_LIST_ELEM, body);
     }
 
@@ -337,10 +340,12 @@ impl Batch {
         } else {
             0
         };
+
         self.begin(SUBSYSTEM | message as u16, flags, table.protocol(), 0);
         Writer::new(&mut self.bytes)
             .text(NFTA_SET_ELEM_LIST_TABLE, &table.name)
             .text(NFTA_SET_ELEM_LIST_SET, set);
+
         let list_start = attr::open(&mut self.bytes, NFTA_SET_ELEM_LIST_ELEMENTS);
         self.open_list = Some(OpenList {
             message,
@@ -383,6 +388,7 @@ impl Batch {
             let with_ack = u16::from_ne_bytes([flags[0], flags[1]]) | NLM_F_ACK;
             flags.copy_from_slice(&with_ack.to_ne_bytes());
         }
+
         self.control(BATCH_END);
         self.bytes
     }
@@ -424,10 +430,11 @@ pub(crate) fn request(kind: u16, flags: u16, family: u8, body: impl FnOnce(&mut 
 
 /// Describes a message of a batch for errors, as in `add elements to ip svcnet services`.
 pub(crate) fn describe(message: &[u8]) -> String {
-    let kind = message.get(4..6).map_or(0, |b| u16::from_ne_bytes([b[0], b[1]]));
+    let kind = attr::u16_at(message, 4).unwrap_or(0);
     if kind & 0xff00 != SUBSYSTEM {
         return "commit".to_string();
     }
+
     // The attribute with the object's name.
     let (verb, name) = match i32::from(kind & 0xff) {
         libc::NFT_MSG_NEWTABLE => ("add table", None),
@@ -442,10 +449,12 @@ pub(crate) fn describe(message: &[u8]) -> String {
         libc::NFT_MSG_DELSETELEM => ("delete elements of", Some(NFTA_SET_ELEM_LIST_SET)),
         _ => ("message to", None),
     };
+
     let attributes = attr::Reader::new(message.get(MESSAGE_HEADER..).unwrap_or_default());
     let protocol = message.get(NLMSG_HEADER).copied().unwrap_or_default();
-    let table = Table::read(protocol, attributes.text(NFTA_TABLE_NAME).unwrap_or_default());
-    let table = table.map(|table| table.to_string()).unwrap_or_default();
+    let table = Table::read(protocol, attributes.text(NFTA_TABLE_NAME).unwrap_or_default())
+        .map(|table| table.to_string())
+        .unwrap_or_default();
     let object = name.and_then(|kind| attributes.text(kind)).unwrap_or_default();
     format!("{verb} {table} {object}").trim_end().to_string()
 }

@@ -73,6 +73,7 @@ impl Concat {
             self.bytes[start..start + bytes.len()].copy_from_slice(bytes);
             self.len = u8::try_from(end).unwrap_or(u8::MAX);
         }
+
         self
     }
 }

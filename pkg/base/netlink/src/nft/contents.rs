@@ -36,38 +36,40 @@ pub enum Change {
 
 impl Contents {
     pub fn add(&mut self, set: &'static str, key: Concat) {
-        self.0.insert(slot(set, key), Value::None);
+        self.0.insert(element_key(set, key), Value::None);
     }
 
     pub fn map(&mut self, map: &'static str, key: Concat, value: Concat) {
         self.0
-            .insert(slot(map, key), Value::Data(value.as_bytes().to_vec()));
+            .insert(element_key(map, key), Value::Data(value.as_bytes().to_vec()));
     }
 
     /// Whether a map holds this value for the key.
     pub fn maps(&self, map: &'static str, key: Concat, value: Concat) -> bool {
-        matches!(self.0.get(&slot(map, key)), Some(Value::Data(data)) if data == value.as_bytes())
+        matches!(self.0.get(&element_key(map, key)), Some(Value::Data(data)) if data == value.as_bytes())
     }
 
     /// The changes that turn `held` into this. Deletions come first: the kernel replaces a value by deleting
     /// and adding.
     pub fn changes_from(&self, held: &Self) -> Vec<Change> {
-        let deleted = held
-            .0
-            .iter()
-            .filter(|(slot, value)| self.0.get(*slot) != Some(value));
-        let added = self
-            .0
-            .iter()
-            .filter(|(slot, value)| held.0.get(*slot) != Some(value));
-        let deleted = deleted.map(|(slot, _)| Change::Delete(slot.clone()));
-        deleted
-            .chain(added.map(|(slot, value)| Change::Add(slot.clone(), value.clone())))
-            .collect()
+        let mut changes = Vec::new();
+        for (key, value) in &held.0 {
+            if self.0.get(key) != Some(value) {
+                changes.push(Change::Delete(key.clone()));
+            }
+        }
+
+        for (key, value) in &self.0 {
+            if held.0.get(key) != Some(value) {
+                changes.push(Change::Add(key.clone(), value.clone()));
+            }
+        }
+
+        changes
     }
 }
 
-fn slot(set: &'static str, key: Concat) -> ElementKey {
+fn element_key(set: &'static str, key: Concat) -> ElementKey {
     (set.into(), key.as_bytes().to_vec())
 }
 
@@ -81,14 +83,11 @@ impl Batch {
                     Value::Data(data) => Data::Value(data),
                     Value::Verdict(verdict) => Data::Verdict(verdict),
                 };
-                self.add_element(
-                    table,
-                    set,
-                    &Element {
-                        data,
-                        ..Element::key(key)
-                    },
-                );
+                let element = Element {
+                    data,
+                    ..Element::key(key)
+                };
+                self.add_element(table, set, &element);
             }
         }
     }
@@ -110,17 +109,18 @@ impl Socket {
                         (None, Some(data)) => Value::Data(data.to_vec()),
                         (None, None) => Value::None,
                     };
-                    found
-                        .borrow_mut()
-                        .push((((*set).into(), element.key.to_vec()), value));
+                    let key = (Cow::Borrowed(*set), element.key.to_vec());
+                    found.borrow_mut().push((key, value));
                 },
             );
+
             match read {
                 Err(error) if error.errno() == Some(Errno::ENOENT) => {}
                 other => other?,
             }
             contents.0.extend(found.into_inner());
         }
+
         Ok(contents)
     }
 }

@@ -78,11 +78,10 @@ impl<'a> ObservedElement<'a> {
 
     pub(super) fn read(bytes: &'a [u8]) -> Option<Self> {
         let attributes = Reader::new(bytes);
-        let value = |kind| attributes.within(kind, NFTA_DATA_VALUE);
         Some(Self {
-            key: value(NFTA_SET_ELEM_KEY)?,
-            key_end: value(NFTA_SET_ELEM_KEY_END),
-            value: value(NFTA_SET_ELEM_DATA),
+            key: attributes.within(NFTA_SET_ELEM_KEY, NFTA_DATA_VALUE)?,
+            key_end: attributes.within(NFTA_SET_ELEM_KEY_END, NFTA_DATA_VALUE),
+            value: attributes.within(NFTA_SET_ELEM_DATA, NFTA_DATA_VALUE),
             verdict: attributes.within(NFTA_SET_ELEM_DATA, NFTA_DATA_VERDICT),
             comment: attributes
                 .find(NFTA_SET_ELEM_USERDATA)
@@ -153,8 +152,12 @@ impl Socket {
 
     /// The rules of one chain, or of all.
     pub fn rules_in(&mut self, table: &Table, chain: Option<&str>) -> Result<Vec<ObservedRule>, Error> {
-        let names: Vec<&str> = [Some(&*table.name), chain].into_iter().flatten().collect();
-        self.list(Message::GetRule, table.protocol(), &names, |_, attributes| {
+        let names: &[&str] = match chain {
+            Some(chain) => &[&table.name, chain],
+            None => &[&table.name],
+        };
+
+        self.list(Message::GetRule, table.protocol(), names, |_, attributes| {
             Some(ObservedRule {
                 family: table.family,
                 chain: attributes.text(NFTA_RULE_CHAIN)?.to_string(),
@@ -192,13 +195,15 @@ impl Socket {
             w.text(NFTA_SET_ELEM_LIST_TABLE, &table.name)
                 .text(NFTA_SET_ELEM_LIST_SET, set);
         });
+
         let what = format!("elements of {table} {set}");
         self.dump(&mut request, &what, restart, |_, body| {
-            let list = Reader::new(body).nested(NFTA_SET_ELEM_LIST_ELEMENTS);
-            let elements = list.into_iter().flatten();
-            elements
-                .filter_map(|(_, element)| ObservedElement::read(element))
-                .for_each(&mut each);
+            let Some(list) = Reader::new(body).nested(NFTA_SET_ELEM_LIST_ELEMENTS) else {
+                return;
+            };
+            for element in list.filter_map(|(_, element)| ObservedElement::read(element)) {
+                each(element);
+            }
         })
     }
 
@@ -216,21 +221,21 @@ impl Socket {
                 .text(NFTA_SET_ELEM_LIST_SET, set);
             w.nest(NFTA_SET_ELEM_LIST_ELEMENTS, |w| {
                 w.nest(NFTA_LIST_ELEM, |w| {
-                    _ = w.nest(NFTA_SET_ELEM_KEY, |w| _ = w.raw(NFTA_DATA_VALUE, key))
+                    w.nest(NFTA_SET_ELEM_KEY, |w| _ = w.raw(NFTA_DATA_VALUE, key));
                 });
             });
         });
+
         let answer = self.transact(
             &mut request,
             &format!("read an element of {table} {set}"),
             |message| {
-                let list = Reader::new(message.body.get(4..)?).nested(NFTA_SET_ELEM_LIST_ELEMENTS)?;
-                let mut elements = list
-                    .into_iter()
-                    .filter_map(|(_, element)| ObservedElement::read(element));
-                Some(elements.next().and_then(&read))
+                let mut list = Reader::new(message.body.get(4..)?).nested(NFTA_SET_ELEM_LIST_ELEMENTS)?;
+                let first = list.find_map(|(_, element)| ObservedElement::read(element));
+                Some(first.and_then(&read))
             },
         );
+
         match answer {
             // Neither the element, the set nor the table need exist.
             Err(error) if error.errno() == Some(Errno::ENOENT) => Ok(None),

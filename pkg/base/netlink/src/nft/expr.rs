@@ -170,6 +170,7 @@ impl Rule {
             Family::Ip => (ipv4_offset, 4, 1, 10),
             Family::Ip6 => (ipv6_offset, 16, 0, 0),
         };
+
         let target = [(2, header::NETWORK), (3, offset), (4, len), (5, REG)];
         // NFT_PAYLOAD_L4CSUM_PSEUDOHDR
         let checksums = [(6, checksum), (7, checksum_offset), (8, 1)];

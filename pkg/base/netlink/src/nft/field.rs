@@ -84,11 +84,13 @@ fn jhash(key: &[u8], seed: u32) -> u32 {
         .chunks_exact(4)
         .map(|word| u32::from_ne_bytes([word[0], word[1], word[2], word[3]]))
         .collect();
+
     let mut rounds = words.chunks(3).peekable();
     while let Some(round) = rounds.next() {
         for (word, with) in state.iter_mut().zip(round) {
             *word = word.wrapping_add(*with);
         }
+
         let [a, b, c] = &mut state;
         let is_last = rounds.peek().is_none();
         if is_last {
@@ -109,6 +111,7 @@ fn jhash(key: &[u8], seed: u32) -> u32 {
             }
         }
     }
+
     state[2]
 }
 
@@ -126,10 +129,12 @@ impl Rule {
     /// Loads a field, and returns its length in bytes.
     fn load_field(self, family: Family, field: Field, reg: Reg) -> (Self, u32) {
         use Direction::{Original, Reply};
+
         let (address, saddr, daddr, ct_saddr, ct_daddr) = match family {
             Family::Ip => (4, 12, 16, ct::SRC_IP, ct::DST_IP),
             Family::Ip6 => (16, 8, 24, ct::SRC_IP6, ct::DST_IP6),
         };
+
         match field {
             Field::Saddr => (self.payload(header::NETWORK, saddr, address, reg), address),
             Field::Daddr => (self.payload(header::NETWORK, daddr, address, reg), address),
@@ -171,6 +176,7 @@ impl Rule {
         let from = reg + 1;
         let (rule, end) = self.load_at(family, fields, from);
         let length = (end - from) * 4;
+
         // NFT_HASH_JENKINS
         let numbers = [
             (1, from),

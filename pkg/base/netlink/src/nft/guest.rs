@@ -24,7 +24,7 @@ pub struct GuestChain {
 }
 
 fn jumps_to(rule: &ObservedRule, chain: &str) -> bool {
-    listing::leads_to(&rule.text(), chain)
+    listing::target(&rule.text()) == Some(chain)
 }
 
 impl Socket {
@@ -37,14 +37,14 @@ impl Socket {
         {
             return Ok(true);
         }
+
         let found = self.rules_in(&guest.table, Some(guest.name))?;
-        let found = found.iter().map(|rule| (rule.text(), rule.comment.as_deref()));
-        let text = |rule: &Rule| listing::rule_text(guest.table.family, &rule.exprs);
-        let wanted = guest
-            .rules
-            .iter()
-            .map(|rule| (text(rule), rule.comment.as_deref()));
-        Ok(found.eq(wanted) && self.has_jump(guest)?)
+        let observed = found.iter().map(|rule| (rule.text(), rule.comment.as_deref()));
+        let desired = guest.rules.iter().map(|rule| {
+            let text = listing::rule_text(guest.table.family, &rule.exprs);
+            (text, rule.comment.as_deref())
+        });
+        Ok(observed.eq(desired) && self.has_jump(guest)?)
     }
 
     fn has_jump(&mut self, guest: &GuestChain) -> Result<bool, Error> {
@@ -58,6 +58,7 @@ impl Socket {
         if self.holds_guest(guest)? {
             return Ok(false);
         }
+
         let GuestChain {
             table,
             name,
@@ -65,13 +66,17 @@ impl Socket {
             rules,
         } = guest;
         let has_jump = self.has_jump(guest)?;
+
         let mut batch = Batch::new();
         batch.add_chain(table, &Chain::regular(*name));
         batch.flush_chain(table, name);
-        rules.iter().for_each(|rule| batch.add_rule(table, rule));
+        for rule in rules {
+            batch.add_rule(table, rule);
+        }
         if !has_jump {
             batch.insert_rule(table, &Rule::new(*from).counter().jump(name).comment("svcnet"));
         }
+
         self.commit(batch)?;
         Ok(true)
     }
@@ -84,11 +89,16 @@ impl Socket {
     /// Removes the chains with these names, and all rules that jump to them, in one transaction. Returns
     /// whether any existed.
     pub fn remove_chains(&mut self, table: &Table, which: impl Fn(&str) -> bool) -> Result<bool, Error> {
-        let chains = self.chains(table)?.into_iter().map(|chain| chain.name);
-        let chains: HashSet<String> = chains.filter(|name| which(name)).collect();
+        let chains: HashSet<String> = self
+            .chains(table)?
+            .into_iter()
+            .map(|chain| chain.name)
+            .filter(|name| which(name))
+            .collect();
         if chains.is_empty() {
             return Ok(false);
         }
+
         let mut batch = Batch::new();
         for rule in self.rules(table)? {
             let text = rule.text();
@@ -97,9 +107,15 @@ impl Socket {
                 batch.delete_rule(table, &rule.chain, rule.handle);
             }
         }
+
         // Flush the chains first, because they may jump to each other.
-        chains.iter().for_each(|name| batch.flush_chain(table, name));
-        chains.iter().for_each(|name| batch.delete_chain(table, name));
+        for name in &chains {
+            batch.flush_chain(table, name);
+        }
+        for name in &chains {
+            batch.delete_chain(table, name);
+        }
+
         self.commit(batch)?;
         Ok(true)
     }

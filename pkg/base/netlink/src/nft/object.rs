@@ -88,11 +88,9 @@ impl Table {
     }
 
     fn family_entry(&self) -> (u8, &'static str) {
-        let mut entries = TABLE_FAMILIES
+        TABLE_FAMILIES
             .iter()
-            .filter(|(family, ..)| *family == self.family);
-        entries
-            .next()
+            .find(|(family, ..)| *family == self.family)
             .map_or((0, ""), |(_, number, name)| (*number, *name))
     }
 
@@ -133,6 +131,7 @@ impl Verdict {
             Self::Goto(chain) => (-4, Some(chain)),
             Self::Return => (-5, None),
         };
+
         w.nest(NFTA_DATA_VERDICT, |w| {
             w.raw(NFTA_VERDICT_CODE, &code.to_be_bytes());
             if let Some(chain) = chain {
@@ -367,17 +366,21 @@ impl Set {
         const TIMEOUT: u32 = 0x10;
         const EVAL: u32 = 0x20;
         const CONCAT: u32 = 0x80;
-        let flags = [
-            (self.map.is_some(), MAP),
-            (self.dynamic.is_some(), TIMEOUT | EVAL),
-            (self.interval, INTERVAL),
-            (self.interval && self.key.len() > 1, CONCAT),
-        ];
+
+        let mut flags = 0;
+        if self.map.is_some() {
+            flags |= MAP;
+        }
+        if self.dynamic.is_some() {
+            flags |= TIMEOUT | EVAL;
+        }
+        if self.interval {
+            flags |= INTERVAL;
+        }
+        if self.interval && self.key.len() > 1 {
+            flags |= CONCAT;
+        }
         flags
-            .into_iter()
-            .filter(|(is_set, _)| *is_set)
-            .map(|(_, flag)| flag)
-            .sum()
     }
 
     /// `NFTA_SET_…`
@@ -385,6 +388,7 @@ impl Set {
         let (key_type, key_len) = layout(self.key);
         w.text(2, &self.name).be32(3, self.flags());
         w.be32(4, key_type).be32(5, key_len);
+
         match self.map {
             Some(MapOf::Data(fields)) => {
                 let (data_type, data_len) = layout(fields);
@@ -393,6 +397,7 @@ impl Set {
             Some(MapOf::Verdict) => _ = w.be32(6, DATA_VERDICT).be32(7, 16),
             None => {}
         }
+
         w.be32(10, id);
         if self.dynamic.is_some() || self.interval {
             w.nest(9, |w| self.describe(w));
@@ -415,15 +420,19 @@ impl Set {
     }
 
     fn userdata(&self) -> Vec<u8> {
-        let order = |fields: &[DataType]| match fields {
-            [field] => field.byte_order(),
-            _ => ByteOrder::Unspecified,
-        };
         let data = self.map.map(|map| match map {
-            MapOf::Data(fields) => (order(fields), self.data_typeof),
+            MapOf::Data(fields) => (byte_order(fields), self.data_typeof),
             MapOf::Verdict => (ByteOrder::Unspecified, self.data_typeof),
         });
-        userdata::set((order(self.key), self.key_typeof), data, self.comment)
+        userdata::set((byte_order(self.key), self.key_typeof), data, self.comment)
+    }
+}
+
+/// A concatenation has no single byte order.
+fn byte_order(fields: &[DataType]) -> ByteOrder {
+    match fields {
+        [field] => field.byte_order(),
+        _ => ByteOrder::Unspecified,
     }
 }
 
@@ -432,10 +441,12 @@ fn layout(fields: &[DataType]) -> (u32, u32) {
     if let [field] = fields {
         return (*field as u32, field.len() as u32);
     }
-    fields.iter().fold((0, 0), |(kind, len), field| {
-        (
-            kind << 6 | *field as u32,
-            len + field.len().next_multiple_of(4) as u32,
-        )
-    })
+
+    let mut kind = 0;
+    let mut len = 0;
+    for field in fields {
+        kind = kind << 6 | *field as u32;
+        len += field.len().next_multiple_of(4) as u32;
+    }
+    (kind, len)
 }

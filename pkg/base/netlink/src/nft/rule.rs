@@ -56,7 +56,7 @@ impl Rule {
 
     /// Whether it jumps or goes to a chain.
     pub fn leads_to(&self, chain: &str) -> bool {
-        listing::leads_to(&listing::rule_text(NfFamily::IP, &self.exprs), chain)
+        listing::target(&listing::rule_text(NfFamily::IP, &self.exprs)) == Some(chain)
     }
 
     /// Loads a concatenation, as the key of a lookup.
@@ -94,6 +94,7 @@ impl Rule {
     ) -> Self {
         let (rule, data_reg) = self.load_at(family, key, REG);
         let (rule, _) = rule.load_at(family, data, data_reg);
+
         rule.expr("dynset", |w| {
             w.text(1, set).be32(3, operation).be32(4, REG);
             if !data.is_empty() {
@@ -131,6 +132,7 @@ impl Rule {
             Family::Ip => REG + 1,
             Family::Ip6 => REG + 4,
         };
+
         // NFT_NAT_DNAT
         let attributes = [(1, 1), (2, family.number().into()), (3, REG), (5, port)];
         self.map(family, key, map).numbers("nat", &attributes)
@@ -444,6 +446,7 @@ impl Rule {
     pub fn clamp_mss(self) -> Self {
         const SYN: u8 = 2;
         const RST: u8 = 4;
+
         self.l4proto(TCP)
             .payload(header::TRANSPORT, 13, 1, REG)
             .mask(&[SYN | RST])

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::batch::Batch;
+use super::dump::{ObservedChain, ObservedRule};
 use super::object::{Chain, Family, Set, Table};
 use super::rule::Rule;
 use super::socket::{Error, Socket};
@@ -123,41 +124,58 @@ impl Ruleset {
         if table.and_then(|table| table.comment) != Some(signature) {
             return Ok(false);
         }
+
         let sets = socket.sets(&self.table)?;
         let chains = socket.chains(&self.table)?;
-        let is_held = |chain: &Chain| {
-            let hook = chain.base.map(|base| (base.hook as u32, base.priority));
-            chains.iter().any(|c| c.name == chain.name && c.hook == hook)
-        };
-        let is_known = |name: &str| self.declared_chains().any(|chain| chain.name == name) || extra(name);
-        if !self.declared_chains().all(is_held)
-            || !chains.iter().all(|chain| is_known(&chain.name))
-            || !self
-                .sets
-                .iter()
-                .all(|set| sets.iter().any(|name| set.name == *name))
-        {
+        let has_sets = self
+            .sets
+            .iter()
+            .all(|set| sets.iter().any(|name| set.name == *name));
+        if !self.chains_match(&chains, extra) || !has_sets {
             return Ok(false);
         }
-        let mut wanted: BTreeMap<&str, Vec<Option<&str>>> = BTreeMap::new();
-        for rule in &self.rules {
-            wanted
-                .entry(&rule.chain)
-                .or_default()
-                .push(rule.comment.as_deref());
-        }
+
         let rules = socket.rules(&self.table)?;
-        let mut found: BTreeMap<&str, Vec<Option<&str>>> = BTreeMap::new();
-        for rule in rules
+        Ok(self.rules_match(&rules))
+    }
+
+    fn chains_match(&self, observed: &[ObservedChain], extra: impl Fn(&str) -> bool) -> bool {
+        for chain in self.declared_chains() {
+            let hook = chain.base.map(|base| (base.hook as u32, base.priority));
+            if !observed
+                .iter()
+                .any(|found| found.name == chain.name && found.hook == hook)
+            {
+                return false;
+            }
+        }
+
+        observed
             .iter()
-            .filter(|rule| self.chains.iter().any(|chain| chain.name == rule.chain))
-        {
-            found
+            .all(|found| self.declared_chains().any(|chain| chain.name == found.name) || extra(&found.name))
+    }
+
+    /// Compares the comments of the rules in each chain, except in open chains.
+    fn rules_match(&self, rules: &[ObservedRule]) -> bool {
+        let mut desired: BTreeMap<&str, Vec<Option<&str>>> = BTreeMap::new();
+        for rule in &self.rules {
+            desired
                 .entry(&rule.chain)
                 .or_default()
                 .push(rule.comment.as_deref());
         }
-        Ok(wanted == found)
+
+        let mut observed: BTreeMap<&str, Vec<Option<&str>>> = BTreeMap::new();
+        for rule in rules {
+            if self.chains.iter().any(|chain| chain.name == rule.chain) {
+                observed
+                    .entry(&rule.chain)
+                    .or_default()
+                    .push(rule.comment.as_deref());
+            }
+        }
+
+        desired == observed
     }
 }
 
@@ -167,6 +185,7 @@ impl Socket {
         if ruleset.holds(self, |_| false)? {
             return Ok(false);
         }
+
         let mut batch = Batch::new();
         batch.remove_table(&ruleset.table);
         ruleset.create(&mut batch);
@@ -192,6 +211,7 @@ impl Socket {
         if self.table(table)?.is_none() {
             return Ok(false);
         }
+
         let mut batch = Batch::new();
         batch.remove_table(table);
         self.commit(batch)?;

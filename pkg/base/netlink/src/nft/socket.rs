@@ -103,9 +103,11 @@ impl Socket {
         if batch.is_empty() {
             return Ok(());
         }
+
         // The message before the end of the batch requests the acknowledgement.
         let last = batch.message_count();
         let mut bytes = batch.finish();
+
         let mut attempt = 0;
         loop {
             attempt += 1;
@@ -135,9 +137,13 @@ impl Socket {
                 None => ControlFlow::Continue(()),
             });
         self.exchange.drain();
-        let described = |index| messages(bytes).nth(index).map(batch::describe);
-        let what = |index| described(index).unwrap_or_else(|| "commit".to_string());
-        outcome.flatten().map_err(|failure| Error::of(failure, what))
+
+        outcome.flatten().map_err(|failure| {
+            Error::of(failure, |index| match messages(bytes).nth(index) {
+                Some(message) => batch::describe(message),
+                None => "commit".to_string(),
+            })
+        })
     }
 
     /// The ruleset generation: the number of transactions by all programs in this network namespace.
@@ -163,12 +169,15 @@ impl Socket {
         answer: impl Fn(&RawMessage<'_>) -> Option<T>,
     ) -> Result<T, Error> {
         let outcome = self.exchange.transact(request, |index, message| {
-            let refusal = message.refusal(index).map(Err);
-            match refusal.or_else(|| answer(message).map(Ok)) {
-                Some(outcome) => ControlFlow::Break(outcome),
+            if let Some(refusal) = message.refusal(index) {
+                return ControlFlow::Break(Err(refusal));
+            }
+            match answer(message) {
+                Some(value) => ControlFlow::Break(Ok(value)),
                 None => ControlFlow::Continue(()),
             }
         });
+
         outcome
             .flatten()
             .map_err(|failure| Error::of(failure, |_| what.to_string()))
@@ -187,6 +196,7 @@ impl Socket {
                 w.text(kind, name);
             }
         });
+
         let what = match message {
             Message::GetTable => "tables",
             Message::GetChain => "chains",
@@ -194,18 +204,24 @@ impl Socket {
             Message::GetSet => "sets",
             _ => "objects",
         };
+
         let found = RefCell::new(Vec::new());
-        let restart = || found.borrow_mut().clear();
-        self.dump(&mut request, what, restart, |family, body| {
-            let attributes = Reader::new(body);
-            // Kernels before 6.1 list the chains of all tables.
-            let wanted = names
-                .first()
-                .is_none_or(|table| attributes.text(NFTA_TABLE_NAME) == Some(table));
-            if wanted {
-                found.borrow_mut().extend(read(family, &attributes));
-            }
-        })?;
+        self.dump(
+            &mut request,
+            what,
+            || found.borrow_mut().clear(),
+            |family, body| {
+                let attributes = Reader::new(body);
+                // Kernels before 6.1 list the chains of all tables.
+                let wanted = names
+                    .first()
+                    .is_none_or(|table| attributes.text(NFTA_TABLE_NAME) == Some(table));
+                if wanted && let Some(object) = read(family, &attributes) {
+                    found.borrow_mut().push(object);
+                }
+            },
+        )?;
+
         Ok(found.into_inner())
     }
 
@@ -224,16 +240,16 @@ impl Socket {
                     each(*family, attributes);
                 }
             });
-            let what = || format!("list {what}");
             let outcome = match outcome {
                 Ok(true) => Ok(()),
                 Ok(false) => Err(Error::Refused {
-                    what: what(),
+                    what: format!("list {what}"),
                     errno: Errno::EINTR,
                     detail: None,
                 }),
-                Err(failure) => Err(Error::of(failure, |_| what())),
+                Err(failure) => Err(Error::of(failure, |_| format!("list {what}"))),
             };
+
             match outcome.as_ref().err().and_then(Error::errno) {
                 Some(Errno::EINTR | Errno::EAGAIN) if attempt < ATTEMPTS_MAX => {
                     self.exchange.drain();

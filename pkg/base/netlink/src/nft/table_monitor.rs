@@ -42,8 +42,8 @@ impl TableMonitor {
         let watch = Watch::open()?;
         let readable = watch.as_fd().try_clone_to_owned().map_err(Error::Open)?;
         // SAFETY: an `OwnedFd` keeps its descriptor open until it is dropped.
-        let readable = unsafe { AsyncFd::register_with_interest(readable, Interest::READABLE) };
-        let readable = readable.map_err(|error| Error::Open(error.into()))?;
+        let readable = unsafe { AsyncFd::register_with_interest(readable, Interest::READABLE) }
+            .map_err(|error| Error::Open(error.into()))?;
         let shared = Arc::new(Shared {
             watch: Mutex::new(watch),
             resumed: Notify::new(),
@@ -52,6 +52,7 @@ impl TableMonitor {
         let mut monitors = lock(&MONITORS);
         monitors.retain(|monitor| monitor.strong_count() > 0);
         monitors.push(Arc::downgrade(&shared));
+
         Ok(Self {
             name,
             shared,
@@ -73,7 +74,9 @@ impl TableMonitor {
                     has_changed
                 }
             };
-            self.settled_at = has_changed.then(|| tokio::time::Instant::now() + SETTLE);
+            if has_changed {
+                self.settled_at = Some(tokio::time::Instant::now() + SETTLE);
+            }
         }
 
         if let Some(deadline) = self.settled_at {
@@ -101,9 +104,10 @@ impl std::fmt::Debug for TableMonitor {
 }
 
 pub(super) fn pause_all() -> io::Result<()> {
-    all()
-        .iter()
-        .try_for_each(|monitor| lock(&monitor.watch).0.pause())
+    for monitor in all() {
+        lock(&monitor.watch).0.pause()?;
+    }
+    Ok(())
 }
 
 pub(super) fn resume_all() -> io::Result<()> {

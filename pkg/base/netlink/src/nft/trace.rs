@@ -9,7 +9,7 @@ use super::batch::{MESSAGE_HEADER, SUBSYSTEM};
 use super::object::Table;
 use super::socket::Error;
 use super::uapi::*;
-use crate::attr::Reader;
+use crate::attr::{self, Reader};
 use crate::exchange::NLMSG_HEADER;
 use crate::notifications::Subscription;
 
@@ -63,19 +63,21 @@ impl std::fmt::Debug for Tracer {
 
 impl Tracer {
     pub fn open() -> Result<Self, Error> {
-        let subscription = Subscription::open(NETLINK_NETFILTER, &[GROUP], PENDING_BYTES);
-        subscription.map(Self).map_err(Error::Open)
+        Subscription::open(NETLINK_NETFILTER, &[GROUP], PENDING_BYTES)
+            .map(Self)
+            .map_err(Error::Open)
     }
 
     /// Passes all pending steps to `each`; does not wait.
     pub fn drain(&mut self, mut each: impl FnMut(TraceEvent)) -> Result<(), Error> {
         // After an overrun the steps that follow are still useful.
         let drained = self.0.drain(|message| {
-            let trace = message.filter(|message| message.kind == TRACE);
-            trace
-                .and_then(|trace| read(trace.body))
-                .into_iter()
-                .for_each(&mut each);
+            if let Some(message) = message
+                && message.kind == TRACE
+                && let Some(event) = read(message.body)
+            {
+                each(event);
+            }
         });
         drained.map_err(Error::Receive)
     }
@@ -85,6 +87,7 @@ impl Tracer {
 fn read(body: &[u8]) -> Option<TraceEvent> {
     const POLICY: u32 = 1;
     const RULE: u32 = 3;
+
     let attributes = Reader::new(body.get(MESSAGE_HEADER - NLMSG_HEADER..)?);
     let (by, code) = match attributes.be32(NFTA_TRACE_TYPE)? {
         POLICY => (Decision::Policy, attributes.be32(NFTA_TRACE_POLICY)?),
@@ -94,10 +97,12 @@ fn read(body: &[u8]) -> Option<TraceEvent> {
         ),
         _ => return None,
     };
+
     // Jumps and returns are negative.
     let ends = code.cast_signed() >= 0;
     let network = attributes.find(NFTA_TRACE_NETWORK_HEADER).unwrap_or_default();
     let transport = attributes.find(NFTA_TRACE_TRANSPORT_HEADER).unwrap_or_default();
+
     Some(TraceEvent {
         table: Table::read(*body.first()?, attributes.text(NFTA_TRACE_TABLE)?)?,
         chain: attributes.text(NFTA_TRACE_CHAIN)?.to_string(),
@@ -112,17 +117,12 @@ fn read(body: &[u8]) -> Option<TraceEvent> {
 
 /// Reads a packet's headers; none if they are truncated.
 fn packet(network: &[u8], transport: &[u8]) -> Option<Packet> {
-    let address = |at: usize, len: usize| -> Option<IpAddr> {
-        let bytes = network.get(at..at + len)?;
-        let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-        four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
-            .ok()
-    };
-    let (from, to, protocol) = match network.first()? >> 4 {
-        4 => (address(12, 4)?, address(16, 4)?, *network.get(9)?),
-        6 => (address(8, 16)?, address(24, 16)?, *network.get(6)?),
+    let (protocol, from, to) = match network.first()? >> 4 {
+        4 => (*network.get(9)?, network.get(12..16)?, network.get(16..20)?),
+        6 => (*network.get(6)?, network.get(8..24)?, network.get(24..40)?),
         _ => return None,
     };
+
     let ports = match transport {
         // TCP, UDP, SCTP
         [a, b, c, d, ..] if matches!(protocol, 6 | 17 | 132) => {
@@ -130,9 +130,10 @@ fn packet(network: &[u8], transport: &[u8]) -> Option<Packet> {
         }
         _ => None,
     };
+
     Some(Packet {
-        from,
-        to,
+        from: attr::ip(from)?,
+        to: attr::ip(to)?,
         protocol,
         ports,
     })

@@ -91,6 +91,7 @@ impl TypeOf {
             let modulus = find(data, 1)?.try_into().ok()?;
             return Some(Self::NumgenRandom(u32::from_ne_bytes(modulus)));
         }
+
         Self::FIXED.into_iter().find(|known| known.encode() == bytes)
     }
 }
@@ -106,6 +107,7 @@ fn type_of(fields: &[TypeOf]) -> Vec<u8> {
     if let [field] = fields {
         return field.encode();
     }
+
     let mut list = Vec::new();
     for (index, field) in (0u8..).zip(fields) {
         put(&mut list, index, &field.encode());
@@ -146,15 +148,19 @@ pub(crate) fn set(
     if let Some((order, _)) = data {
         put(&mut bytes, SET_DATA_BYTE_ORDER, &(order as u32).to_ne_bytes());
     }
+
     if !key.1.is_empty() {
         put(&mut bytes, SET_KEY_TYPEOF, &type_of(key.1));
     }
-    if let Some((_, fields)) = data.filter(|(_, fields)| !fields.is_empty()) {
+    if let Some((_, fields)) = data
+        && !fields.is_empty()
+    {
         put(&mut bytes, SET_DATA_TYPEOF, &type_of(fields));
     }
     if let Some(comment) = comment {
         put_comment(&mut bytes, SET_COMMENT, comment);
     }
+
     bytes
 }
 

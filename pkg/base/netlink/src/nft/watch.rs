@@ -38,27 +38,31 @@ pub struct Watch(pub(super) Subscription);
 
 impl Watch {
     pub fn open() -> Result<Self, Error> {
-        let subscription = Subscription::open(NETLINK_NETFILTER, &[GROUP], PENDING_BYTES);
-        subscription.map(Self).map_err(Error::Open)
+        Subscription::open(NETLINK_NETFILTER, &[GROUP], PENDING_BYTES)
+            .map(Self)
+            .map_err(Error::Open)
     }
 
     /// Stops listening until [`Self::resume`]. Changes in between are not reported. Also pauses each
     /// [`TableMonitor`](super::TableMonitor) of this process.
     pub fn pause(&self) -> Result<(), Error> {
-        self.0.pause().and_then(|()| pause_all()).map_err(Error::Receive)
+        self.0.pause().map_err(Error::Receive)?;
+        pause_all().map_err(Error::Receive)
     }
 
     pub fn resume(&self) -> Result<(), Error> {
-        self.0
-            .resume()
-            .and_then(|()| resume_all())
-            .map_err(Error::Receive)
+        self.0.resume().map_err(Error::Receive)?;
+        resume_all().map_err(Error::Receive)
     }
 
     /// Passes all pending events to `each`; does not wait.
     pub fn drain(&mut self, mut each: impl FnMut(Event)) -> Result<(), Error> {
         let drained = self.0.drain(|message| match message {
-            Some(message) => read(&message).into_iter().for_each(&mut each),
+            Some(message) => {
+                if let Some(event) = read(&message) {
+                    each(event);
+                }
+            }
             None => each(Event::Overrun),
         });
         drained.map_err(Error::Receive)
@@ -77,6 +81,7 @@ fn read(message: &RawMessage<'_>) -> Option<Event> {
     if message.kind & 0xff00 != SUBSYSTEM || message.kind & 0xff == NEW_GENERATION {
         return None;
     }
+
     // The same attribute in every kind of message.
     let attributes = Reader::new(message.body.get(MESSAGE_HEADER - NLMSG_HEADER..)?);
     Some(Event::Changed {

@@ -2,7 +2,8 @@
 
 use std::net::Ipv4Addr;
 
-use super::{BROADCAST, ETHERNET_LENGTH, Mac, bytes};
+use super::{BROADCAST, ETHERNET_LENGTH, Mac};
+use crate::attr::bytes_at;
 
 /// Ethernet header and ARP packet, without the padding that drivers add.
 pub const FRAME_LENGTH: usize = ETHERNET_LENGTH + 28;
@@ -75,21 +76,23 @@ impl Arp {
 
     /// None unless the frame is ARP for IPv4 over Ethernet.
     pub fn parse(frame: &[u8]) -> Option<Self> {
-        if bytes(frame, 12)? != ETHERTYPE.to_be_bytes() || bytes(frame, 14)? != ETHERNET_IPV4 {
+        if bytes_at(frame, 12)? != ETHERTYPE.to_be_bytes() || bytes_at(frame, 14)? != ETHERNET_IPV4 {
             return None;
         }
-        let operation = match u16::from_be_bytes(bytes(frame, 20)?) {
+
+        let operation = match u16::from_be_bytes(bytes_at(frame, 20)?) {
             1 => Operation::Request,
             2 => Operation::Reply,
             _ => return None,
         };
+
         Some(Self {
-            destination: bytes(frame, 0)?,
+            destination: bytes_at(frame, 0)?,
             operation,
-            sender_mac: bytes(frame, 22)?,
-            sender: Ipv4Addr::from(bytes::<4>(frame, 28)?),
-            target_mac: bytes(frame, 32)?,
-            target: Ipv4Addr::from(bytes::<4>(frame, 38)?),
+            sender_mac: bytes_at(frame, 22)?,
+            sender: Ipv4Addr::from(bytes_at::<4>(frame, 28)?),
+            target_mac: bytes_at(frame, 32)?,
+            target: Ipv4Addr::from(bytes_at::<4>(frame, 38)?),
         })
     }
 
@@ -98,6 +101,7 @@ impl Arp {
             Operation::Request => 1,
             Operation::Reply => 2,
         };
+
         let mut frame = [0; FRAME_LENGTH];
         let mut rest = frame.as_mut_slice();
         for part in [
@@ -115,6 +119,7 @@ impl Arp {
             head.copy_from_slice(part);
             rest = tail;
         }
+
         frame
     }
 }

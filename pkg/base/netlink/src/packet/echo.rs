@@ -27,6 +27,7 @@ pub fn request(id: u16, token: [u8; TOKEN_LENGTH], length: usize, ends: (IpAddr,
     message[0] = if ends.1.is_ipv4() { 8 } else { 128 };
     message[4..6].copy_from_slice(&id.to_be_bytes());
     message[ICMP_LENGTH..ICMP_LENGTH + TOKEN_LENGTH].copy_from_slice(&token);
+
     let sum = match ends {
         (IpAddr::V6(from), IpAddr::V6(to)) => icmpv6_checksum(from, to, &message),
         _ => checksum(&[&message]),
@@ -37,19 +38,14 @@ pub fn request(id: u16, token: [u8; TOKEN_LENGTH], length: usize, ends: (IpAddr,
 
 /// An IP packet with an ICMP message, for IPv4 with the flag "don't fragment".
 pub fn packet(message: &[u8], ends: (IpAddr, IpAddr)) -> Vec<u8> {
-    let length = |header: usize| {
-        u16::try_from(header + message.len())
-            .unwrap_or(u16::MAX)
-            .to_be_bytes()
-    };
     let mut packet = match ends {
         (IpAddr::V6(from), IpAddr::V6(to)) => {
-            let [high, low] = length(0);
+            let [high, low] = length_field(message.len());
             let start = [0x60, 0, 0, 0, high, low, ICMPV6, 64];
             [&start[..], &from.octets(), &to.octets()].concat()
         }
         (from, to) => {
-            let [high, low] = length(20);
+            let [high, low] = length_field(20 + message.len());
             let start = [0x45, 0, high, low, 0, 0, 0x40, 0, 64, 1, 0, 0];
             let mut header = [&start[..], &v4(from).octets(), &v4(to).octets()].concat();
             let sum = checksum(&[&header]).to_be_bytes();
@@ -57,8 +53,13 @@ pub fn packet(message: &[u8], ends: (IpAddr, IpAddr)) -> Vec<u8> {
             header
         }
     };
+
     packet.extend(message);
     packet
+}
+
+fn length_field(length: usize) -> [u8; 2] {
+    u16::try_from(length).unwrap_or(u16::MAX).to_be_bytes()
 }
 
 fn v4(address: IpAddr) -> Ipv4Addr {
@@ -86,6 +87,7 @@ impl EchoSocket {
         let socket = Socket::new(domain, Type::RAW.nonblocking().cloexec(), Some(protocol))?;
         socket.attach_filter(&replies_to(v6, id))?;
         never_fragment(&socket, v6)?;
+
         // SAFETY: the socket owns its file descriptor, always returns the same one, and stays in the AsyncFd
         // until both are dropped.
         let socket = unsafe { AsyncFd::register(socket) }.map_err(io::Error::from)?;
@@ -108,6 +110,7 @@ impl EchoSocket {
                 socket.read(&mut buffer)
             });
             let length = read.await?;
+
             // The message includes the IPv4 header (raw(7)), but not that of IPv6.
             let header = if self.v6 {
                 0
@@ -130,6 +133,7 @@ pub fn uncut_udp(from: IpAddr) -> io::Result<Socket> {
         Type::DGRAM.nonblocking().cloexec(),
         None,
     )?;
+
     socket.bind(&from.into())?;
     never_fragment(&socket, from.is_ipv6())?;
     Ok(socket)
@@ -141,6 +145,7 @@ fn never_fragment(socket: &Socket, v6: bool) -> io::Result<()> {
     } else {
         (libc::IPPROTO_IP, libc::IP_MTU_DISCOVER)
     };
+
     let value = PROBE;
     let length = size_of_val(&value) as libc::socklen_t;
     // SAFETY: the pointer and length are those of a local number, which the kernel only reads.
@@ -158,16 +163,17 @@ fn never_fragment(socket: &Socket, v6: bool) -> io::Result<()> {
 fn replies_to(v6: bool, id: u16) -> Vec<SockFilter> {
     const HEADER_LENGTH_TO_X: u16 = 0xb1;
     const ZERO_TO_X: u16 = 0x01;
-    const BYTE_BEHIND_X: u16 = 0x50;
-    const HALF_BEHIND_X: u16 = 0x48;
+    const BYTE_AFTER_X: u16 = 0x50;
+    const HALF_AFTER_X: u16 = 0x48;
     const JUMP_EQUAL: u16 = 0x15;
     const RETURN: u16 = 0x06;
+
     let reply = if v6 { 129 } else { 0 };
     vec![
         SockFilter::new(if v6 { ZERO_TO_X } else { HEADER_LENGTH_TO_X }, 0, 0, 0),
-        SockFilter::new(BYTE_BEHIND_X, 0, 0, 0),
+        SockFilter::new(BYTE_AFTER_X, 0, 0, 0),
         SockFilter::new(JUMP_EQUAL, 0, 3, reply),
-        SockFilter::new(HALF_BEHIND_X, 0, 0, 4),
+        SockFilter::new(HALF_AFTER_X, 0, 0, 4),
         SockFilter::new(JUMP_EQUAL, 0, 1, id.into()),
         SockFilter::new(RETURN, 0, 0, 0xffff),
         SockFilter::new(RETURN, 0, 0, 0),

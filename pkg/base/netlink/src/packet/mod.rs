@@ -19,11 +19,6 @@ pub const BROADCAST: Mac = [0xff; 6];
 /// Length of an Ethernet header.
 const ETHERNET_LENGTH: usize = 14;
 
-/// N bytes at an offset, if the frame is long enough.
-fn bytes<const N: usize>(frame: &[u8], offset: usize) -> Option<[u8; N]> {
-    frame.get(offset..offset + N)?.try_into().ok()
-}
-
 /// The Internet checksum (RFC 1071) over several parts; all but the last must have even lengths.
 fn checksum(parts: &[&[u8]]) -> u16 {
     let mut sum = 0u32;
@@ -42,6 +37,6 @@ fn checksum(parts: &[&[u8]]) -> u16 {
 /// valid one.
 pub(crate) fn icmpv6_checksum(source: Ipv6Addr, destination: Ipv6Addr, message: &[u8]) -> u16 {
     let length = u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes();
-    let ends = [source.octets(), destination.octets()];
-    checksum(&[ends.as_flattened(), &length, &[0, 0, 0, ICMPV6], message])
+    let addresses = [source.octets(), destination.octets()];
+    checksum(&[addresses.as_flattened(), &length, &[0, 0, 0, ICMPV6], message])
 }

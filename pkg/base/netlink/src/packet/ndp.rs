@@ -2,7 +2,8 @@
 
 use std::net::Ipv6Addr;
 
-use super::{ETHERNET_LENGTH, ICMPV6, Mac, bytes, icmpv6_checksum};
+use super::{ETHERNET_LENGTH, ICMPV6, Mac, icmpv6_checksum};
+use crate::attr::bytes_at;
 
 const ETHERTYPE: u16 = 0x86dd;
 const IPV6_LENGTH: usize = 40;
@@ -87,19 +88,20 @@ impl Ndp {
 
     /// None unless the frame is a valid solicitation or advertisement.
     pub fn parse(frame: &[u8]) -> Option<Self> {
-        let length = usize::from(u16::from_be_bytes(bytes(frame, 18)?));
+        let length = usize::from(u16::from_be_bytes(bytes_at(frame, 18)?));
         let icmp = frame.get(ICMP_AT..ICMP_AT + length)?;
-        let right = bytes(frame, 12)? == ETHERTYPE.to_be_bytes()
+        let is_valid = bytes_at(frame, 12)? == ETHERTYPE.to_be_bytes()
             && frame[14] >> 4 == 6
             && frame[20] == ICMPV6
             && frame[21] == HOP_LIMIT
             && length >= MESSAGE_LENGTH
             && icmp[1] == 0;
-        let source = Ipv6Addr::from(bytes::<16>(frame, 22)?);
-        let destination = Ipv6Addr::from(bytes::<16>(frame, 38)?);
-        if !right || icmpv6_checksum(source, destination, icmp) != 0 {
+        let source = Ipv6Addr::from(bytes_at::<16>(frame, 22)?);
+        let destination = Ipv6Addr::from(bytes_at::<16>(frame, 38)?);
+        if !is_valid || icmpv6_checksum(source, destination, icmp) != 0 {
             return None;
         }
+
         let (message, option) = match icmp[0] {
             SOLICITATION => (Message::Solicitation, 1),
             ADVERTISEMENT => {
@@ -108,13 +110,14 @@ impl Ndp {
             }
             _ => return None,
         };
+
         Some(Self {
-            source_mac: bytes(frame, 6)?,
-            destination_mac: bytes(frame, 0)?,
+            source_mac: bytes_at(frame, 6)?,
+            destination_mac: bytes_at(frame, 0)?,
             source,
             destination,
             message,
-            target: Ipv6Addr::from(bytes::<16>(icmp, 8)?),
+            target: Ipv6Addr::from(bytes_at::<16>(icmp, 8)?),
             link_address: link_address(&icmp[MESSAGE_LENGTH..], option),
         })
     }
@@ -125,6 +128,7 @@ impl Ndp {
             Message::Advertisement { solicited: true } => (ADVERTISEMENT, FLAG_SOLICITED | FLAG_OVERRIDE, 2),
             Message::Advertisement { solicited: false } => (ADVERTISEMENT, FLAG_OVERRIDE, 2),
         };
+
         let mut icmp = vec![kind, 0, 0, 0, flags, 0, 0, 0];
         icmp.extend(self.target.octets());
         if let Some(mac) = self.link_address {
@@ -170,7 +174,7 @@ fn link_address(mut options: &[u8], wanted: u8) -> Option<Mac> {
             return None;
         }
         if kind == wanted {
-            return bytes(options, 2);
+            return bytes_at(options, 2);
         }
         options = &options[length..];
     }

@@ -23,6 +23,12 @@ pub struct Error {
     pub source: io::Error,
 }
 
+impl Error {
+    fn new(index: u32, step: &'static str, source: io::Error) -> Self {
+        Self { index, step, source }
+    }
+}
+
 /// A socket in the network namespace of the thread that opened it.
 #[derive(Debug)]
 pub struct LinkSocket {
@@ -42,16 +48,22 @@ impl LinkSocket {
     }
 
     fn open_filtered(index: u32, ethertype: u16, filter: &[SockFilter]) -> Result<Self, Error> {
-        let failed = |step| move |source| Error { index, step, source };
         // With protocol 0 the socket receives nothing until it has its filter and is bound to its link.
-        let socket =
-            Socket::new(Domain::PACKET, Type::RAW.nonblocking().cloexec(), None).map_err(failed("create"))?;
-        socket.attach_filter(filter).map_err(failed("filter"))?;
-        let address = link_address(index, ethertype).map_err(failed("address"))?;
-        socket.bind(&address).map_err(failed("bind"))?;
+        let socket = Socket::new(Domain::PACKET, Type::RAW.nonblocking().cloexec(), None)
+            .map_err(|error| Error::new(index, "create", error))?;
+        socket
+            .attach_filter(filter)
+            .map_err(|error| Error::new(index, "filter", error))?;
+
+        let address = link_address(index, ethertype).map_err(|error| Error::new(index, "address", error))?;
+        socket
+            .bind(&address)
+            .map_err(|error| Error::new(index, "bind", error))?;
+
         // SAFETY: the socket owns its file descriptor, always returns the same one, and stays in the
         // AsyncFd until both are dropped.
-        let socket = unsafe { AsyncFd::register(socket) }.map_err(|e| failed("register")(e.into()))?;
+        let socket = unsafe { AsyncFd::register(socket) }
+            .map_err(|error| Error::new(index, "register", error.into()))?;
         Ok(Self { socket, index })
     }
 
@@ -125,26 +137,36 @@ fn filter(type_max: u32, fields: &[(u16, u32, &[u32])]) -> Vec<SockFilter> {
     const JUMP_GREATER: u16 = 0x25;
     const JUMP_EQUAL: u16 = 0x15;
     const RETURN: u16 = 0x06;
+
     let tests: usize = fields.iter().map(|(_, _, values)| 1 + values.len()).sum();
     // Both returns are at the end. Jumps are relative to the next instruction.
     let length = 2 + tests;
-    let to_drop = |at: usize| u8::try_from(length - at).unwrap_or(u8::MAX);
     let mut program = vec![
         SockFilter::new(BYTE, 0, 0, PACKET_TYPE_AT),
-        SockFilter::new(JUMP_GREATER, to_drop(1), 0, type_max),
+        SockFilter::new(JUMP_GREATER, jump_offset(length - 1), 0, type_max),
     ];
+
     for &(load, offset, values) in fields {
         program.push(SockFilter::new(load, 0, 0, offset));
         for (i, &value) in values.iter().enumerate() {
             let left = values.len() - 1 - i;
-            let to_next = u8::try_from(left).unwrap_or(u8::MAX);
-            let otherwise = if left == 0 { to_drop(program.len()) } else { 0 };
+            let to_next = jump_offset(left);
+            let otherwise = if left == 0 {
+                jump_offset(length - program.len())
+            } else {
+                0
+            };
             program.push(SockFilter::new(JUMP_EQUAL, to_next, otherwise, value));
         }
     }
+
     program.push(SockFilter::new(RETURN, 0, 0, 0xffff));
     program.push(SockFilter::new(RETURN, 0, 0, 0));
     program
+}
+
+fn jump_offset(instructions: usize) -> u8 {
+    u8::try_from(instructions).unwrap_or(u8::MAX)
 }
 
 fn link_address(index: u32, ethertype: u16) -> io::Result<SockAddr> {

@@ -81,8 +81,11 @@ impl Socket {
         let Some(observed) = self.table(table)? else {
             return Ok(None);
         };
-        let (protocol, names) = (table.protocol(), [&*table.name]);
+        let protocol = table.protocol();
+        let names = [&*table.name];
+
         let mut sets = self.list(Message::GetSet, protocol, &names, |_, set| Set::read(table, set))?;
+
         for set in &mut sets {
             let elements = std::cell::RefCell::new(Vec::new());
             self.elements(
@@ -93,7 +96,12 @@ impl Socket {
             )?;
             set.fill(elements.into_inner());
         }
-        let rules = self.rules(table)?.into_iter();
+
+        let rules = self.rules(table)?;
+        let chains = self.list(Message::GetChain, protocol, &names, |_, chain| {
+            Some(read_chain(table, chain))
+        })?;
+
         Ok(Some(Listing {
             table: TableObject {
                 family: table.family,
@@ -102,79 +110,74 @@ impl Socket {
                 comment: observed.comment,
             },
             sets,
-            chains: self.list(Message::GetChain, protocol, &names, |_, chain| {
-                Some(read_chain(table, chain))
-            })?,
-            rules: rules.map(|rule| Rule::of(table, rule)).collect(),
+            chains,
+            rules: rules.into_iter().map(|rule| Rule::of(table, rule)).collect(),
         }))
     }
 }
 
 /// What a rule does, as `nft` prints it, without counters.
 pub(super) fn rule_text(family: NfFamily, expressions: &[u8]) -> String {
-    let statements = rule::statements(family, expressions);
-    let statements = statements.iter().filter(|statement| !statement.is_counter());
-    statements.map(Statement::to_string).collect::<Vec<_>>().join(" ")
-}
-
-/// Whether a rule with this text jumps or goes to a chain.
-pub(super) fn leads_to(text: &str, chain: &str) -> bool {
-    target(text) == Some(chain)
+    rule::statements(family, expressions)
+        .iter()
+        .filter(|statement| !statement.is_counter())
+        .map(Statement::to_string)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 /// The chain that a rule with this text jumps or goes to.
 pub(super) fn target(text: &str) -> Option<&str> {
     let (before, chain) = text.rsplit_once(' ')?;
-    let verdict = before.rsplit(' ').next()?;
-    ["jump", "goto"].contains(&verdict).then_some(chain)
+    match before.rsplit(' ').next()? {
+        "jump" | "goto" => Some(chain),
+        _ => None,
+    }
 }
 
 fn read_chain(table: &Table, attributes: &Reader<'_>) -> Chain {
-    let hooks = [
+    const HOOKS: [NfHook; 5] = [
         NfHook::Prerouting,
         NfHook::Input,
         NfHook::Forward,
         NfHook::Output,
         NfHook::Postrouting,
     ];
-    let base = attributes.nested(NFTA_CHAIN_HOOK).map(|hook| {
-        let kind = match attributes.text(NFTA_CHAIN_TYPE) {
-            Some("nat") => NfChainType::NAT,
-            Some("route") => NfChainType::Route,
-            _ => NfChainType::Filter,
-        };
-        let policy = match attributes.be32(NFTA_CHAIN_POLICY) {
-            Some(NF_DROP) => NfChainPolicy::Drop,
-            _ => NfChainPolicy::Accept,
-        };
-        let number = hook
-            .be32(NFTA_HOOK_HOOKNUM)
-            .and_then(|number| usize::try_from(number).ok());
-        (
-            kind,
-            number.and_then(|number| hooks.get(number).copied()),
-            hook.be32(NFTA_HOOK_PRIORITY),
-            policy,
-        )
-    });
-    Chain {
+
+    let name = attributes.text(NFTA_CHAIN_NAME).unwrap_or_default();
+    let mut chain = Chain {
         family: table.family,
         table: table.name.clone(),
-        name: attributes
-            .text(NFTA_CHAIN_NAME)
-            .unwrap_or_default()
-            .to_string()
-            .into(),
+        name: name.to_string().into(),
         newname: None,
         handle: attributes
             .be64(NFTA_CHAIN_HANDLE)
             .and_then(|handle| u32::try_from(handle).ok()),
-        _type: base.map(|(kind, ..)| kind),
-        hook: base.and_then(|(_, hook, ..)| hook),
-        prio: base.map(|(_, _, priority, _)| priority.unwrap_or_default().cast_signed()),
+        _type: None,
+        hook: None,
+        prio: None,
         dev: None,
-        policy: base.map(|(.., policy)| policy),
-    }
+        policy: None,
+    };
+    let Some(hook) = attributes.nested(NFTA_CHAIN_HOOK) else {
+        return chain;
+    };
+
+    chain._type = Some(match attributes.text(NFTA_CHAIN_TYPE) {
+        Some("nat") => NfChainType::NAT,
+        Some("route") => NfChainType::Route,
+        _ => NfChainType::Filter,
+    });
+    chain.hook = hook
+        .be32(NFTA_HOOK_HOOKNUM)
+        .and_then(|number| HOOKS.get(number as usize).copied());
+    chain.prio = Some(hook.be32(NFTA_HOOK_PRIORITY).unwrap_or_default().cast_signed());
+    chain.policy = Some(match attributes.be32(NFTA_CHAIN_POLICY) {
+        Some(NF_DROP) => NfChainPolicy::Drop,
+        _ => NfChainPolicy::Accept,
+    });
+
+    chain
 }
 
 fn text(text: impl Into<String>) -> Expr {

@@ -106,6 +106,11 @@ impl Registers {
         self.0.get(&register)
     }
 
+    /// The expression in the register that an attribute refers to.
+    fn operand(&self, body: &Reader<'_>, kind: u16) -> Option<Expr> {
+        Some(self.get(register(body, kind)?)?.what.clone())
+    }
+
     /// The concatenation from one register up to another.
     fn concat(&self, from: u32, to: Option<u32>) -> Expr {
         let registers = self.0.range(from..to.unwrap_or(u32::MAX).max(from));
@@ -136,36 +141,46 @@ pub(super) fn statements(table_family: NfFamily, expressions: &[u8]) -> Vec<Stat
         let expression = Reader::new(expression);
         let name = expression.text(NFTA_EXPR_NAME).unwrap_or_default();
         let body = Reader::new(expression.find(NFTA_EXPR_DATA).unwrap_or_default());
-        match load(family, name, &body) {
-            Some((register, what)) => registers.put(register, what),
-            None => statements.extend(statement(family, name, &body, &mut registers)),
+        if let Some((register, what)) = load(family, name, &body) {
+            registers.put(register, what);
+        } else if let Some(statement) = statement(family, name, &body, &mut registers) {
+            statements.push(statement);
         }
     }
+
     statements
 }
 
 /// The family of the packets that a rule matches. In a table of several families, the rule compares the
 /// family before it loads an address.
 fn packet_family(table_family: NfFamily, expressions: &[u8]) -> Family {
-    let mut loads_family = false;
-    let mut compares_ipv6 = |(_, expression)| {
-        let expression = Reader::new(expression);
-        let (name, body) = (expression.text(NFTA_EXPR_NAME), expression.nested(NFTA_EXPR_DATA));
-        let constant = body
-            .as_ref()
-            .and_then(|body| body.within(NFTA_CMP_DATA, NFTA_DATA_VALUE));
-        // NFPROTO_IPV6, ETH_P_IPV6
-        let is_ipv6 = loads_family && name == Some("cmp") && matches!(constant, Some([10] | [0x86, 0xdd]));
-        let key = body.and_then(|body| body.be32(NFTA_META_KEY));
-        loads_family = name == Some("meta") && matches!(key, Some(meta::PROTOCOL | meta::NFPROTO));
-        is_ipv6
-    };
     match table_family {
         NfFamily::IP | NfFamily::ARP => Family::Ip,
         NfFamily::IP6 => Family::Ip6,
-        _ if Reader::new(expressions).any(&mut compares_ipv6) => Family::Ip6,
+        _ if matches_ipv6(expressions) => Family::Ip6,
         NfFamily::INet | NfFamily::Bridge | NfFamily::NetDev => Family::Ip,
     }
+}
+
+/// Whether a rule loads the packet's family and compares it with IPv6.
+fn matches_ipv6(expressions: &[u8]) -> bool {
+    let mut loads_family = false;
+    for (_, expression) in Reader::new(expressions) {
+        let expression = Reader::new(expression);
+        let name = expression.text(NFTA_EXPR_NAME);
+        let body = Reader::new(expression.find(NFTA_EXPR_DATA).unwrap_or_default());
+
+        let constant = body.within(NFTA_CMP_DATA, NFTA_DATA_VALUE);
+        // NFPROTO_IPV6, ETH_P_IPV6
+        if loads_family && name == Some("cmp") && matches!(constant, Some([10] | [0x86, 0xdd])) {
+            return true;
+        }
+
+        let key = body.be32(NFTA_META_KEY);
+        loads_family = name == Some("meta") && matches!(key, Some(meta::PROTOCOL | meta::NFPROTO));
+    }
+
+    false
 }
 
 /// Expressions that only load a register.
@@ -176,38 +191,49 @@ fn load(family: Family, name: &str, body: &Reader<'_>) -> Option<(u32, Expr)> {
         "payload" => payload(family, body)?,
         "meta" => meta_key(body.be32(NFTA_META_KEY)?),
         "ct" => ct(body.be32(NFTA_CT_KEY)?, body.find(NFTA_CT_DIRECTION)),
-        "fib" => Expr::Named(NamedExpression::Fib(Fib {
-            // NFT_FIB_RESULT_ADDRTYPE; svcnet uses no other.
-            result: if body.be32(NFTA_FIB_RESULT)? == 3 {
-                FibResult::Type
-            } else {
-                FibResult::Oif
-            },
-            flags: [if body.be32(NFTA_FIB_FLAGS)? & 1 == 0 {
-                FibFlag::Daddr
-            } else {
-                FibFlag::Saddr
-            }]
-            .into(),
-        })),
-        "numgen" => Expr::Named(NamedExpression::Numgen(Numgen {
-            mode: if body.be32(NFTA_NG_TYPE)? == 0 {
-                NgMode::Inc
-            } else {
-                NgMode::Random
-            },
-            ng_mod: body.be32(NFTA_NG_MODULUS)?,
-            offset: Some(body.be32(NFTA_NG_OFFSET).unwrap_or_default()),
-        })),
+        "fib" => fib(body)?,
+        "numgen" => numgen(body)?,
         _ => return None,
     };
+
     Some((register, what))
 }
 
+fn fib(body: &Reader<'_>) -> Option<Expr> {
+    let result = match body.be32(NFTA_FIB_RESULT)? {
+        // NFT_FIB_RESULT_ADDRTYPE; svcnet uses no other.
+        3 => FibResult::Type,
+        _ => FibResult::Oif,
+    };
+    let flag = match body.be32(NFTA_FIB_FLAGS)? & 1 {
+        0 => FibFlag::Daddr,
+        _ => FibFlag::Saddr,
+    };
+
+    Some(Expr::Named(NamedExpression::Fib(Fib {
+        result,
+        flags: [flag].into(),
+    })))
+}
+
+fn numgen(body: &Reader<'_>) -> Option<Expr> {
+    let mode = match body.be32(NFTA_NG_TYPE)? {
+        0 => NgMode::Inc,
+        _ => NgMode::Random,
+    };
+
+    Some(Expr::Named(NamedExpression::Numgen(Numgen {
+        mode,
+        ng_mod: body.be32(NFTA_NG_MODULUS)?,
+        offset: Some(body.be32(NFTA_NG_OFFSET).unwrap_or_default()),
+    })))
+}
+
 fn payload(family: Family, body: &Reader<'_>) -> Option<Expr> {
-    let [base, offset, length] =
-        [NFTA_PAYLOAD_BASE, NFTA_PAYLOAD_OFFSET, NFTA_PAYLOAD_LEN].map(|kind| body.be32(kind));
-    Some(field(family, base?, offset?, length?))
+    let base = body.be32(NFTA_PAYLOAD_BASE)?;
+    let offset = body.be32(NFTA_PAYLOAD_OFFSET)?;
+    let length = body.be32(NFTA_PAYLOAD_LEN)?;
+    Some(field(family, base, offset, length))
 }
 
 fn field(family: Family, base: u32, offset: u32, length: u32) -> Expr {
@@ -215,6 +241,7 @@ fn field(family: Family, base: u32, offset: u32, length: u32) -> Expr {
         Family::Ip => ("ip", "icmp"),
         Family::Ip6 => ("ip6", "icmpv6"),
     };
+
     let (protocol, field) = match (base, family, offset, length) {
         // `nft` loads only the bytes that a prefix covers.
         (1, Family::Ip, 12, 1..=4) | (1, Family::Ip6, 8, 1..=16) => (network, "saddr"),
@@ -233,6 +260,7 @@ fn field(family: Family, base: u32, offset: u32, length: u32) -> Expr {
             return Expr::Named(NamedExpression::Payload(Payload::PayloadRaw(raw)));
         }
     };
+
     Expr::Named(NamedExpression::Payload(Payload::PayloadField(PayloadField {
         protocol: protocol.into(),
         field: field.into(),
@@ -268,6 +296,7 @@ fn meta_key(number: u32) -> Expr {
         24 => MetaKey::Random,
         _ => return text(format!("meta key-{number}")),
     };
+
     Expr::Named(NamedExpression::Meta(Meta { key }))
 }
 
@@ -286,11 +315,13 @@ fn ct(number: u32, direction: Option<&[u8]>) -> Expr {
         22 => "ip6 daddr".into(),
         _ => format!("key-{number}").into(),
     };
+
     let dir = match direction {
         Some([0]) => Some(CTDir::Original),
         Some([1]) => Some(CTDir::Reply),
         _ => None,
     };
+
     Expr::Named(NamedExpression::CT(CT {
         key,
         family: None,
@@ -301,7 +332,8 @@ fn ct(number: u32, direction: Option<&[u8]>) -> Expr {
 /// Expressions that act, or compute with registers.
 fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Registers) -> Option<Statement> {
     use stmt::Statement as S;
-    Some(Statement::Known(match name {
+
+    let known = match name {
         "bitwise" => {
             let mask = body.within(NFTA_BITWISE_MASK, NFTA_DATA_VALUE);
             registers.0.get_mut(&register(body, NFTA_BITWISE_SREG)?)?.mask = mask.map(<[u8]>::to_vec);
@@ -309,12 +341,8 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
         }
         "cmp" => {
             let data = body.within(NFTA_CMP_DATA, NFTA_DATA_VALUE)?;
-            return Some(compare(
-                family,
-                registers.get(register(body, NFTA_CMP_SREG)?)?,
-                body.be32(NFTA_CMP_OP)?,
-                data,
-            ));
+            let loaded = registers.get(register(body, NFTA_CMP_SREG)?)?;
+            return Some(compare(family, loaded, body.be32(NFTA_CMP_OP)?, data));
         }
         "lookup" => return lookup(body, registers),
         "immediate" => return immediate(body, registers),
@@ -334,27 +362,27 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
         }
         "payload" => S::Mangle(Mangle {
             key: payload(family, body)?,
-            value: registers.get(register(body, NFTA_PAYLOAD_SREG)?)?.what.clone(),
+            value: registers.operand(body, NFTA_PAYLOAD_SREG)?,
         }),
-        "meta" => S::Mangle(Mangle {
-            key: meta_key(body.be32(NFTA_META_KEY)?),
-            value: match (
-                registers.get(register(body, NFTA_META_SREG)?)?.what.clone(),
-                body.be32(NFTA_META_KEY)?,
-            ) {
-                (Expr::Number(number), meta::PRIORITY) => class_id(number),
-                (value, _) => value,
-            },
-        }),
+        "meta" => {
+            let key = body.be32(NFTA_META_KEY)?;
+            let value = match registers.operand(body, NFTA_META_SREG)? {
+                Expr::Number(number) if key == meta::PRIORITY => class_id(number),
+                value => value,
+            };
+            S::Mangle(Mangle {
+                key: meta_key(key),
+                value,
+            })
+        }
         "nat" => {
-            let part = |kind| Some(registers.get(register(body, kind)?)?.what.clone());
             let nat = NAT {
-                addr: part(NFTA_NAT_REG_ADDR_MIN),
+                addr: registers.operand(body, NFTA_NAT_REG_ADDR_MIN),
                 family: Some(match family {
                     Family::Ip => NATFamily::IP,
                     Family::Ip6 => NATFamily::IP6,
                 }),
-                port: part(NFTA_NAT_REG_PROTO_MIN),
+                port: registers.operand(body, NFTA_NAT_REG_PROTO_MIN),
                 flags: None,
             };
             match body.be32(NFTA_NAT_TYPE) {
@@ -380,17 +408,20 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
             (_, Family::Ip6) => Reject::new(Some(RejectType::ICMPv6), Some(RejectCode::PortUnreach)),
         })),
         "dynset" => return update(body, registers),
-        "counter" => {
-            let number = |kind| body.be64(kind).and_then(|number| usize::try_from(number).ok());
-            S::Counter(Counter::Anonymous(Some(AnonymousCounter {
-                packets: number(NFTA_COUNTER_PACKETS),
-                bytes: number(NFTA_COUNTER_BYTES),
-            })))
-        }
+        "counter" => S::Counter(Counter::Anonymous(Some(AnonymousCounter {
+            packets: counter_value(body, NFTA_COUNTER_PACKETS),
+            bytes: counter_value(body, NFTA_COUNTER_BYTES),
+        }))),
         // An extension of iptables.
         "match" | "target" => S::XT(Some(json!({ "type": name, "name": body.text(NFTA_MATCH_NAME) }))),
         other => S::XT(Some(json!({ "type": "expression", "name": other }))),
-    }))
+    };
+
+    Some(Statement::Known(known))
+}
+
+fn counter_value(body: &Reader<'_>, kind: u16) -> Option<usize> {
+    usize::try_from(body.be64(kind)?).ok()
 }
 
 fn compare(family: Family, loaded: &RegisterContent, op: u32, data: &[u8]) -> Statement {
@@ -404,6 +435,7 @@ fn compare(family: Family, loaded: &RegisterContent, op: u32, data: &[u8]) -> St
         4 => Operator::LT,
         _ => Operator::GEQ,
     };
+
     let (left, right, op) = match (&loaded.mask, &left) {
         (None, _) => (left.clone(), constant(family, &left, data), op),
         (Some(mask), Expr::Named(NamedExpression::CT(CT { key, .. })))
@@ -433,6 +465,7 @@ fn compare(family: Family, loaded: &RegisterContent, op: u32, data: &[u8]) -> St
             (left.clone(), prefix(address(family, data), len), op)
         }
     };
+
     Statement::Known(stmt::Statement::Match(Match { left, right, op }))
 }
 
@@ -458,6 +491,7 @@ fn constant(family: Family, left: &Expr, bytes: &[u8]) -> Expr {
     let Expr::Named(left) = left else {
         return hex(bytes);
     };
+
     let of = match left {
         NamedExpression::Meta(Meta { key }) => match key {
             MetaKey::L4proto => Some(DataType::Proto),
@@ -484,6 +518,7 @@ fn constant(family: Family, left: &Expr, bytes: &[u8]) -> Expr {
         NamedExpression::Fib(_) => Some(DataType::Integer),
         _ => None,
     };
+
     value(of, bytes)
 }
 
@@ -496,6 +531,7 @@ fn network(family: Family, bytes: &[u8]) -> Expr {
     if bytes.len() >= length {
         return address(family, bytes);
     }
+
     let mut whole = bytes.to_vec();
     whole.resize(length, 0);
     prefix(address(family, &whole), bytes.len() as u32 * 8)
@@ -506,11 +542,10 @@ fn set_name(body: &Reader<'_>, kind: u16) -> String {
 }
 
 fn lookup(body: &Reader<'_>, registers: &mut Registers) -> Option<Statement> {
-    let (key, data) = (
-        registers.concat(register(body, NFTA_LOOKUP_SREG)?, None),
-        text(set_name(body, NFTA_LOOKUP_SET)),
-    );
+    let key = registers.concat(register(body, NFTA_LOOKUP_SREG)?, None);
+    let data = text(set_name(body, NFTA_LOOKUP_SET));
     let inverted = body.be32(NFTA_LOOKUP_FLAGS).unwrap_or_default() & 1 != 0;
+
     Some(Statement::Known(match body.be32(NFTA_LOOKUP_DREG) {
         None => stmt::Statement::Match(Match {
             left: key,
@@ -530,22 +565,23 @@ fn immediate(body: &Reader<'_>, registers: &mut Registers) -> Option<Statement> 
     if let Some(verdict) = body.within(NFTA_IMMEDIATE_DATA, NFTA_DATA_VERDICT) {
         return Some(Statement::Known(verdict_statement(Verdict::decode(verdict)?)));
     }
+
     let value = match body.within(NFTA_IMMEDIATE_DATA, NFTA_DATA_VALUE)? {
-        ipv6 @ [_, .., _] if ipv6.len() == 16 => address(Family::Ip6, ipv6),
+        ipv6 if ipv6.len() == 16 => address(Family::Ip6, ipv6),
         bytes => number(bytes, Expr::Number),
     };
+
     registers.put(register(body, NFTA_IMMEDIATE_DREG)?, value);
     None
 }
 
 pub(super) fn verdict_statement(verdict: Verdict) -> stmt::Statement<'static> {
-    let target = |chain: String| JumpTarget { target: chain.into() };
     match verdict {
         Verdict::Accept => stmt::Statement::Accept(None),
         Verdict::Drop => stmt::Statement::Drop(None),
         Verdict::Return => stmt::Statement::Return(None),
-        Verdict::Jump(chain) => stmt::Statement::Jump(target(chain)),
-        Verdict::Goto(chain) => stmt::Statement::Goto(target(chain)),
+        Verdict::Jump(chain) => stmt::Statement::Jump(JumpTarget { target: chain.into() }),
+        Verdict::Goto(chain) => stmt::Statement::Goto(JumpTarget { target: chain.into() }),
     }
 }
 
@@ -556,14 +592,16 @@ fn update(body: &Reader<'_>, registers: &Registers) -> Option<Statement> {
         Some(1) => "update",
         _ => "delete",
     };
+
     let data = register(body, NFTA_DYNSET_SREG_DATA);
     let key = registers.concat(register(body, NFTA_DYNSET_SREG_KEY)?, data);
     let timeout = body
         .be64(NFTA_DYNSET_TIMEOUT)
-        .filter(|timeout_ms| *timeout_ms > 0);
-    let timeout = timeout.map(|timeout_ms| timeout_ms / 1000);
+        .filter(|timeout_ms| *timeout_ms > 0)
+        .map(|timeout_ms| timeout_ms / 1000);
     let elem = Element::new(key, None, None, timeout);
     let set = set_name(body, NFTA_DYNSET_SET_NAME);
+
     Some(Statement::Other(match data {
         Some(data) => OtherStatement::Map {
             op,

@@ -86,6 +86,7 @@ impl Element {
         if comment.is_none() && expires.is_none() && timeout.is_none() {
             return Self::Plain(val);
         }
+
         let comment = comment.map(str::to_string);
         Self::Detailed {
             elem: Details {
@@ -102,23 +103,18 @@ impl Set {
     pub(super) fn read(table: &Table, attributes: &Reader<'_>) -> Option<Self> {
         let key_types = types(attributes.be32(NFTA_SET_KEY_TYPE)?);
         let data_type = attributes.be32(NFTA_SET_DATA_TYPE);
-        let data_types = data_type
-            .filter(|kind| *kind != DATA_VERDICT)
-            .map(types)
-            .unwrap_or_default();
+        let data_types = match data_type {
+            None | Some(DATA_VERDICT) => Vec::new(),
+            Some(kind) => types(kind),
+        };
         let flags = attributes.be32(NFTA_SET_FLAGS).unwrap_or_default();
         let user = attributes.find(NFTA_SET_USERDATA).unwrap_or_default();
-        let names = |types: &[Option<DataType>]| {
-            types
-                .iter()
-                .map(|of| of.map_or("unknown", DataType::name))
-                .collect::<Vec<_>>()
-        };
+
         Some(Self {
             family: table.family,
             name: attributes.text(NFTA_SET_NAME)?.to_string(),
             table: table.name.to_string(),
-            key: match names(&key_types).as_slice() {
+            key: match type_names(&key_types).as_slice() {
                 [name] => text(*name),
                 names => Expr::List(names.iter().map(|name| text(*name)).collect()),
             },
@@ -130,7 +126,7 @@ impl Set {
             }),
             map: data_type.map(|kind| match kind {
                 DATA_VERDICT => "verdict".to_string(),
-                _ => names(&data_types).join(" . "),
+                _ => type_names(&data_types).join(" . "),
             }),
             size: attributes
                 .nested(NFTA_SET_DESC)
@@ -160,6 +156,7 @@ impl Set {
         };
         let expires = element.expires_ms.map(|expires_ms| expires_ms / 1000);
         let key = Element::new(key, element.comment, expires, None);
+
         match (&self.map, element.verdict()) {
             (None, _) => key,
             (Some(_), Some(verdict)) => {
@@ -171,6 +168,13 @@ impl Set {
             }
         }
     }
+}
+
+fn type_names(types: &[Option<DataType>]) -> Vec<&'static str> {
+    types
+        .iter()
+        .map(|of| of.map_or("unknown", DataType::name))
+        .collect()
 }
 
 fn joined(fields: &[TypeOf]) -> String {
@@ -192,6 +196,7 @@ fn types(mut kind: u32) -> Vec<Option<DataType>> {
         );
         kind >>= 6;
     }
+
     types.reverse();
     types
 }
@@ -214,17 +219,23 @@ fn values(types: &[Option<DataType>], bytes: &[u8]) -> Expr {
 }
 
 fn ranges(types: &[Option<DataType>], first: &[u8], last: &[u8]) -> Expr {
-    let fields = split(types, first).zip(split(types, last));
-    let range = |((of, first), (_, last)): ((_, &[u8]), (_, &[u8]))| {
-        if first == last {
-            return value(of, first);
-        }
-        network(of, first, last).unwrap_or_else(|| {
-            let range = [value(of, first), value(of, last)];
-            Expression::Range(Box::new(Range { range }))
-        })
-    };
-    concat(fields.map(range).collect())
+    let fields = split(types, first)
+        .zip(split(types, last))
+        .map(|((of, first), (_, last))| range(of, first, last))
+        .collect();
+    concat(fields)
+}
+
+fn range(of: Option<DataType>, first: &[u8], last: &[u8]) -> Expr {
+    if first == last {
+        return value(of, first);
+    }
+    if let Some(network) = network(of, first, last) {
+        return network;
+    }
+
+    let range = [value(of, first), value(of, last)];
+    Expression::Range(Box::new(Range { range }))
 }
 
 /// The network that a range covers exactly.
@@ -234,10 +245,13 @@ fn network(of: Option<DataType>, first: &[u8], last: &[u8]) -> Option<Expr> {
         DataType::Ipv6 => true,
         _ => return None,
     };
-    let ends = (Fields(first).ip(is_ipv6)?, Fields(last).ip(is_ipv6)?);
-    let mut networks = (0..=128).map_while(|len| IpNet::new(ends.0, len).ok());
-    let network = networks.find(|net| (net.network(), net.broadcast()) == ends)?;
-    Some(prefix(text(ends.0.to_string()), network.prefix_len().into()))
+    let first = Fields(first).ip(is_ipv6)?;
+    let last = Fields(last).ip(is_ipv6)?;
+
+    let network = (0..=128)
+        .map_while(|len| IpNet::new(first, len).ok())
+        .find(|net| net.network() == first && net.broadcast() == last)?;
+    Some(prefix(text(first.to_string()), network.prefix_len().into()))
 }
 
 pub(super) fn value(of: Option<DataType>, bytes: &[u8]) -> Expr {

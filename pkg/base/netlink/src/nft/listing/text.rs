@@ -19,15 +19,21 @@ impl Display for Listing {
         if let Some(comment) = &self.table.comment {
             writeln!(f, "\tcomment \"{comment}\"")?;
         }
+
         for set in &self.sets {
             write!(f, "\n{set}")?;
         }
+
         for chain in &self.chains {
             writeln!(f, "\n\tchain {} {{", chain.name)?;
-            if let (Some(kind), Some(hook), Some(priority), Some(policy)) =
-                (&chain._type, &chain.hook, chain.prio, &chain.policy)
+            if let Some(kind) = &chain._type
+                && let Some(hook) = &chain.hook
+                && let Some(priority) = chain.prio
+                && let Some(policy) = &chain.policy
             {
-                let (kind, hook, policy) = (word(kind), word(hook), word(policy));
+                let kind = word(kind);
+                let hook = word(hook);
+                let policy = word(policy);
                 writeln!(
                     f,
                     "\t\ttype {kind} hook {hook} priority {priority}; policy {policy};"
@@ -38,6 +44,7 @@ impl Display for Listing {
             }
             writeln!(f, "\t}}")?;
         }
+
         writeln!(f, "}}")
     }
 }
@@ -46,11 +53,13 @@ impl Display for Set {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let kind = if self.map.is_some() { "map" } else { "set" };
         writeln!(f, "\t{kind} {} {{", self.name)?;
+
         match (&self.type_of, &self.map) {
             (Some(of), _) => writeln!(f, "\t\ttypeof {of}")?,
             (None, Some(data)) => writeln!(f, "\t\ttype {} : {data}", expression(&self.key))?,
             (None, None) => writeln!(f, "\t\ttype {}", expression(&self.key))?,
         }
+
         if let Some(size) = self.size {
             writeln!(f, "\t\tsize {size}")?;
         }
@@ -60,13 +69,15 @@ impl Display for Set {
         if let Some(comment) = &self.comment {
             writeln!(f, "\t\tcomment {comment:?}")?;
         }
+
         if !self.elements.is_empty() {
             writeln!(f, "\t\telements = {{")?;
-            self.elements
-                .iter()
-                .try_for_each(|element| writeln!(f, "\t\t\t{element},"))?;
+            for element in &self.elements {
+                writeln!(f, "\t\t\t{element},")?;
+            }
             writeln!(f, "\t\t}}")?;
         }
+
         writeln!(f, "\t}}")
     }
 }
@@ -91,9 +102,10 @@ impl Display for Details {
         if let Some(seconds) = self.expires {
             write!(f, " expires {seconds}s")?;
         }
-        self.comment
-            .iter()
-            .try_for_each(|comment| write!(f, " comment {comment:?}"))
+        if let Some(comment) = &self.comment {
+            write!(f, " comment {comment:?}")?;
+        }
+        Ok(())
     }
 }
 
@@ -101,9 +113,10 @@ impl Display for Rule {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let statements: Vec<String> = self.expr.iter().map(Statement::to_string).collect();
         f.write_str(&statements.join(" "))?;
-        self.comment
-            .iter()
-            .try_for_each(|comment| write!(f, " comment {comment:?}"))
+        if let Some(comment) = &self.comment {
+            write!(f, " comment {comment:?}")?;
+        }
+        Ok(())
     }
 }
 
@@ -141,13 +154,15 @@ fn statement(statement: &stmt::Statement<'_>) -> String {
         S::Jump(to) => format!("jump {}", to.target),
         S::Goto(to) => format!("goto {}", to.target),
         S::Match(Match { left, right, op }) => {
-            let (before, mut after) = (expression(left), expression(right));
+            let before = expression(left);
+            let mut after = expression(right);
             if let Expression::Named(NamedExpression::Meta(Meta {
                 key: MetaKey::Iifname | MetaKey::Oifname,
             })) = left
             {
                 after = format!("\"{after}\"");
             }
+
             match op {
                 // Between a masked number and another one `nft` prints the operator.
                 Operator::EQ if !matches!(left, Expression::BinaryOperation(_)) => {
@@ -169,19 +184,25 @@ fn statement(statement: &stmt::Statement<'_>) -> String {
         })) => "reject with tcp reset".to_string(),
         S::Reject(_) => "reject".to_string(),
         S::Counter(Counter::Anonymous(Some(counter))) => {
-            let number = |number: Option<usize>| number.unwrap_or_default();
-            format!(
-                "counter packets {} bytes {}",
-                number(counter.packets),
-                number(counter.bytes)
-            )
+            let packets = counter.packets.unwrap_or_default();
+            let bytes = counter.bytes.unwrap_or_default();
+            format!("counter packets {packets} bytes {bytes}")
         }
-        S::XT(Some(extension)) if extension["type"] == "expression" => {
-            format!("({} expression)", word(&extension["name"]))
-        }
-        S::XT(Some(extension)) => format!("xt {} {}", word(&extension["type"]), extension["name"]),
+        S::XT(Some(extension)) => extension_text(extension),
         // `rule.rs` produces no other variants.
         other => word(other),
+    }
+}
+
+/// Prints an extension of iptables or an unknown expression, for which the `nftables` crate has no type.
+fn extension_text(extension: &Value) -> String {
+    let kind = extension.get("type").unwrap_or(&Value::Null);
+    let name = extension.get("name").unwrap_or(&Value::Null);
+
+    if kind == "expression" {
+        format!("({} expression)", word(name))
+    } else {
+        format!("xt {} {name}", word(kind))
     }
 }
 
@@ -192,8 +213,11 @@ fn nat_text(nat: &NAT<'_>) -> String {
     format!("{family} to {address}{}", port.unwrap_or_default())
 }
 
+fn joined(fields: &[Expression<'_>]) -> String {
+    fields.iter().map(expression).collect::<Vec<_>>().join(" . ")
+}
+
 fn expression(value: &Expression<'_>) -> String {
-    let joined = |fields: &[Expression<'_>]| fields.iter().map(expression).collect::<Vec<_>>().join(" . ");
     let named = match value {
         Expression::Named(named) => named,
         Expression::List(fields) => return joined(fields),
@@ -206,6 +230,7 @@ fn expression(value: &Expression<'_>) -> String {
         },
         other => return word(other),
     };
+
     match named {
         NamedExpression::Concat(fields) => joined(fields),
         NamedExpression::Map(map) => {
@@ -251,8 +276,8 @@ fn expression(value: &Expression<'_>) -> String {
 }
 
 fn offset_text(offset: Option<u32>) -> String {
-    let offset = offset.filter(|offset| *offset > 0);
-    offset
-        .map(|offset| format!(" offset {offset}"))
-        .unwrap_or_default()
+    match offset {
+        None | Some(0) => String::new(),
+        Some(offset) => format!(" offset {offset}"),
+    }
 }
