@@ -83,7 +83,11 @@ pub fn release(data_dir: &Path, run_dir: &Path, port: Port) -> anyhow::Result<bo
 
     let open = sockets::addresses().context("list the host's sockets")?;
     let mut listening = Vec::new();
-    for reservation in ledger.reservations.iter().filter(|one| one.port == port) {
+    for reservation in ledger
+        .reservations
+        .iter()
+        .filter(|reservation| reservation.port == port)
+    {
         let is_open = open
             .iter()
             .any(|(id, address)| id.port == port && *address == reservation.address);
@@ -93,7 +97,11 @@ pub fn release(data_dir: &Path, run_dir: &Path, port: Port) -> anyhow::Result<bo
     }
 
     // One program may have stopped while another listens on a different address, as systemd-resolved does.
-    let count = ledger.reservations.iter().filter(|one| one.port == port).count();
+    let count = ledger
+        .reservations
+        .iter()
+        .filter(|reservation| reservation.port == port)
+        .count();
     if let Some(reservation) = listening.first()
         && listening.len() == count
     {
@@ -107,7 +115,7 @@ pub fn release(data_dir: &Path, run_dir: &Path, port: Port) -> anyhow::Result<bo
     ledger.reservations.extend(listening);
     ledger
         .reservations
-        .compact_sort_by_key(|one| (one.port, one.address));
+        .compact_sort_by_key(|reservation| (reservation.port, reservation.address));
     ledger.generation = ledger.generation.saturating_add(1);
     storage.save(&ledger)?;
     Ok(true)
@@ -137,6 +145,7 @@ fn reservation_row(reservation: &Reservation) -> Row {
             RESERVED_HOURS.saturating_sub(reservation.unused_hours)
         );
     }
+
     row
 }
 

@@ -290,6 +290,7 @@ impl State {
                 self.is_unsaved = true;
             }
         }
+
         own.clone()
     }
 

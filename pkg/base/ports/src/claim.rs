@@ -146,7 +146,7 @@ impl Reach {
         }
     }
 
-    /// Whether a socket that is bound to `address` is in the way.
+    /// Whether a socket that is bound to `address` conflicts with this reach.
     pub(crate) fn covers(&self, address: IpAddr) -> bool {
         match self {
             Self::All => true,

@@ -114,7 +114,11 @@ impl Ledger {
     /// The ports that a new node port would wait for. The proxy serves all others without awaiting a decision.
     pub fn closed_to_node_ports(&self) -> BTreeSet<Port> {
         let node_port = Claim::new(Holder::NodePort(String::new()), Reach::All, []);
-        let mut closed: BTreeSet<Port> = self.reservations.iter().map(|one| one.port).collect();
+        let mut closed: BTreeSet<Port> = self
+            .reservations
+            .iter()
+            .map(|reservation| reservation.port)
+            .collect();
         let mut open = BTreeSet::new();
         for entry in self.entries() {
             if matches!(entry.claim.holder, Holder::NodePort(_)) {
@@ -139,7 +143,7 @@ impl Ledger {
         let known: BTreeMap<&Claim, &Entry> = self
             .entries_of(role)
             .iter()
-            .map(|one| (&one.claim, one))
+            .map(|entry| (&entry.claim, entry))
             .collect();
         let mut held: BTreeMap<(&Holder, bool), BTreeSet<Port>> = BTreeMap::new();
         for entry in self.entries() {
@@ -148,8 +152,12 @@ impl Ledger {
                 .extend(&entry.held);
         }
 
-        let confined = self.entries_of(role).iter().filter(|entry| entry.is_confined);
-        let confined: BTreeSet<&Holder> = confined.map(|entry| &entry.claim.holder).collect();
+        let confined: BTreeSet<&Holder> = self
+            .entries_of(role)
+            .iter()
+            .filter(|entry| entry.is_confined)
+            .map(|entry| &entry.claim.holder)
+            .collect();
 
         let mut entries = Vec::new();
         for claim in claims {
@@ -190,15 +198,18 @@ impl Ledger {
     /// Whether a first claim of the ingress may describe what it serves. A listener cannot take the port of a
     /// program, but a forwarded port can, so the Node's annotation must confirm it.
     fn is_served(&self, claim: &Claim) -> bool {
-        let mut annotated = self.entries_of(Role::Services).iter();
         claim.forward_to.is_none()
-            || annotated.any(|entry| entry.claim.forward_to == claim.forward_to && entry.held == claim.ports)
+            || self
+                .entries_of(Role::Services)
+                .iter()
+                .any(|entry| entry.claim.forward_to == claim.forward_to && entry.held == claim.ports)
     }
 
     /// An ingress in another process looks like a program until it submits its claims.
     fn release_listeners_of_ingress(&mut self) {
-        let listeners = self.entries().filter(|entry| entry.claim.reach == Reach::Nothing);
-        let ports: Vec<Port> = listeners
+        let ports: Vec<Port> = self
+            .entries()
+            .filter(|entry| entry.claim.reach == Reach::Nothing)
             .flat_map(|entry| entry.claim.ports.iter().copied())
             .collect();
         for port in ports {

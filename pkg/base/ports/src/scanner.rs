@@ -1,4 +1,5 @@
-//! Tells the sockets of the host's programs from those that svcnet opens for the cluster, and from clients.
+//! Distinguishes the sockets of the host's programs from those that svcnet opens for the cluster, and from
+//! clients.
 //!
 //! Process names prove nothing, and other processes are invisible from a container. A socket is svcnet's if
 //! this process has it open. It may be svcnet's while a keeper runs, or while another process serves its port.
@@ -40,7 +41,7 @@ enum Known {
         address: IpAddr,
         program: Option<String>,
         /// When it last may have been svcnet's.
-        doubted: Option<Instant>,
+        ambiguous_at: Option<Instant>,
     },
 }
 
@@ -83,13 +84,13 @@ impl Scanner {
                 Known::Foreign {
                     address,
                     program,
-                    doubted,
+                    ambiguous_at,
                 } => {
                     let entries = entries.get(&id.port).map_or(&[][..], Vec::as_slice);
                     if has_keeper || is_explained(id.port, *address, entries, ledger, roles) {
-                        *doubted = Some(now);
+                        *ambiguous_at = Some(now);
                     }
-                    (*address, program.clone(), doubted.is_none())
+                    (*address, program.clone(), ambiguous_at.is_none())
                 }
             };
             found.push(Socket {
@@ -99,6 +100,7 @@ impl Scanner {
                 is_program,
             });
         }
+
         Ok(found)
     }
 
@@ -118,11 +120,13 @@ impl Scanner {
                 Some(Known::Client(since)) if now - *since >= CLIENT_LIFETIME => new.push(id),
                 // This process may have inherited the socket meanwhile.
                 Some(Known::Foreign {
-                    doubted: Some(at), ..
+                    ambiguous_at: Some(at),
+                    ..
                 }) if now - *at >= CLOSE_DELAY => new.push(id),
                 Some(_) => {}
             }
         }
+
         if new.is_empty() {
             return Ok(());
         }
@@ -155,10 +159,11 @@ impl Scanner {
             let known = Known::Foreign {
                 address,
                 program: programs.get(&id.inode).cloned(),
-                doubted: None,
+                ambiguous_at: None,
             };
             self.known.insert(id, known);
         }
+
         Ok(())
     }
 }
@@ -182,6 +187,7 @@ fn is_explained(port: Port, address: IpAddr, entries: &[&Entry], ledger: &Ledger
             Holder::Gateway(_) | Holder::Ingress => is_explained = !roles.contains(&Role::Ingress),
         }
     }
+
     is_explained
 }
 
@@ -192,6 +198,7 @@ fn relay_addresses() -> BTreeSet<IpAddr> {
     };
     let routed = rt.local_addresses(LocalFor::Relays).unwrap_or_default();
     let mut addresses: BTreeSet<IpAddr> = routed.into_iter().collect();
+
     if !addresses.is_empty() {
         for of_host in rt.addresses(None).unwrap_or_default() {
             addresses.remove(&of_host.net.addr());

@@ -60,13 +60,16 @@ pub(crate) fn addresses() -> io::Result<BTreeMap<SocketId, IpAddr>> {
             let line = line?;
             let words: Vec<&str> = line.split_ascii_whitespace().collect();
             if words.get(3) == Some(&listening) {
-                found.extend(parse(&words, protocol));
+                if let Some((id, address)) = parse(&words, protocol) {
+                    found.insert(id, address);
+                }
             } else if protocol == Protocol::Tcp {
                 // Listeners come first, and a busy host has very many connections.
                 break;
             }
         }
     }
+
     Ok(found)
 }
 
@@ -87,6 +90,7 @@ fn parse(words: &[&str], protocol: Protocol) -> Option<(SocketId, IpAddr)> {
         port: Port(u16::from_str_radix(port, 16).ok()?, protocol),
         inode: words.get(9)?.parse().ok()?,
     };
+
     if address.is_unspecified() {
         return Some((id, Ipv4Addr::UNSPECIFIED.into()));
     }
@@ -97,7 +101,9 @@ fn parse(words: &[&str], protocol: Protocol) -> Option<(SocketId, IpAddr)> {
 pub(crate) fn inodes_of(process: &Path) -> io::Result<BTreeSet<u32>> {
     let mut inodes = BTreeSet::new();
     for file in fs::read_dir(process.join("fd"))? {
-        inodes.extend(inode(&file?.path()));
+        if let Some(inode) = inode(&file?.path()) {
+            inodes.insert(inode);
+        }
     }
     Ok(inodes)
 }
@@ -126,6 +132,7 @@ pub(crate) fn programs(mut inodes: BTreeSet<u32>) -> BTreeMap<u32, String> {
             inodes.remove(&inode);
         }
     }
+
     names
 }
 

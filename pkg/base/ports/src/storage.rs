@@ -60,6 +60,7 @@ impl Storage {
         let Ok(directory) = File::open(&self.directory) else {
             return Ok(None);
         };
+
         let deadline = Instant::now() + LOCK_TIMEOUT;
         loop {
             match directory.try_lock() {

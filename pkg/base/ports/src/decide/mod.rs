@@ -50,7 +50,7 @@ enum Standing {
     Waiting,
 }
 
-/// Everything that can be in the way of a claim.
+/// Everything that can conflict with a claim.
 struct Obstacles<'a> {
     host: &'a Host,
     sockets: BTreeMap<Port, Vec<&'a Socket>>,
@@ -68,8 +68,11 @@ pub(crate) fn decide(ledger: &mut Ledger, host: &Host) {
 }
 
 fn reserve(ledger: &mut Ledger, sockets: &[Socket]) {
-    let forwarded = ledger.entries().filter(|entry| entry.claim.forward_to.is_some());
-    let forwarded: BTreeSet<Port> = forwarded.flat_map(|entry| entry.held.iter().copied()).collect();
+    let forwarded: BTreeSet<Port> = ledger
+        .entries()
+        .filter(|entry| entry.claim.forward_to.is_some())
+        .flat_map(|entry| entry.held.iter().copied())
+        .collect();
 
     let mut all = BTreeMap::new();
     for mut reservation in std::mem::take(&mut ledger.reservations) {
@@ -121,24 +124,30 @@ fn age(ledger: &mut Ledger, host: &Host) {
             counters.push(&mut source.unused_hours);
         }
     }
-    let unused = ledger.reservations.iter_mut().filter(|one| !one.is_in_use);
-    counters.extend(unused.map(|one| &mut one.unused_hours));
+    let unused = ledger
+        .reservations
+        .iter_mut()
+        .filter(|reservation| !reservation.is_in_use);
+    counters.extend(unused.map(|reservation| &mut reservation.unused_hours));
     if counters.is_empty() {
         return;
     }
 
     match host.uptime_seconds.checked_sub(ledger.aged_at_seconds) {
         Some(elapsed) if elapsed < HOUR_SECONDS => return,
-        Some(_) => counters
-            .into_iter()
-            .for_each(|hours| *hours = hours.saturating_add(1)),
+        Some(_) => {
+            for hours in counters {
+                *hours = hours.saturating_add(1);
+            }
+        }
         // The host has rebooted.
         None => {}
     }
+
     ledger.aged_at_seconds = host.uptime_seconds;
     ledger
         .reservations
-        .retain(|one| one.unused_hours <= RESERVED_HOURS);
+        .retain(|reservation| reservation.unused_hours <= RESERVED_HOURS);
     ledger
         .sources
         .retain(|_, source| source.unused_hours <= ABSENT_HOURS);
@@ -193,12 +202,18 @@ impl<'a> Obstacles<'a> {
             reservations: BTreeMap::new(),
             holders: BTreeMap::new(),
         };
+
         for socket in host.sockets.iter().flatten() {
             obstacles.sockets.entry(socket.port).or_default().push(socket);
         }
-        for one in reservations {
-            obstacles.reservations.entry(one.port).or_default().push(one);
+        for reservation in reservations {
+            obstacles
+                .reservations
+                .entry(reservation.port)
+                .or_default()
+                .push(reservation);
         }
+
         obstacles
     }
 
@@ -218,13 +233,17 @@ impl<'a> Obstacles<'a> {
 
     /// Why the claim cannot get the ports that it lacks.
     fn refusal(&self, entry: &Entry) -> Option<Refusal> {
-        let mut missing = entry.claim.ports.difference(&entry.held);
-        missing.find_map(|port| self.find(&entry.claim, *port, Standing::Waiting))
+        entry
+            .claim
+            .ports
+            .difference(&entry.held)
+            .find_map(|port| self.find(&entry.claim, *port, Standing::Waiting))
     }
 
     fn find(&self, claim: &Claim, port: Port, standing: Standing) -> Option<Refusal> {
-        let mut holders = self.holders.get(&port).into_iter().flatten();
-        if let Some(other) = holders.find(|other| other.excludes(claim)) {
+        if let Some(holders) = self.holders.get(&port)
+            && let Some(other) = holders.iter().find(|other| other.excludes(claim))
+        {
             return Some(Refusal::Held(port, other.holder.clone()));
         }
 
@@ -234,14 +253,20 @@ impl<'a> Obstacles<'a> {
             (Holder::NodePort(_), Standing::Waiting) | (_, Standing::Holding) => {
                 self.reservation(claim, port)
             }
-            (_, Standing::Waiting) => self.reservation(claim, port).or_else(|| self.doubt(claim, port)),
+            (_, Standing::Waiting) => self
+                .reservation(claim, port)
+                .or_else(|| self.transient_refusal(claim, port)),
         }
     }
 
     fn reservation(&self, claim: &Claim, port: Port) -> Option<Refusal> {
-        let reservations = self.reservations.get(&port)?.iter();
-        let in_the_way = reservations.filter(|one| claim.reach.covers(one.address));
-        let found = in_the_way.max_by_key(|one| one.is_in_use)?;
+        let found = self
+            .reservations
+            .get(&port)?
+            .iter()
+            .filter(|reservation| claim.reach.covers(reservation.address))
+            .max_by_key(|reservation| reservation.is_in_use)?;
+
         if found.is_in_use {
             Some(Refusal::Used(port, found.program.clone()))
         } else {
@@ -250,13 +275,14 @@ impl<'a> Obstacles<'a> {
     }
 
     /// Why a port without a holder or a reservation may still not be free.
-    fn doubt(&self, claim: &Claim, port: Port) -> Option<Refusal> {
+    fn transient_refusal(&self, claim: &Claim, port: Port) -> Option<Refusal> {
         if self.host.sockets.is_none() {
             return Some(Refusal::Unknown);
         }
 
-        let mut sockets = self.sockets.get(&port).into_iter().flatten();
-        if let Some(socket) = sockets.find(|socket| claim.reach.covers(socket.address)) {
+        if let Some(sockets) = self.sockets.get(&port)
+            && let Some(socket) = sockets.iter().find(|socket| claim.reach.covers(socket.address))
+        {
             return Some(Refusal::Busy(port, socket.program.clone()));
         }
         if self.host.is_starting && matches!(claim.holder, Holder::Service(_)) {
