@@ -50,10 +50,9 @@ impl Address {
                 if let Some(directory) = path.parent() {
                     svcnet_files::private_directory(directory)?;
                 }
-                match std::fs::remove_file(path) {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-                    _ => UnixListener::bind(path),
-                }
+
+                svcnet_files::remove(path)?;
+                UnixListener::bind(path)
             }
         }
     }
@@ -71,14 +70,20 @@ impl Address {
 /// Waits for a connection from a process of this user, and returns it in blocking mode.
 pub(crate) async fn accept(listener: &tokio::net::UnixListener) -> UnixStream {
     loop {
-        let accepted = listener.accept().await.and_then(|(stream, _)| stream.into_std());
-        match accepted.and_then(|stream| stream.set_nonblocking(false).map(|()| stream)) {
+        match accept_blocking(listener).await {
             Ok(stream) if is_same_user(&stream) => return stream,
             Ok(_) => {}
             // Most likely out of file descriptors.
             Err(_) => tokio::time::sleep(std::time::Duration::from_millis(100)).await,
         }
     }
+}
+
+async fn accept_blocking(listener: &tokio::net::UnixListener) -> io::Result<UnixStream> {
+    let (stream, _) = listener.accept().await?;
+    let stream = stream.into_std()?;
+    stream.set_nonblocking(false)?;
+    Ok(stream)
 }
 
 /// Registers a listener with the current runtime.

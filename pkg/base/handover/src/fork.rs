@@ -72,8 +72,9 @@ impl Keeper {
         let threads = lock(&self.0.threads).clone();
         let (urgent, others): (Vec<_>, Vec<_>) = threads.into_iter().partition(|thread| thread.is_urgent);
 
-        let paused = pause(&others).and_then(|()| pause(&urgent));
-        let forked = paused.and_then(|()| around(fork_when_alone));
+        let forked = pause(&others)
+            .and_then(|()| pause(&urgent))
+            .and_then(|()| around(fork_when_alone));
         if let Ok(ForkResult::Parent { .. }) = forked {
             // Dropping a socket would remove it from the epoll instance, which the child shares.
             lock(&self.0.threads).clear();
@@ -88,6 +89,7 @@ impl Keeper {
             _ = svcnet_netlink::descriptors::release_locks_and_listeners(&lock(&self.0.retained));
             self.detach();
         }
+
         for thread in urgent.iter().chain(&others) {
             thread.resume();
         }
@@ -99,6 +101,7 @@ fn pause(threads: &[Arc<Thread>]) -> io::Result<()> {
     for thread in threads {
         thread.pause();
     }
+
     wait_for_threads(Instant::now() + PAUSE_TIMEOUT, |name| {
         threads.iter().any(|thread| thread.is_named(name))
     })
@@ -117,10 +120,12 @@ fn wait_for_threads(deadline: Instant, is_awaited: impl Fn(&str) -> bool) -> io:
         if names.is_empty() {
             return Ok(());
         }
+
         if Instant::now() >= deadline {
             let message = format!("threads are still running: {}", names.join(", "));
             return Err(io::Error::new(io::ErrorKind::TimedOut, message));
         }
+
         std::thread::sleep(POLL_INTERVAL);
     }
 }
@@ -138,5 +143,6 @@ fn other_threads() -> io::Result<Vec<String>> {
             names.push(name.trim_end().to_string());
         }
     }
+
     Ok(names)
 }

@@ -145,16 +145,20 @@ impl Handover {
             return self.state.release(Release::Taken);
         }
 
-        let offered = self.listen().and_then(|listener| {
-            let sockets: io::Result<Vec<OwnedFd>> =
-                sockets.iter().map(BorrowedFd::try_clone_to_owned).collect();
-            self.offer_on(listener, sockets?)
-        });
-        if let Err(error) = offered {
+        if let Err(error) = self.try_offer(sockets) {
             let part = self.state.part.name();
             tracing::warn!(part, %error, "cannot hand over to the next process: the restart may lose requests");
             self.state.release(Release::Expired);
         }
+    }
+
+    fn try_offer(&self, sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
+        let listener = self.listen()?;
+        let sockets = sockets
+            .iter()
+            .map(BorrowedFd::try_clone_to_owned)
+            .collect::<io::Result<_>>()?;
+        self.offer_on(listener, sockets)
     }
 
     /// Opens the socket on which the next process requests this part.
@@ -190,6 +194,7 @@ impl Handover {
                 }
             }
         };
+
         let successor = tokio::select! {
             successor = taken => successor,
             () = tokio::time::sleep(self.keeper.grace_period_of(self.state.part)) => None,
@@ -200,6 +205,7 @@ impl Handover {
         let Some(_successor) = successor else {
             return self.state.release(Release::Expired);
         };
+
         self.state.release(Release::Taken);
         // Closing the connection notifies the successor that the part has stopped.
         self.state.threads.close();
@@ -232,12 +238,17 @@ impl Handover {
 
 impl Inherited {
     fn new(sockets: Vec<OwnedFd>, predecessor: UnixStream) -> Self {
-        let described = sockets.into_iter().filter_map(|socket| {
-            let view = SockRef::from(&socket);
-            Some((view.r#type().ok()?, view.local_addr().ok()?.as_socket()?, socket))
-        });
-        let mut sockets: Vec<_> = described.collect();
+        let mut sockets: Vec<_> = sockets
+            .into_iter()
+            .filter_map(|socket| {
+                let view = SockRef::from(&socket);
+                let kind = view.r#type().ok()?;
+                let address = view.local_addr().ok()?.as_socket()?;
+                Some((kind, address, socket))
+            })
+            .collect();
         sockets.compact_sort_by_key(|(_, address, _)| *address);
+
         Self {
             sockets,
             predecessor: Some(predecessor),
@@ -257,8 +268,10 @@ impl Inherited {
     pub fn claim(&mut self, kind: Type, address: SocketAddr) -> Vec<OwnedFd> {
         let start = self.sockets.partition_point(|(_, bound, _)| *bound < address);
         let end = self.sockets.partition_point(|(_, bound, _)| *bound <= address);
-        let claimed = self.sockets.extract_if(start..end, |(found, ..)| *found == kind);
-        claimed.map(|(.., socket)| socket).collect()
+        self.sockets
+            .extract_if(start..end, |(found, ..)| *found == kind)
+            .map(|(.., socket)| socket)
+            .collect()
     }
 
     /// Blocks, for a few seconds at most, until the part has stopped in the previous process.

@@ -58,6 +58,7 @@ impl Keeper {
         while !self.0.all_threads.is_empty() && Instant::now() < deadline {
             std::thread::sleep(POLL_INTERVAL);
         }
+
         Ok(())
     }
 }

@@ -14,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::address::{self, Address};
 use crate::handover::Handover;
 use crate::lock::lock;
-use crate::part::{Part, PartId, Release, State};
+use crate::part::{Part, PartId, Release};
 use crate::shared::{Shared, Timeouts};
 use crate::terminate;
 
@@ -46,6 +46,7 @@ impl Keeper {
     pub fn release_unused_parts(&self) {
         let used: Vec<PartId> = lock(&self.0.parts).iter().map(|state| state.part).collect();
         let other = Self(Shared::new(self.0.run_dir.clone(), self.0.timeouts));
+
         for part in PartId::ALL.into_iter().filter(|part| !used.contains(part)) {
             drop(other.handover_of(part).take());
         }
@@ -68,12 +69,14 @@ impl Keeper {
     /// roles have stopped.
     pub fn has_offers(&self) -> bool {
         let parts = lock(&self.0.parts);
-        let is_offered = |state: &Arc<State>| state.is_offered.load(Ordering::SeqCst);
-        for state in parts.iter().filter(|state| !is_offered(state)) {
-            state.abandoned.cancel();
-            state.release(Release::Expired);
+        for state in parts.iter() {
+            if !state.is_offered.load(Ordering::SeqCst) {
+                state.abandoned.cancel();
+                state.release(Release::Expired);
+            }
         }
-        parts.iter().any(is_offered)
+
+        parts.iter().any(|state| state.is_offered.load(Ordering::SeqCst))
     }
 
     /// Makes this process a background process that accepts requests to terminate. Each step is optional: the
@@ -85,6 +88,7 @@ impl Keeper {
             let address = terminate::address(run_dir, std::process::id());
             *lock(&self.0.control) = address.listen().ok().map(|listener| (address, listener));
         }
+
         _ = release_pipes();
     }
 
@@ -95,6 +99,7 @@ impl Keeper {
             .enable_all()
             .build()?;
         let (address, control) = lock(&self.0.control).take().unzip();
+
         let served = runtime.block_on(async {
             let mut sigterm = signal(SignalKind::terminate())?;
             let control = control.map(address::register).transpose()?;
@@ -113,6 +118,7 @@ impl Keeper {
                 self.terminate();
                 std::future::pending::<()>().await;
             };
+
             tokio::select! {
                 () = self.finished() => {}
                 () = terminated => {}
@@ -137,11 +143,6 @@ impl Keeper {
 /// writers to exit.
 fn release_pipes() -> io::Result<()> {
     let null = File::options().read(true).write(true).open("/dev/null")?;
-    let is_pipe = |output: BorrowedFd<'_>| -> io::Result<bool> {
-        let file = File::from(output.try_clone_to_owned()?);
-        Ok(file.metadata()?.file_type().is_fifo())
-    };
-
     dup2_stdin(&null)?;
     if is_pipe(io::stdout().as_fd())? {
         dup2_stdout(&null)?;
@@ -149,5 +150,11 @@ fn release_pipes() -> io::Result<()> {
     if is_pipe(io::stderr().as_fd())? {
         dup2_stderr(&null)?;
     }
+
     Ok(())
+}
+
+fn is_pipe(output: BorrowedFd<'_>) -> io::Result<bool> {
+    let file = File::from(output.try_clone_to_owned()?);
+    Ok(file.metadata()?.file_type().is_fifo())
 }

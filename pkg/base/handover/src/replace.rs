@@ -36,11 +36,13 @@ pub async fn request(run_dir: &Path) -> io::Result<Option<Predecessor>> {
     let Some(stream) = Address::named(run_dir, NAME).connect() else {
         return Ok(None);
     };
+
     // The peer blocks until this byte arrives, so it must not wait for the runtime.
     (&stream).write_all(&[0])?;
     stream.set_nonblocking(true)?;
     let mut stream = tokio::net::UnixStream::from_std(stream)?;
     tokio::time::timeout(STOP_TIMEOUT, stream.read_u8()).await??;
+
     Ok(Some(Predecessor {
         _stream: stream.into_std()?,
     }))
@@ -65,8 +67,10 @@ impl Successor {
 
     /// Completes when the successor exits.
     pub async fn exited(self) {
-        let stream = self.0.set_nonblocking(true);
-        if let Ok(mut stream) = stream.and_then(|()| tokio::net::UnixStream::from_std(self.0)) {
+        if self.0.set_nonblocking(true).is_err() {
+            return;
+        }
+        if let Ok(mut stream) = tokio::net::UnixStream::from_std(self.0) {
             _ = stream.read_u8().await;
         }
     }

@@ -46,8 +46,9 @@ pub(crate) struct Shared {
 
 impl std::fmt::Debug for Shared {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut fields = f.debug_struct("Keeper");
-        fields.field("run_dir", &self.run_dir).finish_non_exhaustive()
+        f.debug_struct("Keeper")
+            .field("run_dir", &self.run_dir)
+            .finish_non_exhaustive()
     }
 }
 
@@ -92,8 +93,13 @@ impl Shared {
         future: Pin<Box<dyn Future<Output = ()> + Send>>,
         tracked: Option<TaskTrackerToken>,
     ) -> io::Result<Handle> {
-        let tracked = tracked.into_iter().chain([self.all_threads.token()]).collect();
-        let (thread, handle) = Thread::spawn(name, is_urgent, future, tracked)?;
+        let mut tokens = Vec::new();
+        if let Some(token) = tracked {
+            tokens.push(token);
+        }
+        tokens.push(self.all_threads.token());
+
+        let (thread, handle) = Thread::spawn(name, is_urgent, future, tokens)?;
         lock(&self.threads).push(thread);
         Ok(handle)
     }

@@ -35,11 +35,13 @@ pub fn terminate_keepers(run_dir: &Path) -> usize {
     for mut keeper in &keepers {
         _ = keeper.write_all(&[0]);
     }
+
     for keeper in &keepers {
         if wait_until_closed(keeper, FINAL_DRAIN_MAX + TIMEOUT).is_err() {
             kill_peer(keeper, TIMEOUT);
         }
     }
+
     keepers.len()
 }
 
@@ -51,14 +53,15 @@ pub fn kill_keepers(run_dir: &Path) {
 }
 
 fn connect(run_dir: &Path) -> Vec<UnixStream> {
-    let entries = std::fs::read_dir(address::directory(run_dir));
-    let mut keepers = Vec::new();
-    for entry in entries.into_iter().flatten().flatten() {
-        if entry.file_name().to_string_lossy().starts_with(PREFIX) {
-            keepers.extend(Address::File(entry.path()).connect());
-        }
-    }
-    keepers
+    let Ok(entries) = std::fs::read_dir(address::directory(run_dir)) else {
+        return Vec::new();
+    };
+
+    entries
+        .flatten()
+        .filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX))
+        .filter_map(|entry| Address::File(entry.path()).connect())
+        .collect()
 }
 
 fn kill_peer(stream: &UnixStream, timeout: Duration) {

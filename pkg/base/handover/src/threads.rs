@@ -64,6 +64,7 @@ impl Thread {
             parked: Mutex::new(Some(work)),
             must_pause: watch::Sender::new(false),
         });
+
         thread.start()?;
         Ok((thread, handle))
     }
@@ -101,8 +102,10 @@ impl Thread {
     /// The work stays parked if the thread cannot be started.
     fn start(self: &Arc<Self>) -> io::Result<()> {
         let this = self.clone();
-        let thread = std::thread::Builder::new().name(self.name.to_string());
-        thread.spawn(move || this.run()).map(drop)
+        std::thread::Builder::new()
+            .name(self.name.to_string())
+            .spawn(move || this.run())?;
+        Ok(())
     }
 
     fn run(&self) {

@@ -19,18 +19,21 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) fn send(mut stream: &UnixStream, all: &[BorrowedFd<'_>]) -> io::Result<()> {
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.set_write_timeout(Some(TIMEOUT))?;
+
     for message in all.chunks(MAX) {
         descriptors::send(stream, message)?;
     }
     if all.len().is_multiple_of(MAX) {
         descriptors::send(stream, &[])?;
     }
+
     stream.read_exact(&mut [0])
 }
 
 /// Receives the descriptors of one [`send`].
 pub(crate) fn receive(stream: &UnixStream) -> io::Result<Vec<OwnedFd>> {
     stream.set_read_timeout(Some(TIMEOUT))?;
+
     let mut all = Vec::new();
     loop {
         let message = descriptors::receive(stream)?;
