@@ -1,5 +1,3 @@
-use std::net::IpAddr;
-
 use ipnet::IpNet;
 use svcnet_netlink::ip_protocol::{TCP, UDP};
 use svcnet_netlink::nft::{Family, Packet, Rule};
@@ -77,11 +75,13 @@ impl Flow {
 
     /// Whether such packets exist in a family.
     pub(crate) fn is_of(&self, family: Family) -> bool {
-        let mut ends = self.from.iter().chain(&self.to);
-        ends.all(|net| Family::of(net.addr()) == family)
+        self.from
+            .iter()
+            .chain(&self.to)
+            .all(|net| Family::of(net.addr()) == family)
     }
 
-    /// The rule that traces them.
+    /// Builds the rule that traces the flow's packets.
     pub(crate) fn rule(&self, chain: &'static str) -> Rule {
         let mut rule = Rule::new(chain);
         if let Some(net) = self.from {
@@ -99,14 +99,14 @@ impl Flow {
         if let Some(port) = self.port {
             rule = rule.dport(port);
         }
+
         rule.trace()
     }
 
     pub(crate) fn matches(&self, packet: &Packet) -> bool {
-        let inside = |net: Option<IpNet>, address: IpAddr| net.is_none_or(|net| net.contains(&address));
         let (source_port, port) = packet.ports.unzip();
-        inside(self.from, packet.from)
-            && inside(self.to, packet.to)
+        self.from.is_none_or(|net| net.contains(&packet.from))
+            && self.to.is_none_or(|net| net.contains(&packet.to))
             && self.protocol.is_none_or(|protocol| protocol == packet.protocol)
             && (self.source_port.is_none() || self.source_port == source_port)
             && (self.port.is_none() || self.port == port)

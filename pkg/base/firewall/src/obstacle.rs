@@ -31,6 +31,7 @@ impl fmt::Display for Obstacle {
         if self.owner != Owner::Unknown {
             write!(f, " ({})", self.owner)?;
         }
+
         write!(f, "; remedy: {}", self.remedy)?;
         match &self.keep {
             Some(place) => write!(f, " (to keep it: {place})"),

@@ -58,8 +58,10 @@ const PREFIXES: [(&str, Owner); 22] = [
 impl Owner {
     /// The owner of a table or chain.
     pub fn of(name: &str) -> Self {
-        let known = PREFIXES.iter().find(|(prefix, _)| name.starts_with(prefix));
-        known.map_or(Self::Unknown, |(_, owner)| *owner)
+        PREFIXES
+            .iter()
+            .find(|(prefix, _)| name.starts_with(prefix))
+            .map_or(Self::Unknown, |(_, owner)| *owner)
     }
 
     /// The owner of a chain's rules and policy. In tables that programs share (`ip filter`), the other chains
@@ -69,6 +71,7 @@ impl Owner {
         if let Some(owner) = named.into_iter().find(|owner| *owner != Self::Unknown) {
             return owner;
         }
+
         let others: Vec<Self> = chains.map(Self::of).collect();
         if others.contains(&Self::Ufw) && matches!(chain, "INPUT" | "FORWARD" | "OUTPUT") {
             Self::Ufw

@@ -1,7 +1,5 @@
 //! Builds the command that allows packets through a firewall, in that firewall's own syntax.
 
-use std::net::IpAddr;
-
 use ipnet::IpNet;
 use svcnet_netlink::nft::{Family, NfFamily, Packet, Table};
 
@@ -34,13 +32,29 @@ struct AllowRule {
     v6: bool,
 }
 
+impl AllowRule {
+    fn reversed(self) -> Self {
+        Self {
+            from: self.to,
+            to: self.from,
+            ..self
+        }
+    }
+}
+
+impl Remedy {
+    /// A command whose effect survives a reboot.
+    fn persistent(command: String) -> Self {
+        Self { command, keep: None }
+    }
+}
+
 pub(crate) fn remedy(place: DropPoint<'_>, flow: &Flow, packet: &Packet) -> Remedy {
-    let lasting = |command: String| Remedy { command, keep: None };
-    let passes = passes(place.hook, flow, packet);
-    let joined = |commands: Vec<String>| commands.join(" && ");
+    let rules = allow_rules(place.hook, flow, packet);
+
     match place.owner {
         // The guard of the VXLAN port: the sender is not a node, or its Node object has another address.
-        Owner::Svcnet if place.table.name == "svcnet-overlay" => lasting(format!(
+        Owner::Svcnet if place.table.name == "svcnet-overlay" => Remedy::persistent(format!(
             "kubectl get nodes -o wide  # INTERNAL-IP must show {}",
             packet.from
         )),
@@ -49,26 +63,26 @@ pub(crate) fn remedy(place: DropPoint<'_>, flow: &Flow, packet: &Packet) -> Reme
                 .ports
                 .map(|(_, port)| format!(":{port}"))
                 .unwrap_or_default();
-            lasting(format!("svcnet why {} {}{port}", packet.from, packet.to))
+            Remedy::persistent(format!("svcnet why {} {}{port}", packet.from, packet.to))
         }
         Owner::Firewalld => {
-            let mut commands: Vec<String> = passes.iter().map(|pass| firewalld(pass, packet)).collect();
+            let mut commands: Vec<String> = rules.iter().map(|rule| firewalld(rule, packet)).collect();
             commands.dedup();
             commands.push("firewall-cmd --reload".to_string());
-            lasting(joined(commands))
+            Remedy::persistent(commands.join(" && "))
         }
-        Owner::Ufw => lasting(joined(passes.iter().map(|pass| ufw(pass, place.hook)).collect())),
+        Owner::Ufw => Remedy::persistent(join_commands(&rules, |rule| ufw(rule, place.hook))),
         // Tables that iptables manages, and the chain for the operator's rules.
         _ if matches!(place.table.family, NfFamily::IP | NfFamily::IP6) && place.table.name == "filter" => {
             let docker = place.owner == Owner::Docker && place.hook == "forward";
             let chain = if docker { "DOCKER-USER" } else { place.base };
             Remedy {
-                command: joined(passes.iter().map(|pass| iptables(pass, chain, "")).collect()),
+                command: join_commands(&rules, |rule| iptables(rule, chain, "")),
                 keep: Some("netfilter-persistent save".to_string()),
             }
         }
         _ => Remedy {
-            command: joined(passes.iter().map(|pass| nft(pass, place)).collect()),
+            command: join_commands(&rules, |rule| nft(rule, place)),
             keep: Some("add the rule to /etc/nftables.conf".to_string()),
         },
     }
@@ -76,22 +90,29 @@ pub(crate) fn remedy(place: DropPoint<'_>, flow: &Flow, packet: &Packet) -> Reme
 
 /// Returns the remedy for a chain of legacy iptables, which does not report the packet.
 pub(crate) fn legacy_remedy(family: Family, chain: &str, flow: &Flow) -> String {
-    let service = flow.port.filter(|_| chain == "INPUT");
-    let service = service.and_then(|port| Some((protocol_name(flow.protocol?)?, port)));
-    let network = flow.network.or(flow.from);
-    let accept = |from, to| {
-        let pass = AllowRule {
-            from,
-            to,
-            service,
-            v6: family == Family::Ip6,
-        };
-        iptables(&pass, chain, "-legacy")
+    let service = if chain == "INPUT" {
+        flow.protocol.and_then(protocol_name).zip(flow.port)
+    } else {
+        None
     };
-    if chain != "FORWARD" || network.is_none() {
-        return accept(network, None);
+    let network = flow.network.or(flow.from);
+    let rule = AllowRule {
+        from: network,
+        to: None,
+        service,
+        v6: family == Family::Ip6,
+    };
+
+    let mut rules = vec![rule];
+    if chain == "FORWARD" && network.is_some() {
+        rules.push(rule.reversed());
     }
-    format!("{} && {}", accept(network, None), accept(None, network))
+
+    join_commands(&rules, |rule| iptables(rule, chain, "-legacy"))
+}
+
+fn join_commands(rules: &[AllowRule], command: impl Fn(&AllowRule) -> String) -> String {
+    rules.iter().map(command).collect::<Vec<_>>().join(" && ")
 }
 
 fn protocol_name(number: u8) -> Option<&'static str> {
@@ -105,34 +126,43 @@ fn protocol_name(number: u8) -> Option<&'static str> {
 /// Returns what to allow for a flow: one direction for traffic to this host, both for forwarded traffic. Pods
 /// need more than one probe shows, such as external destinations and DNS over TCP, so their whole network is
 /// allowed.
-fn passes(hook: &str, flow: &Flow, packet: &Packet) -> Vec<AllowRule> {
-    let (from, to) = (flow.from, flow.to);
-    let pass = |from, to, service| AllowRule {
-        from,
-        to,
-        service,
+fn allow_rules(hook: &str, flow: &Flow, packet: &Packet) -> Vec<AllowRule> {
+    let from_network = flow.network.is_some_and(|network| network.contains(&packet.from));
+    let to_network = flow.network.is_some_and(|network| network.contains(&packet.to));
+    let network = AllowRule {
+        from: flow.network,
+        to: None,
+        service: None,
         v6: packet.from.is_ipv6(),
     };
-    let has = |address: &IpAddr| flow.network.is_some_and(|network| network.contains(address));
-    match (hook, has(&packet.from), has(&packet.to)) {
-        ("forward", true, _) | ("forward", _, true) => {
-            return vec![pass(flow.network, None, None), pass(None, flow.network, None)];
+    let source = AllowRule {
+        from: flow.from,
+        ..network
+    };
+
+    match hook {
+        "forward" if from_network || to_network => vec![network, network.reversed()],
+        "forward" => {
+            let rule = AllowRule {
+                to: flow.to,
+                ..source
+            };
+            let mut rules = vec![rule, rule.reversed()];
+            rules.dedup();
+            rules
         }
-        ("input", true, _) => return vec![pass(flow.network, None, None)],
-        ("output", _, true) => return vec![pass(None, flow.network, None)],
-        _ => {}
+        "input" if from_network => vec![network],
+        "input" => {
+            let service = protocol_name(packet.protocol).zip(flow.port);
+            vec![AllowRule { service, ..source }]
+        }
+        "output" if to_network => vec![network.reversed()],
+        _ => vec![source],
     }
-    if hook != "forward" {
-        let service = protocol_name(packet.protocol).zip(flow.port);
-        return vec![pass(from, None, service.filter(|_| hook == "input"))];
-    }
-    let mut passes = vec![pass(from, to, None), pass(to, from, None)];
-    passes.dedup();
-    passes
 }
 
-fn firewalld(pass: &AllowRule, packet: &Packet) -> String {
-    match (pass.service, pass.from.or(pass.to)) {
+fn firewalld(rule: &AllowRule, packet: &Packet) -> String {
+    match (rule.service, rule.from.or(rule.to)) {
         (Some((protocol, port)), None) => format!("firewall-cmd --permanent --add-port={port}/{protocol}"),
         (_, Some(net)) => format!("firewall-cmd --permanent --zone=trusted --add-source={net}"),
         (None, None) => format!(
@@ -142,10 +172,11 @@ fn firewalld(pass: &AllowRule, packet: &Packet) -> String {
     }
 }
 
-fn ufw(pass: &AllowRule, hook: &str) -> String {
-    let end = |net: Option<IpNet>| net.map_or_else(|| "any".to_string(), |net| net.to_string());
-    let (from, to) = (end(pass.from), end(pass.to));
-    match (hook, pass.service) {
+fn ufw(rule: &AllowRule, hook: &str) -> String {
+    let from = ufw_address(rule.from);
+    let to = ufw_address(rule.to);
+
+    match (hook, rule.service) {
         ("forward", _) => format!("ufw route allow from {from} to {to}"),
         ("output", _) => format!("ufw allow out from any to {to}"),
         (_, Some((protocol, port))) => format!("ufw allow from {from} to any port {port} proto {protocol}"),
@@ -153,34 +184,42 @@ fn ufw(pass: &AllowRule, hook: &str) -> String {
     }
 }
 
+fn ufw_address(net: Option<IpNet>) -> String {
+    net.map_or_else(|| "any".to_string(), |net| net.to_string())
+}
+
 /// `variant` is empty or `-legacy`.
-fn iptables(pass: &AllowRule, chain: &str, variant: &str) -> String {
-    let program = if pass.v6 { "ip6tables" } else { "iptables" };
+fn iptables(rule: &AllowRule, chain: &str, variant: &str) -> String {
+    let program = if rule.v6 { "ip6tables" } else { "iptables" };
     let mut command = format!("{program}{variant} -I {chain}");
-    if let Some(net) = pass.from {
+
+    if let Some(net) = rule.from {
         command += &format!(" -s {net}");
     }
-    if let Some(net) = pass.to {
+    if let Some(net) = rule.to {
         command += &format!(" -d {net}");
     }
-    if let Some((protocol, port)) = pass.service {
+    if let Some((protocol, port)) = rule.service {
         command += &format!(" -p {protocol} --dport {port}");
     }
+
     command + " -j ACCEPT"
 }
 
-fn nft(pass: &AllowRule, place: DropPoint<'_>) -> String {
-    let family = if pass.v6 { "ip6" } else { "ip" };
+fn nft(rule: &AllowRule, place: DropPoint<'_>) -> String {
+    let family = if rule.v6 { "ip6" } else { "ip" };
     let mut command = format!("nft insert rule {} {}", place.table, place.base);
-    if let Some(net) = pass.from {
+
+    if let Some(net) = rule.from {
         command += &format!(" {family} saddr {net}");
     }
-    if let Some(net) = pass.to {
+    if let Some(net) = rule.to {
         command += &format!(" {family} daddr {net}");
     }
-    if let Some((protocol, port)) = pass.service {
+    if let Some((protocol, port)) = rule.service {
         command += &format!(" {protocol} dport {port}");
     }
+
     command + " accept"
 }
 

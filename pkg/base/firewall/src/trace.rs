@@ -44,24 +44,28 @@ impl Trace {
         let tracer = Tracer::open()?;
         let mut socket = Socket::open()?;
         let mut batch = Batch::new();
+
         for family in [Family::Ip, Family::Ip6] {
             let flows: Vec<&Flow> = flows.iter().filter(|flow| flow.is_of(family)).collect();
             if flows.is_empty() {
                 continue;
             }
+
             let table = Table {
                 // Each trace has its own table.
                 name: format!("svcnet-trace-{}", socket.port()).into(),
                 ..Table::new(family, "")
             };
             batch.add_owned_table(&table, Some("svcnet packet trace (temporary)"));
+
             for (name, hook) in [("prerouting", Hook::Prerouting), ("output", Hook::Output)] {
                 batch.add_chain(&table, &Chain::base(name, ChainKind::Filter, hook, PRIORITY_RAW));
-                flows
-                    .iter()
-                    .for_each(|flow| batch.add_rule(&table, &flow.rule(name)));
+                for flow in &flows {
+                    batch.add_rule(&table, &flow.rule(name));
+                }
             }
         }
+
         socket.commit(batch)?;
         Ok(Self {
             flows: flows.to_vec(),
@@ -75,26 +79,36 @@ impl Trace {
     pub fn finish(mut self) -> Result<Option<Obstacle>, Error> {
         let start = Instant::now();
         // By trace ID: the packet, and the base chain that it is in.
-        let (mut packets, mut bases) = (HashMap::new(), HashMap::new());
+        let mut packets = HashMap::new();
+        let mut bases = HashMap::new();
+
         loop {
             let mut dropped = None;
             self.tracer.drain(|step| {
-                packets.extend(step.packet.map(|packet| (step.id, packet)));
+                if let Some(packet) = step.packet {
+                    packets.insert(step.id, packet);
+                }
                 let base = bases.entry(step.id).or_insert_with(|| step.chain.clone()).clone();
                 if step.ends {
                     bases.remove(&step.id);
                 }
-                if step.dropped && dropped.is_none() {
-                    let packet = packets.get(&step.id).copied();
-                    dropped = packet.map(|packet| (step, base, packet));
+
+                if step.dropped
+                    && dropped.is_none()
+                    && let Some(&packet) = packets.get(&step.id)
+                {
+                    dropped = Some((step, base, packet));
                 }
             })?;
+
             if let Some((step, base, packet)) = dropped {
                 return Ok(Some(self.obstacle(&step, &base, &packet)?));
             }
+
             if start.elapsed() >= SETTLE {
                 return Ok(self.dropped_by_legacy());
             }
+
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -102,17 +116,11 @@ impl Trace {
     /// A policy of legacy iptables that has dropped packets since the start. iptables does not report which
     /// ones.
     fn dropped_by_legacy(&self) -> Option<Obstacle> {
-        let has_dropped = |(family, now): &(Family, DropPolicy)| {
-            let mut before = self
-                .legacy
-                .iter()
-                .filter(|(of, policy)| of == family && policy.chain == now.chain);
-            before
-                .next()
-                .is_none_or(|(_, before)| before.packets < now.packets)
-        };
-        let (family, policy) = legacy_policies().into_iter().find(has_dropped)?;
+        let (family, policy) = legacy_policies()
+            .into_iter()
+            .find(|(family, policy)| self.has_dropped(*family, policy))?;
         let flow = self.flows.iter().find(|flow| flow.is_of(family)).copied();
+
         Some(Obstacle {
             family: family.to_string(),
             table: "filter".to_string(),
@@ -124,11 +132,25 @@ impl Trace {
         })
     }
 
+    /// Whether a legacy policy is new, or its counter has increased since the start.
+    fn has_dropped(&self, family: Family, now: &DropPolicy) -> bool {
+        self.legacy
+            .iter()
+            .find(|(other, before)| *other == family && before.chain == now.chain)
+            .is_none_or(|(_, before)| before.packets < now.packets)
+    }
+
     /// Describes what dropped a packet that had entered a base chain.
     fn obstacle(&mut self, step: &TraceEvent, base: &str, packet: &Packet) -> Result<Obstacle, Error> {
         // After NAT, the packet may match none of the flows.
-        let flow = self.flows.iter().find(|flow| flow.matches(packet));
-        let flow = flow.or(self.flows.first()).copied().unwrap_or_default();
+        let flow = self
+            .flows
+            .iter()
+            .find(|flow| flow.matches(packet))
+            .or(self.flows.first())
+            .copied()
+            .unwrap_or_default();
+
         let place = DroppedAt {
             table: &step.table,
             base,
@@ -163,13 +185,14 @@ impl DroppedAt<'_> {
             .iter()
             .find(|chain| chain.name == base)
             .and_then(ObservedChain::hook_name);
+
         let rule = match by {
             Decision::Policy => "policy drop".to_string(),
-            Decision::Rule(handle) => {
-                let rules = socket.rules(table)?;
-                let rule = rules.into_iter().find(|rule| rule.handle == handle);
-                rule.map_or_else(|| "a deleted rule".to_string(), |rule| rule.text())
-            }
+            Decision::Rule(handle) => socket
+                .rules(table)?
+                .into_iter()
+                .find(|rule| rule.handle == handle)
+                .map_or_else(|| "a deleted rule".to_string(), |rule| rule.text()),
         };
 
         let owner = Owner::of_chain(&table.name, chain, chains.iter().map(|chain| chain.name.as_str()));
@@ -180,6 +203,7 @@ impl DroppedAt<'_> {
             owner,
         };
         let remedy = remedy(place, flow, packet);
+
         Ok(Obstacle {
             family: table.family_name().to_string(),
             table: table.name.to_string(),
@@ -194,9 +218,11 @@ impl DroppedAt<'_> {
 
 /// The drop policies of legacy iptables; none where the kernel does not report them.
 pub(crate) fn legacy_policies() -> Vec<(Family, DropPolicy)> {
-    let of = |family| legacy_drop_policies(family).unwrap_or_default().into_iter();
-    let families = [Family::Ip, Family::Ip6].into_iter();
-    families
-        .flat_map(|family| of(family).map(move |policy| (family, policy)))
-        .collect()
+    let mut policies = Vec::new();
+    for family in [Family::Ip, Family::Ip6] {
+        for policy in legacy_drop_policies(family).unwrap_or_default() {
+            policies.push((family, policy));
+        }
+    }
+    policies
 }

@@ -3,38 +3,46 @@
 
 use ipnet::IpNet;
 use svcnet_netlink::iptables::DropPolicy;
-use svcnet_netlink::nft::{Family, NfFamily, Table};
+use svcnet_netlink::nft::{Family, NfFamily};
 
 use super::{Leftover, Observed, ObservedChain, Settings};
 
 pub(super) fn evaluate(settings: &Settings, observed: &Observed) -> Vec<Leftover> {
-    let closed = observed
-        .chains
-        .iter()
-        .filter_map(|chain| closed_chain(settings, chain));
-    let legacy = observed.legacy.iter();
-    let legacy = legacy.filter_map(|(family, policy)| legacy_policy(settings, *family, policy));
-    firewalld(settings, &observed.chains)
-        .into_iter()
-        .chain(closed)
-        .chain(legacy)
-        .collect()
+    let mut found = Vec::new();
+    if let Some(leftover) = firewalld(settings, &observed.chains) {
+        found.push(leftover);
+    }
+
+    for chain in &observed.chains {
+        if let Some(leftover) = closed_chain(settings, chain) {
+            found.push(leftover);
+        }
+    }
+
+    for (family, policy) in &observed.legacy {
+        if let Some(leftover) = legacy_policy(settings, *family, policy) {
+            found.push(leftover);
+        }
+    }
+
+    found
 }
 
 fn firewalld(settings: &Settings, chains: &[ObservedChain]) -> Option<Leftover> {
-    let mut its = chains
+    let own_chains: Vec<&ObservedChain> = chains
         .iter()
         .filter(|chain| chain.table.name == "firewalld")
-        .peekable();
-    its.peek()?;
-    if its.any(|chain| chain.names_pods) {
+        .collect();
+    if own_chains.is_empty() || own_chains.iter().any(|chain| chain.mentions_pods) {
         return None;
     }
+
     let sources: Vec<String> = settings
         .pods
         .iter()
         .map(|net| format!("--add-source={net}"))
         .collect();
+
     Some(Leftover {
         what: "firewalld".to_string(),
         breaks: true,
@@ -50,34 +58,42 @@ fn firewalld(settings: &Settings, chains: &[ObservedChain]) -> Option<Leftover> 
 /// A chain that the operator has written, as in Debian's `/etc/nftables.conf`.
 fn closed_chain(settings: &Settings, chain: &ObservedChain) -> Option<Leftover> {
     let ObservedChain { table, name, .. } = chain;
-    let Table { family, name: of } = table;
-    let is_shared = matches!(family, NfFamily::IP | NfFamily::IP6) && of == "filter";
-    if !chain.drops || chain.names_pods || is_shared || of == "firewalld" {
+    let family = table.family;
+    let is_shared = matches!(family, NfFamily::IP | NfFamily::IP6) && table.name == "filter";
+    if !chain.drops || chain.mentions_pods || is_shared || table.name == "firewalld" {
         return None;
     }
+
     // Packets to this host have its own address as destination.
-    let (ends, service): (&[&str], _) = match chain.hook {
+    let (fields, service): (&[&str], _) = match chain.hook {
         Some("forward") => (&["saddr", "daddr"], None),
         Some("input") => (&["saddr"], Some(format!("udp dport {}", settings.vxlan.1))),
         _ => return None,
     };
+
     let nets = settings.pods.iter().filter(|net| match family {
         NfFamily::IP => net.addr().is_ipv4(),
         NfFamily::IP6 => net.addr().is_ipv6(),
         NfFamily::INet | NfFamily::ARP | NfFamily::NetDev | NfFamily::Bridge => true,
     });
-    let matches = nets.flat_map(|net| {
+    let mut rules = Vec::new();
+    for net in nets {
         let family = Family::of(net.addr());
-        ends.iter().map(move |end| format!("{family} {end} {net}"))
-    });
-    let mut rules: Vec<String> = matches.collect();
+        for field in fields {
+            rules.push(format!("{family} {field} {net}"));
+        }
+    }
     if rules.is_empty() {
         return None;
     }
-    rules.extend(service);
-    let commands = rules
+    if let Some(service) = service {
+        rules.push(service);
+    }
+
+    let commands: Vec<String> = rules
         .iter()
-        .map(|rule| format!("nft insert rule {table} {name} {rule} accept"));
+        .map(|rule| format!("nft insert rule {table} {name} {rule} accept"))
+        .collect();
     Some(Leftover {
         what: format!("firewall {table}"),
         breaks: true,
@@ -85,7 +101,7 @@ fn closed_chain(settings: &Settings, chain: &ObservedChain) -> Option<Leftover> 
             "chain {name} drops packets by default, and no rule accepts the pod network; to keep the new \
                 rules, add them to /etc/nftables.conf"
         ),
-        remedy: commands.collect::<Vec<_>>().join(" && "),
+        remedy: commands.join(" && "),
     })
 }
 
@@ -93,32 +109,37 @@ fn closed_chain(settings: &Settings, chain: &ObservedChain) -> Option<Leftover> 
 /// programs.
 fn legacy_policy(settings: &Settings, family: Family, policy: &DropPolicy) -> Option<Leftover> {
     let DropPolicy { chain, accepted, .. } = policy;
-    let is_closed = |net: &&IpNet| {
-        Family::of(net.addr()) == family && !accepted.iter().any(|source| source.contains(*net))
-    };
-    let closed: Vec<&IpNet> = settings.pods.iter().filter(is_closed).collect();
+    let closed: Vec<&IpNet> = settings
+        .pods
+        .iter()
+        .filter(|net| {
+            Family::of(net.addr()) == family && !accepted.iter().any(|source| source.contains(*net))
+        })
+        .collect();
     if closed.is_empty() {
         return None;
     }
-    let each = |end| closed.iter().map(move |net| format!("{end} {net}"));
-    let rules: Vec<String> = match *chain {
-        "FORWARD" => each("-s").chain(each("-d")).collect(),
-        "INPUT" => each("-s")
-            .chain([format!("-p udp --dport {}", settings.vxlan.1)])
-            .collect(),
+
+    let mut rules: Vec<String> = closed.iter().map(|net| format!("-s {net}")).collect();
+    match *chain {
+        "FORWARD" => rules.extend(closed.iter().map(|net| format!("-d {net}"))),
+        "INPUT" => rules.push(format!("-p udp --dport {}", settings.vxlan.1)),
         _ => return None,
-    };
+    }
+
     let program = match family {
         Family::Ip => "iptables-legacy",
         Family::Ip6 => "ip6tables-legacy",
     };
-    let commands = rules
+    let commands: Vec<String> = rules
         .iter()
-        .map(|rule| format!("{program} -I {chain} {rule} -j ACCEPT"));
+        .map(|rule| format!("{program} -I {chain} {rule} -j ACCEPT"))
+        .collect();
+
     Some(Leftover {
         what: "iptables-legacy".to_string(),
         breaks: true,
         detail: format!("the policy of {chain} is DROP, and no rule accepts the pod network"),
-        remedy: commands.collect::<Vec<_>>().join(" && "),
+        remedy: commands.join(" && "),
     })
 }

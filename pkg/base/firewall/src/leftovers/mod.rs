@@ -66,7 +66,7 @@ struct ObservedChain {
     /// Whether its policy is drop.
     drops: bool,
     /// Whether a rule mentions the pod network or one of svcnet's links.
-    names_pods: bool,
+    mentions_pods: bool,
 }
 
 /// Other software that interferes with svcnet.
@@ -94,31 +94,38 @@ pub fn leftovers(settings: &Settings) -> Result<Vec<Leftover>, Error> {
 
 /// Returns the leftovers. Fatal ones come first.
 fn evaluate(settings: &Settings, observed: &Observed) -> Vec<Leftover> {
-    let mut found: Vec<Leftover> = cni_network(settings, &observed.cni).into_iter().collect();
-    found.extend(
-        observed
-            .links
-            .iter()
-            .filter_map(|link| conflicting_link(settings, link)),
-    );
-    found.extend(dns_port(settings, observed));
+    let mut found = Vec::new();
+    if let Some(leftover) = cni_network(settings, &observed.cni) {
+        found.push(leftover);
+    }
+    for link in &observed.links {
+        if let Some(leftover) = conflicting_link(settings, link) {
+            found.push(leftover);
+        }
+    }
+    if let Some(leftover) = dns_port(settings, observed) {
+        found.push(leftover);
+    }
     found.extend(firewalls::evaluate(settings, observed));
     found.extend(rules_of_networks(&observed.chains));
+
     found.compact_sort_by_key(|leftover| !leftover.breaks);
     found
 }
 
 /// Runtimes use the first file by name.
 fn cni_network(settings: &Settings, files: &[(String, String)]) -> Option<Leftover> {
-    let before = files.iter().filter(|(name, _)| *name < settings.cni_conf_file);
-    // Multus calls the next network.
-    let mut before: Vec<_> = before
-        .filter(|(_, plugin)| !plugin.starts_with("multus"))
+    // Multus delegates to the next network.
+    let mut before: Vec<_> = files
+        .iter()
+        .filter(|(name, plugin)| *name < settings.cni_conf_file && !plugin.starts_with("multus"))
         .collect();
     before.compact_sort();
+
     let (first, plugin) = before.first()?;
     let dir = settings.cni_conf_dir.display();
     let paths: Vec<String> = before.iter().map(|(name, _)| format!("{dir}/{name}")).collect();
+
     Some(Leftover {
         what: "container network".to_string(),
         breaks: false,
@@ -143,10 +150,9 @@ fn conflicting_link(settings: &Settings, link: &ObservedLink) -> Option<Leftover
         "cilium",
         "weave",
     ];
+
     let name = &link.name;
     let delete = format!("ip link delete {name}");
-    // A larger network does no harm: routes to pods are more specific.
-    let overlaps = |net: &&IpNet| settings.pods.iter().any(|pods| pods.contains(*net));
     let (detail, remedy) = if link.vxlan == Some(settings.vxlan) {
         let (vni, port) = settings.vxlan;
         (
@@ -154,13 +160,20 @@ fn conflicting_link(settings: &Settings, link: &ObservedLink) -> Option<Leftover
             delete,
         )
     } else {
-        let net = link.nets.iter().find(overlaps)?.trunc();
+        // A larger network does no harm: routes to pods are more specific.
+        let net = link
+            .nets
+            .iter()
+            .find(|net| settings.pods.iter().any(|pods| pods.contains(*net)))?
+            .trunc();
         let detail = format!("its network {net} is part of the pod network: pods there are unreachable");
-        match NETWORKS.iter().any(|prefix| name.starts_with(prefix)) {
-            true => (detail, delete),
-            false => (detail, "give the cluster another --cluster-cidr".to_string()),
+        if NETWORKS.iter().any(|prefix| name.starts_with(prefix)) {
+            (detail, delete)
+        } else {
+            (detail, "give the cluster another --cluster-cidr".to_string())
         }
     };
+
     Some(Leftover {
         what: format!("link {name}"),
         breaks: true,
@@ -178,24 +191,14 @@ fn dns_port(settings: &Settings, observed: &Observed) -> Option<Leftover> {
             named.push(holder);
         }
     }
+
     let names: Vec<String> = named.into_iter().map(ToString::to_string).collect();
     let remedy = match first.name.as_str() {
-        "dnsmasq" => {
-            let is_link_local = |ip: &IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
-            let is_pod = |ip: &IpAddr| settings.pods.iter().any(|pods| pods.contains(ip));
-            let own = observed.links.iter().flat_map(|link| &link.nets).map(IpNet::addr);
-            let own = own
-                .filter(|ip| !is_pod(ip) && !is_link_local(ip))
-                .map(|ip| ip.to_string());
-            let addresses: Vec<String> = std::iter::once("127.0.0.1".to_string()).chain(own).collect();
-            format!(
-                "printf 'bind-interfaces\\nlisten-address={}\\n' >/etc/dnsmasq.d/svcnet.conf && systemctl restart dnsmasq",
-                addresses.join(",")
-            )
-        }
+        "dnsmasq" => dnsmasq_remedy(settings, &observed.links),
         "" => "configure it to listen on specific addresses, not on all".to_string(),
         name => format!("configure {name} to listen on specific addresses, not on all"),
     };
+
     Some(Leftover {
         what: "port 53".to_string(),
         breaks: false,
@@ -205,6 +208,23 @@ fn dns_port(settings: &Settings, observed: &Observed) -> Option<Leftover> {
         ),
         remedy,
     })
+}
+
+/// Returns the command that restricts dnsmasq to the host's own addresses.
+fn dnsmasq_remedy(settings: &Settings, links: &[ObservedLink]) -> String {
+    let mut addresses = vec!["127.0.0.1".to_string()];
+    for ip in links.iter().flat_map(|link| &link.nets).map(IpNet::addr) {
+        let is_pod = settings.pods.iter().any(|pods| pods.contains(&ip));
+        let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+        if !is_pod && !is_link_local {
+            addresses.push(ip.to_string());
+        }
+    }
+
+    format!(
+        "printf 'bind-interfaces\\nlisten-address={}\\n' >/etc/dnsmasq.d/svcnet.conf && systemctl restart dnsmasq",
+        addresses.join(",")
+    )
 }
 
 /// Rules of other container networks.
@@ -237,18 +257,19 @@ fn rules_of_networks(chains: &[ObservedChain]) -> Vec<Leftover> {
             "they masquerade client addresses, so pods do not see them",
         ),
     ];
+
     let mut found = Vec::new();
     for (prefix, owner, marker, harm) in known {
-        let has_chain = |family| {
-            chains
+        let mut commands = Vec::new();
+        for (family, program) in [(NfFamily::IP, "iptables"), (NfFamily::IP6, "ip6tables")] {
+            let has_chain = chains
                 .iter()
-                .any(|c| c.table.family == family && c.name.starts_with(prefix))
-        };
-        let programs = [(NfFamily::IP, "iptables"), (NfFamily::IP6, "ip6tables")].into_iter();
-        let commands: Vec<String> = programs
-            .filter(|(family, _)| has_chain(*family))
-            .map(|(_, program)| format!("{program}-save | grep -v {marker} | {program}-restore"))
-            .collect();
+                .any(|chain| chain.table.family == family && chain.name.starts_with(prefix));
+            if has_chain {
+                commands.push(format!("{program}-save | grep -v {marker} | {program}-restore"));
+            }
+        }
+
         if !commands.is_empty() {
             found.push(Leftover {
                 what: format!("rules of {owner}"),
@@ -258,6 +279,7 @@ fn rules_of_networks(chains: &[ObservedChain]) -> Vec<Leftover> {
             });
         }
     }
+
     let mut tables: Vec<&Table> = chains.iter().map(|chain| &chain.table).collect();
     tables.retain(|table| ["kube-proxy", "flannel-ipv4", "flannel-ipv6", "calico"].contains(&&*table.name));
     tables.compact_sort_by_key(ToString::to_string);
@@ -268,6 +290,7 @@ fn rules_of_networks(chains: &[ObservedChain]) -> Vec<Leftover> {
         detail: format!("table {table} translates or drops packets too"),
         remedy: format!("nft delete table {table}"),
     }));
+
     found
 }
 

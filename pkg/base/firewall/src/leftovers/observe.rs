@@ -41,32 +41,48 @@ fn container_networks(dir: &Path) -> io::Result<Vec<(String, String)>> {
         if !is_config || name.starts_with(".10-svcnet") {
             continue;
         }
+
         let text = svcnet_text::read(&path).unwrap_or_default();
         let config: Value = serde_json::from_str(&text).unwrap_or_default();
-        let plugin = config["plugins"][0]["type"].as_str().or(config["type"].as_str());
-        found.push((name, plugin.unwrap_or("unknown").to_string()));
+        found.push((name, first_plugin(&config).unwrap_or("unknown").to_string()));
     }
+
     Ok(found)
+}
+
+/// Returns the type of the first plugin of a CNI configuration list, or that of a single configuration.
+fn first_plugin(config: &Value) -> Option<&str> {
+    let in_list = config.pointer("/plugins/0/type").and_then(Value::as_str);
+    in_list.or_else(|| config.get("type")?.as_str())
 }
 
 fn links(settings: &Settings) -> Result<Vec<ObservedLink>, Error> {
     let mut rtnl = Rtnl::open()?;
     let addresses = rtnl.addresses(None)?;
-    let links = rtnl.links()?.into_iter();
-    let others = links.filter(|link| !link.loopback && !settings.links.contains(&link.name));
-    let observed = others.map(|link| ObservedLink {
-        vxlan: match &link.kind {
+
+    let mut observed = Vec::new();
+    for link in rtnl.links()? {
+        if link.loopback || settings.links.contains(&link.name) {
+            continue;
+        }
+
+        let vxlan = match &link.kind {
             Kind::Vxlan(vxlan) => Some((vxlan.vni, vxlan.port)),
             _ => None,
-        },
-        nets: addresses
+        };
+        let nets = addresses
             .iter()
-            .filter(|a| a.link == link.index)
-            .map(|a| a.net)
-            .collect(),
-        name: link.name,
-    });
-    Ok(observed.collect())
+            .filter(|address| address.link == link.index)
+            .map(|address| address.net)
+            .collect();
+        observed.push(ObservedLink {
+            name: link.name,
+            vxlan,
+            nets,
+        });
+    }
+
+    Ok(observed)
 }
 
 fn chains(settings: &Settings) -> Result<Vec<ObservedChain>, nft::Error> {
@@ -76,23 +92,28 @@ fn chains(settings: &Settings) -> Result<Vec<ObservedChain>, nft::Error> {
         if Owner::of(&table.name) == Owner::Svcnet {
             continue;
         }
-        let naming = chains_naming_pods(&mut socket, &table, settings)?;
-        let chains = socket.chains(&table)?.into_iter();
-        let others = chains.filter(|chain| Owner::of(&chain.name) != Owner::Svcnet);
-        observed.extend(others.map(|chain| ObservedChain {
-            table: table.clone(),
-            names_pods: naming.contains(&chain.name),
-            hook: chain.hook_name(),
-            name: chain.name,
-            drops: chain.drops,
-        }));
+
+        let mentioning = chains_mentioning_pods(&mut socket, &table, settings)?;
+        for chain in socket.chains(&table)? {
+            if Owner::of(&chain.name) == Owner::Svcnet {
+                continue;
+            }
+            observed.push(ObservedChain {
+                table: table.clone(),
+                mentions_pods: mentioning.contains(&chain.name),
+                hook: chain.hook_name(),
+                name: chain.name,
+                drops: chain.drops,
+            });
+        }
     }
+
     Ok(observed)
 }
 
 /// The chains with a rule that mentions a pod network or one of svcnet's links. Tables of iptables are
 /// skipped: they may be long, and svcnet has its own chains there.
-fn chains_naming_pods(
+fn chains_mentioning_pods(
     socket: &mut Socket,
     table: &Table,
     settings: &Settings,
@@ -100,20 +121,28 @@ fn chains_naming_pods(
     if matches!(&*table.name, "filter" | "nat" | "mangle" | "raw") && table.family != NfFamily::INet {
         return Ok(Vec::new());
     }
-    let nets = settings.pods.iter().map(ToString::to_string);
-    let names: Vec<String> = nets.chain(settings.links.iter().cloned()).collect();
-    let rules = socket.rules(table)?.into_iter();
-    let naming = rules.filter(|rule| {
+
+    let mut names: Vec<String> = settings.pods.iter().map(ToString::to_string).collect();
+    names.extend_from_slice(&settings.links);
+
+    let mut chains = Vec::new();
+    for rule in socket.rules(table)? {
         let text = rule.text();
-        names.iter().any(|name| text.contains(name))
-    });
-    Ok(naming.map(|rule| rule.chain).collect())
+        if names.iter().any(|name| text.contains(name)) {
+            chains.push(rule.chain);
+        }
+    }
+
+    Ok(chains)
 }
 
 /// The processes on the port of the cluster's DNS, without svcnet's own.
 fn dns_port(settings: &Settings) -> Vec<ListeningProcess> {
-    let addresses = settings.dns.iter().map(|address| SocketAddr::new(*address, 53));
-    let mut found: Vec<ListeningProcess> = addresses.flat_map(listening_processes).collect();
+    let mut found: Vec<ListeningProcess> = settings
+        .dns
+        .iter()
+        .flat_map(|address| listening_processes(SocketAddr::new(*address, 53)))
+        .collect();
     found.retain(|holder| !holder.name.starts_with("svcnet"));
     found.dedup();
     found

@@ -28,7 +28,7 @@ fn chain(family: NfFamily, table: &str, name: &str, hook: Option<&'static str>) 
         name: name.to_string(),
         hook,
         drops: hook.is_some(),
-        names_pods: false,
+        mentions_pods: false,
     }
 }
 
@@ -119,7 +119,7 @@ forward ip daddr 10.244.0.0/16 accept
     assert_eq!(texts(&observed), expected);
     observed.legacy.clear();
     for chain in &mut observed.chains {
-        chain.names_pods = true;
+        chain.mentions_pods = true;
     }
     assert_eq!(texts(&observed), "");
 }
