@@ -44,6 +44,7 @@ pub fn rewrite(path: &Path, content: &[u8], mode: Option<u32>) -> io::Result<()>
         fchown(&file, Some(before.uid()), Some(before.gid()))?;
         file.set_permissions(mode.map_or(before.permissions(), Permissions::from_mode))?;
     }
+
     file.sync_all()?;
     rename(&draft(&path), &path)
 }
@@ -76,15 +77,21 @@ fn write_draft(path: &Path, content: &[u8], mode: u32) -> io::Result<File> {
     let draft = draft(path);
     // A leftover may have other permissions.
     remove(&draft)?;
-    let mut options = OpenOptions::new();
-    let mut file = options.write(true).create_new(true).mode(mode).open(&draft)?;
+
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(&draft)?;
     file.write_all(content)?;
     Ok(file)
 }
 
 fn parent(path: &Path) -> &Path {
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    dir.unwrap_or(Path::new("."))
+    match path.parent() {
+        Some(dir) if !dir.as_os_str().is_empty() => dir,
+        _ => Path::new("."),
+    }
 }
 
 /// Creates a directory that only its owner may enter. If it exists, it and its files become private: earlier
@@ -96,6 +103,7 @@ pub fn private_directory(dir: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         created => created?,
     }
+
     set_mode(dir, PRIVATE_DIRECTORY)?;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -103,14 +111,16 @@ pub fn private_directory(dir: &Path) -> io::Result<()> {
             set_mode(&entry.path(), PRIVATE)?;
         }
     }
+
     Ok(())
 }
 
 fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
-    let is = fs::metadata(path)?.permissions().mode() & 0o777;
-    if is == mode {
+    let current = fs::metadata(path)?.permissions().mode() & 0o777;
+    if current == mode {
         return Ok(());
     }
+
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
