@@ -28,11 +28,13 @@ pub fn set(path: &Path, settings: &[(String, String)]) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         text => text?,
     };
+
     let mut text = before.clone();
     for (key, value) in settings {
         text =
             with(&text, key, value).map_err(|why| invalid(format!("{key}: {why}; edit the file by hand")))?;
     }
+
     if text == before {
         return Ok(());
     }
@@ -65,17 +67,21 @@ fn with(text: &str, key: &str, value: &str) -> Result<String, EditError> {
     let has_crlf = lines.first().is_some_and(|line| line.ends_with("\r\n"));
     let end = if has_crlf { "\r\n" } else { "\n" };
     let setting = format!("{key}: {}{end}", quoted(value));
+
     let unfinished;
     match lines_of(&lines, key) {
         Some(range) => _ = lines.splice(range, [setting.as_str()]),
         None => {
-            if let Some(last) = lines.last_mut().filter(|last| !last.ends_with('\n')) {
+            if let Some(last) = lines.last_mut()
+                && !last.ends_with('\n')
+            {
                 unfinished = format!("{last}{end}");
                 *last = &unfinished;
             }
             lines.push(&setting);
         }
     }
+
     let mut expected = settings(text)?;
     expected.insert(key.to_string(), Value::from(value));
     checked(lines.concat(), &expected)
@@ -87,6 +93,7 @@ fn without(text: &str, key: &str) -> Result<String, EditError> {
     if let Some(range) = lines_of(&lines, key) {
         lines.drain(range);
     }
+
     let mut expected = settings(text)?;
     expected.remove(key);
     checked(lines.concat(), &expected)
@@ -107,11 +114,14 @@ fn settings(text: &str) -> Result<BTreeMap<String, Value>, EditError> {
 
 /// A JSON string is a YAML string, except for control characters that JSON allows unescaped.
 fn quoted(value: &str) -> String {
-    let escaped = |c: char| match c {
-        '\u{7f}'..='\u{9f}' => format!("\\u{:04x}", u32::from(c)),
-        _ => c.to_string(),
-    };
-    Value::from(value).to_string().chars().map(escaped).collect()
+    let mut quoted = String::new();
+    for c in Value::from(value).to_string().chars() {
+        match c {
+            '\u{7f}'..='\u{9f}' => quoted += &format!("\\u{:04x}", u32::from(c)),
+            _ => quoted.push(c),
+        }
+    }
+    quoted
 }
 
 /// The lines of a setting. Blank lines and comments belong to it if its value continues below them.
@@ -129,6 +139,7 @@ fn lines_of(lines: &[&str], key: &str) -> Option<Range<usize>> {
         }
         end = index + 1;
     }
+
     Some(first..end)
 }
 

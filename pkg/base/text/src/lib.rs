@@ -60,6 +60,7 @@ fn with_line_ends(bytes: &[u8]) -> Result<String, NotText> {
         [0xEF, 0xBB, 0xBF, rest @ ..] => utf8(rest)?,
         _ => utf8(bytes)?,
     };
+
     if let Some(at) = text.find('\0') {
         let line = line_of(&text.as_bytes()[..at]);
         return Err(NotText::Nul { line });

@@ -5,20 +5,24 @@ use crate::terminal::printable;
 /// Formats rows as lines. Columns are as wide as their widest cell, in characters, and separated by three
 /// spaces. Control characters are escaped.
 pub fn table<const N: usize>(rows: &[[String; N]]) -> String {
-    let width = |column: usize| {
-        rows.iter()
-            .map(|row| printable(&row[column]).chars().count())
-            .max()
-            .unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..N).map(width).collect();
+    let mut widths = [0; N];
+    for row in rows {
+        for (width, cell) in widths.iter_mut().zip(row) {
+            *width = printable(cell).chars().count().max(*width);
+        }
+    }
+
     let mut text = String::new();
     for row in rows {
-        let cells = row.iter().map(|cell| printable(cell)).zip(&widths);
-        let cells: Vec<String> = cells.map(|(cell, width)| format!("{cell:width$}")).collect();
+        let cells: Vec<String> = row
+            .iter()
+            .zip(widths)
+            .map(|(cell, width)| format!("{:width$}", printable(cell)))
+            .collect();
         text += cells.join("   ").trim_end();
         text.push('\n');
     }
+
     text
 }
 
