@@ -57,6 +57,7 @@ impl Devices {
             Some(link) if self.adopt(&link, port)? => link,
             _ => self.create(rt, name, port).await?,
         };
+
         let is_tun = link.kind == Kind::Other("tun".to_string());
         let handle = Handle {
             name,
@@ -67,10 +68,12 @@ impl Devices {
                 Implementation::Kernel
             },
         };
+
         if !is_tun && self.read(handle)?.port != port {
-            let changed = self.change(handle, &[Change::Port(port)]);
-            changed.with_context(|| format!("open UDP port {port}"))?;
+            self.change(handle, &[Change::Port(port)])
+                .with_context(|| format!("open UDP port {port}"))?;
         }
+
         if !link.up || link.mtu != mtu {
             let change = LinkChange {
                 mtu: Some(mtu),
@@ -81,6 +84,7 @@ impl Devices {
                 changed => changed?,
             }
         }
+
         Ok(handle)
     }
 
@@ -90,11 +94,13 @@ impl Devices {
         match &link.kind {
             Kind::Other(kind) if kind == KIND => Ok(true),
             Kind::Other(kind) if kind == "tun" => {
-                let identity = control::identity(&self.socket(&link.name));
-                let identity = identity.with_context(|| format!("query the process of {}", link.name))?;
-                let Some(identity) = identity.filter(|identity| identity.port == port) else {
-                    return Ok(false);
+                let identity = control::identity(&self.socket(&link.name))
+                    .with_context(|| format!("query the process of {}", link.name))?;
+                let identity = match identity {
+                    Some(identity) if identity.port == port => identity,
+                    _ => return Ok(false),
                 };
+
                 let is_current = identity == control::Identity::this(port);
                 Ok(is_current || process::take_over(&link.name, port, &self.socket(&link.name)).is_ok())
             }
@@ -106,12 +112,14 @@ impl Devices {
         // Fails if there is no previous process, and may fail with one of another release.
         let former = control::read(&self.socket(name)).unwrap_or_default();
         rt.delete_link_named(name).await?;
+
         match rt.add_wireguard(name).await {
             Err(error) if error.is_unsupported() => {
                 let directory = &self.run_dir;
                 std::fs::create_dir_all(directory)
                     .with_context(|| format!("create {}", directory.display()))?;
                 process::start(name, port, &self.socket(name))?;
+
                 // Keep peer endpoints: NAT traversal takes seconds.
                 let endpoints = former.peers.iter().map(|peer| {
                     Change::Peer(PeerChange {
@@ -125,6 +133,7 @@ impl Devices {
             }
             added => added?,
         }
+
         rt.link(name)
             .await?
             .with_context(|| format!("link {name} has disappeared"))

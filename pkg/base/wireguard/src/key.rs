@@ -40,12 +40,16 @@ impl PrivateKey {
         let text = match std::fs::read(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let key = Self::generate();
-                return key.save(path).map(|()| key);
+                key.save(path)?;
+                return Ok(key);
             }
             text => text.with_context(|| format!("read {}", path.display()))?,
         };
-        let bytes = STANDARD.decode(text.trim_ascii()).ok();
-        let secret = bytes.and_then(|bytes| bytes.try_into().ok());
+
+        let secret = STANDARD
+            .decode(text.trim_ascii())
+            .ok()
+            .and_then(|bytes| bytes.try_into().ok());
         secret.map(Self::new).with_context(|| {
             format!(
                 "{} does not contain a WireGuard key: delete it to generate a new one",

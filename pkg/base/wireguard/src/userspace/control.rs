@@ -49,23 +49,23 @@ impl Identity {
 
 /// `None` if no process listens.
 pub(crate) fn identity(socket: &Path) -> io::Result<Option<Identity>> {
-    match ask(socket, &Request::Identity) {
+    match round_trip(socket, &Request::Identity) {
         Err(error) if [ErrorKind::NotFound, ErrorKind::ConnectionRefused].contains(&error.kind()) => Ok(None),
         other => other.map(Some),
     }
 }
 
 pub fn read(socket: &Path) -> io::Result<Device> {
-    ask(socket, &Request::Read)
+    round_trip(socket, &Request::Read)
 }
 
 /// Applies changes atomically: no packet is processed between two of them.
 pub fn change(socket: &Path, changes: &[Change]) -> io::Result<()> {
-    let result: Result<(), String> = ask(socket, &Request::Change(changes.to_vec()))?;
+    let result: Result<(), String> = round_trip(socket, &Request::Change(changes.to_vec()))?;
     result.map_err(io::Error::other)
 }
 
-fn ask<T: DeserializeOwned>(socket: &Path, request: &Request) -> io::Result<T> {
+fn round_trip<T: DeserializeOwned>(socket: &Path, request: &Request) -> io::Result<T> {
     let stream = UnixStream::connect(socket)?;
     send(&stream, request)?;
     receive(&stream)

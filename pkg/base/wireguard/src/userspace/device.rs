@@ -8,6 +8,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, mpsc};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -65,6 +66,7 @@ impl Server {
                 tun::PATH
             )
         })?;
+
         Ok(Self {
             tun,
             socket,
@@ -95,14 +97,13 @@ impl Server {
     pub fn run(self) -> io::Result<()> {
         let server = Arc::new(self);
         let (sender, stops) = mpsc::channel();
-        let spawn = |name: &str, work: fn(&Self) -> Option<Stop>| {
-            let (server, sender) = (Arc::clone(&server), sender.clone());
-            let thread = std::thread::Builder::new().name(name.to_string());
-            thread.spawn(move || _ = work(&server).map(|stop| sender.send(stop)))
-        };
-        let readers = [spawn("encrypt", Self::encrypt)?, spawn("decrypt", Self::decrypt)?];
-        spawn("timers", Self::run_timers)?;
-        spawn("control", Self::serve)?;
+        let readers = [
+            server.spawn("encrypt", Self::encrypt, &sender)?,
+            server.spawn("decrypt", Self::decrypt, &sender)?,
+        ];
+        server.spawn("timers", Self::run_timers, &sender)?;
+        server.spawn("control", Self::serve, &sender)?;
+
         let Ok(Stop::Replaced(stream)) = stops.recv() else {
             return Ok(());
         };
@@ -112,29 +113,53 @@ impl Server {
             signal::interrupt(reader);
             std::thread::sleep(Duration::from_micros(100));
         }
+
         // The exclusive lock waits for the timers, which could start a handshake.
         let state = server.table_mut().export();
         let successor =
             upgrade::hand_over(&stream, [server.tun.as_fd(), server.socket.descriptor()], &state)?;
+
         server.drain(&successor);
         Ok(())
     }
 
+    /// Runs `work` on a new thread, which sends the reason to stop the device, if there is one.
+    fn spawn(
+        self: &Arc<Self>,
+        name: &str,
+        work: fn(&Self) -> Option<Stop>,
+        stops: &mpsc::Sender<Stop>,
+    ) -> io::Result<JoinHandle<()>> {
+        let server = Arc::clone(self);
+        let stops = stops.clone();
+        std::thread::Builder::new().name(name.to_string()).spawn(move || {
+            if let Some(stop) = work(&server) {
+                _ = stops.send(stop);
+            }
+        })
+    }
+
+    /// Drops the packet while the link is down.
+    fn write_to_tun(&self, packet: &[u8]) {
+        _ = (&self.tun).write(packet);
+    }
+
     /// Decrypts what peers still send in the sessions of this process.
     fn drain(&self, successor: &Successor) {
-        let (mut buffer, mut opened) = (vec![0; PACKET_BYTES], vec![0; PACKET_BYTES]);
+        let mut buffer = vec![0; PACKET_BYTES];
+        let mut opened = vec![0; PACKET_BYTES];
         let mut coalescer = Coalescer::default();
-        let write = |packet: &[u8]| _ = (&self.tun).write(packet);
         // Data needs no reply, and the kernel would refuse to send one to port 0.
         let from = Endpoint {
             remote: (Ipv4Addr::UNSPECIFIED, 0).into(),
             local: None,
         };
+
         while let Some(datagram) = successor.receive(&mut buffer) {
             if let Some(packet) = self.open_datagram(&self.table(), (datagram, from), &mut opened) {
-                coalescer.push(packet, write);
+                coalescer.push(packet, |packet| self.write_to_tun(packet));
             }
-            coalescer.flush(write);
+            coalescer.flush(|packet| self.write_to_tun(packet));
         }
     }
 
@@ -146,7 +171,8 @@ impl Server {
         buffer: &'a mut [u8],
     ) -> Option<&'a [u8]> {
         let packet = table.open(datagram, buffer, &self.socket);
-        if let Some(predecessor) = self.predecessor.as_ref().filter(|_| packet.is_none())
+        if packet.is_none()
+            && let Some(predecessor) = &self.predecessor
             && table.is_for_unknown_session(datagram.0)
         {
             predecessor.forward(datagram.0);
@@ -167,22 +193,27 @@ impl Server {
     }
 
     fn encrypt(&self) -> Option<Stop> {
-        let (mut buffer, mut scratch, mut sealed) =
-            (vec![0; PACKET_BYTES], Vec::new(), EncryptedBatch::default());
+        let mut buffer = vec![0; PACKET_BYTES];
+        let mut scratch = Vec::new();
+        let mut sealed = EncryptedBatch::default();
+
         while !self.is_replaced() {
             let read = match (&self.tun).read(&mut buffer) {
                 Ok(length) => &mut buffer[..length],
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(_) => return Some(Stop::LinkDeleted),
             };
+
             let table = self.table();
             let to = read.get(offload::HEADER..).and_then(Tunn::dst_address);
             let Some(mut peer) = to.and_then(|to| table.peer(table.owner(to)?)) else {
                 continue;
             };
+
             offload::split(read, &mut scratch, |packet| {
                 peer.seal(packet, &mut sealed, &self.socket)
             });
+
             let endpoint = peer.endpoint;
             drop(peer);
             drop(table);
@@ -192,23 +223,24 @@ impl Server {
     }
 
     fn decrypt(&self) -> Option<Stop> {
-        let (mut buffer, mut opened) = (vec![0; PACKET_BYTES], vec![0; PACKET_BYTES]);
+        let mut buffer = vec![0; PACKET_BYTES];
+        let mut opened = vec![0; PACKET_BYTES];
         let mut cmsg_buffer = nix::cmsg_space!(libc::in6_pktinfo, libc::c_int);
         let mut coalescer = Coalescer::default();
-        // Fails while the link is down.
-        let write = |packet: &[u8]| _ = (&self.tun).write(packet);
+
         while !self.is_replaced() {
             let Some(run) = self.socket.receive(&mut buffer, &mut cmsg_buffer) else {
                 continue;
             };
+
             let table = self.table();
             for datagram in buffer[..run.length].chunks(run.size) {
                 if let Some(packet) = self.open_datagram(&table, (datagram, run.from), &mut opened) {
-                    coalescer.push(packet, write);
+                    coalescer.push(packet, |packet| self.write_to_tun(packet));
                 }
             }
             drop(table);
-            coalescer.flush(write);
+            coalescer.flush(|packet| self.write_to_tun(packet));
         }
         None
     }
@@ -216,19 +248,28 @@ impl Server {
     fn run_timers(&self) -> Option<Stop> {
         loop {
             std::thread::sleep(TICK);
-            let table = Some(self.table()).filter(|_| !self.is_replaced())?;
-            let ended = table.tick(&self.socket);
+
+            let table = self.table();
+            if self.is_replaced() {
+                return None;
+            }
+            let expired = table.tick(&self.socket);
             drop(table);
-            if !ended.is_empty() {
-                self.table_mut().forget(&ended);
+
+            if !expired.is_empty() {
+                self.table_mut().forget(&expired);
             }
         }
     }
 
     fn serve(&self) -> Option<Stop> {
         // The agent reports a request that fails.
-        let mut streams = self.control.incoming().flatten();
-        streams.find_map(|stream| self.answer(stream).ok().flatten())
+        for stream in self.control.incoming().flatten() {
+            if let Ok(Some(stop)) = self.answer(stream) {
+                return Some(stop);
+            }
+        }
+        None
     }
 
     fn answer(&self, stream: UnixStream) -> io::Result<Option<Stop>> {
@@ -236,6 +277,7 @@ impl Server {
         if getsockopt(&stream, PeerCredentials)?.uid() != geteuid().as_raw() {
             return Err(ErrorKind::PermissionDenied.into());
         }
+
         match control::receive(&stream)? {
             Request::Identity => control::send(&stream, &Identity::this(self.port))?,
             Request::Read => {
@@ -252,6 +294,7 @@ impl Server {
             }
             Request::HandOver => return Ok(Some(Stop::Replaced(stream))),
         }
+
         Ok(None)
     }
 }

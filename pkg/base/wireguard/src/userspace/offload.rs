@@ -22,42 +22,61 @@ const ACK: u8 = 16;
 /// it is malformed.
 pub(super) fn split(read: &mut [u8], scratch: &mut Vec<u8>, mut each: impl FnMut(&[u8])) -> Option<()> {
     let (header, packet) = read.split_first_chunk_mut::<HEADER>()?;
-    let field = |at: usize| usize::from(u16::from_ne_bytes([header[at], header[at + 1]]));
-    let (size, start, offset) = (field(4), field(6), field(8));
+    let size = header_field(header, 4);
+    let start = header_field(header, 6);
+    let offset = header_field(header, 8);
+
     if header[1] == GSO_NONE {
         if header[0] & NEEDS_CHECKSUM != 0 {
             // The field holds the sum of the pseudo-header. To UDP, 0 would mean that there is no checksum.
-            let checksum = Some(!sum(packet.get(start..)?, 0)).filter(|sum| *sum != 0);
+            let checksum = match !sum(packet.get(start..)?, 0) {
+                0 => 0xffff,
+                checksum => checksum,
+            };
             let field = packet.get_mut(start + offset..)?.first_chunk_mut()?;
-            *field = checksum.unwrap_or(0xffff).to_be_bytes();
+            *field = checksum.to_be_bytes();
         }
         each(packet);
         return Some(());
     }
+
     let (headers, payload) = packet.split_at_checked(headers_length(packet, start)?)?;
     let sequence = sequence(headers, start);
-    let parts = (size > 0).then(|| payload.chunks(size))?;
+    if size == 0 {
+        return None;
+    }
+    let parts = payload.chunks(size);
     let last = parts.len().checked_sub(1)?;
+
     for (number, part) in parts.enumerate() {
         scratch.clear();
         scratch.extend_from_slice(headers);
         scratch.extend_from_slice(part);
+
         if is_ipv4(scratch) {
             let id = u16::from_be_bytes([headers[4], headers[5]]).wrapping_add(number as u16);
             scratch[4..6].copy_from_slice(&id.to_be_bytes());
         }
         set_length(scratch, start);
+
         let sequence = sequence.wrapping_add((number * size) as u32);
         scratch[start + SEQUENCE..][..4].copy_from_slice(&sequence.to_be_bytes());
         if number != last {
             scratch[start + FLAGS] &= !(FIN | PSH);
         }
+
         scratch[start + CHECKSUM..][..2].fill(0);
         let checksum = !sum(&scratch[start..], pseudo_header(scratch, start));
         scratch[start + CHECKSUM..][..2].copy_from_slice(&checksum.to_be_bytes());
+
         each(scratch);
     }
+
     Some(())
+}
+
+fn header_field(header: &[u8; HEADER], at: usize) -> usize {
+    usize::from(u16::from_ne_bytes([header[at], header[at + 1]]))
 }
 
 /// Coalesces consecutive segments of a TCP connection, so that the kernel handles them as one packet. Like
@@ -82,11 +101,14 @@ impl Coalescer {
     /// Adds an IP packet. Calls `write` with the pending packet if the two cannot be coalesced.
     pub(super) fn push(&mut self, packet: &[u8], write: impl FnOnce(&[u8])) {
         let segment = Segment::of(packet);
-        if let Some(segment) = segment.filter(|segment| self.is_continued_by(packet, *segment)) {
+        if let Some(segment) = segment
+            && self.is_continued_by(packet, segment)
+        {
             self.pending.extend_from_slice(&packet[segment.headers..]);
             self.pending[HEADER + segment.start + FLAGS] = packet[segment.start + FLAGS];
             return;
         }
+
         self.flush(write);
         self.pending.resize(HEADER, 0);
         self.pending.extend_from_slice(packet);
@@ -94,30 +116,24 @@ impl Coalescer {
     }
 
     fn is_continued_by(&self, next: &[u8], segment: Segment) -> bool {
-        let (Some(first), Some(pending)) = (self.first, self.pending.get(HEADER..)) else {
+        let Some(first) = self.first else {
             return false;
         };
+        let Some(pending) = self.pending.get(HEADER..) else {
+            return false;
+        };
+
         let Segment { start, headers, .. } = first;
         let joined = pending.len() - headers;
-        let is_same = |from: usize, to: usize| pending[from..to] == next[from..to];
-        let has_same_ip = || {
-            if is_ipv4(next) {
-                is_same(0, 2) && is_same(6, 10) && is_same(12, start)
-            } else {
-                is_same(0, 4) && is_same(6, start)
-            }
-        };
-        (segment.start, segment.headers) == (start, headers)
+        segment.start == start
+            && segment.headers == headers
             && segment.payload <= first.payload
             && joined.is_multiple_of(first.payload)
             && pending.len() + segment.payload <= usize::from(u16::MAX)
             && pending[start + FLAGS] == ACK
             && sequence(next, start) == sequence(pending, start).wrapping_add(joined as u32)
-            && has_same_ip()
-            && is_same(start, start + SEQUENCE)
-            && is_same(start + SEQUENCE + 4, start + FLAGS)
-            && is_same(start + FLAGS + 1, start + CHECKSUM)
-            && is_same(start + CHECKSUM + 2, headers)
+            && same_ip_header(pending, next, start)
+            && same_tcp_header(&pending[start..headers], &next[start..headers])
     }
 
     /// Calls `write` with the pending packet, if there is one.
@@ -125,8 +141,11 @@ impl Coalescer {
         let Some((header, packet)) = self.pending.split_first_chunk_mut::<HEADER>() else {
             return;
         };
+
         let first = self.first.take();
-        if let Some(first) = first.filter(|first| packet.len() > first.headers + first.payload) {
+        if let Some(first) = first
+            && packet.len() > first.headers + first.payload
+        {
             set_length(packet, first.start);
             let partial = sum(&[], pseudo_header(packet, first.start));
             packet[first.start + CHECKSUM..][..2].copy_from_slice(&partial.to_be_bytes());
@@ -135,6 +154,7 @@ impl Coalescer {
             let fields = [first.headers, first.payload, first.start, CHECKSUM];
             header[2..].copy_from_slice(fields.map(|field| (field as u16).to_ne_bytes()).as_flattened());
         }
+
         write(&self.pending);
         self.pending.clear();
     }
@@ -148,9 +168,14 @@ impl Segment {
             [0x60..=0x6f, _, _, _, _, _, TCP, ..] => 40,
             _ => return None,
         };
+
         let headers = headers_length(packet, start)?;
         let payload = packet.len() - headers;
-        (payload > 0 && packet[start + FLAGS] & !PSH == ACK).then_some(Self {
+        if payload == 0 || packet[start + FLAGS] & !PSH != ACK {
+            return None;
+        }
+
+        Some(Self {
             start,
             headers,
             payload,
@@ -158,11 +183,31 @@ impl Segment {
     }
 }
 
+/// Compares IP headers of `length` bytes, except for the length, the ID and the checksum.
+fn same_ip_header(a: &[u8], b: &[u8], length: usize) -> bool {
+    if is_ipv4(b) {
+        a[..2] == b[..2] && a[6..10] == b[6..10] && a[12..length] == b[12..length]
+    } else {
+        a[..4] == b[..4] && a[6..length] == b[6..length]
+    }
+}
+
+/// Compares TCP headers, except for the sequence number, the flags and the checksum.
+fn same_tcp_header(a: &[u8], b: &[u8]) -> bool {
+    a[..SEQUENCE] == b[..SEQUENCE]
+        && a[SEQUENCE + 4..FLAGS] == b[SEQUENCE + 4..FLAGS]
+        && a[FLAGS + 1..CHECKSUM] == b[FLAGS + 1..CHECKSUM]
+        && a[CHECKSUM + 2..] == b[CHECKSUM + 2..]
+}
+
 /// The length of the IP and TCP headers, if the packet holds them.
 fn headers_length(packet: &[u8], start: usize) -> Option<usize> {
     let tcp = usize::from(packet.get(start + 12)? >> 4) * 4;
     let ip_min = if is_ipv4(packet) { 20 } else { 40 };
-    (start >= ip_min && tcp >= TCP_MIN && start + tcp <= packet.len()).then_some(start + tcp)
+    if start < ip_min || tcp < TCP_MIN || start + tcp > packet.len() {
+        return None;
+    }
+    Some(start + tcp)
 }
 
 fn is_ipv4(packet: &[u8]) -> bool {
@@ -195,18 +240,23 @@ fn pseudo_header(packet: &[u8], start: usize) -> u64 {
 /// The ones' complement sum of 16-bit words (RFC 1071). It adds 32 bits at a time in the host's byte order,
 /// which the compiler vectorizes.
 fn sum(bytes: &[u8], initial: u64) -> u16 {
-    let fold = |mut sum: u64| {
-        while sum > 0xffff {
-            sum = (sum & 0xffff) + (sum >> 16);
-        }
-        sum as u16
-    };
     let (words, rest) = bytes.as_chunks::<4>();
     let mut last = [0; 4];
     last[..rest.len()].copy_from_slice(rest);
-    let word = |word: &[u8; 4]| u64::from(u32::from_ne_bytes(*word));
-    let native = fold(words.iter().map(word).sum::<u64>() + word(&last));
-    fold(u64::from(u16::from_be(native)) + initial)
+
+    let total: u64 = words
+        .iter()
+        .map(|word| u64::from(u32::from_ne_bytes(*word)))
+        .sum();
+    let native = fold_carries(total + u64::from(u32::from_ne_bytes(last)));
+    fold_carries(u64::from(u16::from_be(native)) + initial)
+}
+
+fn fold_carries(mut sum: u64) -> u16 {
+    while sum > 0xffff {
+        sum = (sum & 0xffff) + (sum >> 16);
+    }
+    sum as u16
 }
 
 #[cfg(test)]

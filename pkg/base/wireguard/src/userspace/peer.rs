@@ -57,7 +57,9 @@ pub(super) struct EncryptedBatch {
 
 impl EncryptedBatch {
     pub(super) fn send(&mut self, socket: &Socket, to: Option<Endpoint>) {
-        if let Some(to) = to.filter(|_| self.length > 0) {
+        if let Some(to) = to
+            && self.length > 0
+        {
             socket.send_run(&self.buffer[..self.length], self.size, to);
         }
         self.length = 0;
@@ -83,7 +85,8 @@ impl Peer {
 
     fn session(&mut self) -> Option<&mut Tunn> {
         let protocol = &mut self.tunnel.as_mut()?.protocol;
-        protocol.time_since_last_handshake().map(|_| protocol)
+        protocol.time_since_last_handshake()?;
+        Some(protocol)
     }
 
     /// Encrypts packets, of which only the last may be shorter than the first. Without a session, they wait
@@ -96,10 +99,12 @@ impl Peer {
             }
             return self.initiate(socket);
         };
+
         let end = sealed.length + packet.len() + OVERHEAD;
         if sealed.buffer.len() < end {
             sealed.buffer.resize(end, 0);
         }
+
         if let TunnResult::WriteToNetwork(datagram) =
             session.encapsulate(packet, &mut sealed.buffer[sealed.length..])
         {
@@ -112,9 +117,13 @@ impl Peer {
 
     /// Starts a handshake, unless one is under way.
     fn initiate(&mut self, socket: &Socket) {
-        let (Some(tunnel), Some(endpoint)) = (&mut self.tunnel, self.endpoint) else {
+        let Some(tunnel) = &mut self.tunnel else {
             return;
         };
+        let Some(endpoint) = self.endpoint else {
+            return;
+        };
+
         let mut buffer = [0; INITIATION];
         if let TunnResult::WriteToNetwork(message) =
             tunnel.protocol.format_handshake_initiation(&mut buffer, false)
@@ -129,6 +138,7 @@ impl Peer {
         if self.session().is_none() {
             return self.initiate(socket);
         }
+
         let mut sealed = EncryptedBatch::default();
         self.seal(&[], &mut sealed, socket);
         sealed.send(socket, self.endpoint);
@@ -144,9 +154,11 @@ impl Peer {
         socket: &Socket,
     ) -> Option<(&'a [u8], IpAddr)> {
         let kind = *datagram.first()?;
-        let retired = self.retired.as_mut();
-        let retired = retired.filter(|retired| Some(retired.index) == index && kind == TYPE_DATA);
-        let tunnel = retired.or(self.tunnel.as_mut())?;
+        let tunnel = match &mut self.retired {
+            Some(retired) if Some(retired.index) == index && kind == TYPE_DATA => retired,
+            _ => self.tunnel.as_mut()?,
+        };
+
         let packet: Option<(&[u8], IpAddr)> =
             match tunnel
                 .protocol
@@ -167,17 +179,22 @@ impl Peer {
                 TunnResult::WriteToTunnelV4(packet, source) => Some((packet, source.into())),
                 TunnResult::WriteToTunnelV6(packet, source) => Some((packet, source.into())),
             };
+
         // As in the kernel, a handshake counts once the peer has proved that it has the session.
-        let session = datagram.get(if kind == TYPE_RESPONSE { 8.. } else { 4.. });
-        let session = session.and_then(|rest| rest.first_chunk().copied());
+        let session_at = if kind == TYPE_RESPONSE { 8 } else { 4 };
+        let session = datagram
+            .get(session_at..)
+            .and_then(|rest| rest.first_chunk().copied());
         if kind != TYPE_INITIATION && std::mem::replace(&mut self.last_session, session) != session {
             self.last_handshake = Some(SystemTime::now());
         }
+
         self.endpoint = Some(from);
         self.received_bytes += datagram.len() as u64;
         if !self.held.is_empty() && self.session().is_some() {
             self.release(socket);
         }
+
         packet
     }
 
@@ -199,23 +216,24 @@ impl Peer {
         {
             socket.send(message, endpoint);
         }
+
         // boringtun's own keepalive interval cannot be changed without dropping the sessions.
         if self.keepalive_seconds > 0 && self.last_sent.elapsed().as_secs() >= self.keepalive_seconds.into() {
             self.keep_alive(socket);
         }
-        while let Some((_, packet)) = self
-            .held
-            .front()
-            .filter(|(since, _)| since.elapsed() > HELD_TIMEOUT)
+
+        while let Some((since, packet)) = self.held.front()
+            && since.elapsed() > HELD_TIMEOUT
         {
             self.held_bytes -= packet.len();
             self.held.pop_front();
         }
-        let ended = self.retired.take_if(|retired| {
+
+        let expired = self.retired.take_if(|retired| {
             // Only expire its sessions: nothing is sent with the previous key.
             retired.protocol.update_timers(&mut buffer);
             retired.protocol.time_since_last_handshake().is_none()
         });
-        ended.map(|tunnel| tunnel.index)
+        expired.map(|tunnel| tunnel.index)
     }
 }

@@ -23,11 +23,13 @@ const READY: &str = "ready";
 /// Runs a device until its link is deleted. `args` follow [`COMMAND`].
 pub fn main(args: &[OsString]) -> ExitCode {
     let opened = open(args);
-    let line = opened
-        .as_ref()
-        .map_or_else(|error| format!("{error:#}"), |_| READY.to_string());
+    let line = match &opened {
+        Ok(_) => READY.to_string(),
+        Err(error) => format!("{error:#}"),
+    };
     // Fails if the agent has stopped meanwhile. The next one finds the device.
     _ = writeln!(std::io::stdout(), "{line}");
+
     // Without one of its threads, the device would silently drop packets. If the process exits, the agent
     // recreates the device.
     std::panic::set_hook(Box::new(|_| std::process::abort()));
@@ -41,6 +43,7 @@ fn open(args: &[OsString]) -> anyhow::Result<Server> {
     let [name, port, socket, rest @ ..] = args else {
         bail!("usage: svcnet {COMMAND} NAME PORT SOCKET; the agent starts it itself");
     };
+
     let port = port.to_string_lossy().parse().context("PORT")?;
     if rest == [TAKE_OVER] {
         return Server::take_over(port, Path::new(socket));
@@ -73,11 +76,13 @@ fn spawn(name: &str, port: u16, socket: &Path, more: &[&str]) -> anyhow::Result<
         .process_group(0)
         .spawn()
         .with_context(|| format!("start the process of {name}"))?;
+
     let line = child
         .stdout
         .take()
         .and_then(|out| BufReader::new(out).lines().next());
     reap_later(child);
+
     match line.transpose()?.as_deref() {
         Some(READY) => Ok(()),
         Some(error) => bail!("{error}"),

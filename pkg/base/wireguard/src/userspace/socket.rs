@@ -47,6 +47,7 @@ impl Socket {
             Ok(socket) => (socket, true),
             Err(_) => (socket2::Socket::new(Domain::IPV4, Type::DGRAM, None)?, false),
         };
+
         if is_dual_stack {
             socket.set_only_v6(false)?;
             setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?;
@@ -54,6 +55,7 @@ impl Socket {
         } else {
             socket.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)).into())?;
         }
+
         // A user namespace may not exceed the host's limits.
         if setsockopt(&socket, sockopt::RcvBufForce, &BUFFER_BYTES).is_err()
             || setsockopt(&socket, sockopt::SndBufForce, &BUFFER_BYTES).is_err()
@@ -61,6 +63,7 @@ impl Socket {
             socket.set_recv_buffer_size(BUFFER_BYTES)?;
             socket.set_send_buffer_size(BUFFER_BYTES)?;
         }
+
         // Kernels before 5.0 lack it, and the older ones of them would send a run as one datagram.
         let has_segmentation = setsockopt(&socket, sockopt::UdpGroSegment, &true).is_ok();
         Ok(Self {
@@ -98,15 +101,21 @@ impl Socket {
             },
             None => SocketAddr::from(*address.as_sockaddr_in()?),
         };
-        let (mut size, mut local) = (message.bytes, None);
-        for remark in message.cmsgs().ok()? {
-            match remark {
+
+        let mut size = message.bytes;
+        let mut local = None;
+        for control_message in message.cmsgs().ok()? {
+            match control_message {
                 ControlMessageOwned::UdpGroSegments(bytes) => size = usize::try_from(bytes).ok()?,
                 ControlMessageOwned::Ipv6PacketInfo(info) => local = Some(info.ipi6_addr.s6_addr.into()),
                 _ => {}
             }
         }
-        (size > 0).then_some(Run {
+        if size == 0 {
+            return None;
+        }
+
+        Some(Run {
             length: message.bytes,
             size,
             from: Endpoint { remote, local },
@@ -118,11 +127,17 @@ impl Socket {
     pub(super) fn send_run(&self, datagrams: &[u8], size: usize, to: Endpoint) {
         let count = (RUN_BYTES_MAX / size).clamp(1, SEGMENTS_MAX);
         for run in datagrams.chunks(size * count) {
-            let segment = u16::try_from(size).ok();
-            let segment = segment.filter(|_| self.has_segmentation && run.len() > size);
             // The kernel refuses a run whose datagrams need fragments, or whose link computes no checksums.
-            if segment.is_none() || self.send_message(run, segment, to).is_err() {
-                run.chunks(size).for_each(|datagram| self.send(datagram, to));
+            if self.has_segmentation
+                && run.len() > size
+                && let Ok(segment) = u16::try_from(size)
+                && self.send_message(run, Some(segment), to).is_ok()
+            {
+                continue;
+            }
+
+            for datagram in run.chunks(size) {
+                self.send(datagram, to);
             }
         }
     }
@@ -139,16 +154,22 @@ impl Socket {
             SocketAddr::V4(v4) if self.is_dual_stack => (v4.ip().to_ipv6_mapped(), v4.port()).into(),
             remote => remote,
         };
+
         let source = to.local.map(|local| libc::in6_pktinfo {
             ipi6_addr: libc::in6_addr {
                 s6_addr: local.octets(),
             },
             ipi6_ifindex: 0,
         });
-        let segment = segment.iter().map(ControlMessage::UdpGsoSegments);
-        let control_messages: Vec<_> = segment
-            .chain(source.iter().map(ControlMessage::Ipv6PacketInfo))
-            .collect();
+
+        let mut control_messages = Vec::new();
+        if let Some(segment) = &segment {
+            control_messages.push(ControlMessage::UdpGsoSegments(segment));
+        }
+        if let Some(source) = &source {
+            control_messages.push(ControlMessage::Ipv6PacketInfo(source));
+        }
+
         // One slow peer must not delay the others.
         let flags = MsgFlags::MSG_DONTWAIT;
         let address = SockaddrStorage::from(remote);

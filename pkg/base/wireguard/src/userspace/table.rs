@@ -42,8 +42,10 @@ fn lock(peer: &Mutex<Peer>) -> MutexGuard<'_, Peer> {
 impl Table {
     /// Returns the peer with the longest prefix that contains an address.
     pub(super) fn owner(&self, address: IpAddr) -> Option<&Key> {
-        let mut lengths = self.lengths.iter().rev();
-        lengths.find_map(|length| self.allowed.get(&IpNet::new(address, *length).ok()?.trunc()))
+        self.lengths
+            .iter()
+            .rev()
+            .find_map(|length| self.allowed.get(&IpNet::new(address, *length).ok()?.trunc()))
     }
 
     pub(super) fn peer(&self, key: &Key) -> Option<MutexGuard<'_, Peer>> {
@@ -59,7 +61,6 @@ impl Table {
         socket: &Socket,
     ) -> Option<&'a [u8]> {
         let identity = self.identity.as_ref()?;
-        let known = |session: u32| Some((*self.tunnels.get(&(session >> 8))?, Some(session >> 8)));
         let (key, index) = match Tunn::parse_incoming_packet(datagram).ok()? {
             Packet::HandshakeInit(initiation) => {
                 // The cheap check comes first.
@@ -75,12 +76,22 @@ impl Table {
                 let half = parse_handshake_anon(&identity.secret, &identity.public, &initiation);
                 (half.ok()?.peer_static_public, None)
             }
-            Packet::HandshakeResponse(message) => known(message.receiver_idx)?,
-            Packet::PacketCookieReply(message) => known(message.receiver_idx)?,
-            Packet::PacketData(message) => known(message.receiver_idx)?,
+            Packet::HandshakeResponse(message) => self.tunnel_of(message.receiver_idx)?,
+            Packet::PacketCookieReply(message) => self.tunnel_of(message.receiver_idx)?,
+            Packet::PacketData(message) => self.tunnel_of(message.receiver_idx)?,
         };
+
         let (packet, source) = self.peer(&key)?.open(index, (datagram, from), buffer, socket)?;
-        (self.owner(source) == Some(&key)).then_some(packet)
+        if self.owner(source) != Some(&key) {
+            return None;
+        }
+        Some(packet)
+    }
+
+    /// Returns the peer's key and the tunnel's index for a session index.
+    fn tunnel_of(&self, session: u32) -> Option<(Key, Option<u32>)> {
+        let index = session >> 8;
+        Some((*self.tunnels.get(&index)?, Some(index)))
     }
 
     /// Whether a datagram carries data for a session that this process does not have.
@@ -101,6 +112,7 @@ impl Table {
             last_handshake: peer.last_handshake,
             received_bytes: peer.received_bytes,
         });
+
         State {
             private_key: self.identity.as_ref().map(|identity| identity.secret.to_bytes()),
             peers: peers.collect(),
@@ -121,7 +133,8 @@ impl Table {
             if let Some(mut peer) = table.peer(&state.key) {
                 let local = state.local;
                 peer.endpoint = state.remote.map(|remote| Endpoint { remote, local });
-                (peer.last_handshake, peer.received_bytes) = (state.last_handshake, state.received_bytes);
+                peer.last_handshake = state.last_handshake;
+                peer.received_bytes = state.received_bytes;
             }
         }
 
@@ -151,6 +164,7 @@ impl Table {
         for (net, key) in &self.allowed {
             allowed.entry(key).or_default().push(*net);
         }
+
         let peers = self.peers.values().map(lock).map(|peer| wireguard::Peer {
             key: peer.key,
             endpoint: peer.endpoint.map(|endpoint| endpoint.remote),
@@ -159,6 +173,7 @@ impl Table {
             last_handshake: peer.last_handshake,
             received_bytes: peer.received_bytes,
         });
+
         Device {
             public_key: self.identity.as_ref().map(|identity| identity.public.to_bytes()),
             port,
@@ -187,6 +202,7 @@ impl Table {
             public,
             limiter: Arc::new(RateLimiter::new(&public, HANDSHAKES_MAX)),
         });
+
         let keys: Vec<Key> = self.peers.keys().copied().collect();
         for key in keys {
             let tunnel = self.new_tunnel(key);
@@ -207,9 +223,10 @@ impl Table {
     fn new_tunnel(&mut self, key: Key) -> Option<Tunnel> {
         let Identity { secret, limiter, .. } = self.identity.as_ref()?;
         // Random, so that session indices reveal nothing about other peers.
-        let mut indices = std::iter::repeat_with(|| rand::random::<u32>() >> 8);
-        let index = indices.find(|index| !self.tunnels.contains_key(index))?;
+        let index = std::iter::repeat_with(|| rand::random::<u32>() >> 8)
+            .find(|index| !self.tunnels.contains_key(index))?;
         self.tunnels.insert(index, key);
+
         let protocol = Tunn::new(
             secret.clone(),
             key.into(),
@@ -228,13 +245,16 @@ impl Table {
             peer.tunnel = self.new_tunnel(key);
             self.peers.insert(key, Mutex::new(peer));
         }
+
         self.allowed
             .extend(change.allowed.iter().map(|net| (net.trunc(), key)));
         self.lengths.extend(change.allowed.iter().map(IpNet::prefix_len));
+
         let Some(mut peer) = self.peer(&key) else { return };
         if let Some(remote) = change.endpoint {
             peer.endpoint = Some(Endpoint { remote, local: None });
         }
+
         // As in the kernel, the first keepalive is sent at once.
         let former = std::mem::replace(&mut peer.keepalive_seconds, change.keepalive_seconds);
         if former == 0 && change.keepalive_seconds > 0 {

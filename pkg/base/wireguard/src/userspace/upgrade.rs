@@ -68,11 +68,13 @@ pub(super) fn take_over(control: &Path) -> io::Result<Inherited> {
     let stream = UnixStream::connect(control)?;
     control::send(&stream, &Request::HandOver)?;
     stream.set_read_timeout(Some(control::TIMEOUT))?;
+
     let Ok([tun, socket, predecessor]) = <[_; 3]>::try_from(descriptors::receive(&stream)?) else {
         return Err(io::Error::other(
             "the running process cannot hand over its device",
         ));
     };
+
     Ok(Inherited {
         tun: tun.into(),
         socket: Socket::inherit(socket)?,
@@ -92,6 +94,7 @@ pub(super) fn hand_over(
     _ = setsockopt(&there, sockopt::SndBufForce, &BUFFER_BYTES);
     descriptors::send(stream, &[tun, socket, there.as_fd()])?;
     control::send(stream, state)?;
+
     Ok(Successor {
         socket: here,
         deadline: Instant::now() + DRAIN,
@@ -114,7 +117,11 @@ impl Successor {
         self.socket
             .set_read_timeout(Some(left.max(Duration::from_millis(1))))
             .ok()?;
+
         let length = io::Read::read(&mut &self.socket, buffer).ok()?;
-        (length > 0).then(|| &buffer[..length])
+        if length == 0 {
+            return None;
+        }
+        Some(&buffer[..length])
     }
 }
