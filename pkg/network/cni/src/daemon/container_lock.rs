@@ -38,7 +38,12 @@ impl ContainerLocks {
     pub(super) fn try_lock(&self, container: &str) -> Option<ContainerLock<'_>> {
         let container = container.to_string();
         let is_free = lock(&self.containers).insert(container.clone());
-        is_free.then_some(ContainerLock {
+        // Create the guard only for the holder: dropping it releases the lock.
+        if !is_free {
+            return None;
+        }
+
+        Some(ContainerLock {
             locks: self,
             container,
         })
@@ -49,5 +54,26 @@ impl Drop for ContainerLock<'_> {
     fn drop(&mut self) {
         lock(&self.locks.containers).remove(&self.container);
         self.locks.released.notify_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_attempt_does_not_release_the_lock() {
+        let locks = ContainerLocks::default();
+        let held = locks.lock("web");
+
+        assert!(locks.try_lock("web").is_none());
+        assert!(
+            locks.try_lock("web").is_none(),
+            "the first attempt released the lock"
+        );
+        assert!(locks.try_lock("db").is_some());
+
+        drop(held);
+        assert!(locks.try_lock("web").is_some());
     }
 }
