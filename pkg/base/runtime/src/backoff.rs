@@ -131,14 +131,17 @@ pub async fn keep_trying<T>(
 /// Replaces what changes between attempts: numbers, times, durations, addresses and ports. Names with digits,
 /// such as `web-1`, stay.
 fn without_numbers(text: &str) -> String {
-    let separates = |c: char| c.is_whitespace() || "()[]{}\"',;=".contains(c);
     let mut words = Vec::new();
-    for word in text.split(separates).filter(|word| !word.is_empty()) {
+    for word in text.split(is_separator).filter(|word| !word.is_empty()) {
         let number = word.starts_with(|c: char| c.is_ascii_digit());
         let address = word.contains("::") || word.matches(':').count() > 2;
         words.push(if number || address { "#" } else { word });
     }
     words.join(" ")
+}
+
+fn is_separator(c: char) -> bool {
+    c.is_whitespace() || "()[]{}\"',;=".contains(c)
 }
 
 #[cfg(test)]

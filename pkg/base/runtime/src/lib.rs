@@ -10,6 +10,7 @@ pub mod backoff;
 pub mod cache;
 mod client;
 mod compat;
+mod digest;
 mod membership;
 pub mod ops;
 mod reconcile;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use svcnet_files::PRIVATE;
 
-use super::{Cache, off_the_workers, sync_directory};
+use super::{Cache, block_in_place, sync_directory};
 use crate::task::{spawn, spawn_blocking};
 
 /// How often a disk that has failed is tried again.
@@ -54,7 +54,7 @@ impl CacheFile {
             return;
         }
 
-        off_the_workers(|| {
+        block_in_place(|| {
             let mut unwritten = self.unwritten();
             if self.write(&content) {
                 *unwritten = None;
@@ -66,7 +66,7 @@ impl CacheFile {
 
     /// Blocks like [`Self::store`].
     pub fn remove(&self) {
-        off_the_workers(|| {
+        block_in_place(|| {
             let mut unwritten = self.unwritten();
             *unwritten = None;
             self.0.cache.discard(&self.0.path);
@@ -126,11 +126,13 @@ impl CacheFile {
             path.parent().map_or(Ok(()), sync_directory)?;
             Ok(file)
         });
+
         if replaced.is_ok() {
             self.0.cache.0.problems.written(path);
         } else {
             _ = fs::remove_file(&draft);
         }
+
         replaced
     }
 
@@ -170,8 +172,11 @@ impl Drop for Handle {
 
 fn write_draft(draft: &Path, write: impl FnOnce(&mut BufWriter<File>) -> io::Result<()>) -> io::Result<File> {
     svcnet_files::remove(draft)?;
-    let mut options = OpenOptions::new();
-    let file = options.append(true).create_new(true).mode(PRIVATE).open(draft)?;
+    let file = OpenOptions::new()
+        .append(true)
+        .create_new(true)
+        .mode(PRIVATE)
+        .open(draft)?;
 
     let mut out = BufWriter::new(file);
     write(&mut out)?;

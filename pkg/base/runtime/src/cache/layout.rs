@@ -5,9 +5,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use crate::client::kubeconfig;
+use crate::digest::sha256_hex;
 
 const OWNER_FILE: &str = "owner.json";
 /// File systems allow 255 bytes, and the names of drafts and markers are longer than that of their file.
@@ -148,8 +148,9 @@ impl Layout {
 
     /// The former layout, unless an agent or server uses it. Only earlier releases record no owner.
     pub(super) fn former(&self) -> Option<&Self> {
-        let former = self.former.as_deref();
-        former.filter(|former| !former.owner_file().exists())
+        self.former
+            .as_deref()
+            .filter(|former| !former.owner_file().exists())
     }
 
     /// Failures show when a file is written.
@@ -189,7 +190,7 @@ impl Owner {
 
     pub(super) fn new(cluster: &str, node: &str) -> Self {
         Self {
-            cluster: hash(cluster),
+            cluster: sha256_hex(cluster.as_bytes()),
             node: node.to_string(),
         }
     }
@@ -213,8 +214,12 @@ impl Owner {
 }
 
 fn files_in(directory: &Path, is_cached: fn(&str) -> bool) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let Ok(entries) = fs::read_dir(directory) else {
+        return Vec::new();
+    };
+
     entries
+        .flatten()
         .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()))
         .filter(|entry| is_cached(&entry.file_name().to_string_lossy()))
         .map(|entry| entry.path())
@@ -237,15 +242,11 @@ fn shortened(name: &str) -> String {
     if name.len() <= NAME_BYTES_MAX {
         return name.to_string();
     }
+
     let start: String = name
         .chars()
         .filter(char::is_ascii)
         .take(NAME_BYTES_MAX / 2)
         .collect();
-    format!("{start}-{}", hash(name))
-}
-
-fn hash(text: &str) -> String {
-    let digest = Sha256::digest(text);
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    format!("{start}-{}", sha256_hex(name.as_bytes()))
 }

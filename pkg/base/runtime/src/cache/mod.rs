@@ -102,6 +102,7 @@ impl Cache {
             is_exhaustive: !was_rolled_back && (recorded.is_some() || files.is_empty()),
             ..State::default()
         };
+
         for path in files {
             cache.discard_if_outdated(&path);
             if was_rolled_back && Writer::of(&path) == Some(Writer::Current) {
@@ -154,7 +155,7 @@ impl Cache {
         drop(state);
 
         if is_due {
-            off_the_workers(|| self.discard_unused(|path| kind.is_kind_of(path)));
+            block_in_place(|| self.discard_unused(|path| kind.is_kind_of(path)));
         }
     }
 
@@ -180,6 +181,7 @@ impl Cache {
         if !std::mem::take(&mut state.needs_sweep) {
             return;
         }
+
         state.is_swept = true;
         drop(state);
 
@@ -199,6 +201,7 @@ impl Cache {
                 tracing::warn!(path = %path.display(), %error, "cannot remove a cache file of an earlier release");
             }
         }
+
         if !files.is_empty() {
             _ = sync_directory(former.objects());
         }
@@ -239,16 +242,21 @@ impl Cache {
         if !path.exists() {
             return;
         }
+
         self.remove_or_mark(&mut self.lock(), path);
         // A power failure must not bring the file back.
-        _ = path.parent().map(sync_directory);
+        if let Some(directory) = path.parent() {
+            _ = sync_directory(directory);
+        }
     }
 
     fn remove_or_mark(&self, state: &mut State, path: &Path) {
         let marker = self.0.layout.marker(path);
         if svcnet_files::remove(path).is_ok() {
             state.outdated.remove(path);
-            _ = marker.as_deref().map(svcnet_files::remove);
+            if let Some(marker) = &marker {
+                _ = svcnet_files::remove(marker);
+            }
             return;
         }
 
@@ -269,7 +277,10 @@ impl Cache {
                 self.remove_or_mark(&mut state, other);
             }
         }
-        if let Some(directory) = path.parent().filter(|directory| !directory.exists()) {
+
+        if let Some(directory) = path.parent()
+            && !directory.exists()
+        {
             svcnet_files::private_directory(directory)?;
         }
 
@@ -280,6 +291,7 @@ impl Cache {
         if is_blocked || outdated.contains(path) {
             return Err(io::Error::other("cannot remove an outdated file"));
         }
+
         if let Some(owner) = &*unrecorded_owner {
             svcnet_files::replace(&self.0.layout.owner_file(), &owner.to_json()?, PRIVATE)?;
             *unrecorded_owner = None;
@@ -305,7 +317,7 @@ impl Cache {
 
 /// Passes the worker's other tasks, such as the renewal of Leases, to another thread while `work` waits for
 /// the disk. A runtime with one thread cannot do that.
-fn off_the_workers(work: impl FnOnce()) {
+fn block_in_place(work: impl FnOnce()) {
     let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
     if matches!(flavor, Ok(RuntimeFlavor::MultiThread)) {
         tokio::task::block_in_place(work);

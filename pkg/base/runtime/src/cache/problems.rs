@@ -44,6 +44,7 @@ impl Problems {
                 "cannot store the last known objects, retrying; until then, a restart needs the API server"
             );
         }
+
         files.failing.insert(path.into(), error.to_string());
         self.publish(&files);
     }
@@ -53,6 +54,7 @@ impl Problems {
         if files.failing.remove(path).is_none() {
             return;
         }
+
         if files.failing.is_empty() {
             tracing::info!("the last known objects are stored again");
         }
@@ -90,21 +92,27 @@ impl Problems {
 
     fn publish(&self, files: &Files) {
         let Some(health) = &self.health else { return };
+
         let mut problems = Vec::new();
         if let Some((path, error)) = files.failing.first_key_value() {
             let path = path.display();
             let cause = format!("cannot write {path}: {error}. A restart needs the API server");
             problems.push(self.problem(cause, "free space on the disk, or make it writable"));
         }
+
         if !files.awaited.is_empty() {
-            let names = files.awaited.iter().filter_map(|path| path.file_stem()?.to_str());
-            let names: Vec<&str> = names.collect();
+            let names: Vec<&str> = files
+                .awaited
+                .iter()
+                .filter_map(|path| path.file_stem()?.to_str())
+                .collect();
             let cause = format!(
                 "the cache lacks {}: roles wait for the API server, and leave the kernel's state unchanged",
                 names.join(", ")
             );
             problems.push(self.problem(cause, "start the API server"));
         }
+
         Feature::new(Vec::new(), problems).report(health, COMPONENT);
     }
 

@@ -32,6 +32,8 @@ impl Writer {
 }
 
 pub(super) fn has_earlier_journal(layout: &Layout) -> bool {
-    let files = layout.files();
-    files.iter().any(|path| Writer::of(path) == Some(Writer::Earlier))
+    layout
+        .files()
+        .iter()
+        .any(|path| Writer::of(path) == Some(Writer::Earlier))
 }

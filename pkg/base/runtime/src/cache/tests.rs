@@ -273,7 +273,7 @@ async fn other_tasks_run_during_disk_work() {
     let task = tokio::spawn(async {
         let (sender, receiver) = std::sync::mpsc::channel();
         tokio::spawn(async move { sender.send(()) });
-        off_the_workers(|| receiver.recv_timeout(Duration::from_secs(60)).unwrap());
+        block_in_place(|| receiver.recv_timeout(Duration::from_secs(60)).unwrap());
     });
     task.await.unwrap();
 }

@@ -10,9 +10,10 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use sha2::{Digest as _, Sha256};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+
+use crate::digest::sha256_hex;
 
 /// Returns a client configuration that trusts any server.
 pub fn client_config() -> Result<ClientConfig, Error> {
@@ -31,13 +32,13 @@ pub async fn hash_of_server(address: SocketAddr) -> io::Result<String> {
     let stream = TcpStream::connect(address).await?;
     let name = ServerName::IpAddress(address.ip().into());
     let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
-    let certificates = stream.get_ref().1.peer_certificates();
-    let first = certificates.and_then(|all| all.first());
-    let first = first.ok_or_else(|| io::Error::other("the server presented no certificate"))?;
-    Ok(Sha256::digest(first)
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect())
+
+    let (_, connection) = stream.get_ref();
+    let certificate = connection
+        .peer_certificates()
+        .and_then(|chain| chain.first())
+        .ok_or_else(|| io::Error::other("the server presented no certificate"))?;
+    Ok(sha256_hex(certificate))
 }
 
 #[derive(Debug)]

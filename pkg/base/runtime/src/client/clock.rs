@@ -26,14 +26,13 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, RootCer
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use sha2::{Digest as _, Sha256};
 
+use crate::client::node_kubeconfig::NODE_PREFIX;
+
 /// The prefix of the common names of svcnet's CAs.
 pub const AUTHORITY_NAME: &str = "svcnet-ca@";
 
 /// The common name in the certificates of API servers.
 pub const SERVER_NAME: &str = "svcnet-apiserver";
-
-/// The prefix of the common names of nodes.
-const NODE_PREFIX: &str = "system:node:";
 
 /// Returns the error message for a clock that is behind. It contains only the date, so it is stable for a
 /// day.
@@ -50,6 +49,7 @@ fn leniently<T>(
     verify: impl Fn(UnixTime) -> Result<T, rustls::Error>,
 ) -> Result<T, rustls::Error> {
     static REPORTED: Once = Once::new();
+
     match verify(now) {
         Err(rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext {
             not_before, ..
@@ -73,10 +73,14 @@ fn leniently<T>(
     }
 }
 
-fn common_name(der: &[u8]) -> Option<String> {
+pub(crate) fn common_name(der: &[u8]) -> Option<String> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     let name = certificate.subject().iter_common_name().next()?;
     name.as_str().ok().map(str::to_string)
+}
+
+fn is_own_authority(der: &[u8]) -> bool {
+    common_name(der).is_some_and(|name| name.starts_with(AUTHORITY_NAME))
 }
 
 /// Verifies the servers of a cluster.
@@ -90,10 +94,10 @@ pub(crate) enum ServerVerifier {
 impl ServerVerifier {
     /// `None` unless svcnet created all of these CAs.
     pub(crate) fn from_roots(authorities: &[Vec<u8>]) -> Option<Self> {
-        let is_ours = |der: &Vec<u8>| common_name(der).is_some_and(|name| name.starts_with(AUTHORITY_NAME));
-        if !authorities.iter().all(is_ours) {
+        if !authorities.iter().all(|der| is_own_authority(der)) {
             return None;
         }
+
         web_pki(authorities.iter().map(|der| der.clone().into()))
             .ok()
             .map(Self::Roots)
@@ -107,9 +111,11 @@ fn web_pki(
     for authority in authorities {
         roots.add(authority)?;
     }
+
     let provider = Arc::new(ring::default_provider());
-    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
-    verifier.map_err(|error| rustls::Error::General(error.to_string()))
+    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
+        .build()
+        .map_err(|error| rustls::Error::General(error.to_string()))
 }
 
 fn algorithms() -> WebPkiSupportedAlgorithms {
@@ -130,8 +136,8 @@ impl ServerCertVerifier for ServerVerifier {
             Self::Pinned(sha256) => {
                 let authority = intermediates
                     .iter()
-                    .find(|der| Sha256::digest(der)[..] == *sha256);
-                let authority = authority.ok_or(CertificateError::UnknownIssuer)?;
+                    .find(|der| Sha256::digest(der)[..] == *sha256)
+                    .ok_or(CertificateError::UnknownIssuer)?;
                 web_pki([authority.clone().into_owned()].into_iter())?
             }
         };
@@ -142,10 +148,11 @@ impl ServerCertVerifier for ServerVerifier {
             return Err(CertificateError::InvalidPurpose.into());
         }
 
-        let is_api_server = || subject == SERVER_NAME;
-        leniently(now, is_api_server, |now| {
-            verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
-        })
+        leniently(
+            now,
+            || subject == SERVER_NAME,
+            |now| verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now),
+        )
     }
 
     fn verify_tls12_signature(
@@ -179,30 +186,45 @@ pub trait Extensions: Debug + Send + Sync {
 
 /// Verifies client certificates of the cluster's own CA.
 #[derive(Debug)]
-pub struct Lenient(Arc<dyn ClientCertVerifier>, Option<Arc<dyn Extensions>>);
+pub struct Lenient {
+    verifier: Arc<dyn ClientCertVerifier>,
+    extensions: Option<Arc<dyn Extensions>>,
+}
 
 impl Lenient {
     pub fn new(verifier: Arc<dyn ClientCertVerifier>) -> Self {
-        Self(verifier, None)
+        Self {
+            verifier,
+            extensions: None,
+        }
     }
 
     #[must_use]
     pub fn with_extensions(self, extensions: Arc<dyn Extensions>) -> Self {
-        Self(self.0, Some(extensions))
+        Self {
+            extensions: Some(extensions),
+            ..self
+        }
+    }
+
+    fn is_extended(&self, certificate: &CertificateDer<'_>) -> bool {
+        self.extensions
+            .as_ref()
+            .is_some_and(|extensions| extensions.is_extended(certificate))
     }
 }
 
 impl ClientCertVerifier for Lenient {
     fn offer_client_auth(&self) -> bool {
-        self.0.offer_client_auth()
+        self.verifier.offer_client_auth()
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.0.client_auth_mandatory()
+        self.verifier.client_auth_mandatory()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
+        self.verifier.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -211,14 +233,11 @@ impl ClientCertVerifier for Lenient {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let is_extended = || {
-            self.1
-                .as_ref()
-                .is_some_and(|extensions| extensions.is_extended(end_entity))
-        };
-        leniently(now, is_extended, |now| {
-            self.0.verify_client_cert(end_entity, intermediates, now)
-        })
+        leniently(
+            now,
+            || self.is_extended(end_entity),
+            |now| self.verifier.verify_client_cert(end_entity, intermediates, now),
+        )
     }
 
     fn verify_tls12_signature(
@@ -227,7 +246,7 @@ impl ClientCertVerifier for Lenient {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, cert, dss)
+        self.verifier.verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -236,11 +255,11 @@ impl ClientCertVerifier for Lenient {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, cert, dss)
+        self.verifier.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        self.verifier.supported_verify_schemes()
     }
 }
 

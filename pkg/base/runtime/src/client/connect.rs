@@ -39,23 +39,31 @@ pub enum ConnectError {
     },
 }
 
+impl ConnectError {
+    fn read(path: &Path, source: kubeconfig::Error) -> Self {
+        Self::Read {
+            path: path.to_path_buf(),
+            source: Box::new(source),
+        }
+    }
+}
+
 /// Creates a client for https with a client certificate or token, or for plain http. It does not connect yet.
 pub async fn client(path: &Path) -> Result<kube::Client, ConnectError> {
-    let read_error = |source| ConnectError::Read {
-        path: path.to_path_buf(),
-        source: Box::new(source),
-    };
-    let kubeconfig = kubeconfig::read(path).map_err(read_error)?;
+    let kubeconfig = kubeconfig::read(path).map_err(|error| ConnectError::read(path, error))?;
+
     let identity = ClientIdentity::of(path, &kubeconfig);
     let urls = servers::urls(&kubeconfig);
     let servers = ServerList {
         configured: urls.iter().filter_map(|url| url.parse().ok()).collect(),
         discovered: Some(servers::discovered_path(path)),
     };
+
     let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default())
         .await
-        .map_err(|error| read_error(Box::new(error).into()))?;
-    let token = token_file(&mut config).map_err(read_error)?;
+        .map_err(|error| ConnectError::read(path, Box::new(error).into()))?;
+    let token = token_file(&mut config).map_err(|error| ConnectError::read(path, error))?;
+
     from_config(config, identity, servers, token).map_err(|source| ConnectError::Client {
         path: path.to_path_buf(),
         source: Box::new(source),
@@ -88,23 +96,24 @@ fn from_config(
     token: Option<Arc<TokenFile>>,
 ) -> Result<kube::Client, kube::Error> {
     let mut tls = config.rustls_client_config()?;
-    let authorities = config
-        .root_cert
-        .as_deref()
-        .filter(|_| !config.accept_invalid_certs);
-    if let Some(verifier) = authorities.and_then(ServerVerifier::from_roots) {
+    if !config.accept_invalid_certs
+        && let Some(verifier) = config.root_cert.as_deref().and_then(ServerVerifier::from_roots)
+    {
         tls.dangerous().set_certificate_verifier(Arc::new(verifier));
     }
+
     if let Some(identity) = identity {
         tls.client_auth_cert_resolver = Arc::new(identity);
         // A resumed session would keep the old certificate.
         tls.resumption = Resumption::disabled();
     }
+
     let fixed = config.tls_server_name.clone();
     let name: Arc<dyn ResolveServerName + Send + Sync> = match fixed.map(ServerName::try_from) {
         Some(Ok(name)) => Arc::new(FixedServerNameResolver::new(name)),
         _ => Arc::new(DefaultServerNameResolver::default()),
     };
+
     let transport = Transport::new(config.cluster_url.clone(), servers, tls, &name);
     with_transport(config, transport, token)
 }
@@ -126,6 +135,7 @@ pub fn pinned_client(
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(ServerVerifier::Pinned(ca_sha256)))
         .with_no_client_auth();
+
     let list = ServerList {
         configured: servers.to_vec(),
         discovered: None,
@@ -141,6 +151,7 @@ fn with_transport(
     token: Option<Arc<TokenFile>>,
 ) -> Result<kube::Client, kube::Error> {
     let transport = Arc::new(transport);
+
     let service = ServiceBuilder::new()
         .map_request(move |mut request: http::Request<Body>| {
             if let Some(token) = &token {

@@ -24,6 +24,11 @@ pub async fn is_foreign(client: &kube::Client) -> Result<bool, String> {
 
 /// Retries until the server responds.
 pub async fn until_known(client: &kube::Client, start: &Component) -> bool {
-    let ask = async || is_foreign(client).await;
-    keep_trying("waiting for the API server", start, Backoff::default(), ask).await
+    keep_trying(
+        "waiting for the API server",
+        start,
+        Backoff::default(),
+        async || is_foreign(client).await,
+    )
+    .await
 }

@@ -55,9 +55,12 @@ fn certified_key(user: &AuthInfo) -> Option<Arc<CertifiedKey>> {
         .decode(user.client_key_data.as_ref()?.expose_secret())
         .ok()?;
     let pem = certificate_pem(user)?;
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
+    let chain = CertificateDer::pem_slice_iter(&pem)
+        .collect::<Result<Vec<_>, _>>()
+        .ok()?;
     let key = PrivateKeyDer::from_pem_slice(&key).ok()?;
-    CertifiedKey::from_der(chain.ok()?, key, &ring::default_provider())
+
+    CertifiedKey::from_der(chain, key, &ring::default_provider())
         .ok()
         .map(Arc::new)
 }

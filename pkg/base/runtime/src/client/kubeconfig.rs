@@ -49,51 +49,66 @@ fn parse(text: &str, dir: &Path) -> Result<Kubeconfig, Error> {
     if config.clusters.is_empty() && config.contexts.is_empty() {
         return Err(Error::Empty);
     }
-    unless_empty(&mut config.current_context);
-    let clusters = config
-        .clusters
-        .iter_mut()
-        .filter_map(|named| named.cluster.as_mut());
-    clusters.for_each(|cluster| normalize_cluster(cluster, dir));
-    let users = config
-        .auth_infos
-        .iter_mut()
-        .filter_map(|named| named.auth_info.as_mut());
-    users.for_each(|user| normalize_user(user, dir));
-    // Files of other contexts may be missing.
-    if config.current_context.is_none() {
-        let names = config.contexts.iter().map(|named| named.name.as_str());
-        return Err(Error::NoContext(names.collect::<Vec<&str>>().join(", ")));
+
+    clear_if_blank(&mut config.current_context);
+    for named in &mut config.clusters {
+        if let Some(cluster) = &mut named.cluster {
+            normalize_cluster(cluster, dir);
+        }
     }
-    let Some(context) = current_context(&config).cloned() else {
-        return Ok(config);
-    };
-    let named = config
+    for named in &mut config.auth_infos {
+        if let Some(user) = &mut named.auth_info {
+            normalize_user(user, dir);
+        }
+    }
+
+    if config.current_context.is_none() {
+        let names: Vec<&str> = config.contexts.iter().map(|named| named.name.as_str()).collect();
+        return Err(Error::NoContext(names.join(", ")));
+    }
+
+    // Files of other contexts may be missing.
+    if let Some(context) = current_context(&config).cloned() {
+        load_credentials(&mut config, &context)?;
+    }
+    Ok(config)
+}
+
+/// Moves the certificates and the key of a context into the `…-data` fields.
+fn load_credentials(config: &mut Kubeconfig, context: &Context) -> Result<(), Error> {
+    let cluster = config
         .clusters
         .iter_mut()
-        .find(|named| named.name == context.cluster);
-    if let Some(cluster) = named.and_then(|named| named.cluster.as_mut()) {
+        .find(|named| named.name == context.cluster)
+        .and_then(|named| named.cluster.as_mut());
+    if let Some(cluster) = cluster {
         let data = cluster.certificate_authority_data.take();
         let file = cluster.certificate_authority.take();
         cluster.certificate_authority_data = pem("certificate-authority", data, file)?;
     }
-    let named = config
+
+    let user = config
         .auth_infos
         .iter_mut()
-        .find(|named| Some(&named.name) == context.user.as_ref());
-    if let Some(user) = named.and_then(|named| named.auth_info.as_mut()) {
-        let data = user.client_certificate_data.take();
-        user.client_certificate_data = pem("client-certificate", data, user.client_certificate.take())?;
-        let data = user
+        .find(|named| Some(&named.name) == context.user.as_ref())
+        .and_then(|named| named.auth_info.as_mut());
+    if let Some(user) = user {
+        let certificate = user.client_certificate_data.take();
+        user.client_certificate_data =
+            pem("client-certificate", certificate, user.client_certificate.take())?;
+
+        let key = user
             .client_key_data
             .take()
             .map(|key| key.expose_secret().to_string());
-        user.client_key_data = pem("client-key", data, user.client_key.take())?.map(SecretString::from);
+        user.client_key_data = pem("client-key", key, user.client_key.take())?.map(SecretString::from);
+
         if let Some(token) = &user.token {
             check_token("token", token.expose_secret())?;
         }
     }
-    Ok(config)
+
+    Ok(())
 }
 
 /// A token is sent in a header without encoding.
@@ -143,12 +158,12 @@ pub(crate) fn certificate_pem(user: &AuthInfo) -> Option<Vec<u8>> {
     STANDARD.decode(user.client_certificate_data.as_ref()?).ok()
 }
 
-fn unless_empty(field: &mut Option<String>) {
-    *field = field.take().filter(|text| !text.trim().is_empty());
+fn clear_if_blank(field: &mut Option<String>) {
+    field.take_if(|text| text.trim().is_empty());
 }
 
 fn normalize_file(field: &mut Option<String>, dir: &Path) {
-    unless_empty(field);
+    clear_if_blank(field);
     if let Some(file) = field
         && let Some(path) = dir.join(&*file).to_str()
     {
@@ -158,27 +173,23 @@ fn normalize_file(field: &mut Option<String>, dir: &Path) {
 
 fn normalize_cluster(cluster: &mut Cluster, dir: &Path) {
     normalize_file(&mut cluster.certificate_authority, dir);
-    unless_empty(&mut cluster.certificate_authority_data);
-    unless_empty(&mut cluster.tls_server_name);
-    unless_empty(&mut cluster.proxy_url);
+    clear_if_blank(&mut cluster.certificate_authority_data);
+    clear_if_blank(&mut cluster.tls_server_name);
+    clear_if_blank(&mut cluster.proxy_url);
     cluster.server = cluster.server.take().map(|server| server.trim().to_string());
 }
 
 fn normalize_user(user: &mut AuthInfo, dir: &Path) {
-    for file in [
-        &mut user.client_certificate,
-        &mut user.client_key,
-        &mut user.token_file,
-    ] {
-        normalize_file(file, dir);
-    }
-    unless_empty(&mut user.client_certificate_data);
-    unless_empty(&mut user.username);
+    normalize_file(&mut user.client_certificate, dir);
+    normalize_file(&mut user.client_key, dir);
+    normalize_file(&mut user.token_file, dir);
+
+    clear_if_blank(&mut user.client_certificate_data);
+    clear_if_blank(&mut user.username);
     for secret in [&mut user.client_key_data, &mut user.token, &mut user.password] {
-        *secret = secret
-            .take()
-            .filter(|secret| !secret.expose_secret().trim().is_empty());
+        secret.take_if(|secret| secret.expose_secret().trim().is_empty());
     }
+
     // Only a command with a slash is a path (client-go: GetAuthInfoFileReferences).
     if let Some(command) = user.exec.as_mut().and_then(|exec| exec.command.as_mut())
         && command.contains('/')
@@ -204,6 +215,7 @@ fn pem(field: &'static str, data: Option<String>, file: Option<String>) -> Resul
         }
         (None, None) => return Ok(None),
     };
+
     // Some editors save certificates as UTF-16.
     match svcnet_text::decode(&bytes) {
         Ok(text) if text.contains("-----BEGIN ") => Ok(Some(STANDARD.encode(text))),

@@ -94,6 +94,7 @@ fn list_from_str<K: Clone + DeserializeOwned>(json: &str) -> serde_json::Result<
             Err(error) => log_skipped(&list.types.kind, item, &error),
         }
     }
+
     Ok(ObjectList {
         types: list.types,
         metadata: list.metadata,
@@ -120,19 +121,17 @@ pub fn normalized(mut value: Value) -> Value {
 fn normalize(value: &mut Value) {
     match value {
         Value::String(text) if is_after_time_max(text) => *text = TIME_MAX.to_string(),
-        Value::Array(items) => {
-            items.retain(|item| !item.is_null());
-            items.iter_mut().for_each(normalize);
-        }
+        Value::Array(items) => normalize_items(items),
         Value::Object(fields) => {
             fields.retain(|_, field| !field.is_null());
             for (name, field) in fields {
                 match field {
                     Value::Object(entries) if STRING_MAPS.contains(&name.as_str()) => {
-                        let unset = entries.values_mut().filter(|entry| entry.is_null());
-                        unset.for_each(|entry| *entry = "".into());
+                        for entry in entries.values_mut().filter(|entry| entry.is_null()) {
+                            *entry = "".into();
+                        }
                     }
-                    Value::Array(_) if name == "conditions" => normalize_conditions(field),
+                    Value::Array(conditions) if name == "conditions" => normalize_conditions(conditions),
                     _ => normalize(field),
                 }
             }
@@ -141,11 +140,15 @@ fn normalize(value: &mut Value) {
     }
 }
 
+fn normalize_items(items: &mut Vec<Value>) {
+    items.retain(|item| !item.is_null());
+    items.iter_mut().for_each(normalize);
+}
+
 /// `metav1.Condition` requires the time, but the API server does not validate the conditions of most kinds.
-fn normalize_conditions(conditions: &mut Value) {
-    normalize(conditions);
-    let conditions = conditions.as_array_mut().into_iter().flatten();
-    for condition in conditions.filter_map(Value::as_object_mut) {
+fn normalize_conditions(conditions: &mut Vec<Value>) {
+    normalize_items(conditions);
+    for condition in conditions.iter_mut().filter_map(Value::as_object_mut) {
         condition
             .entry("lastTransitionTime")
             .or_insert(TIME_UNKNOWN.into());

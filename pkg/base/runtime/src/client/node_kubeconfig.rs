@@ -10,18 +10,16 @@ use rustls_pki_types::pem::PemObject as _;
 use secrecy::ExposeSecret as _;
 use svcnet_files::PRIVATE;
 
+use crate::client::clock::common_name;
 use crate::client::kubeconfig::{self, certificate_pem, current_cluster, current_user};
 use crate::client::servers;
 
 /// The prefix of the user names of nodes, as in Kubernetes.
-const NODE_PREFIX: &str = "system:node:";
+pub(crate) const NODE_PREFIX: &str = "system:node:";
 
 /// The node in the certificate of a kubeconfig.
 pub fn node_of(kubeconfig: &Path) -> Option<String> {
-    let node = NodeKubeconfig::read(kubeconfig)?;
-    let der = CertificateDer::from_pem_slice(node.certificate.as_bytes()).ok()?;
-    let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
-    let user = certificate.subject().iter_common_name().next()?.as_str().ok()?;
+    let user = NodeKubeconfig::read(kubeconfig)?.user()?;
     Some(user.strip_prefix(NODE_PREFIX)?.to_string())
 }
 
@@ -39,11 +37,13 @@ impl NodeKubeconfig {
     /// `None` if the file contains no client certificate.
     pub(crate) fn read(path: &Path) -> Option<Self> {
         let config = kubeconfig::read(path).ok()?;
-        let (user, cluster) = (current_user(&config)?, current_cluster(&config)?);
+        let user = current_user(&config)?;
+        let cluster = current_cluster(&config)?;
         let servers = servers::urls(&config);
         let key = STANDARD
             .decode(user.client_key_data.as_ref()?.expose_secret())
             .ok()?;
+
         Some(Self {
             server: if servers.is_empty() {
                 cluster.server.clone()?
@@ -54,6 +54,12 @@ impl NodeKubeconfig {
             certificate: String::from_utf8(certificate_pem(user)?).ok()?,
             key: String::from_utf8(key).ok()?,
         })
+    }
+
+    /// The user name in the certificate.
+    pub(crate) fn user(&self) -> Option<String> {
+        let der = CertificateDer::from_pem_slice(self.certificate.as_bytes()).ok()?;
+        common_name(&der)
     }
 
     /// Replaces the file atomically, with mode 0600.

@@ -15,6 +15,7 @@ pub fn reason(error: &(dyn Error + 'static)) -> String {
     if let Some(text) = refused_certificate(error) {
         return text;
     }
+
     let mut text = short(error.to_string());
     for cause in causes(error) {
         // Four layers report "connect" before one has the actual reason.
@@ -25,12 +26,14 @@ pub fn reason(error: &(dyn Error + 'static)) -> String {
         {
             text = "cannot connect".to_string();
         }
+
         let cause = short(cause.to_string());
         let is_layer = ["client error (Connect)", "tcp connect error"].contains(&cause.as_str());
         if !is_layer && !text.contains(&cause) {
             text = format!("{text}: {cause}");
         }
     }
+
     text
 }
 

@@ -62,13 +62,19 @@ impl ResolvConf {
         for line in text.lines() {
             let mut words = line.split_whitespace();
             match words.next() {
-                Some("nameserver") => found.servers.extend(words.next().and_then(Server::parse)),
+                Some("nameserver") => {
+                    if let Some(server) = words.next().and_then(Server::parse) {
+                        found.servers.push(server);
+                    }
+                }
                 // The last one applies.
                 Some("search") => found.search = words.filter_map(domain).collect(),
                 Some("domain") => found.domain = words.next().and_then(domain),
                 Some("options") => {
-                    let mut ndots = words.filter_map(|word| word.strip_prefix("ndots:")?.parse().ok());
-                    found.ndots = ndots.next_back().or(found.ndots);
+                    let ndots = words
+                        .filter_map(|word| word.strip_prefix("ndots:")?.parse().ok())
+                        .next_back();
+                    found.ndots = ndots.or(found.ndots);
                 }
                 _ => {}
             }
@@ -81,11 +87,13 @@ impl ResolvConf {
 /// queries, and `.`.
 fn domain(word: &str) -> Option<String> {
     let name = word.trim_end_matches('.');
-    let is_label = |label: &str| {
-        let ok = |c: char| c.is_alphanumeric() || c == '-' || c == '_';
-        label.chars().all(ok) && label.chars().any(char::is_alphanumeric) && label.len() <= 63
-    };
     name.split('.').all(is_label).then(|| name.to_string())
+}
+
+fn is_label(label: &str) -> bool {
+    label.chars().all(|c| c.is_alphanumeric() || c == '-' || c == '_')
+        && label.chars().any(char::is_alphanumeric)
+        && label.len() <= 63
 }
 
 #[cfg(test)]

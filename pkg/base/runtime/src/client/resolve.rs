@@ -52,8 +52,11 @@ pub async fn lookup(host: &str) -> io::Result<vec::IntoIter<SocketAddr>> {
     // Containers may lack either file.
     let hosts = svcnet_text::read_lossy(Path::new(HOSTS)).unwrap_or_default();
     let conf = ResolvConf::read(Path::new(RESOLV_CONF)).unwrap_or_default();
-    let index = |link: &str| nix::net::if_::if_nametoindex(link).ok();
-    find(host, &hosts, &conf, index).await.map(Vec::into_iter)
+    let addresses = find(host, &hosts, &conf, |link| {
+        nix::net::if_::if_nametoindex(link).ok()
+    })
+    .await?;
+    Ok(addresses.into_iter())
 }
 
 async fn find(
@@ -66,23 +69,28 @@ async fn find(
     if !known.is_empty() {
         return Ok(known);
     }
+
     let servers: Vec<SocketAddr> = conf
         .servers
         .iter()
         .filter_map(|server| server.socket(&link_index))
         .collect();
+
     let (config, scopes) = config(conf, &servers);
     let provider = Scoped {
         tokio: TokioRuntimeProvider::default(),
         scopes: Arc::new(scopes),
     };
+
     let mut builder = hickory_resolver::Resolver::builder_with_config(config, provider);
     let options = builder.options_mut();
     options.use_hosts_file = ResolveHosts::Never;
     options.ndots = conf.ndots.unwrap_or(options.ndots);
     if servers.is_empty() {
-        (options.timeout, options.attempts) = (LOCAL_SERVER_TIMEOUT, 1);
+        options.timeout = LOCAL_SERVER_TIMEOUT;
+        options.attempts = 1;
     }
+
     let resolver = builder.build().map_err(io::Error::other)?;
     let found = resolver.lookup_ip(host).await.map_err(|error| {
         if servers.is_empty() {
@@ -93,43 +101,56 @@ async fn find(
             io::Error::other(error)
         }
     })?;
+
     Ok(found.iter().map(|ip| SocketAddr::new(ip, 0)).collect())
 }
 
 /// If no name server is configured, uses a local one, like the C library (resolv.conf(5)).
 fn config(conf: &ResolvConf, servers: &[SocketAddr]) -> (ResolverConfig, HashMap<Ipv6Addr, u32>) {
-    let own = SocketAddr::from((Ipv4Addr::LOCALHOST, 53));
-    let asked = if servers.is_empty() { &[own] } else { servers };
-    let named = asked
+    let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 53));
+    let queried = if servers.is_empty() { &[local] } else { servers };
+    let name_servers = queried
         .iter()
-        .map(|server| NameServerConfig::udp_and_tcp(server.ip()));
-    let search = if conf.search.is_empty() {
+        .map(|server| NameServerConfig::udp_and_tcp(server.ip()))
+        .collect();
+
+    let domains = if conf.search.is_empty() {
         conf.domain.as_slice()
     } else {
         &conf.search
     };
-    let search = search
+    let search = domains
         .iter()
-        .filter_map(|domain| DomainName::from_str_relaxed(domain).ok());
-    let scopes = servers.iter().filter_map(|server| match server {
-        SocketAddr::V6(v6) if v6.scope_id() != 0 => Some((*v6.ip(), v6.scope_id())),
-        _ => None,
-    });
-    let config = ResolverConfig::from_parts(None, search.collect(), named.collect());
-    (config, scopes.collect())
+        .filter_map(|domain| DomainName::from_str_relaxed(domain).ok())
+        .collect();
+
+    let mut scopes = HashMap::new();
+    for server in servers {
+        if let SocketAddr::V6(v6) = server
+            && v6.scope_id() != 0
+        {
+            scopes.insert(*v6.ip(), v6.scope_id());
+        }
+    }
+
+    (ResolverConfig::from_parts(None, search, name_servers), scopes)
 }
 
 /// The addresses of a name in `/etc/hosts` (hosts(5)).
 fn lookup_hosts_file(text: &str, host: &str) -> Vec<SocketAddr> {
     let host = host.trim_end_matches('.');
-    let lines = text.lines().filter_map(|line| {
-        let mut words = line.split('#').next()?.split_whitespace();
-        let address: IpAddr = words.next()?.parse().ok()?;
-        words
-            .any(|name| name.trim_end_matches('.').eq_ignore_ascii_case(host))
-            .then(|| SocketAddr::new(address, 0))
-    });
-    lines.collect()
+
+    let mut addresses = Vec::new();
+    for line in text.lines() {
+        let entry = line.split_once('#').map_or(line, |(entry, _)| entry);
+        let mut words = entry.split_whitespace();
+        if let Some(Ok(address)) = words.next().map(str::parse::<IpAddr>)
+            && words.any(|name| name.trim_end_matches('.').eq_ignore_ascii_case(host))
+        {
+            addresses.push(SocketAddr::new(address, 0));
+        }
+    }
+    addresses
 }
 
 /// Sockets for link-local name servers, because the resolver's configuration has no field for the link. All
@@ -178,7 +199,8 @@ impl RuntimeProvider for Scoped {
     }
 
     fn bind_udp(&self, from: SocketAddr, server: SocketAddr) -> Opening<Self::Udp> {
-        let (binding, scopes) = (self.tokio.bind_udp(from, server), self.scopes.clone());
+        let binding = self.tokio.bind_udp(from, server);
+        let scopes = self.scopes.clone();
         Box::pin(async move {
             Ok(ScopedSocket {
                 socket: binding.await?,

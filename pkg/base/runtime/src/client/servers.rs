@@ -36,30 +36,23 @@ const DISCOVERED_MAX: usize = 16;
 /// The names or addresses of all servers of the current cluster.
 pub fn hosts(kubeconfig: &Kubeconfig) -> Vec<String> {
     let first = current_cluster(kubeconfig).and_then(|cluster| cluster.server.clone());
-    let host = |url: String| {
-        Some(
-            url.parse::<Uri>()
-                .ok()?
-                .host()?
-                .trim_matches(['[', ']'])
-                .to_string(),
-        )
-    };
     first
         .into_iter()
         .chain(urls(kubeconfig))
-        .filter_map(host)
+        .filter_map(|url| Some(host(&url.parse().ok()?)?.to_string()))
         .collect()
+}
+
+/// The host of a URL, without the brackets of an IPv6 address.
+fn host(url: &Uri) -> Option<&str> {
+    Some(url.host()?.trim_matches(['[', ']']))
 }
 
 /// The servers in the extension of the current cluster.
 pub(crate) fn urls(kubeconfig: &Kubeconfig) -> Vec<String> {
-    let cluster = current_cluster(kubeconfig);
-    let mut extensions = cluster
-        .iter()
-        .flat_map(|cluster| cluster.extensions.iter().flatten());
-    let servers = extensions.find(|extension| extension.name == EXTENSION);
-    servers
+    current_cluster(kubeconfig)
+        .and_then(|cluster| cluster.extensions.as_ref())
+        .and_then(|extensions| extensions.iter().find(|extension| extension.name == EXTENSION))
         .and_then(|servers| serde_json::from_value(servers.extension.clone()).ok())
         .unwrap_or_default()
 }
@@ -68,7 +61,9 @@ pub(crate) fn urls(kubeconfig: &Kubeconfig) -> Vec<String> {
 pub fn fields(all: &[String]) -> serde_json::Value {
     match all {
         [first, _, ..] => serde_json::json!({
-            "server": first, "tls-server-name": SERVER_NAME, "extensions": [{"name": EXTENSION, "extension": all}],
+            "server": first,
+            "tls-server-name": SERVER_NAME,
+            "extensions": [{"name": EXTENSION, "extension": all}],
         }),
         _ => serde_json::json!({"server": all.first()}),
     }
@@ -97,20 +92,25 @@ pub type MovedNodes = BTreeMap<Box<str>, (Vec<IpAddr>, IpAddr)>;
 
 /// The servers, separated by commas, with the new addresses of these nodes. `None` if none of them has moved.
 pub(crate) fn moved(servers: &str, nodes: &MovedNodes) -> Option<String> {
-    let follow = |server: &str| {
-        let url: Uri = server.parse().ok()?;
-        let host: IpAddr = url.host()?.trim_matches(['[', ']']).parse().ok()?;
-        let (_, address) = nodes.values().find(|(listed, _)| listed.contains(&host))?;
-        let address = SocketAddr::new(*address, url.port_u16().unwrap_or(443));
-        Some(format!("{}://{address}", url.scheme_str()?))
-    };
-    let followed: Vec<(Option<String>, &str)> =
-        split(servers).map(|server| (follow(server), server)).collect();
-    let has_moved = followed.iter().any(|(new, _)| new.is_some());
-    let all = followed
-        .into_iter()
-        .map(|(new, old)| new.unwrap_or_else(|| old.to_string()));
-    has_moved.then(|| all.collect::<Vec<_>>().join(","))
+    let mut urls = Vec::new();
+    let mut has_moved = false;
+    for server in split(servers) {
+        let moved = moved_url(server, nodes);
+        has_moved |= moved.is_some();
+        urls.push(moved.unwrap_or_else(|| server.to_string()));
+    }
+
+    has_moved.then(|| urls.join(","))
+}
+
+/// The new URL of a server, if it is on one of these nodes.
+fn moved_url(server: &str, nodes: &MovedNodes) -> Option<String> {
+    let url: Uri = server.parse().ok()?;
+    let ip: IpAddr = host(&url)?.parse().ok()?;
+    let (_, observed) = nodes.values().find(|(listed, _)| listed.contains(&ip))?;
+
+    let address = SocketAddr::new(*observed, url.port_u16().unwrap_or(443));
+    Some(format!("{}://{address}", url.scheme_str()?))
 }
 
 /// The file with the servers that were discovered for a kubeconfig.
@@ -125,8 +125,9 @@ pub fn forget_discovered(kubeconfig: &Path) -> io::Result<()> {
 
 pub(crate) fn read_discovered(path: &Path) -> Vec<Uri> {
     let text = fs::read_to_string(path).unwrap_or_default();
-    let urls = text.lines().filter(|line| line.starts_with("https://"));
-    urls.filter_map(|url| url.parse().ok())
+    text.lines()
+        .filter(|line| line.starts_with("https://"))
+        .filter_map(|url| url.parse().ok())
         .take(DISCOVERED_MAX)
         .collect()
 }
@@ -141,6 +142,7 @@ pub(crate) fn write_discovered(path: &Path, servers: &BTreeSet<SocketAddr>) -> i
     if fs::read_to_string(path).is_ok_and(|stored| stored == text) {
         return Ok(());
     }
+
     svcnet_files::replace(path, text.as_bytes(), PRIVATE)
 }
 

@@ -49,14 +49,15 @@ fn read(path: &Path) -> Result<HeaderValue, Error> {
         path: path.to_path_buf(),
         source,
     })?;
+
     let token = text.trim();
     if token.is_empty() {
         let why = "refers to an empty file";
         return Err(Error::Field { field: FIELD, why });
     }
+
     check_token(FIELD, token)?;
-    let header = HeaderValue::try_from(format!("Bearer {token}"));
-    let mut header = header.map_err(|_| Error::Field {
+    let mut header = HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| Error::Field {
         field: FIELD,
         why: "is not a token",
     })?;

@@ -23,7 +23,8 @@ pub fn discover_servers(
 ) -> impl Future<Output = Result<(), Infallible>> + use<> {
     // All slices, because the other roles share that watch.
     let mut changes = context.informers.subscribe::<EndpointSlice>(Scope::default());
-    let (path, shutdown) = (servers::discovered_path(kubeconfig), context.shutdown.clone());
+    let path = servers::discovered_path(kubeconfig);
+    let shutdown = context.shutdown.clone();
 
     async move {
         let mut failures = Backoff::default();
@@ -53,6 +54,7 @@ pub fn discover_servers(
                 retry_at = None;
             }
         }
+
         shutdown.cancelled().await;
         Ok(())
     }
@@ -71,14 +73,14 @@ fn changed_servers(change: &Change<EndpointSlice>) -> Option<BTreeSet<SocketAddr
 
 /// Returns the URLs of the API servers, or `None` for any other slice.
 fn api_servers(slice: &EndpointSlice) -> Option<BTreeSet<SocketAddr>> {
-    let key = (
-        slice.metadata.namespace.as_deref()?,
-        slice.metadata.name.as_deref()?,
-    );
-    if key != ("default", "kubernetes") {
+    if slice.metadata.namespace.as_deref()? != "default" || slice.metadata.name.as_deref()? != "kubernetes" {
         return None;
     }
+
     let (_, _, port) = endpoint_slice::ports(slice).next()?;
-    let addresses = endpoint_slice::endpoints(slice).filter_map(|endpoint| endpoint.address());
-    Some(addresses.map(|address| SocketAddr::new(address, port)).collect())
+    let servers = endpoint_slice::endpoints(slice)
+        .filter_map(|endpoint| endpoint.address())
+        .map(|address| SocketAddr::new(address, port))
+        .collect();
+    Some(servers)
 }

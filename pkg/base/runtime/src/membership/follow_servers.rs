@@ -22,8 +22,11 @@ pub async fn follow_servers(
     mut nodes: watch::Receiver<MovedNodes>,
 ) {
     loop {
-        let moved = nodes.wait_for(|nodes| !nodes.is_empty()).await;
-        let Ok(moved) = moved.map(|nodes| nodes.clone()) else {
+        let Ok(moved) = nodes
+            .wait_for(|nodes| !nodes.is_empty())
+            .await
+            .map(|nodes| nodes.clone())
+        else {
             return std::future::pending().await;
         };
         if follow(client, kubeconfig, &moved).await.is_some() {
@@ -36,9 +39,10 @@ pub async fn follow_servers(
 async fn follow(client: &kube::Client, kubeconfig: &Path, nodes: &MovedNodes) -> Option<()> {
     let known = NodeKubeconfig::read(kubeconfig)?;
     let server = servers::moved(&known.server, nodes)?;
-    if answers(client).await {
+    if is_reachable(client).await {
         return None;
     }
+
     let followed = NodeKubeconfig {
         server: server.clone(),
         ..known.clone()
@@ -46,20 +50,23 @@ async fn follow(client: &kube::Client, kubeconfig: &Path, nodes: &MovedNodes) ->
     // The client verifies that the server there belongs to the cluster.
     let trial = kubeconfig.with_extension("moved");
     followed.write(&trial).ok()?;
+
     let is_there = match connect::client(&trial).await {
-        Ok(client) => answers(&client).await,
+        Ok(client) => is_reachable(&client).await,
         Err(_) => false,
     };
     _ = std::fs::remove_file(&trial);
+
     if !is_there {
         return None;
     }
+
     followed.write(kubeconfig).ok()?;
     tracing::warn!("the API server has moved from {} to {server}", known.server);
     Some(())
 }
 
-async fn answers(client: &kube::Client) -> bool {
+async fn is_reachable(client: &kube::Client) -> bool {
     let version = timeout(INTERVAL, client.apiserver_version()).await;
     matches!(version, Ok(Ok(_)))
 }

@@ -7,7 +7,6 @@
 //! equal.
 
 use std::fmt;
-use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::str::FromStr;
@@ -15,6 +14,8 @@ use std::str::FromStr;
 use sha2::{Digest as _, Sha256};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::link::{Mac, mac_text};
+
+use crate::digest::hex;
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const NETWORK: &str = "/proc/self/ns/net";
@@ -73,9 +74,14 @@ impl FromStr for HostId {
         if boot.is_empty() {
             return Err(NoHostId);
         }
+
         Ok(Self {
             boot: boot.to_string(),
-            mac: Some(mac).filter(|mac| *mac != UNKNOWN).map(str::to_string),
+            mac: if mac == UNKNOWN {
+                None
+            } else {
+                Some(mac.to_string())
+            },
             address: address.parse().ok(),
         })
     }
@@ -108,11 +114,7 @@ fn boot() -> String {
     hash.update(std::fs::read(BOOT_ID).unwrap_or_default());
     let network = std::fs::metadata(NETWORK).map_or(0, |meta| meta.ino());
     hash.update(network.to_le_bytes());
-    let mut text = String::new();
-    for byte in hash.finalize().iter().take(BOOT_BYTES) {
-        _ = write!(text, "{byte:02x}");
-    }
-    text
+    hex(&hash.finalize()[..BOOT_BYTES])
 }
 
 fn mac_of(address: IpAddr) -> Option<Mac> {

@@ -5,7 +5,6 @@
 //! certificate. So the client only talks to servers of the cluster that created the token.
 
 use std::error::Error;
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
@@ -32,6 +31,7 @@ use crate::client::clock::ServerVerifier;
 use crate::client::node_kubeconfig::NodeKubeconfig;
 use crate::client::servers;
 use crate::client::transport::Connector;
+use crate::digest::hex;
 
 /// The timeout of one attempt.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -62,10 +62,12 @@ impl FromStr for JoinToken {
         if hash.len() != 64 || secret.is_empty() || !hash.is_ascii() {
             return Err(TokenError);
         }
+
         let mut ca_sha256 = [0; 32];
         for (i, byte) in ca_sha256.iter_mut().enumerate() {
             *byte = u8::from_str_radix(&hash[2 * i..2 * i + 2], 16).map_err(|_| TokenError)?;
         }
+
         Ok(Self {
             ca_sha256,
             text: text.to_string(),
@@ -82,10 +84,7 @@ impl JoinToken {
 
     /// The hash of the cluster's CA certificate in hexadecimal. It identifies the cluster and is not secret.
     pub fn ca_hash(&self) -> String {
-        self.ca_sha256.iter().fold(String::new(), |mut text, byte| {
-            _ = write!(text, "{byte:02x}");
-            text
-        })
+        hex(&self.ca_sha256)
     }
 }
 
@@ -195,6 +194,7 @@ pub async fn join_as(
 ) -> Result<Joined, JoinError> {
     let (key, csr) = key_and_request(node).map_err(JoinError::Key)?;
     let body = serde_json::json!({"node": node, "csr": csr, "host": host.to_string()}).to_string();
+
     let mut servers = servers::split(server).peekable();
     let answer = loop {
         let server = servers.next().ok_or_else(|| JoinError::Url(server.to_string()))?;
@@ -204,6 +204,7 @@ pub async fn join_as(
             answer => break answer?,
         }
     };
+
     let answer: JoinAnswer =
         serde_json::from_slice(&answer).map_err(|_| JoinError::Answer(server.to_string()))?;
     Ok(Joined {
@@ -218,6 +219,7 @@ pub async fn join_as(
 /// Creates a key and a certificate request for a node.
 pub(crate) fn key_and_request(node: &str) -> Result<(rcgen::KeyPair, String), rcgen::Error> {
     let key = rcgen::KeyPair::generate()?;
+
     let mut request = rcgen::CertificateParams::default();
     let name = &mut request.distinguished_name;
     name.push(rcgen::DnType::CommonName, format!("system:node:{node}"));
@@ -233,29 +235,38 @@ fn unreachable(server: &str, source: impl Error + Send + Sync + 'static) -> Join
     }
 }
 
-async fn post(server: &str, token: &JoinToken, body: String) -> Result<Bytes, JoinError> {
-    let wrong_url = || JoinError::Url(server.to_string());
-    let uri: http::Uri = server.parse().map_err(|_| wrong_url())?;
-    let host = uri
-        .host()
-        .filter(|_| uri.scheme_str() == Some("https"))
-        .ok_or_else(wrong_url)?;
+/// `None` unless `server` is an https URL with a host.
+fn join_url(server: &str) -> Option<String> {
+    let uri: http::Uri = server.parse().ok()?;
+    if uri.scheme_str() != Some("https") {
+        return None;
+    }
+
+    let host = uri.host()?;
     let port = uri.port_u16().unwrap_or(API_PORT);
-    let request = http::Request::post(format!("https://{host}:{port}/svcnet/v1/join"))
+    Some(format!("https://{host}:{port}/svcnet/v1/join"))
+}
+
+async fn post(server: &str, token: &JoinToken, body: String) -> Result<Bytes, JoinError> {
+    let url = join_url(server).ok_or_else(|| JoinError::Url(server.to_string()))?;
+    let request = http::Request::post(url)
         .header(header::AUTHORIZATION, format!("Bearer {}", token.text))
         .header(header::CONTENT_TYPE, "application/json")
         .body(Body::from(body.into_bytes()))
-        .map_err(|_| wrong_url())?;
+        .map_err(|_| JoinError::Url(server.to_string()))?;
+
     let tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| unreachable(server, error))?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(ServerVerifier::Pinned(token.ca_sha256)))
         .with_no_client_auth();
+
     // Use the same type as `connect`, so that the binary contains the HTTP client's code only once.
     let name = Arc::new(DefaultServerNameResolver::default());
     let connector = Connector::new(None, tls, name, CancellationToken::new());
     let client: HyperClient<_, Body> = HyperClient::builder(TokioExecutor::new()).build(connector);
+
     let response = client
         .request(request)
         .await
@@ -265,6 +276,7 @@ async fn post(server: &str, token: &JoinToken, body: String) -> Result<Bytes, Jo
             }
             _ => unreachable(server, error),
         })?;
+
     let status = response.status();
     let body = response
         .into_body()
@@ -275,6 +287,7 @@ async fn post(server: &str, token: &JoinToken, body: String) -> Result<Bytes, Jo
     if status.is_success() {
         return Ok(body);
     }
+
     let message = serde_json::from_slice::<serde_json::Value>(&body)
         .ok()
         .and_then(|answer| Some(answer.get("message")?.as_str()?.to_string()))

@@ -39,7 +39,7 @@ struct Answer {
 /// The validity period of a certificate, in seconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Validity {
-    made: u64,
+    issued: u64,
     end: u64,
 }
 
@@ -48,21 +48,24 @@ impl Validity {
         let node = NodeKubeconfig::read(kubeconfig)?;
         let der = CertificateDer::from_pem_slice(node.certificate.as_bytes()).ok()?;
         let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
-        let second = |at: x509_parser::time::ASN1Time| u64::try_from(at.timestamp()).ok();
+
         let validity = certificate.validity();
+        let not_before = u64::try_from(validity.not_before.timestamp()).ok()?;
+        let not_after = u64::try_from(validity.not_after.timestamp()).ok()?;
         Some(Self {
-            made: second(validity.not_before)?.saturating_add(BACKDATED.as_secs()),
-            end: second(validity.not_after)?,
+            issued: not_before.saturating_add(BACKDATED.as_secs()),
+            end: not_after,
         })
     }
 
     /// The time until the renewal is due; zero if it is.
     fn due_in(self, now: u64) -> Duration {
         // The server's clock was ahead when it issued the certificate.
-        if self.made > now.saturating_add(BACKDATED.as_secs()) {
+        if self.issued > now.saturating_add(BACKDATED.as_secs()) {
             return Duration::ZERO;
         }
-        let lifetime = self.end.saturating_sub(self.made);
+
+        let lifetime = self.end.saturating_sub(self.issued);
         let due = self.end.saturating_sub(lifetime / REMAINING_FRACTION);
         Duration::from_secs(due.saturating_sub(now))
     }
@@ -83,6 +86,7 @@ async fn server_time(client: &kube::Client) -> Option<u64> {
         .await
         .ok()?
         .ok()?;
+
     let date = response.headers().get(http::header::DATE)?;
     let time = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date.as_bytes());
     u64::try_from(time.ok()?.as_second()).ok()
@@ -96,17 +100,16 @@ pub fn has_expired(kubeconfig: &Path) -> bool {
 /// When the certificate of a kubeconfig expired; none if it has not.
 pub fn expired_at(kubeconfig: &Path) -> Option<Timestamp> {
     let end = Validity::of(kubeconfig)?.end;
-    let end = i64::try_from(end).ok().filter(|_| end <= now())?;
-    Timestamp::from_second(end).ok()
+    if end > now() {
+        return None;
+    }
+
+    Timestamp::from_second(i64::try_from(end).ok()?).ok()
 }
 
 /// The user name in the certificate of a kubeconfig.
 pub fn user(kubeconfig: &Path) -> Option<String> {
-    let node = NodeKubeconfig::read(kubeconfig)?;
-    let der = CertificateDer::from_pem_slice(node.certificate.as_bytes()).ok()?;
-    let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
-    let name = certificate.subject().iter_common_name().next()?;
-    name.as_str().ok().map(str::to_string)
+    NodeKubeconfig::read(kubeconfig)?.user()
 }
 
 /// Renews the certificate in a node's kubeconfig whenever it is due, until shutdown.
@@ -147,18 +150,26 @@ async fn renew_if_due(
         return Ok(Duration::ZERO);
     };
     let now = server_time.unwrap_or_else(now);
-    let due_in = || Validity::of(kubeconfig).map_or(Duration::ZERO, |validity| validity.due_in(now));
-    if due_in().is_zero() {
+    if due_in(kubeconfig, now).is_zero() {
         renew(client, kubeconfig, node).await?;
         tracing::info!(node, "renewed the node's certificate");
     }
 
-    let interval_max = server_time.map_or(RETRY_MAX, |_| CHECK_INTERVAL_MAX);
-    Ok(match due_in() {
+    let interval_max = if server_time.is_some() {
+        CHECK_INTERVAL_MAX
+    } else {
+        RETRY_MAX
+    };
+    Ok(match due_in(kubeconfig, now) {
         // The new certificate is due too, so a clock is wrong, and another renewal would not help.
         Duration::ZERO => interval_max,
         due => due.clamp(CHECK_INTERVAL_MIN, interval_max),
     })
+}
+
+/// The time until the renewal is due. Zero if the certificate is unreadable.
+fn due_in(kubeconfig: &Path, now: u64) -> Duration {
+    Validity::of(kubeconfig).map_or(Duration::ZERO, |validity| validity.due_in(now))
 }
 
 /// Replaces the servers in a node's kubeconfig with others of the same cluster, separated by commas.
@@ -172,20 +183,21 @@ pub fn set_servers(kubeconfig: &Path, server: &str) -> anyhow::Result<()> {
 pub async fn renew(client: &kube::Client, kubeconfig: &Path, node: &str) -> anyhow::Result<()> {
     let previous = read(kubeconfig)?;
     let (key, csr) = key_and_request(node).context("cannot create a key for this node")?;
+
     let request = http::Request::post("/svcnet/v1/renew")
         .header(http::header::CONTENT_TYPE, "application/json")
-        .body(serde_json::json!({"csr": csr}).to_string().into_bytes());
-    let answer = client.request(request?).await;
-    let Answer { certificate } = answer.context("the server refuses to renew the certificate")?;
-    let key = key.serialize_pem();
-    write(
-        kubeconfig,
-        &NodeKubeconfig {
-            certificate,
-            key,
-            ..previous
-        },
-    )
+        .body(serde_json::json!({"csr": csr}).to_string().into_bytes())?;
+    let Answer { certificate } = client
+        .request(request)
+        .await
+        .context("the server refuses to renew the certificate")?;
+
+    let renewed = NodeKubeconfig {
+        certificate,
+        key: key.serialize_pem(),
+        ..previous
+    };
+    write(kubeconfig, &renewed)
 }
 
 fn read(path: &Path) -> anyhow::Result<NodeKubeconfig> {
@@ -281,7 +293,7 @@ mod tests {
     #[test]
     fn a_certificate_is_due_when_a_third_of_its_time_is_left() {
         let validity = Validity {
-            made: 1000,
+            issued: 1000,
             end: 1300,
         };
         assert_eq!(validity.due_in(1000), Duration::from_secs(200));

@@ -79,13 +79,16 @@ impl AddressHolders {
         if !is_alive(node) || !runs_svcnet(node) || has_wireguard(node) {
             return;
         }
+
         let created = node.metadata.creation_timestamp.as_ref();
         let rank = (!runs_server(node), created.map_or(Timestamp::MAX, |time| time.0));
         let addresses: Vec<IpAddr> = node::internal_ips(node).collect();
+
         for address in &addresses {
             let holders = self.holders.entry(*address).or_default();
             holders.insert((rank, name.clone()));
         }
+
         self.nodes.insert(name, (rank, addresses));
     }
 
@@ -93,6 +96,7 @@ impl AddressHolders {
         let Some((rank, addresses)) = self.nodes.remove(name) else {
             return;
         };
+
         for address in addresses {
             if let Some(holders) = self.holders.get_mut(&address) {
                 holders.remove(&(rank, name.to_string()));
@@ -132,10 +136,8 @@ fn is_alive(node: &Node) -> bool {
 
 /// Virtual nodes of other programs have the address of the host on which they run.
 fn runs_svcnet(node: &Node) -> bool {
-    let annotations = node.metadata.annotations.as_ref();
-    let info = node::system_info(node);
-    annotations.is_some_and(|all| all.contains_key(ANNOTATION_ROLES))
-        || info.is_some_and(|info| info.kubelet_version.ends_with(VERSION_SUFFIX))
+    roles(node).is_some()
+        || node::system_info(node).is_some_and(|info| info.kubelet_version.ends_with(VERSION_SUFFIX))
 }
 
 /// WireGuard identifies a node by its key, and two sites behind NAT may use the same private address.
@@ -144,9 +146,12 @@ fn has_wireguard(node: &Node) -> bool {
 }
 
 fn runs_server(node: &Node) -> bool {
-    let annotations = node.metadata.annotations.as_ref();
-    let roles = annotations.and_then(|all| all.get(ANNOTATION_ROLES));
-    roles.is_some_and(|roles| roles.split(',').any(|role| role == ROLE_SERVER))
+    roles(node).is_some_and(|roles| roles.split(',').any(|role| role == ROLE_SERVER))
+}
+
+/// The comma-separated roles of the node's svcnet process.
+fn roles(node: &Node) -> Option<&String> {
+    node.metadata.annotations.as_ref()?.get(ANNOTATION_ROLES)
 }
 
 #[cfg(test)]

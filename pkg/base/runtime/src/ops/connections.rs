@@ -98,6 +98,7 @@ impl Connections {
                 client,
             });
         };
+
         if !std::mem::replace(&mut open.reported, true) {
             tracing::warn!(src.addr = %from, reason = %refused, "refusing connections");
         }
@@ -114,12 +115,14 @@ impl Drop for Permit {
         let half = self.connections.0.total_max / 2;
         let mut open = self.connections.open();
         open.total = open.total.saturating_sub(1);
+
         if let Some(count) = open.by_client.get_mut(&self.client) {
             *count = count.saturating_sub(1);
             if *count == 0 {
                 open.by_client.remove(&self.client);
             }
         }
+
         if open.total <= half
             && open
                 .by_client

@@ -59,8 +59,12 @@ impl Health {
     pub(crate) fn set_optional(&self, name: &'static str, facts: Option<serde_json::Value>) {
         match facts {
             Some(facts) => {
-                let (ready, reason) = (true, None);
-                self.lock().insert(name, ComponentStatus { ready, reason, facts })
+                let component = ComponentStatus {
+                    ready: true,
+                    reason: None,
+                    facts,
+                };
+                self.lock().insert(name, component)
             }
             None => self.lock().remove(name),
         };
@@ -71,13 +75,14 @@ impl Health {
     pub fn report(&self) -> (bool, String) {
         let components = self.lock();
         let mut text = String::new();
-        for (name, part) in components.iter() {
-            match &part.reason {
+        for (name, component) in components.iter() {
+            match &component.reason {
                 None => _ = writeln!(text, "[+]{name} ok"),
                 Some(reason) => _ = writeln!(text, "[-]{name} failed: {reason}"),
             }
         }
-        let ready = components.values().all(|part| part.ready);
+
+        let ready = components.values().all(|component| component.ready);
         _ = writeln!(text, "readyz check {}", if ready { "passed" } else { "failed" });
         (ready, text)
     }
@@ -89,11 +94,14 @@ impl Health {
 
     pub async fn until_ready(&self, components: &[&str]) {
         let mut became_ready = self.became_ready.subscribe();
-        let is_ready = |name: &&str| self.lock().get(*name).is_some_and(|part| part.ready);
-        while !components.iter().all(is_ready) {
+        while !components.iter().all(|name| self.is_ready(name)) {
             // The sender lives as long as `self`.
             _ = became_ready.changed().await;
         }
+    }
+
+    fn is_ready(&self, name: &str) -> bool {
+        self.lock().get(name).is_some_and(|component| component.ready)
     }
 
     /// What `/status` reports.
@@ -101,7 +109,7 @@ impl Health {
         let components = self.lock();
         components
             .iter()
-            .map(|(name, part)| (name.to_string(), part.clone()))
+            .map(|(name, component)| (name.to_string(), component.clone()))
             .collect()
     }
 
@@ -126,10 +134,11 @@ impl Component {
 
     pub fn ready(&self) {
         let mut previous = None;
-        self.update(|part| {
-            previous = part.reason.take();
-            part.ready = true;
+        self.update(|status| {
+            previous = status.reason.take();
+            status.ready = true;
         });
+
         if let Some(reason) = previous {
             self.health.became_ready.send_replace(());
             tracing::debug!(component = self.name, was = reason, "ready");
@@ -137,13 +146,16 @@ impl Component {
     }
 
     pub fn not_ready(&self, reason: impl Into<String>) {
-        self.update(|part| (part.ready, part.reason) = (false, Some(reason.into())));
+        self.update(|status| {
+            status.reason = Some(reason.into());
+            status.ready = false;
+        });
     }
 
     /// Replaces the component's facts in `/status`.
     pub fn tell(&self, facts: impl Serialize) {
         match serde_json::to_value(facts) {
-            Ok(facts) => self.update(|part| part.facts = facts),
+            Ok(facts) => self.update(|status| status.facts = facts),
             Err(error) => tracing::warn!(component = self.name, %error, "cannot serialize the status"),
         }
     }

@@ -30,16 +30,7 @@ impl Histogram {
 
     pub fn record(&self, value: f64) {
         self.0.buckets[bucket(self.0.bounds(), value)].fetch_add(1, Ordering::Relaxed);
-        self.add_to_sum(value);
-    }
-
-    fn add_to_sum(&self, value: f64) {
-        let add = |sum: u64| Some((f64::from_bits(sum) + value).to_bits());
-        // Never fails: the closure always has a new value.
-        _ = self
-            .0
-            .value
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        self.0.add_float(value);
     }
 }
 
@@ -85,13 +76,15 @@ impl Pending {
         if self.is_empty {
             return;
         }
+
         let histogram = self.histogram.get_or_insert_with(|| open(self.bounds));
         for (count, cell) in self.counts.iter_mut().zip(&histogram.0.buckets) {
             if *count > 0 {
                 cell.fetch_add(std::mem::take(count), Ordering::Relaxed);
             }
         }
-        histogram.add_to_sum(std::mem::take(&mut self.sum));
+
+        histogram.0.add_float(std::mem::take(&mut self.sum));
         self.is_empty = true;
     }
 }

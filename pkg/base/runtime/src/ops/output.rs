@@ -64,6 +64,7 @@ impl Writer {
         let thread = std::thread::Builder::new()
             .name(THREAD.to_string())
             .spawn(move || write(&messages, &flag));
+
         Self {
             queue,
             thread: thread.ok(),
@@ -76,6 +77,7 @@ impl Writer {
         if blocked_for() <= FLUSH_TIMEOUT {
             flush_queue(&self.queue);
         }
+
         self.is_stopping.store(true, Ordering::SeqCst);
         drop(self.queue);
 

@@ -102,11 +102,7 @@ impl Gauge {
     }
 
     pub fn add(&self, amount: f64) {
-        let added = |bits| Some((f64::from_bits(bits) + amount).to_bits());
-        _ = self
-            .0
-            .value
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, added);
+        self.0.add_float(amount);
     }
 }
 
@@ -138,6 +134,16 @@ impl Series {
         });
         registry.insert(key, Arc::downgrade(&series));
         series
+    }
+
+    /// Adds to a gauge's value or a histogram's sum.
+    pub(super) fn add_float(&self, amount: f64) {
+        // Never fails: the closure always has a new value.
+        _ = self
+            .value
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |bits| {
+                Some((f64::from_bits(bits) + amount).to_bits())
+            });
     }
 
     pub(super) fn bounds(&self) -> &'static [f64] {

@@ -38,17 +38,21 @@ pub async fn serve(listener: TcpListener, router: Router) {
                 continue;
             }
         };
+
         let Ok(permit) = connections.admit(from.ip()) else {
             continue;
         };
         let Ok(to) = stream.local_addr() else {
             continue;
         };
-        let with_peer = move |mut request: http::Request<Incoming>| {
-            request.extensions_mut().insert(Peer { from, to });
-            request
-        };
-        let service = TowerToHyperService::new(router.clone().map_request(with_peer));
+
+        let service = TowerToHyperService::new(router.clone().map_request(
+            move |mut request: http::Request<Incoming>| {
+                request.extensions_mut().insert(Peer { from, to });
+                request
+            },
+        ));
+
         crate::task::spawn(async move {
             let _permit = permit;
             let mut connection = hyper::server::conn::http1::Builder::new();

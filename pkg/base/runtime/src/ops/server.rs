@@ -49,13 +49,13 @@ pub enum ListenError {
 
 impl ListenError {
     fn of(address: SocketAddr, source: io::Error) -> Self {
-        let taken = source.kind() == io::ErrorKind::AddrInUse;
-        let processes = if taken {
-            listening_processes(address)
-        } else {
-            Vec::new()
-        };
-        let tcp = processes.into_iter().find(|process| process.protocol == "tcp");
+        if source.kind() != io::ErrorKind::AddrInUse {
+            return Self::Failed { address, source };
+        }
+
+        let tcp = listening_processes(address)
+            .into_iter()
+            .find(|process| process.protocol == "tcp");
         match tcp.and_then(|process| Some((process.pid?, process.name))) {
             Some((pid, program)) if program == "svcnet" => Self::Running { pid },
             Some((pid, program)) => Self::Taken {
@@ -116,6 +116,7 @@ fn get(address: SocketAddr, path: &str) -> io::Result<String> {
     stream.set_read_timeout(Some(TIMEOUT))?;
     // An HTTP/1.0 response is not chunked and ends with the connection.
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes())?;
+
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
     let (_, body) = answer.split_once("\r\n\r\n").unwrap_or(("", ""));
@@ -124,27 +125,38 @@ fn get(address: SocketAddr, path: &str) -> io::Result<String> {
 
 fn router(health: Health, metrics: PrometheusHandle) -> Router {
     let ok = any(async || text(StatusCode::OK, "ok".to_string()));
-    let ready = async |State(health): State<Health>| match health.report() {
-        (true, report) => text(StatusCode::OK, report),
-        (false, report) => text(StatusCode::SERVICE_UNAVAILABLE, report),
-    };
-    let status = async |State(health): State<Health>| text(StatusCode::OK, health.status());
-    let metrics = async move || {
-        metrics.run_upkeep();
-        // Streamed: the series of one Ingress take 25 KB of text.
-        let chunks = std::iter::once(metrics.render()).chain(Chunks::default());
-        let body = Body::from_stream(futures::stream::iter(chunks.map(Ok::<_, Infallible>)));
-        text(StatusCode::OK, body)
-    };
-    let other = "try /healthz, /livez, /readyz, /status or /metrics\n";
+    let hint = "try /healthz, /livez, /readyz, /status or /metrics\n";
+
     Router::new()
         .route("/healthz", ok.clone())
         .route("/livez", ok)
-        .route("/readyz", any(ready))
-        .route("/status", any(status))
-        .route("/metrics", any(metrics))
-        .fallback(async || text(StatusCode::NOT_FOUND, other.to_string()))
+        .route(
+            "/readyz",
+            any(async |State(health): State<Health>| readiness_response(&health)),
+        )
+        .route(
+            "/status",
+            any(async |State(health): State<Health>| text(StatusCode::OK, health.status())),
+        )
+        .route("/metrics", any(async move || metrics_response(&metrics)))
+        .fallback(async || text(StatusCode::NOT_FOUND, hint.to_string()))
         .with_state(health)
+}
+
+fn readiness_response(health: &Health) -> Response {
+    match health.report() {
+        (true, report) => text(StatusCode::OK, report),
+        (false, report) => text(StatusCode::SERVICE_UNAVAILABLE, report),
+    }
+}
+
+fn metrics_response(metrics: &PrometheusHandle) -> Response {
+    metrics.run_upkeep();
+
+    // Streamed: the series of one Ingress take 25 KB of text.
+    let chunks = std::iter::once(metrics.render()).chain(Chunks::default());
+    let body = Body::from_stream(futures::stream::iter(chunks.map(Ok::<_, Infallible>)));
+    text(StatusCode::OK, body)
 }
 
 fn text(status: StatusCode, text: impl Into<Body>) -> Response {

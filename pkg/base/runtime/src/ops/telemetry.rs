@@ -36,6 +36,7 @@ pub fn log_to_stderr(filter: &str, format: LogFormat) -> Result<(), AlreadySetUp
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(std::io::stderr().is_terminal());
+
     match format {
         LogFormat::Text => builder
             .with_writer(|| LogWriter)

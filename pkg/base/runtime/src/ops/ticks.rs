@@ -11,7 +11,9 @@ const GRID: Duration = Duration::from_secs(1);
 /// second shorter than `period`. Missed ticks are skipped.
 pub fn every(period: Duration) -> Interval {
     static ORIGIN: OnceLock<Instant> = OnceLock::new();
-    let (origin, now) = (*ORIGIN.get_or_init(Instant::now), Instant::now());
+    let origin = *ORIGIN.get_or_init(Instant::now);
+    let now = Instant::now();
+
     let mut ticks = interval_at(now - offset(now - origin, period), period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     ticks

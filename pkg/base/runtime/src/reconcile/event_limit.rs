@@ -26,6 +26,7 @@ impl EventLimit {
     pub(crate) fn allows(&mut self, about: &ObjectReference, is_warning: bool, now: Instant) -> bool {
         let mut hasher = DefaultHasher::new();
         (&about.kind, &about.namespace, &about.name, &about.uid, is_warning).hash(&mut hasher);
+
         if self.full_at.len() >= BUCKETS_MAX {
             self.evict();
         }

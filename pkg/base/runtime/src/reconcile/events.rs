@@ -59,11 +59,15 @@ pub fn reference<K: Resource<DynamicType = ()>>(key: &ObjectKey, uid: impl Into<
     ObjectReference {
         api_version: Some(K::api_version(&()).into_owned()),
         kind: Some(K::kind(&()).into_owned()),
-        namespace: Some(key.namespace.clone()).filter(|namespace| !namespace.is_empty()),
+        namespace: non_empty(key.namespace.clone()),
         name: Some(key.name.clone()),
-        uid: Some(uid.into()).filter(|uid| !uid.is_empty()),
+        uid: non_empty(uid.into()),
         ..ObjectReference::default()
     }
+}
+
+fn non_empty(text: String) -> Option<String> {
+    if text.is_empty() { None } else { Some(text) }
 }
 
 impl Recorder {
@@ -112,6 +116,7 @@ impl Notices {
             node,
             counts: HashMap::new(),
         };
+
         let mut limit = EventLimit::default();
         while let Some(notice) = self.queue.recv().await {
             if limit.allows(&notice.about, notice.is_warning, Instant::now()) {
@@ -154,10 +159,15 @@ impl Writer {
     }
 
     async fn try_write(&mut self, notice: &Notice) -> Result<(), kube::Error> {
-        let (event, now) = (self.event(notice), Time(Timestamp::now()));
-        let name = event["metadata"]["name"].as_str().unwrap_or_default().to_string();
-        let path = Event::url_path(&(), event["metadata"]["namespace"].as_str());
+        let name = self.event_name(notice);
+        // As client-go does for cluster-scoped objects.
+        let namespace = notice.about.namespace.as_deref().unwrap_or("default");
+        let event = self.event(notice, namespace, &name);
+        let now = Time(Timestamp::now());
+
+        let path = Event::url_path(&(), Some(namespace));
         let hash = self.counts.hasher().hash_one(&name);
+
         if let Some(count) = self.counts.get(&hash) {
             let again = json!({"count": count.saturating_add(1), "lastTimestamp": now});
             match self.patch(&path, &name, again).await {
@@ -169,6 +179,7 @@ impl Writer {
                 }
             }
         }
+
         let count = match create::<Event>(&self.client, event).await {
             // Another server reports the same Event, or this process did before a restart.
             Err(kube::Error::Api(status)) if status.code == 409 => {
@@ -176,6 +187,7 @@ impl Writer {
             }
             created => created.map(|_| 1)?,
         };
+
         if self.counts.len() >= CACHED_MAX {
             self.counts.clear();
         }
@@ -198,8 +210,7 @@ impl Writer {
     }
 
     /// The name depends on the content, so that all processes that report the same problem write one Event.
-    fn event(&self, notice: &Notice) -> Value {
-        let now = Time(Timestamp::now());
+    fn event_name(&self, notice: &Notice) -> String {
         let about = &notice.about;
         let mut hasher = DefaultHasher::new();
         (
@@ -210,14 +221,16 @@ impl Writer {
             &notice.message,
         )
             .hash(&mut hasher);
+
         let object = about.name.as_deref().unwrap_or_default();
+        format!("{object}.{:016x}", hasher.finish())
+    }
+
+    fn event(&self, notice: &Notice, namespace: &str, name: &str) -> Value {
+        let now = Time(Timestamp::now());
         let mut event = json!({
-            "metadata": {
-                "name": format!("{object}.{:016x}", hasher.finish()),
-                // As client-go does for cluster-scoped objects.
-                "namespace": about.namespace.as_deref().unwrap_or("default"),
-            },
-            "involvedObject": about,
+            "metadata": {"name": name, "namespace": namespace},
+            "involvedObject": notice.about,
             "type": if notice.is_warning { "Warning" } else { "Normal" },
             "reason": notice.reason,
             "message": notice.message,
@@ -227,6 +240,7 @@ impl Writer {
             "source": {"component": self.component},
             "reportingComponent": self.component,
         });
+
         if let Some(node) = &self.node {
             event["source"]["host"] = json!(node);
             event["reportingInstance"] = json!(node);

@@ -1,7 +1,5 @@
 //! Fields of this machine's Node that a role maintains: conditions and annotations.
 
-use std::sync::Arc;
-
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -35,9 +33,9 @@ impl<D: Clone, O: Clone> NodePart<D, O> {
             let desired = self.desired.borrow_and_update().clone();
             let observed = self.observed.borrow_and_update().clone();
             let mut retry = None;
-            if let Some(patch) = desired
-                .zip(observed)
-                .and_then(|(desired, observed)| plan(&desired, &observed))
+            if let Some(desired) = desired
+                && let Some(observed) = observed
+                && let Some(patch) = plan(&desired, &observed)
             {
                 let patch = Patch::Strategic(patch);
                 // This request also changes annotations, and needs only the permission to write the Node's
@@ -54,6 +52,7 @@ impl<D: Clone, O: Clone> NodePart<D, O> {
                     }
                 }
             }
+
             tokio::select! {
                 changed = self.desired.changed() => if changed.is_err() { return },
                 changed = self.observed.changed() => if changed.is_err() { return },
@@ -109,16 +108,22 @@ impl NodeCondition {
 /// Extracts one Node from a change: `None` if the change concerns other Nodes, `Some(None)` if the Node does
 /// not exist.
 pub fn one_node<'a>(change: &'a Change<Node>, name: &str) -> Option<Option<&'a Node>> {
-    let is_it = |node: &&Arc<Node>| node.metadata.name.as_deref() == Some(name);
     match change {
-        Change::Reset(nodes) => Some(nodes.iter().find(is_it).map(Arc::as_ref)),
-        Change::Apply(node) => is_it(&node).then_some(Some(node)),
-        Change::Delete(node) => is_it(&node).then_some(None),
+        Change::Reset(nodes) => Some(nodes.iter().map(AsRef::as_ref).find(|node| is_named(node, name))),
+        Change::Apply(node) if is_named(node, name) => Some(Some(node)),
+        Change::Delete(node) if is_named(node, name) => Some(None),
+        Change::Apply(_) | Change::Delete(_) => None,
     }
+}
+
+fn is_named(node: &Node, name: &str) -> bool {
+    node.metadata.name.as_deref() == Some(name)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     #[test]

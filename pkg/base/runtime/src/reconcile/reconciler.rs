@@ -95,6 +95,7 @@ async fn run<R: Reconciler>(role: &mut R, component: &Component) {
             let result = role.sync().await;
             schedule.synced(result, component);
         }
+
         tokio::select! {
             trigger = role.next() => {
                 let Some(trigger) = trigger else { return };
@@ -150,17 +151,22 @@ impl Schedule {
                 self.has_failed = !matches!(error, SyncError::Waiting(_));
                 let (SyncError::Waiting(reason) | SyncError::NotYet(reason) | SyncError::Failed(reason)) =
                     error;
-                match self.backoff.should_log(&reason) {
-                    true if is_failure => tracing::warn!(role, reason, "sync failed, retrying"),
-                    true => tracing::info!(role, reason, "cannot sync yet"),
-                    false => {}
+
+                if self.backoff.should_log(&reason) {
+                    if is_failure {
+                        tracing::warn!(role, reason, "sync failed, retrying");
+                    } else {
+                        tracing::info!(role, reason, "cannot sync yet");
+                    }
                 }
+
                 component.not_ready(reason);
                 if self.has_failed {
                     pause = self.backoff.next_jittered_delay();
                 }
             }
         }
+
         self.next = Instant::now() + pause;
     }
 }

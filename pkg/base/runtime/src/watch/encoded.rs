@@ -39,10 +39,14 @@ impl Encoded {
     fn identity(&self) -> String {
         let object: Value = serde_json::from_str(&self.json).unwrap_or_default();
         let metadata = &object["metadata"];
-        let identity = json!({"metadata": {
-            "namespace": metadata["namespace"].as_str(), "name": metadata["name"].as_str(),
-            "uid": metadata["uid"].as_str(), "resourceVersion": PLACEHOLDER_VERSION,
-        }});
+        let identity = json!({
+            "metadata": {
+                "namespace": metadata["namespace"].as_str(),
+                "name": metadata["name"].as_str(),
+                "uid": metadata["uid"].as_str(),
+                "resourceVersion": PLACEHOLDER_VERSION,
+            },
+        });
         identity.to_string()
     }
 }
@@ -67,6 +71,7 @@ pub fn watch_text(
         Some(namespace) => Api::namespaced_with(client, namespace, resource),
         None => Api::all_with(client, resource),
     };
+
     let events = watch(api, watcher::Config::default()).map_ok(|event| match event {
         Event::Init => Event::Init,
         Event::InitApply(object) => Event::InitApply(object.json),

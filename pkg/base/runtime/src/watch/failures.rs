@@ -54,6 +54,7 @@ impl Failure {
             | watcher::Error::WatchFailed(source) => return Self::Unreachable(reason(source)),
             watcher::Error::NoResourceVersion => return Self::Unreachable(error.to_string()),
         };
+
         match status.code {
             410 => Self::Outdated,
             404 => Self::NotServed,
@@ -160,6 +161,7 @@ pub(crate) async fn until_recovered(api: Api<Encoded>, list: &ListParams, shared
             };
             last
         };
+
         if remedy_at.take_if(|at| *at <= Instant::now()).is_some() {
             tracing::warn!(
                 "the API server has not responded for a minute. If its address has changed, restart \
@@ -169,6 +171,7 @@ pub(crate) async fn until_recovered(api: Api<Encoded>, list: &ListParams, shared
         if last.elapsed() < QUIET {
             continue;
         }
+
         let is_served = match timeout(RECOVERY_POLL_INTERVAL, api.list(list)).await {
             Ok(Ok(_)) => true,
             // A refusal is also a response.
@@ -178,6 +181,7 @@ pub(crate) async fn until_recovered(api: Api<Encoded>, list: &ListParams, shared
             ),
             Err(_) => false,
         };
+
         let mut outage = shared.lock();
         let has_failed_since = outage.span.is_some_and(|(_, latest)| latest != last);
         if is_served && !has_failed_since {
@@ -221,29 +225,39 @@ impl WatchFailures {
     }
 
     pub(crate) fn failed(&mut self, failure: Failure) -> RetryDecision {
+        let mut reports = Vec::new();
+
         // A refusal is also a response.
         let has_response = !matches!(failure, Failure::Unreachable(_));
-        let back = (has_response && self.shared.record_recovery(self.id)).then_some(Report::Recovered);
-        let (report, delay) = match failure {
-            Failure::Outdated => (None, self.unreachable.next_jittered_delay()),
-            Failure::Unreachable(reason) => (
-                self.shared.record_failure(self.id, reason),
-                self.unreachable.next_jittered_delay(),
-            ),
+        if has_response && self.shared.record_recovery(self.id) {
+            reports.push(Report::Recovered);
+        }
+
+        let delay = match failure {
+            Failure::Outdated => self.unreachable.next_jittered_delay(),
+            Failure::Unreachable(reason) => {
+                if self.shared.record_failure(self.id, &reason) {
+                    reports.push(Report::Unreachable(reason));
+                }
+                self.unreachable.next_jittered_delay()
+            }
             Failure::NotServed => {
                 let report = Report::NotServed(self.subject.clone());
-                let should_log =
-                    self.refused.should_log("not served") && self.shared.mark_not_served(&report);
-                (should_log.then_some(report), self.refused.next_jittered_delay())
+                if self.refused.should_log("not served") && self.shared.mark_not_served(&report) {
+                    reports.push(report);
+                }
+                self.refused.next_jittered_delay()
             }
             Failure::Forbidden(message) => {
-                let should_log = self.refused.should_log(&message);
-                let report = should_log.then_some(Report::Forbidden(self.subject.clone(), message));
-                (report, self.refused.next_jittered_delay())
+                if self.refused.should_log(&message) {
+                    reports.push(Report::Forbidden(self.subject.clone(), message));
+                }
+                self.refused.next_jittered_delay()
             }
         };
+
         RetryDecision {
-            reports: back.into_iter().chain(report).collect(),
+            reports,
             delay,
             lasting: self.refused.is_at_max(),
         }
@@ -252,15 +266,16 @@ impl WatchFailures {
     /// Call after a complete list or a change.
     pub(crate) fn succeeded(&mut self) -> Vec<Report> {
         self.unreachable.reset();
-        let back = self.shared.record_recovery(self.id).then_some(Report::Recovered);
-        let watched = self
-            .refused
-            .reset()
-            .then_some(Report::Watched(self.subject.clone()));
-        if watched.is_some() {
-            self.shared.mark_served(&Report::NotServed(self.subject.clone()));
+
+        let mut reports = Vec::new();
+        if self.shared.record_recovery(self.id) {
+            reports.push(Report::Recovered);
         }
-        back.into_iter().chain(watched).collect()
+        if self.refused.reset() {
+            self.shared.mark_served(&Report::NotServed(self.subject.clone()));
+            reports.push(Report::Watched(self.subject.clone()));
+        }
+        reports
     }
 }
 
@@ -269,18 +284,18 @@ impl Shared {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn record_failure(&self, watch: u64, reason: String) -> Option<Report> {
-        let (mut outage, now) = (self.lock(), Instant::now());
+    /// Returns whether to report the failure.
+    fn record_failure(&self, watch: u64, reason: &str) -> bool {
+        let mut outage = self.lock();
+        let now = Instant::now();
         outage.failing.insert(watch);
         let previous = outage.span;
         outage.span = Some((previous.map_or(now, |(first, _)| first), now));
+
         if previous.is_some_and(|(first, _)| now.duration_since(first) < LOG_COALESCE_WINDOW) {
-            return None;
+            return false;
         }
-        outage
-            .reported
-            .should_log(&reason)
-            .then_some(Report::Unreachable(reason))
+        outage.reported.should_log(reason)
     }
 
     /// Whether the API has just become unavailable, so that the caller must run [`until_recovered`].

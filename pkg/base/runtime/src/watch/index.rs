@@ -20,18 +20,25 @@ impl<K: Resource> Change<K> {
         self,
         known: impl IntoIterator<Item = ObjectKey>,
     ) -> Vec<(ObjectKey, Option<Arc<K>>)> {
-        let key = |object: &Arc<K>| ObjectKey::of(object.meta());
         match self {
-            Self::Apply(object) => vec![(key(&object), Some(object))],
-            Self::Delete(object) => vec![(key(&object), None)],
+            Self::Apply(object) => vec![(ObjectKey::of(object.meta()), Some(object))],
+            Self::Delete(object) => vec![(ObjectKey::of(object.meta()), None)],
             Self::Reset(objects) => {
-                let listed: HashSet<ObjectKey> = objects.iter().map(key).collect();
-                let gone = known.into_iter().filter(|key| !listed.contains(key));
-                let mut updates: Vec<_> = gone.map(|key| (key, None)).collect();
-                let decoded = objects
+                let listed: HashSet<ObjectKey> = objects
+                    .iter()
+                    .map(|object| ObjectKey::of(object.meta()))
+                    .collect();
+                let mut updates: Vec<_> = known
                     .into_iter()
-                    .filter(|object| !is_placeholder(object.meta()));
-                updates.extend(decoded.map(|object| (key(&object), Some(object))));
+                    .filter(|key| !listed.contains(key))
+                    .map(|key| (key, None))
+                    .collect();
+
+                for object in objects {
+                    if !is_placeholder(object.meta()) {
+                        updates.push((ObjectKey::of(object.meta()), Some(object)));
+                    }
+                }
                 updates
             }
         }
@@ -91,11 +98,11 @@ impl<V: PartialEq> Index<V> {
         self.synced |= matches!(change, Change::Reset(_));
         let mut undecodable = HashSet::new();
         if let Change::Reset(objects) = &change {
-            let placeholders = objects
-                .iter()
-                .map(|object| object.meta())
-                .filter(|meta| is_placeholder(meta));
-            undecodable.extend(placeholders.map(ObjectKey::of));
+            for object in objects {
+                if is_placeholder(object.meta()) {
+                    undecodable.insert(ObjectKey::of(object.meta()));
+                }
+            }
         }
 
         let unknown = self
@@ -104,19 +111,20 @@ impl<V: PartialEq> Index<V> {
             .filter(|key| !self.entries.contains_key(*key));
         let known = self.iter().map(|(key, _)| key);
         let updates = change.into_updates(known.chain(unknown).cloned());
-        let changed = updates.into_iter().filter_map(|(key, object)| {
+
+        let mut changed = Vec::new();
+        for (key, object) in updates {
             let entry = object.and_then(|object| reduce(&object, self.get(&key)));
+            let was_undecodable = self.undecodable.remove(&key);
+
             // Dependents of an unknown object were left unchanged, so resolving it is an update even without
             // an entry.
-            let resolved = self.undecodable.remove(&key).then(|| key.clone());
-            let update = self.set(key, entry);
-            update.or_else(|| {
-                resolved
-                    .filter(|key| !self.entries.contains_key(key))
-                    .map(|key| Update { key, old: None })
-            })
-        });
-        let changed = changed.collect();
+            if was_undecodable && entry.is_none() && !self.entries.contains_key(&key) {
+                changed.push(Update { key, old: None });
+            } else if let Some(update) = self.set(key, entry) {
+                changed.push(update);
+            }
+        }
 
         self.undecodable.extend(undecodable);
         changed
@@ -127,6 +135,7 @@ impl<V: PartialEq> Index<V> {
         if self.get(&key) == entry.as_ref() {
             return None;
         }
+
         let old = match (entry, self.entries.get_mut(&key)) {
             (Some(entry), Some(slot)) => Some(std::mem::replace(&mut **slot, entry)),
             (Some(entry), None) => {
@@ -135,6 +144,7 @@ impl<V: PartialEq> Index<V> {
             }
             (None, _) => self.entries.remove(&key).map(|old| *old),
         };
+
         Some(Update { key, old })
     }
 }

@@ -37,6 +37,7 @@ impl ForbiddenWatches {
             Report::Watched(subject) if refused.0.remove(&subject.plural).is_some() => {}
             _ => return,
         }
+
         if let Some(health) = &self.health {
             let component = health.component(COMPONENT);
             component.tell(&*refused);

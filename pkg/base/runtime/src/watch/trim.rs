@@ -33,17 +33,19 @@ pub(crate) fn annotated(object: &mut impl Metadata<Ty = ObjectMeta>) {
 }
 
 pub(crate) fn annotations(meta: &mut ObjectMeta) {
-    let is_read = |name: &str| {
-        let domain = name.split_once('/').map_or("", |(domain, _)| domain);
-        ANNOTATION_DOMAINS.iter().any(|known| {
-            let parent = domain.strip_suffix(known);
-            parent.is_some_and(|parent| parent.is_empty() || parent.ends_with('.'))
-        })
-    };
-    meta.annotations = meta.annotations.take().and_then(|mut annotations| {
+    if let Some(annotations) = &mut meta.annotations {
         annotations.retain(|name, _| is_read(name));
-        (!annotations.is_empty()).then_some(annotations)
-    });
+    }
+    meta.annotations.take_if(|annotations| annotations.is_empty());
+}
+
+/// Whether an annotation belongs to one of [`ANNOTATION_DOMAINS`], or to a subdomain.
+fn is_read(annotation: &str) -> bool {
+    let domain = annotation.split_once('/').map_or("", |(domain, _)| domain);
+    ANNOTATION_DOMAINS
+        .iter()
+        .filter_map(|known| domain.strip_suffix(known))
+        .any(|subdomain| subdomain.is_empty() || subdomain.ends_with('.'))
 }
 
 /// A kubelet lists its images in the status.
@@ -61,12 +63,14 @@ const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 /// Once a pod is scheduled, the scheduler reads only which other pods it keeps away.
 pub(crate) fn pod(pod: &mut Pod) {
     annotated(pod);
+
     if let Some(spec) = &mut pod.spec {
-        spec.volumes = spec.volumes.take().and_then(|mut volumes| {
+        if let Some(volumes) = &mut spec.volumes {
             volumes.retain(|volume| volume.persistent_volume_claim.is_some());
-            (!volumes.is_empty()).then_some(volumes)
-        });
+        }
+        spec.volumes.take_if(|volumes| volumes.is_empty());
     }
+
     if let Some(spec) = &mut pod.spec
         && spec.node_name.as_ref().is_some_and(|node| !node.is_empty())
     {
@@ -79,12 +83,14 @@ pub(crate) fn pod(pod: &mut Pod) {
         spec.scheduling_gates = None;
         spec.topology_spread_constraints = None;
     }
+
     if let Some(status) = &mut pod.status {
-        let containers = [
-            &mut status.init_container_statuses,
-            &mut status.container_statuses,
-        ];
-        containers.into_iter().flatten().flatten().for_each(container);
+        status
+            .init_container_statuses
+            .iter_mut()
+            .flatten()
+            .for_each(container);
+        status.container_statuses.iter_mut().flatten().for_each(container);
     }
 }
 
@@ -94,8 +100,9 @@ fn container(container: &mut ContainerStatus) {
     container.last_state = None;
     if let Some(state) = &mut container.state {
         state.waiting = None;
-        if let Some(ended) = &mut state.terminated {
-            (ended.reason, ended.message) = (None, None);
+        if let Some(terminated) = &mut state.terminated {
+            terminated.reason = None;
+            terminated.message = None;
         }
     }
 }

@@ -80,13 +80,14 @@ impl Registry {
 
     fn publish(&self, objects: &BTreeMap<String, (String, usize)>) {
         let Some(health) = &self.health else { return };
-        let first = objects.iter().take(REPORTED_MAX);
+        let reported = objects
+            .iter()
+            .take(REPORTED_MAX)
+            .map(|(object, (error, _))| (object.clone(), error.clone()))
+            .collect();
+
         let component = health.component(COMPONENT);
-        component.tell(Undecodable(
-            first
-                .map(|(object, (error, _))| (object.clone(), error.clone()))
-                .collect(),
-        ));
+        component.tell(Undecodable(reported));
         component.ready();
     }
 }
@@ -127,8 +128,13 @@ impl Skipped {
 
     /// Call with the errors of a complete list.
     pub(crate) fn replace(&mut self, errors: BTreeMap<String, String>) {
-        let resolved = self.errors.keys().filter(|key| !errors.contains_key(*key));
-        for key in resolved.cloned().collect::<Vec<_>>() {
+        let resolved: Vec<String> = self
+            .errors
+            .keys()
+            .filter(|key| !errors.contains_key(*key))
+            .cloned()
+            .collect();
+        for key in resolved {
             self.remove(&key);
         }
         for (key, error) in errors {

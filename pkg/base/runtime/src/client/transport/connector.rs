@@ -77,8 +77,9 @@ impl Service<Uri> for Connector {
     fn call(&mut self, requested: Uri) -> Self::Future {
         let connecting = self.https.call(self.server.clone().unwrap_or(requested));
         Box::pin(async move {
-            let connected = timeout(HANDSHAKE_TIMEOUT, connecting).await;
-            connected.map_err(|_| "the TLS handshake timed out")?
+            timeout(HANDSHAKE_TIMEOUT, connecting)
+                .await
+                .map_err(|_| "the TLS handshake timed out")?
         })
     }
 }
@@ -99,7 +100,8 @@ impl Service<Uri> for TcpConnector {
     }
 
     fn call(&mut self, server: Uri) -> Self::Future {
-        let (connecting, abort) = (self.tcp.call(server), self.abort.clone());
+        let connecting = self.tcp.call(server);
+        let abort = self.abort.clone();
         Box::pin(async move {
             let tcp = abort
                 .run_until_cancelled(connecting)

@@ -143,6 +143,7 @@ impl Failover {
                 }
             }
         };
+
         let checked = session.abandoned.run_until_cancelled(checked);
         _ = timeout(HEAD_START + CHECK_TIMEOUT, checked).await;
         session.abandoned.is_cancelled()
@@ -157,6 +158,7 @@ impl Failover {
             if is_idle && Instant::now() < self.idle_deadline() {
                 continue;
             }
+
             let suspicion = self.state().suspicion.take();
             if suspicion.is_none() && !is_idle {
                 continue;
@@ -175,9 +177,10 @@ impl Failover {
 
     fn idle_deadline(&self) -> Instant {
         let state = self.state();
-        match state.has_alternatives {
-            true => state.verified_at + IDLE_CHECK_INTERVAL,
-            false => state.verified_at + DISCOVERY_INTERVAL,
+        if state.has_alternatives {
+            state.verified_at + IDLE_CHECK_INTERVAL
+        } else {
+            state.verified_at + DISCOVERY_INTERVAL
         }
     }
 
@@ -193,6 +196,7 @@ impl Failover {
                 targets.push(Target { url, name });
             }
         }
+
         targets.retain(|target| target.url != *current);
         self.state().has_alternatives = !targets.is_empty();
         targets
@@ -230,13 +234,19 @@ impl Failover {
                 else => break,
             }
         }
-        not_ready.filter(|_| own == Some(Readiness::Unreachable))
+
+        if own == Some(Readiness::Unreachable) {
+            not_ready
+        } else {
+            None
+        }
     }
 
     async fn check_alternative(&self, target: &Target) -> (Readiness, Session) {
         if self.is_quarantined(&target.url) {
             sleep(QUARANTINE_HANDICAP).await;
         }
+
         let session = Session::new(target, &self.tls);
         (check(&session).await, session)
     }

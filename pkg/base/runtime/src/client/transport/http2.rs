@@ -107,7 +107,9 @@ impl Pool {
         if state.declined_at.is_some_and(|at| at.elapsed() < SHARED_FOR) {
             return Ok(None);
         }
-        if let Some((_, error)) = state.failed.as_ref().filter(|(at, _)| *at > requested_at) {
+        if let Some((failed_at, error)) = &state.failed
+            && *failed_at > requested_at
+        {
             return error.clone().map_or(Ok(None), Err);
         }
 
@@ -119,6 +121,7 @@ impl Pool {
             }
             Err(error) => Err(error),
         };
+
         let error = match opened {
             Ok(Some(connection)) => {
                 let reserved = connection.reserve();
@@ -128,6 +131,7 @@ impl Pool {
             Ok(None) => None,
             Err(error) => Some(ConnectFailed(error.into())),
         };
+
         state.failed = Some((Instant::now(), error.clone()));
         error.map_or(Ok(None), Err)
     }
@@ -185,6 +189,10 @@ impl Connection {
 
     fn reserve(&self) -> Option<(SendRequest<Body>, StreamPermit)> {
         let open = Arc::strong_count(&self.streams.0) - 1;
-        (open < self.stream_limit()?).then(|| (self.sender.clone(), self.streams.clone()))
+        if open >= self.stream_limit()? {
+            return None;
+        }
+
+        Some((self.sender.clone(), self.streams.clone()))
     }
 }

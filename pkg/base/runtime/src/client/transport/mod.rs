@@ -67,14 +67,19 @@ impl Transport {
         tls: ClientConfig,
         name: &Arc<dyn ResolveServerName + Send + Sync>,
     ) -> Self {
-        let target = |url| Target {
-            url,
-            name: name.clone(),
+        let urls = if servers.configured.len() > 1 {
+            servers.configured
+        } else {
+            vec![url]
         };
-        let configured: Vec<Target> = match servers.configured.len() {
-            0 | 1 => vec![target(url)],
-            _ => servers.configured.into_iter().map(target).collect(),
-        };
+        let configured: Vec<Target> = urls
+            .into_iter()
+            .map(|url| Target {
+                url,
+                name: name.clone(),
+            })
+            .collect();
+
         let first = configured[0].clone();
         let failover = Arc::new(Failover::new(&first, configured, servers.discovered, tls));
         Self {
@@ -104,10 +109,12 @@ impl Transport {
     }
 
     async fn send_to_any(&self, request: &Request<Bytes>) -> Result<Reply, BoxError> {
-        let suspicion = match is_heartbeat(request) {
-            true => Suspicion::Heartbeat,
-            false => Suspicion::Request,
+        let suspicion = if is_heartbeat(request) {
+            Suspicion::Heartbeat
+        } else {
+            Suspicion::Request
         };
+
         let mut attempts = 0;
         loop {
             let session = self.failover.current();
@@ -120,10 +127,12 @@ impl Transport {
                 }
                 return result;
             }
+
             if attempts == ATTEMPTS_MAX || !is_retryable(request, &result) {
                 self.failover.suspect(&session, suspicion);
                 return result;
             }
+
             if !self.failover.replace(&session, suspicion).await {
                 return result;
             }
@@ -158,9 +167,11 @@ fn is_list_or_watch<B>(request: &Request<B>) -> bool {
 
 /// Whether a request reads or writes the Lease of a node.
 fn is_heartbeat(request: &Request<Bytes>) -> bool {
-    let path = request.uri().path();
-    let namespaced = path.strip_prefix("/apis/coordination.k8s.io/v1/namespaces/");
-    let namespace = namespaced.and_then(|rest| rest.split('/').next());
+    let namespace = request
+        .uri()
+        .path()
+        .strip_prefix("/apis/coordination.k8s.io/v1/namespaces/")
+        .and_then(|rest| rest.split('/').next());
     namespace == Some(NAMESPACE_NODE_LEASE) && !is_list_or_watch(request)
 }
 

@@ -45,24 +45,22 @@ pub(super) struct Session {
 /// A response, and the permit that must live as long as its body.
 pub(super) type Reply = (Response<Incoming>, Option<StreamPermit>);
 
+impl Target {
+    fn connector(&self, tls: ClientConfig, abort: &CancellationToken) -> Connector {
+        Connector::new(Some(self.url.clone()), tls, self.name.clone(), abort.clone())
+    }
+}
+
 impl Session {
     pub(super) fn new(target: &Target, tls: &ClientConfig) -> Self {
         let abandoned = CancellationToken::new();
-        let connector = |tls| {
-            Connector::new(
-                Some(target.url.clone()),
-                tls,
-                target.name.clone(),
-                abandoned.clone(),
-            )
-        };
         let mut with_http2 = tls.clone();
         with_http2.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
 
         Self {
             url: target.url.clone(),
-            http1: Client::builder(TokioExecutor::new()).build(connector(tls.clone())),
-            http2: Pool::new(connector(with_http2)),
+            http1: Client::builder(TokioExecutor::new()).build(target.connector(tls.clone(), &abandoned)),
+            http2: Pool::new(target.connector(with_http2, &abandoned)),
             abandoned,
         }
     }
@@ -71,8 +69,10 @@ impl Session {
         if !is_list_or_watch(request) {
             return self.send_http1(request).await;
         }
-        let response = timeout(HEADERS_TIMEOUT, self.send_shared(request)).await;
-        response.map_err(|_| "timed out waiting for the response headers")?
+
+        timeout(HEADERS_TIMEOUT, self.send_shared(request))
+            .await
+            .map_err(|_| "timed out waiting for the response headers")?
     }
 
     async fn send_shared(&self, request: &Request<Bytes>) -> Result<Reply, BoxError> {

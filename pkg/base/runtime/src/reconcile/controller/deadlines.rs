@@ -37,7 +37,10 @@ impl<K: Clone + Ord + Hash, T: Copy + Ord> Deadlines<K, T> {
 
     /// Removes and returns a key whose deadline has passed.
     pub fn pop_due(&mut self, now: T) -> Option<K> {
-        self.earliest().filter(|deadline| *deadline <= now)?;
+        if self.earliest()? > now {
+            return None;
+        }
+
         let (_, key) = self.by_time.pop_first()?;
         self.by_key.remove(&key);
         Some(key)

@@ -108,20 +108,26 @@ pub async fn run<C: Controller>(
     let mut ticks = crate::ticks::every(C::PERIOD);
     let mut is_reported = false;
     let mut warned = BTreeSet::new();
+
     loop {
         if controller.is_synced() {
             if !is_reported {
                 is_reported = synced.send(C::NAME).await.is_ok();
             }
+
             for _ in 0..BURST {
-                let next = (active.len() < PARALLEL).then(|| queue.take());
-                let Some(key) = next.flatten() else { break };
+                if active.len() >= PARALLEL {
+                    break;
+                }
+                let Some(key) = queue.take() else { break };
+
                 let plan = controller.plan(&key);
                 controller.mark_dependents(&mut |key| queue.add(key));
                 let Some(plan) = plan else {
                     finish::<C>(key, &Ok(()), &mut queue, &mut warned);
                     continue;
                 };
+
                 tracing::debug!(controller = C::NAME, object = %key, plan = %plan, "applying");
                 let writer = Writer {
                     client: client.clone(),
@@ -130,6 +136,7 @@ pub async fn run<C: Controller>(
                 };
                 active.push(apply::<C>(key, plan, writer));
             }
+
             metrics::gauge!("svcnet_controller_queue_depth", "controller" => C::NAME)
                 .set(depth(queue.depth()));
         }
@@ -140,11 +147,10 @@ pub async fn run<C: Controller>(
             () = shutdown.cancelled() => return,
             () = tokio::task::yield_now(), if has_work => {}
             Some(event) = events.next() => {
-                let mut mark = |key| queue.add(key);
-                controller.observe(event, &mut mark);
+                controller.observe(event, &mut |key| queue.add(key));
                 for _ in 0..BURST {
                     let Some(Some(event)) = events.next().now_or_never() else { break };
-                    controller.observe(event, &mut mark);
+                    controller.observe(event, &mut |key| queue.add(key));
                 }
             }
             Some(applied) = active.next() => {
@@ -175,11 +181,13 @@ fn observe_result<C: Controller>(
     let label = if result.is_ok() { "applied" } else { "failed" };
     metrics::counter!("svcnet_controller_reconciles_total", "controller" => C::NAME, "result" => label)
         .increment(1);
+
     if let Err(error) = &result
         && !matches!(error, kube::Error::Api(status) if status.code < 500)
     {
         controller.server_failed(Instant::now());
     }
+
     finish::<C>(key, &result, queue, warned);
 }
 

@@ -104,6 +104,7 @@ impl<K: Clone + Ord> Queue<K> {
         if self.ready.is_empty() {
             self.ready.shrink_to(IDLE_CAPACITY);
         }
+
         self.queued.remove(&key);
         self.active.insert(key.clone(), false);
         Some(key)

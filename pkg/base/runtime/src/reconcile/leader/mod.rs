@@ -59,37 +59,42 @@ struct Observed {
 
 impl Observed {
     fn see(&mut self, lease: Lease, now: Instant) {
-        let spec = |lease: &Option<Lease>| lease.as_ref().and_then(|l| l.spec.clone());
-        let seen = Some(lease);
-        if self.at.is_none() || spec(&self.lease) != spec(&seen) {
+        if self.at.is_none() || self.spec() != lease.spec.as_ref() {
             self.at = Some(now);
         }
-        self.lease = seen;
+        self.lease = Some(lease);
+    }
+
+    fn spec(&self) -> Option<&LeaseSpec> {
+        self.lease.as_ref()?.spec.as_ref()
     }
 
     fn holder(&self) -> &str {
-        let spec = self.lease.as_ref().and_then(|l| l.spec.as_ref());
-        spec.and_then(|s| s.holder_identity.as_deref())
+        self.spec()
+            .and_then(|spec| spec.holder_identity.as_deref())
             .unwrap_or_default()
     }
 
     /// Whether another holder may still be running.
     fn is_held_by_another(&self, identity: &str, now: Instant) -> bool {
-        let spec = self.lease.as_ref().and_then(|l| l.spec.as_ref());
-        let seconds = spec.and_then(|s| s.lease_duration_seconds).unwrap_or_default();
-        let lasts = Duration::from_secs(u64::try_from(seconds).unwrap_or_default());
+        let seconds = self
+            .spec()
+            .and_then(|spec| spec.lease_duration_seconds)
+            .unwrap_or_default();
+        let duration = Duration::from_secs(u64::try_from(seconds).unwrap_or_default());
         let holder = self.holder();
-        !holder.is_empty() && holder != identity && self.at.is_some_and(|at| now < at + lasts)
+        !holder.is_empty() && holder != identity && self.at.is_some_and(|at| now < at + duration)
     }
 
     fn desired(&self, key: &ObjectKey, identity: &str, timing: Timing, now: Timestamp) -> Lease {
-        let before = self
-            .lease
-            .as_ref()
-            .and_then(|l| l.spec.clone())
-            .unwrap_or_default();
+        let before = self.spec().cloned().unwrap_or_default();
         let renews = self.holder() == identity;
         let transitions = before.lease_transitions.unwrap_or_default();
+        let acquire_time = match before.acquire_time {
+            Some(time) if renews => time,
+            _ => MicroTime(now),
+        };
+
         let mut lease = self.lease.clone().unwrap_or_else(|| Lease {
             metadata: ObjectMeta {
                 name: Some(key.name.clone()),
@@ -98,10 +103,11 @@ impl Observed {
             },
             spec: None,
         });
+
         lease.spec = Some(LeaseSpec {
             holder_identity: Some(identity.to_string()),
             lease_duration_seconds: i32::try_from(timing.lease.as_secs()).ok(),
-            acquire_time: before.acquire_time.filter(|_| renews).or(Some(MicroTime(now))),
+            acquire_time: Some(acquire_time),
             renew_time: Some(MicroTime(now)),
             lease_transitions: Some(transitions + i32::from(self.lease.is_some() && !renews)),
             ..LeaseSpec::default()
@@ -134,6 +140,7 @@ impl Candidate {
         let (recorder, notices) = Recorder::new(component);
         let writer = notices.write(context.client.clone(), None);
         crate::task::spawn(context.shutdown.clone().run_until_cancelled_owned(writer));
+
         Self {
             leases: Api::namespaced(context.client.clone(), &key.namespace),
             key,
@@ -148,7 +155,8 @@ impl Candidate {
 
     /// Returns when this process holds the Lease. Calls `standby` when another one does.
     pub async fn acquire(&mut self, mut standby: impl FnMut()) {
-        let (mut logged, work) = (String::new(), self.work);
+        let work = self.work;
+        let mut logged = String::new();
         loop {
             match self.try_to_hold().await {
                 Ok(true) => {
@@ -225,13 +233,13 @@ impl Candidate {
     /// the next renewal and then fails, because it may have been planned before a long pause.
     pub fn fenced(&self) -> kube::Client {
         let client = self.leases.clone().into_client();
-        let (namespace, renewals, timing) = (
-            client.default_namespace().to_string(),
-            self.renewals(),
-            self.timing,
-        );
+        let namespace = client.default_namespace().to_string();
+        let renewals = self.renewals();
+        let timing = self.timing;
+
         let service = tower::service_fn(move |request: http::Request<Body>| {
-            let (client, mut renewals) = (client.clone(), renewals.clone());
+            let client = client.clone();
+            let mut renewals = renewals.clone();
             async move {
                 if !request.method().is_safe() && !is_fresh(*renewals.borrow_and_update(), timing) {
                     _ = renewals.changed().await;
@@ -252,9 +260,11 @@ impl Candidate {
             // A server with the embedded store forgets this Lease when it restarts.
             None => is_fresh(*self.renewed.borrow(), self.timing),
         };
+
         if !is_ours {
             return Ok(false);
         }
+
         self.write(began).await
     }
 
@@ -289,6 +299,7 @@ impl Candidate {
         } else {
             self.leases.create(&params, &desired).await
         };
+
         match written {
             Ok(lease) => {
                 self.observed.see(lease, Instant::now());
@@ -319,11 +330,15 @@ impl Candidate {
     /// Lets others acquire the Lease immediately.
     pub async fn release(&mut self) {
         let is_ours = self.observed.holder() == self.identity;
-        let Some(mut lease) = self.observed.lease.take().filter(|_| is_ours) else {
+        let Some(mut lease) = self.observed.lease.take() else {
             return;
         };
+        if !is_ours {
+            return;
+        }
+
         let now = Timestamp::now();
-        let transitions = lease.spec.and_then(|s| s.lease_transitions);
+        let transitions = lease.spec.and_then(|spec| spec.lease_transitions);
         lease.spec = Some(LeaseSpec {
             holder_identity: Some(String::new()),
             lease_duration_seconds: Some(1),
@@ -332,6 +347,7 @@ impl Candidate {
             lease_transitions: transitions,
             ..LeaseSpec::default()
         });
+
         let params = PostParams::default();
         let written = self.leases.replace(&self.key.name, &params, &lease);
         // The server may be stopping too. Then the Lease must expire.
@@ -359,11 +375,13 @@ pub fn elect(
     let (leads, receiver) = watch::channel(false);
     let mut candidate = Candidate::new(context, key, named, Timing::RELAXED);
     let shutdown = context.shutdown.clone();
+
     crate::task::spawn(async move {
         if candidate.is_forbidden().await {
             leads.send_replace(true);
             return shutdown.cancelled().await;
         }
+
         while shutdown
             .run_until_cancelled(candidate.acquire(|| {}))
             .await

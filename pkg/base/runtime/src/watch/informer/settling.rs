@@ -17,7 +17,8 @@ use svcnet_api::read::endpoint_slice::{self, Endpoint};
 use svcnet_api::read::node;
 use tokio::time::Instant;
 
-use super::{Watched, key, trimmed};
+use super::Watched;
+use super::task::{key, trimmed};
 use crate::watch::journal::Journal;
 
 /// After this time without a renewal, the node's Lease of 6 s may have expired.
@@ -101,23 +102,31 @@ impl<K: Watched> Settling<K> {
     /// without a journal hold nothing back: controllers need the present state.
     pub(super) fn hold(&mut self, object: &Arc<K>, journal: Option<&Journal>) -> Option<Arc<K>> {
         if self.period.is_none() && is_degraded(&**object) && self.renewals.was_partitioned() {
-            let known = journal?.replay::<K>().ok().flatten().into_iter().flatten();
+            let known = journal?.replay::<K>().ok().flatten().unwrap_or_default();
             self.period = Some(Period {
                 deadline: Instant::now() + HOLD_MAX,
                 has_held: false,
-                delivered: known.map(|object| (key(&object), trimmed(object))).collect(),
+                delivered: known
+                    .into_iter()
+                    .map(|object| (key(&object), trimmed(object)))
+                    .collect(),
                 held: BTreeMap::new(),
             });
         }
+
         let period = self.period.as_mut()?;
 
         let key = key(&**object);
         let before = period.delivered.get(&key);
-        let Some(before) = before.filter(|before| has_degraded(&***before, object)).cloned() else {
+        let Some(before) = before
+            .filter(|before| has_degraded(&***before, &**object))
+            .cloned()
+        else {
             period.held.remove(&key);
             period.delivered.insert(key, object.clone());
             return None;
         };
+
         if !std::mem::replace(&mut period.has_held, true) {
             period.deadline = Instant::now() + HOLD_MAX;
         }
@@ -140,8 +149,10 @@ impl<K: Watched> Settling<K> {
     }
 
     pub(super) fn release(&mut self) -> Vec<Arc<K>> {
-        let held = self.period.take().map(|period| period.held);
-        held.unwrap_or_default().into_values().collect()
+        match self.period.take() {
+            Some(period) => period.held.into_values().collect(),
+            None => Vec::new(),
+        }
     }
 }
 
@@ -150,20 +161,31 @@ fn is_degraded(object: &dyn Any) -> bool {
     if let Some(slice) = object.downcast_ref::<EndpointSlice>() {
         return endpoint_slice::endpoints(slice).any(|endpoint| is_unready(&endpoint));
     }
-    let ready = object.downcast_ref::<Node>().and_then(node::ready);
-    ready.is_some_and(|ready| ready.status == "Unknown")
+    object
+        .downcast_ref::<Node>()
+        .and_then(node::ready)
+        .is_some_and(|ready| ready.status == "Unknown")
 }
 
 /// Whether the expiry of a node's Lease could explain a change.
-fn has_degraded<K: Any>(before: &K, after: &K) -> bool {
-    let (before, after): (&dyn Any, &dyn Any) = (before, after);
-    let (Some(before), Some(after)) = (before.downcast_ref(), after.downcast_ref()) else {
-        return is_degraded(after) && !is_degraded(before);
-    };
-    let ready = endpoint_slice::endpoints(before).filter(|endpoint| endpoint.ready);
-    let ready: HashSet<_> = ready.filter_map(|endpoint| endpoint.address()).collect();
-    let unready = endpoint_slice::endpoints(after).filter(is_unready);
-    unready
+fn has_degraded(before: &dyn Any, after: &dyn Any) -> bool {
+    if let Some(before) = before.downcast_ref()
+        && let Some(after) = after.downcast_ref()
+    {
+        return has_lost_endpoint(before, after);
+    }
+    is_degraded(after) && !is_degraded(before)
+}
+
+/// Whether an endpoint that was ready is now unready.
+fn has_lost_endpoint(before: &EndpointSlice, after: &EndpointSlice) -> bool {
+    let ready: HashSet<_> = endpoint_slice::endpoints(before)
+        .filter(|endpoint| endpoint.ready)
+        .filter_map(|endpoint| endpoint.address())
+        .collect();
+
+    endpoint_slice::endpoints(after)
+        .filter(is_unready)
         .filter_map(|endpoint| endpoint.address())
         .any(|address| ready.contains(&address))
 }

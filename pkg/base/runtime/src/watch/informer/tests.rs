@@ -2,6 +2,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Service;
+use kube::ResourceExt as _;
 use kube::client::Body;
 use serde_json::{Value, json};
 use svcnet_api::types::{ObjectKey, Pod, PodWithRequests};

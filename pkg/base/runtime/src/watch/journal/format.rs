@@ -66,6 +66,7 @@ pub(super) fn read(path: &Path) -> io::Result<Option<BTreeMap<String, String>>> 
         let Some(line) = buffer.strip_suffix(b"\n") else {
             break;
         };
+
         lines += 1;
         match Line::parse(line) {
             Some(Line::Count(count)) if lines == 1 => lines_announced = count.saturating_add(1),
@@ -94,6 +95,7 @@ impl<'a> Line<'a> {
         if line.contains(&0) {
             return None;
         }
+
         match str::from_utf8(line).ok()?.split_at_checked(1)? {
             ("#", count) => count.parse().ok().map(Self::Count),
             ("-", key) => Some(Self::Deleted(key)),

@@ -116,6 +116,7 @@ impl Journal {
         if self.is_discarded() {
             return;
         }
+
         match serde_json::to_string(object) {
             Ok(json) => self.append(&format::applied(key, &json)),
             Err(error) => self.discard_after(&error.into()),
@@ -167,6 +168,7 @@ impl Journal {
             State::Inherited => Err(io::Error::other("a change preceded the list")),
             State::Discarded(_) | State::AwaitingList => Ok(()),
         };
+
         if let Err(error) = appended {
             self.discard_after(&error);
         }
@@ -225,6 +227,7 @@ impl Appender {
         if self.file.metadata()?.nlink() == 0 {
             return Err(removed());
         }
+
         self.appended_bytes += line.len() as u64;
         self.sync.schedule(SYNC_DELAY);
         Ok(())
@@ -248,6 +251,7 @@ impl Job {
             crate::if_any(self.due.map(sleep_until)).await;
             self.due = None;
         }
+
         let result = self.running.get_or_insert_with(|| spawn_blocking(work)).await;
         self.running = None;
         result?
