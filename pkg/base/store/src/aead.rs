@@ -52,10 +52,11 @@ impl Cipher {
         let nonce = Nonce::assume_unique_for_key(*nonce);
 
         let mut buffer = ciphertext.to_vec();
-        let plaintext = self
+        let length = self
             .0
-            .open_in_place(nonce, Aad::from(associated_data), &mut buffer);
-        let length = plaintext.map_err(|_| Error::Authentication)?.len();
+            .open_in_place(nonce, Aad::from(associated_data), &mut buffer)
+            .map_err(|_| Error::Authentication)?
+            .len();
         buffer.truncate(length);
         Ok(buffer)
     }

@@ -42,8 +42,11 @@ impl Blobs {
         fs::create_dir_all(&path)?;
         let mut synced = BTreeMap::new();
         for (number, file) in files(store)? {
-            synced.extend(if_found(fs::metadata(file))?.map(|metadata| (number, metadata.len())));
+            if let Some(metadata) = if_found(fs::metadata(file))? {
+                synced.insert(number, metadata.len());
+            }
         }
+
         Ok(Self {
             directory: File::open(&path)?,
             path,
@@ -64,12 +67,12 @@ impl Blobs {
 
     /// Syncs the files that were created since the last call. Without any, this only lists a directory.
     pub(crate) fn sync(&mut self) -> io::Result<()> {
-        let there = numbers(&self.path)?;
+        let present = numbers(&self.path)?;
         // sled reuses the numbers of the files that its recovery has deleted.
-        self.synced.retain(|number, _| there.contains(number));
+        self.synced.retain(|number, _| present.contains(number));
 
         let known = self.synced.len();
-        for number in there {
+        for number in present {
             // A file may have been replaced and deleted meanwhile.
             if !self.synced.contains_key(&number)
                 && let Some(file) = if_found(File::open(self.path.join(number.to_string())))?
@@ -78,6 +81,7 @@ impl Blobs {
                 self.synced.insert(number, file.metadata()?.len());
             }
         }
+
         if self.synced.len() > known {
             self.directory.sync_all()?;
         }
@@ -102,12 +106,9 @@ fn numbers(path: &Path) -> io::Result<BTreeSet<i64>> {
     let mut numbers = BTreeSet::new();
     for entry in fs::read_dir(path)? {
         // sled creates no other names.
-        numbers.extend(
-            entry?
-                .file_name()
-                .to_str()
-                .and_then(|name| name.parse::<i64>().ok()),
-        );
+        if let Some(Ok(number)) = entry?.file_name().to_str().map(str::parse) {
+            numbers.insert(number);
+        }
     }
     Ok(numbers)
 }

@@ -44,6 +44,7 @@ pub(crate) fn verify(dir: &Path, last: Option<u64>) -> Result<u64, OpenError> {
             tip: dir.join(NAME),
         });
     }
+
     Ok(last)
 }
 
@@ -51,12 +52,18 @@ impl CommitMarker {
     /// Writes the file for a log that ends with batch `last`.
     pub(crate) fn create(dir: &Path, last: u64) -> Result<Self, OpenError> {
         let path = dir.join(NAME);
-        let mut options = OpenOptions::new();
-        let opened = options.write(true).create(true).truncate(false).open(&path);
-        let file = opened.map_err(|source| io(&path, source))?;
+        let file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(&path)
+            .map_err(|source| io(&path, source))?;
+
         let marker = Self { file, last };
-        let written = marker.write().and_then(|()| marker.file.sync_all());
-        written.map_err(|source| io(&path, source))?;
+        marker
+            .write()
+            .and_then(|()| marker.file.sync_all())
+            .map_err(|source| io(&path, source))?;
         Ok(marker)
     }
 
@@ -66,9 +73,10 @@ impl CommitMarker {
     }
 
     /// Records that the next batch is on the disk.
-    pub(crate) fn advance(&mut self) -> Result<(), String> {
+    pub(crate) fn advance(&mut self) -> std::io::Result<()> {
         self.last += 1;
-        self.write().map_err(|e| format!("{NAME}: {e}"))
+        self.write()
+            .map_err(|error| std::io::Error::new(error.kind(), format!("{NAME}: {error}")))
     }
 
     /// Writes the number with a fixed length, so that it always overwrites the previous one completely.

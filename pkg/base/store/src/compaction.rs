@@ -118,11 +118,13 @@ impl Compaction {
         remove_unfinished(store)?;
         fs::create_dir(store.join(DIR))?;
         let mut builder = Builder::create(&store.join(DIR), first)?;
+
         let canceled = Arc::new(AtomicBool::new(false));
         let flag = canceled.clone();
         let thread = std::thread::Builder::new()
             .name("store-compaction".to_string())
             .spawn(move || builder.apply(records()?, &flag).map(|()| builder))?;
+
         Ok(Self {
             store: store.to_path_buf(),
             first,
@@ -146,10 +148,12 @@ impl Compaction {
     pub(crate) fn complete(&mut self, expected: Totals, page_count: PageId) -> io::Result<PageId> {
         let joined = self.thread.take().and_then(|thread| thread.join().ok());
         let mut builder = joined.ok_or_else(|| io::Error::other("its thread has panicked"))??;
+
         builder.apply(std::mem::take(&mut self.changes), &self.canceled)?;
         if Totals::of(builder.records()) != expected {
             return Err(io::Error::other("the new log differs from the old one"));
         }
+
         builder.finish(page_count)
     }
 
@@ -166,6 +170,7 @@ impl Compaction {
                 if_found(fs::remove_file(path))?;
             }
         }
+
         Ok(())
     }
 

@@ -36,9 +36,12 @@ pub(crate) enum Access {
 /// Creates the directory if it is missing, accessible only to its owner, as it contains Secrets.
 pub(crate) fn make(dir: &Path) -> Result<(), OpenError> {
     let missing: Vec<&Path> = dir.ancestors().take_while(|path| !path.exists()).collect();
-    let mut builder = fs::DirBuilder::new();
-    let made = builder.recursive(true).mode(0o700).create(dir);
-    made.map_err(|source| io(dir, source))?;
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)
+        .map_err(|source| io(dir, source))?;
+
     // A new directory entry is on the disk when its parent is synced.
     for parent in missing.iter().filter_map(|path| path.parent()) {
         let parent = if parent.as_os_str().is_empty() {
@@ -50,6 +53,7 @@ pub(crate) fn make(dir: &Path) -> Result<(), OpenError> {
             .and_then(|parent| parent.sync_all())
             .map_err(|source| io(parent, source))?;
     }
+
     Ok(())
 }
 
@@ -58,10 +62,12 @@ pub(crate) fn make(dir: &Path) -> Result<(), OpenError> {
 /// hole.
 pub(crate) fn drop_cache(dir: &Path, access: Access) -> Result<(), OpenError> {
     let blobs = blobs::files(dir).map_err(|source| io(dir, source))?;
-    let names = names(dir)?.into_iter();
-    let names = names.filter(|name| name == LOG_FILE || name == "conf" || name.starts_with("snap."));
-    let paths = names.map(|name| dir.join(name));
-    for path in paths.chain(blobs.into_iter().map(|(_, path)| path)) {
+    let files = names(dir)?
+        .into_iter()
+        .filter(|name| name == LOG_FILE || name == "conf" || name.starts_with("snap."))
+        .map(|name| dir.join(name));
+
+    for path in files.chain(blobs.into_iter().map(|(_, path)| path)) {
         let synced = File::open(&path).and_then(|file| file.sync_all().map(|()| file));
         match synced {
             // A file system may ignore this.
@@ -70,6 +76,7 @@ pub(crate) fn drop_cache(dir: &Path, access: Access) -> Result<(), OpenError> {
             Err(source) => return Err(io(&path, source)),
         }
     }
+
     Ok(())
 }
 
@@ -83,6 +90,7 @@ pub(crate) fn remove_drafts(dir: &Path) -> Result<(), OpenError> {
             fs::remove_file(&path).map_err(|source| io(&path, source))?;
         }
     }
+
     compaction::remove_unfinished(dir).map_err(|source| io(dir, source))
 }
 
@@ -100,13 +108,16 @@ pub(crate) fn lock(dir: &Path, access: Access) -> Result<Option<File>, OpenError
 
 /// Like [`lock`], for a store that must exist.
 pub(crate) fn lock_for_reading(dir: &Path) -> Result<Option<File>, OpenError> {
-    let exists = |name| dir.join(name).try_exists().map_err(|source| io(dir, source));
-    if !exists("FORMAT")? && !exists(LOG_FILE)? {
+    if !contains(dir, "FORMAT")? && !contains(dir, LOG_FILE)? {
         return Err(OpenError::Missing {
             path: dir.to_path_buf(),
         });
     }
     lock(dir, Access::Read)
+}
+
+fn contains(dir: &Path, name: &str) -> Result<bool, OpenError> {
+    dir.join(name).try_exists().map_err(|source| io(dir, source))
 }
 
 /// Writes the id of this process to the file that [`lock`] has returned, or creates and locks it.
@@ -123,6 +134,7 @@ pub(crate) fn claim(dir: &Path, lock: Option<File>) -> Result<File, OpenError> {
             lock_file(dir, opened.map_err(|source| io(&path, source))?, Access::Write)?
         }
     };
+
     // The process id is only for the error message, so a failure does not matter.
     _ = file.set_len(0);
     _ = writeln!(file, "{}", std::process::id());
@@ -134,6 +146,7 @@ fn lock_file(dir: &Path, mut file: File, access: Access) -> Result<File, OpenErr
         Access::Read => file.try_lock_shared(),
         Access::Write => file.try_lock(),
     };
+
     match locked {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => {
@@ -152,17 +165,8 @@ fn lock_file(dir: &Path, mut file: File, access: Access) -> Result<File, OpenErr
 pub(crate) fn format(dir: &Path) -> Result<Format, OpenError> {
     let path = dir.join("FORMAT");
     let Some(bytes) = if_found(fs::read(&path)).map_err(|source| io(&path, source))? else {
-        let names = names(dir)?;
-        if names.iter().any(|name| name == LOG_FILE) {
-            return Err(damaged(dir, "FORMAT is missing"));
-        }
-        // The last two are temporary files of this and of older versions.
-        let is_own = |name: &String| ["LOCK", ".FORMAT.tmp", "FORMAT.new"].contains(&name.as_str());
-        let path = dir.to_path_buf();
-        let foreign = names.into_iter().find(|name| !is_own(name));
-        return foreign.map_or(Ok(Format::Absent), |found| {
-            Err(OpenError::Foreign { path, found })
-        });
+        check_unused(dir)?;
+        return Ok(Format::Absent);
     };
 
     match String::from_utf8_lossy(&bytes).trim() {
@@ -177,6 +181,25 @@ pub(crate) fn format(dir: &Path) -> Result<Format, OpenError> {
     }
 }
 
+/// Refuses a directory without the file `FORMAT` unless it has no data and no foreign files.
+fn check_unused(dir: &Path) -> Result<(), OpenError> {
+    /// The last two are temporary files of this and of older versions.
+    const OWN_FILES: [&str; 3] = ["LOCK", ".FORMAT.tmp", "FORMAT.new"];
+
+    let names = names(dir)?;
+    if names.iter().any(|name| name == LOG_FILE) {
+        return Err(damaged(dir, "FORMAT is missing"));
+    }
+
+    match names.into_iter().find(|name| !OWN_FILES.contains(&name.as_str())) {
+        Some(found) => Err(OpenError::Foreign {
+            path: dir.to_path_buf(),
+            found,
+        }),
+        None => Ok(()),
+    }
+}
+
 pub(crate) fn write_format(dir: &Path, format: Format) -> Result<(), OpenError> {
     let path = dir.join("FORMAT");
     let text = if format == Format::Complete {
@@ -188,9 +211,11 @@ pub(crate) fn write_format(dir: &Path, format: Format) -> Result<(), OpenError> 
 }
 
 fn names(dir: &Path) -> Result<Vec<String>, OpenError> {
-    let listing = fs::read_dir(dir).map_err(|source| io(dir, source))?;
-    let names = listing.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-    names.collect::<Result<_, _>>().map_err(|source| io(dir, source))
+    fs::read_dir(dir)
+        .map_err(|source| io(dir, source))?
+        .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+        .collect::<Result<_, _>>()
+        .map_err(|source| io(dir, source))
 }
 
 pub(crate) fn damaged(dir: &Path, why: impl Into<String>) -> OpenError {

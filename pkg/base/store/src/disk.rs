@@ -25,7 +25,7 @@ use crate::directory::{self, Access, Format, io};
 use crate::error::OpenError;
 use crate::io_threads::PoolUse;
 use crate::key::CollectionSpec;
-use crate::keyring::Keyring;
+use crate::keyring::{EncryptError, Keyring};
 pub(crate) use crate::layout::place;
 use crate::layout::{self, KEY_HEAD, KEY_LIMIT, Totals, mark, object_key};
 use crate::log::{Changes, LOG_FILE, PageId, Record, Records};
@@ -59,6 +59,15 @@ pub(crate) struct Batch {
     removed: u64,
     /// The change of the checksum of revisions.
     marks: u64,
+}
+
+/// Why a write may not fit on the disk.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SpaceError {
+    #[error("{0}")]
+    Stat(nix::Error),
+    #[error("no space left on the disk: {} MB free, {} MB required", free >> 20, required >> 20)]
+    Full { free: u64, required: u64 },
 }
 
 /// The open files. Dropping it releases the lock.
@@ -109,9 +118,15 @@ impl Batch {
             .marks
             .wrapping_add(mark(&key, revision))
             .wrapping_sub(replaced);
-        let number = revision;
+
         self.shared.remove(&key);
-        self.changes.insert(key, Some(Record { number, payload }));
+        self.changes.insert(
+            key,
+            Some(Record {
+                number: revision,
+                payload,
+            }),
+        );
         self.touch(collection, revision);
         self.added += u64::from(before.is_none());
     }
@@ -157,6 +172,7 @@ impl Disk {
         let handle = File::open(dir).map_err(|source| io(dir, source))?;
         check_space(&handle, FREE_TO_OPEN)
             .map_err(|why| io(dir, io::Error::new(ErrorKind::StorageFull, why)))?;
+
         let format = directory::format(dir)?;
         directory::drop_cache(dir, Access::Write)?;
         let mut verified = Verified::read(dir, format)?;
@@ -171,16 +187,17 @@ impl Disk {
         let log = OpenLog::open(dir, verified.records.get(KEY_HEAD)).map_err(|source| io(dir, source))?;
 
         let others = verified.records;
-        let other_bytes = others
+        let other_bytes: usize = others
             .iter()
-            .map(|(key, record)| key.len() + record.payload.len());
+            .map(|(key, record)| key.len() + record.payload.len())
+            .sum();
         let disk = Self {
             dir: dir.to_path_buf(),
             log,
             totals: verified.totals,
             marker: CommitMarker::create(dir, verified.batch)?,
             keyring,
-            other_bytes: other_bytes.sum::<usize>() as u64,
+            other_bytes: other_bytes as u64,
             others,
             page_count: verified.page_count,
             compaction: None,
@@ -196,32 +213,40 @@ impl Disk {
     }
 
     /// The bytes of an object as stored, encrypted if its collection is.
-    pub(crate) fn payload(&self, spec: &CollectionSpec, path: &str, entry: &Entry) -> Result<Bytes, String> {
+    pub(crate) fn payload(
+        &self,
+        spec: &CollectionSpec,
+        path: &str,
+        entry: &Entry,
+    ) -> Result<Bytes, EncryptError> {
         sealed(self.keyring.as_deref(), spec, path, entry)
     }
 
     /// Whether a batch of this size fits, with the required reserve.
-    pub(crate) fn check_space(&self, bytes: usize) -> Result<(), String> {
+    pub(crate) fn check_space(&self, bytes: usize) -> Result<(), SpaceError> {
         // Replaced data stays on the disk for a while.
         check_space(&self.log.file, FREE_MIN + 2 * bytes as u64)
     }
 
     /// Writes a batch completely. It is on the disk when this returns.
-    pub(crate) fn write(&mut self, batch: Batch) -> Result<(), String> {
+    pub(crate) fn write(&mut self, batch: Batch) -> io::Result<()> {
         let totals = Totals {
             count: self.totals.count + batch.added - batch.removed,
             marks: self.totals.marks.wrapping_add(batch.marks),
         };
         let mut changes = batch.changes;
         changes.insert(KEY_HEAD.to_vec(), Some(totals.head(self.marker.next())));
-        let written = self.log.write(&changes, batch.shared);
-        written.map_err(|error| error.to_string())?;
+        self.log.write(&changes, batch.shared)?;
 
         self.totals = totals;
-        for (key, change) in changes.iter().filter(|(key, _)| !layout::is_object(key)) {
-            self.others
-                .extend(change.clone().map(|record| (key.clone(), record)));
+        for (key, change) in &changes {
+            if !layout::is_object(key)
+                && let Some(record) = change
+            {
+                self.others.insert(key.clone(), record.clone());
+            }
         }
+
         if let Some(compaction) = &mut self.compaction {
             compaction.record(changes);
         }
@@ -230,15 +255,18 @@ impl Disk {
 
     /// Starts or finishes a compaction if it is time to. `live` is the size of the `objects`. After an error,
     /// the store is intact, but must be opened again before it is written.
-    pub(crate) fn compact(&mut self, live: u64, objects: impl FnOnce() -> Objects) -> Result<(), String> {
-        let (used, live) = (self.log.bytes, live + self.other_bytes);
-        let may_retry = |failed: Instant| failed.elapsed() > COMPACTION_RETRY;
+    pub(crate) fn compact(&mut self, live: u64, objects: impl FnOnce() -> Objects) -> io::Result<()> {
+        let used = self.log.bytes;
+        let live = live + self.other_bytes;
+
         let is_burst_over = self.log.activity.is_burst_over(live, Instant::now());
         // A compaction that only frees memory must not take the space that writes need.
         let frees_memory = is_burst_over && check_space(&self.log.file, live + 2 * FREE_MIN).is_ok();
         if self.compaction.is_none()
             && (compaction::is_due(used, live) || frees_memory)
-            && self.compaction_failed.is_none_or(may_retry)
+            && self
+                .compaction_failed
+                .is_none_or(|failed| failed.elapsed() > COMPACTION_RETRY)
         {
             // The reserve is below that of writes, so that a disk which replaced data has filled can recover.
             let space = check_space(&self.log.file, live + FREE_MIN / 2).map_err(io::Error::other);
@@ -253,17 +281,20 @@ impl Disk {
             .compaction
             .take_if(|compaction| compaction.is_ready() || is_overdue)
         {
-            Some(compaction) => self
-                .finish_compaction(compaction)
-                .map_err(|error| error.to_string()),
+            Some(compaction) => self.finish_compaction(compaction),
             None => Ok(()),
         }
     }
 
     fn start_compaction(&self, objects: Objects) -> io::Result<Compaction> {
-        let (others, keyring) = (self.others.clone(), self.keyring.clone());
+        let others = self.others.clone();
+        let keyring = self.keyring.clone();
+
         Compaction::start(&self.dir, move || {
-            let mut records: Changes = others.into_iter().map(|(key, r)| (key, Some(r))).collect();
+            let mut records: Changes = others
+                .into_iter()
+                .map(|(key, record)| (key, Some(record)))
+                .collect();
             for (spec, entries) in objects {
                 for (path, entry) in entries {
                     let record = Record {
@@ -350,12 +381,14 @@ impl OpenLog {
             let payload = change.as_ref().map_or(0, |record| record.payload.len());
             self.activity.record(key.len() + payload);
         }
+
         without_panic(|| {
             self.db.apply_batch(batch)?;
             // Large items must be on the disk before the log refers to them.
             self.blobs.sync()?;
             Ok(self.db.flush()?)
         })?;
+
         self.file.sync_data()?;
         self.bytes = self.file.metadata()?.len() + self.blobs.bytes();
         free_replaced_pages(changes.len());
@@ -389,6 +422,7 @@ fn wait_until_released(dir: &Path) {
     let Ok(file) = File::open(dir.join("db")) else {
         return;
     };
+
     let deadline = Instant::now() + TIMEOUT;
     while matches!(file.try_lock(), Err(TryLockError::WouldBlock)) && Instant::now() < deadline {
         std::thread::sleep(INTERVAL);
@@ -406,14 +440,11 @@ fn open_sled(dir: &Path) -> sled::Result<sled::Db> {
         .open()
 }
 
-fn check_space(file: &File, required: u64) -> Result<(), String> {
-    let stat = fstatvfs(file).map_err(|e| e.to_string())?;
+fn check_space(file: &File, required: u64) -> Result<(), SpaceError> {
+    let stat = fstatvfs(file).map_err(SpaceError::Stat)?;
     let free = stat.blocks_available() * stat.fragment_size();
     if free < required {
-        let (free, required) = (free >> 20, required >> 20);
-        return Err(format!(
-            "no space left on the disk: {free} MB free, {required} MB required"
-        ));
+        return Err(SpaceError::Full { free, required });
     }
     Ok(())
 }
@@ -424,7 +455,7 @@ pub(crate) fn sealed(
     spec: &CollectionSpec,
     path: &str,
     entry: &Entry,
-) -> Result<Bytes, String> {
+) -> Result<Bytes, EncryptError> {
     match keyring {
         Some(keyring) if spec.encrypted => {
             let place = place(&spec.name, path, entry.revision);

@@ -152,14 +152,18 @@ impl History {
     }
 
     fn bytes_up_to(&self, revision: u64) -> usize {
-        let events = self.events.iter().take_while(|event| event.revision <= revision);
-        events.map(|event| event.cost()).sum()
+        self.events
+            .iter()
+            .take_while(|event| event.revision <= revision)
+            .map(|event| event.cost())
+            .sum()
     }
 
     fn remove_up_to(&mut self, revision: u64) {
         while self.events.front().is_some_and(|e| e.revision <= revision) {
             self.remove_oldest();
         }
+
         if self.events.len() < self.events.capacity() / 4 {
             self.events.shrink_to_fit();
         }

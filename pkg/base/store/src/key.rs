@@ -50,5 +50,8 @@ pub(crate) fn split(path: &str) -> (&str, &str) {
 /// Checks that a text can be the path of an object.
 pub(crate) fn object_path(text: &str) -> Option<&str> {
     let (_, name) = text.split_once('/')?;
-    (!name.is_empty() && !name.contains('/')).then_some(text)
+    if name.is_empty() || name.contains('/') {
+        return None;
+    }
+    Some(text)
 }

@@ -20,7 +20,7 @@ use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use svcnet_files::PRIVATE;
 
-use crate::aead::{Cipher, KEY_LEN};
+use crate::aead::{self, Cipher, KEY_LEN};
 
 const MAGIC: &[u8] = b"\0s1";
 const ID_LEN: usize = 4;
@@ -52,6 +52,19 @@ pub enum KeyringError {
     #[error("cannot generate a key: the random number generator failed")]
     Random,
 }
+
+impl KeyringError {
+    fn io(path: &Path, source: std::io::Error) -> Self {
+        Self::Io {
+            path: path.to_path_buf(),
+            source,
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot encrypt a value: {0}")]
+pub(crate) struct EncryptError(aead::Error);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum DecryptError {
@@ -85,22 +98,21 @@ impl std::fmt::Debug for Keyring {
 impl Keyring {
     /// Reads the keys of a file (mode 0600). Creates the file with a new key if it does not exist.
     pub fn open_or_make(path: &Path) -> Result<Self, KeyringError> {
-        let io = |source| KeyringError::Io {
-            path: path.to_path_buf(),
-            source,
-        };
         let (text, is_new) = match svcnet_text::read(path) {
             Ok(text) => (text, false),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => (make(path)?, true),
-            Err(error) => return Err(io(error)),
+            Err(error) => return Err(KeyringError::io(path, error)),
         };
-        let mode = fs::metadata(path).map_err(io)?.permissions().mode() & 0o777;
+
+        let metadata = fs::metadata(path).map_err(|error| KeyringError::io(path, error))?;
+        let mode = metadata.permissions().mode() & 0o777;
         if mode & 0o077 != 0 {
             return Err(KeyringError::Open {
                 path: path.to_path_buf(),
                 mode,
             });
         }
+
         let keyring = Self::parse(path, &text)?;
         Ok(Self { is_new, ..keyring })
     }
@@ -112,16 +124,19 @@ impl Keyring {
             if line.is_empty() {
                 continue;
             }
+
             let key = key(line).ok_or_else(|| KeyringError::Line {
                 path: path.to_path_buf(),
                 line: index + 1,
             })?;
             keys.push(key);
         }
+
         if keys.is_empty() {
             let path = path.to_path_buf();
             return Err(KeyringError::Empty { path });
         }
+
         Ok(Self {
             path: path.to_path_buf(),
             keys,
@@ -138,11 +153,9 @@ impl Keyring {
     }
 
     /// Encrypts a value with the first key.
-    pub(crate) fn seal(&self, associated_data: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
+    pub(crate) fn seal(&self, associated_data: &[u8], plain: &[u8]) -> Result<Vec<u8>, EncryptError> {
         let Key { id, cipher } = &self.keys[0];
-        let sealed = cipher
-            .seal(associated_data, plain)
-            .map_err(|error| format!("cannot encrypt a value: {error}"))?;
+        let sealed = cipher.seal(associated_data, plain).map_err(EncryptError)?;
         Ok([MAGIC, id, &sealed].concat())
     }
 
@@ -193,11 +206,9 @@ fn make(path: &Path) -> Result<String, KeyringError> {
     SystemRandom::new()
         .fill(&mut bytes)
         .map_err(|_| KeyringError::Random)?;
+
     let text = format!("{FILE_HEADER}key1 {}\n", STANDARD.encode(bytes));
-    svcnet_files::replace(path, text.as_bytes(), PRIVATE).map_err(|source| KeyringError::Io {
-        path: path.to_path_buf(),
-        source,
-    })?;
+    svcnet_files::replace(path, text.as_bytes(), PRIVATE).map_err(|error| KeyringError::io(path, error))?;
     Ok(text)
 }
 

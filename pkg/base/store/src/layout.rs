@@ -40,6 +40,7 @@ impl<'a> RecordKey<'a> {
             let (collection, path) = object.split_once('\0')?;
             return Some(Self::Object { collection, path });
         }
+
         match key {
             KEY_LIMIT => Some(Self::Limit),
             KEY_HEAD => Some(Self::Head),
@@ -52,13 +53,16 @@ impl<'a> RecordKey<'a> {
 
 impl Head {
     pub(crate) fn decode(record: &Record) -> Self {
-        let field = |at: usize| Some(u64::from_be_bytes(*record.payload.get(at..)?.first_chunk()?));
         Self {
             count: record.number,
-            batch: field(0),
-            marks: field(8),
+            batch: u64_at(&record.payload, 0),
+            marks: u64_at(&record.payload, 8),
         }
     }
+}
+
+fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
+    Some(u64::from_be_bytes(*bytes.get(offset..)?.first_chunk()?))
 }
 
 impl Totals {

@@ -21,7 +21,7 @@ pub(crate) struct Shared {
     pub(crate) keyring: Option<Arc<Keyring>>,
     pub(crate) failed: OnceLock<Arc<str>>,
     /// Set while the disk is full.
-    pub(crate) short: RwLock<Option<Arc<str>>>,
+    disk_full: RwLock<Option<Arc<str>>>,
 }
 
 impl Shared {
@@ -46,7 +46,7 @@ impl Shared {
             specs: specs.to_vec(),
             keyring,
             failed: OnceLock::new(),
-            short: RwLock::default(),
+            disk_full: RwLock::default(),
         }
     }
 
@@ -63,6 +63,7 @@ impl Shared {
             state.revision = state.revision.max(revision);
             state.revision
         };
+
         for collection in touched {
             self.changed[usize::from(collection.0)].send_replace(revision);
         }
@@ -94,24 +95,27 @@ impl Shared {
 
     /// Records why the disk is full, or clears that state. Returns whether the state changed.
     pub(crate) fn set_disk_full(&self, why: Option<&Arc<str>>) -> bool {
-        let mut short = self.short.write().unwrap_or_else(PoisonError::into_inner);
-        let news = short.is_some() != why.is_some();
-        *short = why.cloned();
-        news
+        let mut disk_full = self.disk_full.write().unwrap_or_else(PoisonError::into_inner);
+        let has_changed = disk_full.is_some() != why.is_some();
+        *disk_full = why.cloned();
+        has_changed
     }
 
-    pub(crate) fn is_short(&self) -> bool {
-        self.short
+    /// The error message, while the disk is full.
+    pub(crate) fn disk_full(&self) -> Option<Arc<str>> {
+        self.disk_full
             .read()
             .unwrap_or_else(PoisonError::into_inner)
-            .is_some()
+            .clone()
     }
 }
 
 pub(crate) fn tables(revision: u64, entries: Vec<BTreeMap<Arc<str>, Entry>>) -> Vec<Table> {
-    let table = |entries| Table {
-        entries,
-        history: History::new(revision),
-    };
-    entries.into_iter().map(table).collect()
+    entries
+        .into_iter()
+        .map(|entries| Table {
+            entries,
+            history: History::new(revision),
+        })
+        .collect()
 }

@@ -30,19 +30,20 @@ pub fn restore(
     force: bool,
 ) -> anyhow::Result<Restored> {
     let (revision, objects) = snapshot::read(snapshot)?;
-    let there = fs::read_dir(dir).is_ok_and(|mut listing| listing.next().is_some());
-    if there && !force {
+    let exists = fs::read_dir(dir).is_ok_and(|mut listing| listing.next().is_some());
+    if exists && !force {
         bail!(
             "{} already contains a store: --force renames it and restores the snapshot",
             dir.display()
         );
     }
-    let _lock = if there {
+
+    let _lock = if exists {
         directory::lock(dir, Access::Write)?
     } else {
         None
     };
-    let previous = there.then(|| salvage::last_revision(dir)).flatten();
+    let previous = if exists { salvage::last_revision(dir) } else { None };
     let first = (revision + RESTORE_REVISION_GAP).max(previous.unwrap_or(0));
 
     let draft = dir.with_extension("restoring");
@@ -51,7 +52,7 @@ pub fn restore(
         Ok(Restored {
             contents,
             revision: first,
-            aside: replace(dir, &draft, there)?,
+            aside: replace(dir, &draft, exists)?,
         })
     });
     _ = fs::remove_dir_all(&draft);
@@ -99,6 +100,7 @@ fn fill(dir: &Path, specs: &[CollectionSpec], first: u64, objects: Vec<Object>) 
         };
         records.insert(layout::object_key(&object.collection, &object.path), record);
     }
+
     // No earlier watch can resume, because the objects have been replaced.
     let collections = contents.collections.iter().map(|(name, ..)| name);
     for name in collections.chain(specs.iter().map(|spec| &spec.name)) {

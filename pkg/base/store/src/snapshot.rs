@@ -9,8 +9,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, ensure};
-use bytes::{BufMut as _, Bytes, BytesMut};
+use anyhow::{Context as _, bail, ensure};
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use ring::digest::{self, SHA256, SHA256_OUTPUT_LEN};
 
 use crate::directory::{self, Access};
@@ -69,11 +69,12 @@ pub(crate) fn write(
     state: &State,
     specs: &[CollectionSpec],
     keyring: Option<&Keyring>,
-) -> Result<Vec<Bytes>, String> {
-    let durable = || specs.iter().zip(&state.tables).filter(|(spec, _)| !spec.volatile);
-    let count = durable().map(|(_, table)| table.entries.len()).sum();
+) -> anyhow::Result<Vec<Bytes>> {
+    let durable = specs.iter().zip(&state.tables).filter(|(spec, _)| !spec.volatile);
+    let count = durable.clone().map(|(_, table)| table.entries.len()).sum();
+
     let mut pieces = begin(state.revision, count);
-    for (spec, table) in durable() {
+    for (spec, table) in durable {
         for (path, entry) in &table.entries {
             let value = disk::sealed(keyring, spec, path, entry)?;
             append(&mut pieces, &spec.name, path, entry.revision, value)?;
@@ -93,16 +94,17 @@ pub(crate) fn from_objects(
         revision,
         ..Contents::default()
     };
+
     for object in objects {
         contents.add(&object.collection, object.value.len());
-        let appended = append(
+        append(
             &mut pieces,
             &object.collection,
             &object.path,
             object.revision,
             object.value,
-        );
-        appended.map_err(|why| directory::damaged(dir, why))?;
+        )
+        .map_err(|error| directory::damaged(dir, error.to_string()))?;
     }
     Ok((end(pieces), contents))
 }
@@ -119,14 +121,14 @@ fn append(
     path: &str,
     revision: u64,
     value: Bytes,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let lens = (
         u16::try_from(collection.len()),
         u16::try_from(path.len()),
         u32::try_from(value.len()),
     );
     let (Ok(collection_len), Ok(path_len), Ok(value_len)) = lens else {
-        return Err(format!("{collection} {path} is too long for a snapshot"));
+        bail!("{collection} {path} is too long for a snapshot");
     };
 
     let mut head = BytesMut::with_capacity(16 + collection.len() + path.len());
@@ -142,7 +144,9 @@ fn append(
 
 fn end(mut pieces: Vec<Bytes>) -> Vec<Bytes> {
     let mut digest = digest::Context::new(&SHA256);
-    pieces.iter().for_each(|piece| digest.update(piece));
+    for piece in &pieces {
+        digest.update(piece);
+    }
     pieces.push(Bytes::copy_from_slice(digest.finish().as_ref()));
     pieces
 }
@@ -185,40 +189,49 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<(u64, Vec<Object>)> {
         bytes.starts_with(MAGIC.as_bytes()),
         "{shown} is not a store snapshot; `svcnet store snapshot FILE` creates one"
     );
-    let damaged =
-        || format!("the snapshot {shown} is truncated or corrupted (wrong checksum); nothing was restored");
-    let len = checked(&bytes).with_context(damaged)?.len();
+
+    let len = checked(&bytes).with_context(|| corrupted(path))?.len();
     bytes.truncate(len);
-    parse(&bytes.into()).with_context(damaged)
+    parse(&bytes.into()).with_context(|| corrupted(path))
+}
+
+fn corrupted(path: &Path) -> String {
+    let path = path.display();
+    format!("the snapshot {path} is truncated or corrupted (wrong checksum); nothing was restored")
 }
 
 fn parse(bytes: &Bytes) -> Option<(u64, Vec<Object>)> {
     let end = bytes.iter().position(|b| *b == b'\n')?;
     let head = std::str::from_utf8(&bytes[..end]).ok()?.strip_prefix(MAGIC)?;
     let (revision, count) = head.trim().split_once(' ')?;
-    let (revision, count): (u64, usize) = (revision.parse().ok()?, count.parse().ok()?);
+    let revision: u64 = revision.parse().ok()?;
+    let count: usize = count.parse().ok()?;
+
     let mut rest = bytes.slice(end + 1..);
     let mut objects = Vec::new();
     while !rest.is_empty() {
-        let head = rest.first_chunk::<16>()?;
-        let name = usize::from(u16::from_be_bytes([head[0], head[1]]));
-        let place = usize::from(u16::from_be_bytes([head[2], head[3]]));
-        let len = u32::from_be_bytes([head[4], head[5], head[6], head[7]]) as usize;
-        let at = u64::from_be_bytes(*head.last_chunk::<8>()?);
-        let whole = 16 + name + place + len;
-        if rest.len() < whole {
-            return None;
-        }
-        let object = rest.split_to(whole);
-        let text = |range| std::str::from_utf8(object.get(range)?).ok().map(str::to_string);
-        objects.push(Object {
-            collection: text(16..16 + name)?,
-            path: text(16 + name..16 + name + place)?,
-            revision: at,
-            value: object.slice(16 + name + place..),
-        });
+        objects.push(take_object(&mut rest)?);
     }
+
     (objects.len() == count).then_some((revision, objects))
+}
+
+/// Removes the first object from the bytes.
+fn take_object(bytes: &mut Bytes) -> Option<Object> {
+    let collection_len = usize::from(bytes.try_get_u16().ok()?);
+    let path_len = usize::from(bytes.try_get_u16().ok()?);
+    let value_len = bytes.try_get_u32().ok()? as usize;
+    let revision = bytes.try_get_u64().ok()?;
+    if bytes.len() < collection_len + path_len + value_len {
+        return None;
+    }
+
+    Some(Object {
+        collection: String::from_utf8(bytes.split_to(collection_len).to_vec()).ok()?,
+        path: String::from_utf8(bytes.split_to(path_len).to_vec()).ok()?,
+        revision,
+        value: bytes.split_to(value_len),
+    })
 }
 
 fn read_stopped(dir: &Path) -> Result<Verified, OpenError> {
@@ -266,6 +279,7 @@ pub fn check(
             contents.add(&spec.name, entry.value.len());
         }
     }
+
     Ok(contents)
 }
 

@@ -89,34 +89,37 @@ impl State {
         let table = self.table(collection);
         let (start, end) = bounds(prefix, range);
         let limit = range.limit.unwrap_or(usize::MAX);
-        let here = table.entries.range::<str, _>((bound(&start), bound(&end)));
-        let Some(at) = at.filter(|at| *at != current) else {
-            return Ok(snapshot(current, here, limit));
-        };
+
+        let bounds = (bound(&start), bound(&end));
+
+        let entries = table.entries.range::<str, _>(bounds);
+        let at = at.unwrap_or(current);
+        if at == current {
+            return Ok(snapshot(current, entries, limit));
+        }
         if at > current {
             return Err(ListError::Future { asked: at, current });
         }
-        let changed = table.history.after(at).map_err(ListError::Compacted)?;
-        let mut then: BTreeMap<Arc<str>, Entry> = BTreeMap::new();
-        let mut known = false;
-        for event in changed.rev() {
-            if !known {
-                then = here.clone().map(owned).collect();
-                known = true;
-            }
+
+        let mut later = table
+            .history
+            .after(at)
+            .map_err(ListError::Compacted)?
+            .rev()
+            .peekable();
+        if later.peek().is_none() {
+            return Ok(snapshot(at, entries, limit));
+        }
+
+        // Undoes the later changes, newest first.
+        let mut earlier: BTreeMap<Arc<str>, Entry> = entries.map(owned).collect();
+        for event in later {
             match &event.previous {
-                Some(entry) => then.insert(event.path.clone(), entry.clone()),
-                None => then.remove(&event.path),
+                Some(entry) => earlier.insert(event.path.clone(), entry.clone()),
+                None => earlier.remove(&event.path),
             };
         }
-        if known {
-            return Ok(snapshot(
-                at,
-                then.range::<str, _>((bound(&start), bound(&end))),
-                limit,
-            ));
-        }
-        Ok(snapshot(at, here, limit))
+        Ok(snapshot(at, earlier.range::<str, _>(bounds), limit))
     }
 }
 
@@ -158,16 +161,20 @@ fn bounds(prefix: &str, range: &Range) -> (Bound<String>, Bound<String>) {
             Bound::Excluded(format!("{prefix}{}", char::MAX)),
         ),
     };
+
     let start = match (&first, &range.after) {
         (Bound::Included(first), Some(after)) if after < first => Bound::Included(first.clone()),
         (_, Some(after)) => Bound::Excluded(after.clone()),
         (_, None) => first,
     };
-    if let (Bound::Excluded(s) | Bound::Included(s), Bound::Excluded(e)) = (&start, &end)
-        && s >= e
+
+    if let Bound::Excluded(low) | Bound::Included(low) = &start
+        && let Bound::Excluded(high) = &end
+        && low >= high
     {
-        return (Bound::Included(e.clone()), Bound::Excluded(e.clone()));
+        return (Bound::Included(high.clone()), Bound::Excluded(high.clone()));
     }
+
     (start, end)
 }
 

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
+use crate::directory::io;
 use crate::disk::{Batch, Disk, REVISION_BLOCK};
 use crate::error::{CommitError, OpenError, SyncError};
 use crate::etcd::{Etcd, EtcdConfig};
@@ -63,8 +64,10 @@ impl WriteQueue {
         };
 
         let (answer, answered) = oneshot::channel();
-        let sent = self.requests.send(Request::Write(writes, answer, space)).await;
-        sent.map_err(|_| CommitError::Closed)?;
+        self.requests
+            .send(Request::Write(writes, answer, space))
+            .await
+            .map_err(|_| CommitError::Closed)?;
         answered.await.map_err(|_| CommitError::Closed)?
     }
 }
@@ -81,7 +84,9 @@ impl Store {
     pub fn open_encrypted(dir: &Path, specs: &[CollectionSpec], keyring: Keyring) -> Result<Self, OpenError> {
         let new = keyring.is_new().then(|| keyring.path().to_path_buf());
         let opened = Self::open_with(dir, specs, Some(keyring));
-        if let (Err(OpenError::Key { .. }), Some(path)) = (&opened, new) {
+        if let Err(OpenError::Key { .. }) = &opened
+            && let Some(path) = new
+        {
             _ = std::fs::remove_file(path);
         }
         opened
@@ -92,15 +97,14 @@ impl Store {
         let (mut disk, loaded) = Disk::open(dir, specs, keyring.clone())?;
         let revision = loaded.limit.max(1);
         let limit = revision + REVISION_BLOCK;
+
         let mut batch = Batch::default();
         batch.limit(limit);
-        let failed = |why| OpenError::Io {
-            path: dir.to_path_buf(),
-            source: std::io::Error::other(why),
-        };
         for (index, path) in &loaded.stale {
             let entry = &loaded.entries[*index][path];
-            let bytes = disk.payload(&specs[*index], path, entry).map_err(failed)?;
+            let bytes = disk
+                .payload(&specs[*index], path, entry)
+                .map_err(|error| io(dir, std::io::Error::other(error)))?;
             batch.put(
                 &specs[*index].name,
                 path,
@@ -109,23 +113,36 @@ impl Store {
                 Some(entry.revision),
             );
         }
+
         if !loaded.stale.is_empty() {
             tracing::info!(
                 objects = loaded.stale.len(),
                 "encrypted stored objects with the first key"
             );
         }
-        disk.write(batch).map_err(failed)?;
+
+        disk.write(batch).map_err(|source| io(dir, source))?;
         disk.seal(dir)?;
+
         let kept = kept(specs, &loaded.entries);
-        let objects = loaded.entries.iter().flatten();
-        let live_bytes = objects.map(|(path, entry)| stored_size(path, entry)).sum();
-        let tables = loaded.entries.into_iter().zip(loaded.last).zip(specs);
-        let tables = tables.map(|((entries, last), spec)| Table {
-            entries,
-            history: History::new(if spec.volatile { revision } else { last }),
-        });
-        let shared = Arc::new(Shared::new(revision, tables.collect(), specs, keyring));
+        let live_bytes = loaded
+            .entries
+            .iter()
+            .flatten()
+            .map(|(path, entry)| stored_size(path, entry))
+            .sum();
+        let tables = loaded
+            .entries
+            .into_iter()
+            .zip(loaded.last)
+            .zip(specs)
+            .map(|((entries, last), spec)| Table {
+                entries,
+                history: History::new(if spec.volatile { revision } else { last }),
+            })
+            .collect();
+        let shared = Arc::new(Shared::new(revision, tables, specs, keyring));
+
         let (requests, queue) = mpsc::channel(QUEUE_MAX);
         let writer = Writer {
             shared: shared.clone(),
@@ -137,13 +154,12 @@ impl Store {
             live_bytes,
             failed: None,
         };
+
         std::thread::Builder::new()
             .name("store-writer".to_string())
             .spawn(move || writer.run(queue))
-            .map_err(|source| OpenError::Io {
-                path: dir.to_path_buf(),
-                source,
-            })?;
+            .map_err(|source| io(dir, source))?;
+
         let backend = Backend::Sled(WriteQueue {
             requests,
             space: Arc::new(Semaphore::new(QUEUE_BYTES_MAX as usize)),
@@ -164,7 +180,8 @@ impl Store {
         specs: &[CollectionSpec],
         keyring: Option<Keyring>,
     ) -> Result<Self, OpenError> {
-        let (mut memory, keyring) = (None, keyring.map(Arc::new));
+        let keyring = keyring.map(Arc::new);
+        let mut memory = None;
         let etcd = Etcd::open(config, specs, keyring.clone(), |listed| {
             let tables = tables(listed.revision, listed.entries);
             let shared = Arc::new(Shared::new(listed.revision, tables, specs, keyring));
@@ -250,15 +267,18 @@ impl Store {
         let changed = self.shared.changed[usize::from(collection.0)].subscribe();
         let state = self.shared.read();
         let current = state.revision;
+
         if after > current {
             return Err(ListError::Future {
                 asked: after,
                 current,
             });
         }
+
         let history = &state.table(collection).history;
         history.check_retained(after).map_err(ListError::Compacted)?;
         drop(state);
+
         Ok(Watcher {
             shared: self.shared.clone(),
             collection,
@@ -301,6 +321,7 @@ impl Store {
             &self.shared.specs,
             self.shared.keyring.as_deref(),
         )
+        .map_err(|error| error.to_string())
     }
 
     pub fn contents(&self) -> Contents {
@@ -312,14 +333,11 @@ impl Store {
         if let Backend::Etcd(etcd) = &self.backend {
             return etcd.failure();
         }
-        let short = || {
-            self.shared
-                .short
-                .read()
-                .unwrap_or_else(PoisonError::into_inner)
-                .clone()
-        };
-        self.shared.failed.get().cloned().or_else(short)
+        self.shared
+            .failed
+            .get()
+            .cloned()
+            .or_else(|| self.shared.disk_full())
     }
 
     /// Completes pending writes and closes the files. Reads still work afterwards.
@@ -328,6 +346,7 @@ impl Store {
             Backend::Sled(queue) => &queue.requests,
             Backend::Etcd(etcd) => return etcd.close().await,
         };
+
         let (answer, answered) = oneshot::channel();
         if requests.send(Request::Close(answer)).await.is_ok() {
             _ = answered.await;
@@ -337,11 +356,15 @@ impl Store {
 
 /// The objects of volatile collections on the disk.
 fn kept(specs: &[CollectionSpec], entries: &[BTreeMap<Arc<str>, Entry>]) -> HashSet<Key> {
-    let collections = (0..).map(Collection).zip(specs.iter().zip(entries));
-    let volatile = collections.filter(|(_, (spec, _))| spec.volatile);
-    volatile
-        .flat_map(|(collection, (_, entries))| {
-            entries.keys().map(move |path| Key::at(collection, path.clone()))
-        })
-        .collect()
+    let mut keys = HashSet::new();
+    for (index, (spec, entries)) in (0..).zip(specs.iter().zip(entries)) {
+        if spec.volatile {
+            keys.extend(
+                entries
+                    .keys()
+                    .map(|path| Key::at(Collection(index), path.clone())),
+            );
+        }
+    }
+    keys
 }

@@ -92,15 +92,15 @@ impl Verified {
             last: vec![0; specs.len()],
             limit: self.limit(),
         };
-        let index = |name: &str| specs.iter().position(|spec| spec.name == name);
+
         for (key, record) in std::mem::take(&mut self.records) {
             match RecordKey::parse(&key) {
                 None => return Err(damaged(dir, format!("value of {}", key.escape_ascii()))),
                 Some(RecordKey::Object { collection, path }) => {
-                    if let Some(index) = index(collection) {
-                        let entry = decrypt(keyring, collection, path, &record);
-                        let what = || format!("{collection} {path}");
-                        let entry = entry.map_err(|error| decrypt_error(dir, keyring, what(), error))?;
+                    if let Some(index) = index_of(specs, collection) {
+                        let entry = decrypt(keyring, collection, path, &record).map_err(|error| {
+                            decrypt_error(dir, keyring, format!("{collection} {path}"), error)
+                        })?;
                         let path: Arc<str> = path.into();
                         if specs[index].encrypted && keyring.is_some_and(|k| !k.is_current(&record.payload)) {
                             loaded.stale.push((index, path.clone()));
@@ -110,7 +110,7 @@ impl Verified {
                     }
                 }
                 Some(RecordKey::LastChange { collection }) => {
-                    if let Some(index) = index(collection) {
+                    if let Some(index) = index_of(specs, collection) {
                         loaded.last[index] = record.number;
                     }
                 }
@@ -120,6 +120,10 @@ impl Verified {
         }
         Ok(loaded)
     }
+}
+
+fn index_of(specs: &[CollectionSpec], collection: &str) -> Option<usize> {
+    specs.iter().position(|spec| spec.name == collection)
 }
 
 fn read_records(dir: &Path) -> Result<(Records, PageId), ReadError> {
@@ -140,7 +144,8 @@ pub(crate) fn decrypt(
     path: &str,
     record: &Record,
 ) -> Result<Entry, DecryptError> {
-    let (revision, stored) = (record.number, &record.payload);
+    let revision = record.number;
+    let stored = &record.payload;
     let value = match keyring {
         _ if !keyring::is_sealed(stored) => stored.clone(),
         Some(keyring) => Bytes::from(keyring.unseal(&place(collection, path, revision), stored)?),

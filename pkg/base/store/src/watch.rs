@@ -56,6 +56,7 @@ impl Watcher {
             .history
             .after(self.position)?
             .peekable();
+
         let mut taken = Vec::new();
         let mut bytes = 0;
         while taken.len() < TAKE_MAX
@@ -65,11 +66,13 @@ impl Watcher {
             bytes += event.cost();
             taken.push(event.clone());
         }
+
         let last = taken.last().map_or(self.position, |e| e.revision);
         // Changes with the same revision belong together.
         while let Some(event) = events.next_if(|e| e.revision == last) {
             taken.push(event.clone());
         }
+
         let more = events.peek().is_some();
         self.position = if more {
             last

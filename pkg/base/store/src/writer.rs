@@ -1,18 +1,20 @@
 //! The thread that applies all writes.
 
 use std::collections::{HashMap, HashSet};
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
-use crate::disk::{Batch, Disk, REVISION_BLOCK};
+use crate::disk::{Batch, Disk, Objects, REVISION_BLOCK};
 use crate::error::CommitError;
 use crate::history::Event;
 use crate::key::{Collection, CollectionSpec, Key};
 use crate::memory::Shared;
 use crate::shared_record::SharedRecord;
+use crate::state::State;
 use crate::value::{Change, Entry};
 use crate::write::{Committed, Write};
 
@@ -75,6 +77,16 @@ struct WriteBatch {
     accepted: Vec<Accepted>,
 }
 
+impl WriteBatch {
+    /// The state of an object after the earlier writes of this round.
+    fn current(&self, state: &State, key: &Key) -> Option<Entry> {
+        match self.now.get(key) {
+            Some(changed) => changed.clone(),
+            None => state.get(key).cloned(),
+        }
+    }
+}
+
 /// The approximate size of an object in a compacted log.
 pub(crate) fn stored_size(path: &str, entry: &Entry) -> u64 {
     /// The revision, lengths, a share of the page's header, and the nonce and tag of an encrypted value.
@@ -90,6 +102,22 @@ fn gather(requests: &mpsc::Receiver<Request>, last_flush: Duration) {
     }
 }
 
+/// The objects in memory that are also on the disk.
+fn objects_on_disk(state: &State, specs: &[CollectionSpec], kept: &HashSet<Key>) -> Objects {
+    let mut objects = Vec::with_capacity(specs.len());
+    for (collection, spec) in (0..).map(Collection).zip(specs) {
+        let entries = state
+            .table(collection)
+            .entries
+            .iter()
+            .filter(|(path, _)| !spec.volatile || kept.contains(&Key::at(collection, Arc::clone(path))))
+            .map(|(path, entry)| (path.clone(), entry.clone()))
+            .collect();
+        objects.push((spec.clone(), entries));
+    }
+    objects
+}
+
 impl Writer {
     pub(crate) fn run(mut self, mut requests: mpsc::Receiver<Request>) {
         let mut closing = None;
@@ -98,6 +126,7 @@ impl Writer {
             let Some(first) = requests.blocking_recv() else {
                 break;
             };
+
             let mut round = WriteBatch {
                 batch: Batch::default(),
                 bytes: 0,
@@ -106,10 +135,11 @@ impl Writer {
             };
             let mut next = Some(first);
             while let Some(request) = next {
-                if self.shared.is_short() {
+                if self.shared.disk_full().is_some() {
                     // Heartbeats arrive all the time, so readiness does not wait for another change.
                     _ = self.check_space(0);
                 }
+
                 match request {
                     Request::Write(writes, answer, _space) => {
                         round.bytes += writes.iter().map(Write::len).sum::<usize>();
@@ -129,6 +159,7 @@ impl Writer {
             self.finish(round);
             gather(&requests, begun.elapsed());
         }
+
         // Close the files and release the lock before acknowledging the close.
         drop(self);
         if let Some(answer) = closing {
@@ -158,25 +189,24 @@ impl Writer {
             }
             self.check_space(round.bytes)?;
         }
+
         let state = self.shared.read();
-        let current = |key: &Key| match round.now.get(key) {
-            Some(changed) => changed.clone(),
-            None => state.get(key).cloned(),
-        };
         for (key, revision) in &write.guards {
-            if current(key).map(|e| e.revision) != Some(*revision) {
+            if round.current(&state, key).map(|entry| entry.revision) != Some(*revision) {
                 let path = key.path().clone();
                 return Err(CommitError::Guard { path });
             }
         }
-        let entry = current(&write.key);
-        let revision = entry.as_ref().map(|e| e.revision);
-        match (revision == write.expect, at) {
-            (true, _) => Ok(entry),
-            (false, 0) => Err(CommitError::Conflict { current: revision }),
-            (false, _) => Err(CommitError::Guard {
-                path: write.key.path().clone(),
-            }),
+
+        let entry = round.current(&state, &write.key);
+        let current = entry.as_ref().map(|entry| entry.revision);
+        if current == write.expect {
+            Ok(entry)
+        } else if at == 0 {
+            Err(CommitError::Conflict { current })
+        } else {
+            let path = write.key.path().clone();
+            Err(CommitError::Guard { path })
         }
     }
 
@@ -189,8 +219,8 @@ impl Writer {
                 }
                 Ok(())
             }
-            Err(why) => {
-                let why: Arc<str> = why.into();
+            Err(error) => {
+                let why: Arc<str> = error.to_string().into();
                 if self.shared.set_disk_full(Some(&why)) {
                     tracing::error!(reason = %why, "the disk is full: the store refuses writes until there \
                         is free space; reads still work");
@@ -206,31 +236,46 @@ impl Writer {
         writes: Vec<Write>,
         previous: Vec<Option<Entry>>,
     ) -> Result<Vec<CheckedWrite>, CommitError> {
+        writes
+            .into_iter()
+            .zip(previous)
+            .map(|(write, previous)| self.prepare_write(write, previous))
+            .collect()
+    }
+
+    fn prepare_write(&self, write: Write, previous: Option<Entry>) -> Result<CheckedWrite, CommitError> {
         let revision = self.revision + 1;
-        let prepare = |(write, previous): (Write, _)| {
-            let durable = self.is_durable(&write);
-            let deleted = matches!(write.change, Change::Delete(_));
-            let spec = self.spec(write.key.collection);
-            let (value, shared) = match write.change {
-                Change::Put(template) if durable && !spec.encrypted => {
-                    let shared = SharedRecord::new(&template, revision);
-                    (shared.value(), Some(shared))
-                }
-                Change::Put(template) | Change::Delete(template) => (template.fill(revision), None),
-            };
-            let entry = Entry { revision, value };
-            let payload = (durable && !deleted).then(|| self.disk.payload(spec, write.key.path(), &entry));
-            let payload = payload.transpose().map_err(|why| CommitError::Disk(why.into()))?;
-            Ok(CheckedWrite {
-                key: write.key,
-                entry,
-                deleted,
-                previous,
-                payload,
-                shared,
-            })
+        let durable = self.is_durable(&write);
+        let deleted = matches!(write.change, Change::Delete(_));
+        let spec = self.spec(write.key.collection);
+
+        let (value, shared) = match write.change {
+            Change::Put(template) if durable && !spec.encrypted => {
+                let shared = SharedRecord::new(&template, revision);
+                (shared.value(), Some(shared))
+            }
+            Change::Put(template) | Change::Delete(template) => (template.fill(revision), None),
         };
-        writes.into_iter().zip(previous).map(prepare).collect()
+        let entry = Entry { revision, value };
+
+        let payload = if durable && !deleted {
+            let payload = self
+                .disk
+                .payload(spec, write.key.path(), &entry)
+                .map_err(|error| CommitError::Disk(error.to_string().into()))?;
+            Some(payload)
+        } else {
+            None
+        };
+
+        Ok(CheckedWrite {
+            key: write.key,
+            entry,
+            deleted,
+            previous,
+            payload,
+            shared,
+        })
     }
 
     fn accept(&mut self, prepared: Vec<CheckedWrite>, answer: Answer, round: &mut WriteBatch) {
@@ -239,6 +284,7 @@ impl Writer {
             round.batch.limit(self.limit);
         }
         self.revision += 1;
+
         let mut changes = Vec::with_capacity(prepared.len());
         for CheckedWrite {
             key,
@@ -250,14 +296,22 @@ impl Writer {
         } in prepared
         {
             let spec = &self.specs[usize::from(key.collection.0)];
-            let on_disk = previous
-                .as_ref()
-                .filter(|_| !spec.volatile || self.kept.contains(&key));
-            self.live_bytes += payload.as_ref().map_or(0, |_| stored_size(key.path(), &entry));
-            self.live_bytes -= on_disk.map_or(0, |previous| stored_size(key.path(), previous));
-            let on_disk = on_disk.map(|previous| previous.revision);
-            let (batch, path, revision) = (&mut round.batch, key.path(), entry.revision);
-            match (payload, on_disk) {
+            let path = key.path();
+            let revision = entry.revision;
+
+            if payload.is_some() {
+                self.live_bytes += stored_size(path, &entry);
+            }
+            let mut revision_on_disk = None;
+            if let Some(previous) = &previous
+                && (!spec.volatile || self.kept.contains(&key))
+            {
+                self.live_bytes -= stored_size(path, previous);
+                revision_on_disk = Some(previous.revision);
+            }
+
+            let batch = &mut round.batch;
+            match (payload, revision_on_disk) {
                 (Some(payload), before) => {
                     batch.put(&spec.name, path, revision, payload, before);
                     if let Some(shared) = shared {
@@ -273,6 +327,7 @@ impl Writer {
                 }
                 (None, None) => {}
             }
+
             let event = Event {
                 revision: entry.revision,
                 path: key.path().clone(),
@@ -281,8 +336,9 @@ impl Writer {
                 previous,
             };
             changes.push((key.collection, event));
-            round.now.insert(key, (!deleted).then_some(entry));
+            round.now.insert(key, if deleted { None } else { Some(entry) });
         }
+
         round.accepted.push((changes, answer));
     }
 
@@ -290,15 +346,17 @@ impl Writer {
         if round.accepted.is_empty() {
             return;
         }
+
         if !round.batch.is_empty()
-            && let Err(why) = self.write(round.batch, round.accepted.len())
+            && let Err(error) = self.write(round.batch, round.accepted.len())
         {
-            let why = self.fail(why);
+            let why = self.fail(&error);
             for (_, answer) in round.accepted {
                 _ = answer.send(Err(CommitError::Disk(why.clone())));
             }
             return;
         }
+
         let mut changes = Vec::new();
         let mut answers = Vec::with_capacity(round.accepted.len());
         for (accepted, answer) in round.accepted {
@@ -309,6 +367,7 @@ impl Writer {
             answers.push((answer, committed.collect()));
             changes.extend(accepted);
         }
+
         self.shared.apply(changes, self.revision);
         for (answer, committed) in answers {
             _ = answer.send(Ok(committed));
@@ -320,33 +379,25 @@ impl Writer {
         if self.failed.is_some() {
             return;
         }
-        let objects = || {
-            let state = self.shared.read();
-            let collections = (0..).map(Collection).zip(&self.specs);
-            let collections = collections.map(|(collection, spec)| {
-                let entries = state.table(collection).entries.iter();
-                let entries = entries.map(|(path, entry)| (path.clone(), entry.clone()));
-                let is_kept = |path: &Arc<str>| self.kept.contains(&Key::at(collection, path.clone()));
-                let on_disk = entries.filter(|(path, _)| !spec.volatile || is_kept(path));
-                (spec.clone(), on_disk.collect())
-            });
-            collections.collect()
-        };
-        if let Err(why) = self.disk.compact(self.live_bytes, objects) {
-            self.fail(why);
+
+        let result = self.disk.compact(self.live_bytes, || {
+            objects_on_disk(&self.shared.read(), &self.specs, &self.kept)
+        });
+        if let Err(error) = result {
+            self.fail(&error);
         }
     }
 
-    fn fail(&mut self, why: String) -> Arc<str> {
-        tracing::error!(reason = %why, "a write to the disk failed: the store refuses all further \
+    fn fail(&mut self, error: &io::Error) -> Arc<str> {
+        tracing::error!(reason = %error, "a write to the disk failed: the store refuses all further \
             writes; reads still work");
-        let why: Arc<str> = why.into();
+        let why: Arc<str> = error.to_string().into();
         self.failed = Some(why.clone());
         self.shared.set_failed(&why);
         why
     }
 
-    fn write(&mut self, batch: Batch, writes: usize) -> Result<(), String> {
+    fn write(&mut self, batch: Batch, writes: usize) -> io::Result<()> {
         let start = Instant::now();
         self.disk.write(batch)?;
         metrics::histogram!("svcnet_store_commit_duration_seconds").record(start.elapsed().as_secs_f64());

@@ -138,12 +138,14 @@ impl Channel {
                 drop(requests);
                 responses.next().await
             };
+
             let failed = match timeout(CALL_TIMEOUT, exchange).await {
                 Ok(Ok(Some(response))) => return Ok(response),
                 Ok(Ok(None)) => CallError::Broken(format!("{method}: empty response")),
                 Ok(Err(error)) => error,
                 Err(_) => CallError::Broken(format!("{method}: no response within {CALL_TIMEOUT:?}")),
             };
+
             if !self.fail_over(&failed, number, begun).await {
                 return Err(failed);
             }
@@ -166,6 +168,7 @@ impl Channel {
                 Ok(Err(error)) => error,
                 Err(_) => CallError::Broken(format!("{method}: no response within {CALL_TIMEOUT:?}")),
             };
+
             if !self.fail_over(&failed, number, begun).await {
                 return Err(failed);
             }
@@ -211,9 +214,9 @@ impl Channel {
             .await
             .map_err(|e| CallError::Broken(format!("{method}: {}", chain(&e))))?;
 
-        let reader = grpc::Reader::new(response, RESPONSE_BYTES_MAX);
         let stream = Stream {
-            reader: reader.map_err(|error| call_error(method, error))?,
+            reader: grpc::Reader::new(response, RESPONSE_BYTES_MAX)
+                .map_err(|error| call_error(method, error))?,
             method,
             number: connection.number,
         };
@@ -222,17 +225,19 @@ impl Channel {
 
     /// Returns the current connection, or a new one to the next reachable endpoint.
     async fn connection(&self) -> Result<Connection, CallError> {
-        let late = || CallError::Unreachable(format!("no connection within {CALL_TIMEOUT:?}"));
         timeout(CALL_TIMEOUT, self.connected())
             .await
-            .map_err(|_| late())?
+            .map_err(|_| CallError::Unreachable(format!("no connection within {CALL_TIMEOUT:?}")))?
     }
 
     async fn connected(&self) -> Result<Connection, CallError> {
         let mut kept = self.connection.lock().await;
-        if let Some(connection) = kept.as_ref().filter(|c| !c.sender.is_closed()) {
+        if let Some(connection) = &*kept
+            && !connection.sender.is_closed()
+        {
             return Ok(connection.clone());
         }
+
         *kept = None;
         let mut why = Vec::new();
         for _ in 0..self.endpoints.len() {
@@ -255,6 +260,7 @@ impl Channel {
             }
             self.next.fetch_add(1, Ordering::Relaxed);
         }
+
         Err(CallError::Unreachable(why.join("; ")))
     }
 
@@ -272,7 +278,9 @@ impl Channel {
             (Ok(ip), _) => TcpStream::connect((ip, *port)).await?,
             (Err(_), Some(resolve)) => {
                 let mut addresses = resolve(host.clone()).await?;
-                addresses.iter_mut().for_each(|a| a.set_port(*port));
+                for address in &mut addresses {
+                    address.set_port(*port);
+                }
                 TcpStream::connect(&*addresses).await?
             }
             (Err(_), None) => {
@@ -282,12 +290,13 @@ impl Channel {
             }
         };
         stream.set_nodelay(true)?;
-        match self.tls.as_ref().filter(|_| *tls) {
-            None => handshake(TokioIo::new(stream)).await,
-            Some(tls) => {
+
+        match &self.tls {
+            Some(connector) if *tls => {
                 let name = ServerName::try_from(host.clone()).map_err(io::Error::other)?;
-                handshake(TokioIo::new(tls.connect(name, stream).await?)).await
+                handshake(TokioIo::new(connector.connect(name, stream).await?)).await
             }
+            _ => handshake(TokioIo::new(stream)).await,
         }
     }
 }
@@ -321,8 +330,10 @@ impl Stream {
 
     /// Returns the next message; `None` if the server has completed the call without an error.
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, CallError> {
-        let message = self.reader.message().await;
-        message.map_err(|error| call_error(self.method, error))
+        self.reader
+            .message()
+            .await
+            .map_err(|error| call_error(self.method, error))
     }
 }
 

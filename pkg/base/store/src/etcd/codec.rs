@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use anyhow::anyhow;
 use bytes::Bytes;
 
 use super::revisions::Revisions;
@@ -97,17 +98,19 @@ impl Codec {
         Some((Collection(u16::try_from(index).ok()?), object_path(path)?))
     }
 
-    pub(crate) fn encode(&self, key: &Key, template: &Template) -> Result<Bytes, String> {
+    pub(crate) fn encode(&self, key: &Key, template: &Template) -> anyhow::Result<Bytes> {
         let (before, after) = template.parts();
+        let hole = u32::try_from(before.len()).map_err(|_| anyhow!("the object is too long"))?;
+
         let mut value = Vec::with_capacity(HEAD_LEN + before.len() + after.len());
         value.push(FORMAT);
-        let hole = u32::try_from(before.len()).map_err(|_| "the object is too long".to_string())?;
         value.extend_from_slice(&hole.to_be_bytes());
         value.extend_from_slice(before);
         value.extend_from_slice(after);
+
         match &self.keyring {
             Some(keyring) if self.specs[usize::from(key.collection.0)].encrypted => {
-                keyring.seal(&self.key(key), &value).map(Bytes::from)
+                Ok(keyring.seal(&self.key(key), &value)?.into())
             }
             _ => Ok(value.into()),
         }
@@ -118,9 +121,11 @@ impl Codec {
         if !keyring::is_sealed(stored) {
             return fill(stored, revision);
         }
+
         let Some(keyring) = &self.keyring else {
             return Err(DecodeError::Key("any".to_string()));
         };
+
         match keyring.unseal(key, stored) {
             Ok(plain) => fill(&plain, revision),
             Err(DecryptError::Unknown(id)) => Err(DecodeError::Key(id)),
@@ -134,6 +139,7 @@ fn fill(value: &[u8], revision: u64) -> Result<Bytes, DecodeError> {
     let Some((head, text)) = value.split_at_checked(HEAD_LEN) else {
         return Err(damaged);
     };
+
     let hole = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
     match text.split_at_checked(hole) {
         Some((before, after)) if head[0] == FORMAT => {

@@ -38,18 +38,25 @@ impl FromStr for Endpoint {
     type Err = EndpointError;
 
     fn from_str(text: &str) -> Result<Self, EndpointError> {
-        let wrong = || EndpointError(text.to_string());
-        let uri: http::Uri = text.trim().parse().map_err(|_| wrong())?;
-        let tls = match uri.scheme_str() {
-            Some("https") => true,
-            Some("http") => false,
-            _ => return Err(wrong()),
+        Self::parse(text).ok_or_else(|| EndpointError(text.to_string()))
+    }
+}
+
+impl Endpoint {
+    fn parse(text: &str) -> Option<Self> {
+        let uri: http::Uri = text.trim().parse().ok()?;
+        let tls = match uri.scheme_str()? {
+            "https" => true,
+            "http" => false,
+            _ => return None,
         };
-        let host = uri.host().filter(|h| !h.is_empty()).ok_or_else(wrong)?;
-        if !matches!(uri.path(), "" | "/") || uri.query().is_some() {
-            return Err(wrong());
+
+        let host = uri.host()?;
+        if host.is_empty() || !matches!(uri.path(), "" | "/") || uri.query().is_some() {
+            return None;
         }
-        Ok(Self {
+
+        Some(Self {
             tls,
             host: host.trim_start_matches('[').trim_end_matches(']').to_string(),
             port: uri.port_u16().unwrap_or(CLIENT_PORT),
@@ -99,31 +106,32 @@ impl EtcdConfig {
         let Some(ca_file) = &self.ca_file else {
             return Err(EtcdTlsError::NoAuthority(first.to_string()));
         };
-        let (what, flag) = ("certificate", "--datastore-cafile");
+
+        let flag = "--datastore-cafile";
         let mut roots = RootCertStore::empty();
         for certificate in certificates(ca_file, flag)? {
             roots
                 .add(certificate)
-                .map_err(|e| file(ca_file, what, flag, &e))?;
+                .map_err(|e| file(ca_file, "certificate", flag, &e))?;
         }
+
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(EtcdTlsError::Pair)?
             .with_root_certificates(roots);
+
         let mut config = match &self.client_files {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
                 let chain = certificates(certificate, "--datastore-certfile")?;
-                let (what, flag) = ("private key", "--datastore-keyfile");
-                let text = svcnet_text::read(key).map_err(|e| file(key, what, flag, &e))?;
-                let read = PrivateKeyDer::from_pem_slice(text.as_bytes());
-                let key = read.map_err(|e| file(key, what, flag, &e))?;
+                let key = private_key(key, "--datastore-keyfile")?;
                 builder
                     .with_client_auth_cert(chain, key)
                     .map_err(EtcdTlsError::Pair)?
             }
         };
+
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Some(config))
     }
@@ -131,12 +139,18 @@ impl EtcdConfig {
 
 fn certificates(path: &Path, flag: &'static str) -> Result<Vec<CertificateDer<'static>>, EtcdTlsError> {
     let text = svcnet_text::read(path).map_err(|e| file(path, "certificate", flag, &e))?;
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
-    let all = all.map_err(|e| file(path, "certificate", flag, &e))?;
+    let all: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes())
+        .collect::<Result<_, _>>()
+        .map_err(|e| file(path, "certificate", flag, &e))?;
     if all.is_empty() {
         return Err(file(path, "certificate", flag, &"none found"));
     }
     Ok(all)
+}
+
+fn private_key(path: &Path, flag: &'static str) -> Result<PrivateKeyDer<'static>, EtcdTlsError> {
+    let text = svcnet_text::read(path).map_err(|e| file(path, "private key", flag, &e))?;
+    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|e| file(path, "private key", flag, &e))
 }
 
 fn file(path: &Path, what: &'static str, flag: &'static str, why: &impl fmt::Display) -> EtcdTlsError {

@@ -56,39 +56,48 @@ impl Etcd {
                 state.revision
             };
             let request = self.large(writes, seen)?;
-            let answered: Result<TxnResponse, _> = self.channel.call("/etcdserverpb.KV/Txn", &request).await;
-            let answer = answered.map_err(refused)?;
+            let answer: TxnResponse = self
+                .channel
+                .call("/etcdserverpb.KV/Txn", &request)
+                .await
+                .map_err(refused)?;
             if answer.succeeded {
                 return Ok(answer);
             }
+
             let revision = self.codec.revisions.of_header(answer.header);
             if timeout(VISIBILITY_TIMEOUT, self.sync()).await.is_err() {
                 let why = format!("the etcd watch has not reached revision {revision}");
                 return Err(CommitError::Unavailable(why.into()));
             }
         }
+
         let why = "other servers keep changing the same collections; try again";
         Err(CommitError::Unavailable(why.into()))
     }
 
     fn large(&self, writes: &[Write], seen: u64) -> Result<TxnRequest, CommitError> {
-        let (mut compare, mut collections) = (Vec::new(), BTreeSet::new());
+        let mut compare = Vec::new();
+        let mut collections = BTreeSet::new();
         for (at, write) in writes.iter().enumerate() {
             if at > 0 && is_covered(write) {
                 collections.insert(write.key.collection);
             } else {
                 compare.push(self.compare(&write.key, write.expect));
             }
-            let guards = write.guards.iter();
-            compare.extend(guards.map(|(key, revision)| self.compare(key, Some(*revision))));
+            for (key, revision) in &write.guards {
+                compare.push(self.compare(key, Some(*revision)));
+            }
         }
-        compare.extend(
-            collections
-                .into_iter()
-                .map(|collection| self.unchanged(collection, seen)),
-        );
-        let operations: Result<Vec<_>, _> = writes.iter().map(|write| self.operation(write)).collect();
-        let success: Vec<_> = operations?.chunks(INNER).map(inner).collect();
+        for collection in collections {
+            compare.push(self.unchanged(collection, seen));
+        }
+
+        let operations = writes
+            .iter()
+            .map(|write| self.operation(write))
+            .collect::<Result<Vec<_>, _>>()?;
+        let success: Vec<_> = operations.chunks(INNER).map(inner).collect();
         if compare.len().max(success.len()) > INNER {
             let why = format!(
                 "{} changes in one transaction are more than etcd allows",
@@ -96,6 +105,7 @@ impl Etcd {
             );
             return Err(CommitError::Disk(why.into()));
         }
+
         Ok(TxnRequest {
             compare,
             success,
@@ -118,23 +128,22 @@ impl Etcd {
 
 fn inner(operations: &[RequestOp]) -> RequestOp {
     RequestOp {
-        txn: Some(TxnRequest {
-            success: operations.to_vec(),
-            ..TxnRequest::default()
-        }),
+        txn: Some(TxnRequest::unconditional(operations.to_vec())),
         ..RequestOp::default()
     }
 }
 
 /// Checks the expected revisions of the writes against memory.
 fn check(state: &State, writes: &[Write]) -> Result<(), CommitError> {
-    let revision = |key| state.get(key).map(|entry| entry.revision);
     for (at, write) in writes.iter().enumerate() {
-        if let Some((key, _)) = write.guards.iter().find(|(key, is)| revision(key) != Some(*is)) {
-            let path = key.path().clone();
-            return Err(CommitError::Guard { path });
+        for (key, expected) in &write.guards {
+            if state.get(key).map(|entry| entry.revision) != Some(*expected) {
+                let path = key.path().clone();
+                return Err(CommitError::Guard { path });
+            }
         }
-        let current = revision(&write.key);
+
+        let current = state.get(&write.key).map(|entry| entry.revision);
         if current != write.expect {
             let path = write.key.path().clone();
             return Err(match at {

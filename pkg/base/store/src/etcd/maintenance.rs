@@ -11,9 +11,9 @@ use super::channel::{CallError, Channel};
 use super::codec::Codec;
 use super::values;
 use super::wire::{
-    self, CompactionRequest, CompactionResponse, LeaseGrantRequest, LeaseGrantResponse,
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest, LeaseRevokeResponse, PutRequest,
-    RequestOp, TxnRequest, TxnResponse,
+    CompactionRequest, CompactionResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest,
+    LeaseKeepAliveResponse, LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, RequestOp, TxnRequest,
+    TxnResponse,
 };
 use crate::memory::Shared;
 
@@ -27,6 +27,7 @@ const PRESENCE_INTERVAL: Duration = Duration::from_secs(2);
 /// Leaves time to register at another member before the record expires.
 const PRESENCE_TIMEOUT: Duration = Duration::from_secs(3);
 const PRESENCE_RETRY: Duration = Duration::from_secs(1);
+
 /// Compacts etcd as kube-apiservers do: the first server to swap a key does it for all.
 pub(crate) struct Compactor {
     channel: Arc<Channel>,
@@ -67,21 +68,27 @@ impl Compactor {
         if now == self.idle_at {
             return Ok(());
         }
+
         let answer = values::read_op(&self.channel, &self.codec, "compact").await?;
-        let there = answer.kvs.into_iter().next();
-        let text = |kv: &wire::KeyValue| std::str::from_utf8(&kv.value).ok()?.parse::<i64>().ok();
-        let done = there.as_ref().and_then(text).unwrap_or_default();
-        let at = there.map_or(0, |kv| kv.mod_revision);
+        let stored = answer.kvs.first();
+        let done: i64 = stored
+            .and_then(|kv| std::str::from_utf8(&kv.value).ok()?.parse().ok())
+            .unwrap_or_default();
+        let at = stored.map_or(0, |kv| kv.mod_revision);
+
         // etcd's own revisions, which clients never see.
         let until = self.codec.revisions.to_etcd(until);
+
         // Another server has already compacted.
         if done >= until {
             return Ok(());
         }
+
         let value = until.to_string().into();
         if !values::swap(&self.channel, &self.codec, "compact", value, at).await? {
             return Ok(());
         }
+
         let request = CompactionRequest { revision: until };
         let _: CompactionResponse = self.channel.call("/etcdserverpb.KV/Compact", &request).await?;
         // The swap creates a revision too, which is the only one if nothing else was written.
@@ -125,24 +132,21 @@ impl ServerRecord {
         if !lease.error.is_empty() {
             return Err(CallError::Broken(lease.error));
         }
+
         let put = PutRequest {
             key: self.key.clone(),
             value: self.value.clone(),
             lease: lease.id,
         };
-        let request = TxnRequest {
-            success: vec![RequestOp {
-                put: Some(put),
-                ..RequestOp::default()
-            }],
-            ..TxnRequest::default()
-        };
+        let request = TxnRequest::unconditional(vec![RequestOp::put(put)]);
         let _: TxnResponse = self.channel.call("/etcdserverpb.KV/Txn", &request).await?;
+
         let alive = LeaseKeepAliveRequest { id: lease.id };
         let (requests, mut answers) = self
             .channel
             .stream("/etcdserverpb.Lease/LeaseKeepAlive", &alive)
             .await?;
+
         loop {
             match timeout(PRESENCE_TIMEOUT, answers.next::<LeaseKeepAliveResponse>()).await {
                 Ok(Ok(Some(answer))) if answer.ttl > 0 => {}
@@ -153,6 +157,7 @@ impl ServerRecord {
                     return Ok(());
                 }
             }
+
             tokio::select! {
                 () = sleep(PRESENCE_INTERVAL) => {}
                 () = self.stop.cancelled() => {
@@ -161,6 +166,7 @@ impl ServerRecord {
                     return Ok(());
                 }
             }
+
             if requests.send(svcnet_grpc::frame(&alive)).await.is_err() {
                 return Ok(());
             }

@@ -102,16 +102,21 @@ impl Etcd {
     ) -> Result<Self, OpenError> {
         let channel = Arc::new(Channel::new(config)?);
         let codec = Codec::new(&config.prefix, specs, keyring);
-        let restoring = restore::is_in_progress(&channel, &codec).await;
-        if restoring.map_err(|e| OpenError::Etcd(e.to_string()))? {
+        if restore::is_in_progress(&channel, &codec)
+            .await
+            .map_err(open_error)?
+        {
             let why = "a snapshot restore is running or was interrupted: wait for `svcnet store restore`, or \
                 run it again";
             return Err(OpenError::Etcd(why.to_string()));
         }
-        let revisions = Revisions::of(&channel, &codec).await;
-        let codec = Arc::new(codec.with_revisions(revisions.map_err(|e| OpenError::Etcd(e.to_string()))?));
+
+        let revisions = Revisions::of(&channel, &codec).await.map_err(open_error)?;
+        let codec = Arc::new(codec.with_revisions(revisions));
+
         let listed = watcher::list(&channel, &codec).await?;
         let shared = shared(listed);
+
         let stop = CancellationToken::new();
         let progress = watch::Sender::new(0);
         let watcher = watcher::EtcdWatcher {
@@ -121,16 +126,19 @@ impl Etcd {
             progress: progress.subscribe(),
         };
         tokio::spawn(stop.clone().run_until_cancelled_owned(watcher.run()));
+
         let compactor = maintenance::Compactor::new(channel.clone(), codec.clone(), shared.clone());
         tokio::spawn(stop.clone().run_until_cancelled_owned(compactor.run()));
-        let (syncs, asked) = mpsc::channel(1024);
+
+        let (syncs, requests) = mpsc::channel(1024);
         let reader = Reader {
             channel: channel.clone(),
             codec: codec.clone(),
             shared: shared.clone(),
             progress,
         };
-        tokio::spawn(stop.clone().run_until_cancelled_owned(reader.run(asked)));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(reader.run(requests)));
+
         Ok(Self {
             shared,
             channel,
@@ -145,10 +153,9 @@ impl Etcd {
 
     /// Waits until memory has everything that any server acknowledged before this call.
     pub(crate) async fn sync(&self) -> Result<u64, SyncError> {
-        let closed = || SyncError("the store is closed".into());
-        let (answer, answered) = oneshot::channel();
-        self.syncs.send(answer).await.map_err(|_| closed())?;
-        answered.await.map_err(|_| closed())?
+        let (sender, response) = oneshot::channel();
+        self.syncs.send(sender).await.map_err(|_| closed())?;
+        response.await.map_err(|_| closed())?
     }
 
     /// Why etcd refuses all writes, if it has just done so.
@@ -163,11 +170,13 @@ impl Etcd {
         let Some(first) = writes.first().map(|w| w.key.clone()) else {
             return Ok(Vec::new());
         };
+
         let answer = if large::is_large(&writes) {
             self.commit_large(&writes).await
         } else {
             self.commit_plain(&writes, &first).await
         };
+
         if let Err(CommitError::Disk(why)) = &answer
             && why.contains(NO_SPACE)
         {
@@ -191,16 +200,22 @@ impl Etcd {
         let mut request = TxnRequest::default();
         for write in writes {
             request.compare.push(self.compare(&write.key, write.expect));
-            let guards = write.guards.iter();
-            request
-                .compare
-                .extend(guards.map(|(key, revision)| self.compare(key, Some(*revision))));
+            for (key, revision) in &write.guards {
+                request.compare.push(self.compare(key, Some(*revision)));
+            }
             request.success.push(self.operation(write)?);
         }
-        let looks = request.compare.iter().map(|c| read_op(c.key.clone()));
-        request.failure = looks.collect();
-        let answered: Result<TxnResponse, _> = self.channel.call("/etcdserverpb.KV/Txn", &request).await;
-        let answer = answered.map_err(refused)?;
+        request.failure = request
+            .compare
+            .iter()
+            .map(|compare| read_op(compare.key.clone()))
+            .collect();
+
+        let answer: TxnResponse = self
+            .channel
+            .call("/etcdserverpb.KV/Txn", &request)
+            .await
+            .map_err(refused)?;
         if !answer.succeeded {
             return Err(self.conflict(&request, &answer, first));
         }
@@ -220,45 +235,36 @@ impl Etcd {
         let key = self.codec.key(&write.key);
         Ok(match &write.change {
             Change::Put(template) => {
-                let value = self.codec.encode(&write.key, template);
-                RequestOp {
-                    put: Some(PutRequest {
-                        value: value.map_err(|why| CommitError::Disk(why.into()))?,
-                        key,
-                        lease: 0,
-                    }),
-                    ..RequestOp::default()
-                }
+                let value = self
+                    .codec
+                    .encode(&write.key, template)
+                    .map_err(|error| CommitError::Disk(error.to_string().into()))?;
+                RequestOp::put(PutRequest { key, value, lease: 0 })
             }
-            Change::Delete(_) => RequestOp {
-                delete: Some(DeleteRangeRequest {
-                    key,
-                    ..DeleteRangeRequest::default()
-                }),
-                ..RequestOp::default()
-            },
+            Change::Delete(_) => RequestOp::delete(DeleteRangeRequest {
+                key,
+                ..DeleteRangeRequest::default()
+            }),
         })
     }
 
     /// Determines which check failed: that of the object itself, or of one that the write relies on.
     fn conflict(&self, request: &TxnRequest, answer: &TxnResponse, first: &Key) -> CommitError {
-        let mut first_is = None;
-        for (compare, found) in request.compare.iter().zip(&answer.responses) {
-            let found = found.range.as_ref().and_then(|r| r.kvs.first());
-            let is = found.map_or(0, |kv| kv.mod_revision);
-            if Some(is) == compare.mod_revision {
+        let mut current = None;
+        for (compare, response) in request.compare.iter().zip(&answer.responses) {
+            let found = response.range.as_ref().and_then(|range| range.kvs.first());
+            if Some(found.map_or(0, |kv| kv.mod_revision)) == compare.mod_revision {
                 continue;
             }
             let Some((_, path)) = self.codec.place(&compare.key) else {
                 continue;
             };
-            if compare.key == self.codec.key(first) {
-                first_is = Some(found.map(|kv| self.codec.revisions.seen(kv.mod_revision)));
-            } else {
+            if compare.key != self.codec.key(first) {
                 return CommitError::Guard { path: path.into() };
             }
+            current = found.map(|kv| self.codec.revisions.seen(kv.mod_revision));
         }
-        let current = first_is.flatten();
+
         CommitError::Conflict { current }
     }
 
@@ -268,6 +274,7 @@ impl Etcd {
         let Ok(value) = self.codec.encode(key, value) else {
             return stop;
         };
+
         let record = maintenance::ServerRecord {
             channel: self.channel.clone(),
             key: self.codec.key(key),
@@ -298,6 +305,14 @@ fn read_op(key: Bytes) -> RequestOp {
     }
 }
 
+fn open_error(error: CallError) -> OpenError {
+    OpenError::Etcd(error.to_string())
+}
+
+fn closed() -> SyncError {
+    SyncError("the store is closed".into())
+}
+
 fn refused(error: CallError) -> CommitError {
     match error {
         CallError::Unreachable(why) | CallError::Leaderless(why) => CommitError::Unavailable(why.into()),
@@ -317,24 +332,15 @@ fn refused(error: CallError) -> CommitError {
 
 /// The remedy for a permanent refusal, by etcd's message, as one gRPC code has several causes.
 fn remedy(message: &str) -> Option<&'static str> {
-    let known = [
-        (
-            NO_SPACE,
-            "free space there with `etcdctl defrag`, then `etcdctl alarm disarm`",
-        ),
-        (
-            "too large",
-            "make the object smaller, or raise etcd's --max-request-bytes",
-        ),
-        (
-            "larger than max",
-            "make the object smaller, or raise etcd's --max-request-bytes",
-        ),
-        ("too many operations", "raise etcd's --max-txn-ops to 128 or more"),
-    ];
-    known
-        .into_iter()
-        .find_map(|(words, remedy)| message.contains(words).then_some(remedy))
+    if message.contains(NO_SPACE) {
+        Some("free space there with `etcdctl defrag`, then `etcdctl alarm disarm`")
+    } else if message.contains("too large") || message.contains("larger than max") {
+        Some("make the object smaller, or raise etcd's --max-request-bytes")
+    } else if message.contains("too many operations") {
+        Some("raise etcd's --max-txn-ops to 128 or more")
+    } else {
+        None
+    }
 }
 
 /// Requests etcd's revision, once for all concurrent callers.
@@ -346,36 +352,42 @@ struct Reader {
 }
 
 impl Reader {
-    async fn run(self, mut asked: mpsc::Receiver<oneshot::Sender<Result<u64, SyncError>>>) {
+    async fn run(self, mut requests: mpsc::Receiver<oneshot::Sender<Result<u64, SyncError>>>) {
         let mut waiting = Vec::new();
-        while asked.recv_many(&mut waiting, 1024).await > 0 {
-            let request = RangeRequest {
-                key: self.codec.value_key("compact"),
-                keys_only: true,
-                ..RangeRequest::default()
-            };
-            let ask = || self.channel.call("/etcdserverpb.KV/Range", &request);
-            let mut answer: Result<RangeResponse, _> = ask().await;
+        while requests.recv_many(&mut waiting, 1024).await > 0 {
+            let mut result = self.current_revision().await;
             // A member that has just lost its quorum does not respond, but the next one does. The request is
             // safe to retry.
-            if matches!(answer, Err(CallError::Broken(_))) && self.channel.has_others() {
-                answer = ask().await;
+            if matches!(result, Err(CallError::Broken(_))) && self.channel.has_others() {
+                result = self.current_revision().await;
             }
+
             let waiting = std::mem::take(&mut waiting);
-            match answer {
-                Ok(answer) => {
-                    let revision = self.codec.revisions.of_header(answer.header);
+            match result {
+                Ok(revision) => {
                     if self.shared.read().revision >= revision {
-                        tell(waiting, &Ok(revision));
+                        notify(waiting, &Ok(revision));
                         continue;
                     }
+
                     // The next request does not wait for this response.
-                    let (shared, progress) = (self.shared.clone(), self.progress.clone());
-                    tokio::spawn(async move { tell(waiting, &reach(&shared, &progress, revision).await) });
+                    let shared = self.shared.clone();
+                    let progress = self.progress.clone();
+                    tokio::spawn(async move { notify(waiting, &reach(&shared, &progress, revision).await) });
                 }
-                Err(error) => tell(waiting, &Err(SyncError(error.to_string().into()))),
+                Err(error) => notify(waiting, &Err(SyncError(error.to_string().into()))),
             }
         }
+    }
+
+    async fn current_revision(&self) -> Result<u64, CallError> {
+        let request = RangeRequest {
+            key: self.codec.value_key("compact"),
+            keys_only: true,
+            ..RangeRequest::default()
+        };
+        let response: RangeResponse = self.channel.call("/etcdserverpb.KV/Range", &request).await?;
+        Ok(self.codec.revisions.of_header(response.header))
     }
 }
 
@@ -390,14 +402,15 @@ async fn reach(shared: &Shared, progress: &watch::Sender<u64>, revision: u64) ->
             tokio::time::sleep(PROGRESS_AFTER).await;
         }
     };
+
     timeout(SYNC_TIMEOUT, reached)
         .await
         .map_err(|_| SyncError("the etcd watch lags behind".into()))?;
     Ok(revision)
 }
 
-fn tell(waiting: Vec<oneshot::Sender<Result<u64, SyncError>>>, answer: &Result<u64, SyncError>) {
-    for waiting in waiting {
-        _ = waiting.send(answer.clone());
+fn notify(waiting: Vec<oneshot::Sender<Result<u64, SyncError>>>, result: &Result<u64, SyncError>) {
+    for sender in waiting {
+        _ = sender.send(result.clone());
     }
 }

@@ -15,11 +15,11 @@ use super::channel::{CallError, Channel};
 use super::codec::Codec;
 use super::config::EtcdConfig;
 use super::revisions::{self, Revisions};
-use super::values;
 use super::wire::{
     DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest,
     TxnResponse,
 };
+use super::{open_error, values};
 use crate::disk;
 use crate::error::OpenError;
 use crate::key::{self, Collection, CollectionSpec, Key};
@@ -53,6 +53,7 @@ pub async fn restore_etcd(
     let (last, objects) = snapshot::read(snapshot)?;
     let keyring = keyring.map(Arc::new);
     let codec = Codec::new(&config.prefix, specs, keyring.clone());
+
     let mut contents = Contents::default();
     let mut puts = Vec::with_capacity(objects.len());
     for object in &objects {
@@ -60,10 +61,10 @@ pub async fn restore_etcd(
         contents.add(&object.collection, put.value.len());
         puts.push(put);
     }
+
     let channel = Channel::new(config).map_err(OpenError::from)?;
-    let failed = |error: CallError| OpenError::Etcd(error.to_string());
-    let (there, now) = existing_data(&channel, &codec).await.map_err(failed)?;
-    match there {
+    let (existing, now) = existing_data(&channel, &codec).await.map_err(open_error)?;
+    match existing {
         // The objects of running servers would vanish.
         ExistingData::Servers => {
             bail!(
@@ -76,9 +77,10 @@ pub async fn restore_etcd(
         ),
         ExistingData::Objects | ExistingData::Nothing => {}
     }
-    let before = Revisions::of(&channel, &codec).await.map_err(failed)?;
+
+    let before = Revisions::of(&channel, &codec).await.map_err(open_error)?;
     let codec = codec.with_revisions(before.reach(last + snapshot::RESTORE_REVISION_GAP, now));
-    contents.revision = fill(&channel, &codec, puts).await.map_err(failed)?;
+    contents.revision = fill(&channel, &codec, puts).await.map_err(open_error)?;
     Ok(Restored {
         revision: contents.revision,
         contents,
@@ -99,32 +101,42 @@ fn put(
         revision,
         value,
     } = object;
-    let index = specs.iter().position(|s| s.name == *collection);
-    let index = index.and_then(|i| u16::try_from(i).ok());
-    let index = index.with_context(|| {
-        format!("the snapshot contains {collection}, which this version of svcnet does not support")
-    })?;
-    let unusable = |why: String| {
-        anyhow!(
-            "{collection} {path} of the snapshot cannot be restored: {why}; Secrets need DATA-DIR/encryption.key of the server that created the snapshot"
-        )
-    };
+    let index = specs
+        .iter()
+        .position(|spec| spec.name == *collection)
+        .and_then(|index| u16::try_from(index).ok())
+        .with_context(|| {
+            format!("the snapshot contains {collection}, which this version of svcnet does not support")
+        })?;
+
     let plain = if keyring::is_sealed(value) {
-        let keyring = keyring.ok_or_else(|| unusable("its encryption key is missing".to_string()))?;
+        let keyring = keyring.ok_or_else(|| unusable(object, "its encryption key is missing"))?;
         let place = disk::place(collection, path, *revision);
-        let plain = keyring.unseal(&place, value);
-        plain.map_err(|why| unusable(format!("it cannot be decrypted: {why:?}")))?
+        keyring
+            .unseal(&place, value)
+            .map_err(|why| unusable(object, &format!("it cannot be decrypted: {why:?}")))?
     } else {
         value.to_vec()
     };
-    let template = template(&plain).ok_or_else(|| unusable("it is damaged".to_string()))?;
+    let template = template(&plain).ok_or_else(|| unusable(object, "it is damaged"))?;
+
     let (namespace, name) = key::split(path);
     let key = Key::new(Collection(index), namespace, name);
     Ok(PutRequest {
-        value: codec.encode(&key, &template).map_err(unusable)?,
+        value: codec
+            .encode(&key, &template)
+            .map_err(|error| unusable(object, &error.to_string()))?,
         key: codec.key(&key),
         lease: 0,
     })
+}
+
+fn unusable(object: &Object, why: &str) -> anyhow::Error {
+    let Object { collection, path, .. } = object;
+    anyhow!(
+        "{collection} {path} of the snapshot cannot be restored: {why}; Secrets need DATA-DIR/encryption.key \
+         of the server that created the snapshot"
+    )
 }
 
 /// The current content of an etcd.
@@ -152,6 +164,7 @@ async fn existing_data(channel: &Channel, codec: &Codec) -> Result<(ExistingData
         if answer.kvs.iter().any(|kv| kv.lease != 0) {
             return Ok((ExistingData::Servers, now));
         }
+
         match answer.kvs.last() {
             None => return Ok((found, now)),
             Some(_) if !answer.more => return Ok((ExistingData::Objects, now)),
@@ -167,55 +180,41 @@ async fn existing_data(channel: &Channel, codec: &Codec) -> Result<(ExistingData
 async fn fill(channel: &Channel, codec: &Codec, puts: Vec<PutRequest>) -> Result<u64, CallError> {
     let mark = codec.value_key(MARK);
     let (key, range_end) = codec.objects();
-    let marked = PutRequest {
+    let set_mark = RequestOp::put(PutRequest {
         key: mark.clone(),
         value: Bytes::from_static(b"1"),
         lease: 0,
-    };
-    let counted = PutRequest {
+    });
+    let set_offset = RequestOp::put(PutRequest {
         key: codec.value_key(revisions::OFFSET_KEY),
         value: codec.revisions.stored().into(),
         lease: 0,
-    };
-    let emptied = DeleteRangeRequest { key, range_end };
-    done(channel, vec![put_of(marked), put_of(counted), delete_of(emptied)]).await?;
-    let (mut some, mut bytes) = (Vec::new(), 0);
+    });
+    let delete_objects = RequestOp::delete(DeleteRangeRequest { key, range_end });
+    commit(channel, vec![set_mark, set_offset, delete_objects]).await?;
+
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     for put in puts {
-        if some.len() == OPERATIONS_MAX || bytes + put.value.len() > BYTES_MAX {
-            done(channel, std::mem::take(&mut some)).await?;
+        if batch.len() == OPERATIONS_MAX || bytes + put.value.len() > BYTES_MAX {
+            commit(channel, std::mem::take(&mut batch)).await?;
             bytes = 0;
         }
         bytes += put.value.len();
-        some.push(put_of(put));
+        batch.push(RequestOp::put(put));
     }
-    let whole = DeleteRangeRequest {
+    commit(channel, batch).await?;
+
+    let delete_mark = RequestOp::delete(DeleteRangeRequest {
         key: mark,
         ..DeleteRangeRequest::default()
-    };
-    done(channel, some).await?;
-    let header = done(channel, vec![delete_of(whole)]).await?;
+    });
+    let header = commit(channel, vec![delete_mark]).await?;
     Ok(codec.revisions.of_header(header))
 }
 
-async fn done(channel: &Channel, success: Vec<RequestOp>) -> Result<Option<ResponseHeader>, CallError> {
-    let request = TxnRequest {
-        success,
-        ..TxnRequest::default()
-    };
+async fn commit(channel: &Channel, operations: Vec<RequestOp>) -> Result<Option<ResponseHeader>, CallError> {
+    let request = TxnRequest::unconditional(operations);
     let answer: TxnResponse = channel.call("/etcdserverpb.KV/Txn", &request).await?;
     Ok(answer.header)
-}
-
-fn put_of(put: PutRequest) -> RequestOp {
-    RequestOp {
-        put: Some(put),
-        ..RequestOp::default()
-    }
-}
-
-fn delete_of(delete: DeleteRangeRequest) -> RequestOp {
-    RequestOp {
-        delete: Some(delete),
-        ..RequestOp::default()
-    }
 }

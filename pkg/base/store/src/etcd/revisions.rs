@@ -28,9 +28,11 @@ impl Revisions {
         let Some(kv) = answer.kvs.first() else {
             return Ok(Self::default());
         };
-        let name = || String::from_utf8_lossy(&kv.key).into_owned();
-        Self::parse(&kv.value)
-            .ok_or_else(|| CallError::Broken(format!("the value of {} is not a number", name())))
+
+        Self::parse(&kv.value).ok_or_else(|| {
+            let name = String::from_utf8_lossy(&kv.key);
+            CallError::Broken(format!("the value of {name} is not a number"))
+        })
     }
 
     /// An offset with which etcd's next revisions, from `now` on, are at least `first`. It never decreases.

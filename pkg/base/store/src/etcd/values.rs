@@ -51,18 +51,23 @@ impl SharedValues {
             value,
             lease: 0,
         };
-        let answered: Result<PutResponse, _> = self.channel.call("/etcdserverpb.KV/Put", &put).await;
-        answered.map(|_| ()).map_err(failed)
+        let _: PutResponse = self
+            .channel
+            .call("/etcdserverpb.KV/Put", &put)
+            .await
+            .map_err(failed)?;
+        Ok(())
     }
 
     /// Sets a value if the current one is `before`. Returns whether it was.
     pub async fn put(&self, name: &str, value: Bytes, before: Option<&Bytes>) -> anyhow::Result<bool> {
         let answer = read_op(&self.channel, &self.codec, name).await.map_err(failed)?;
-        let there = answer.kvs.into_iter().next();
-        if there.as_ref().map(|kv| &kv.value) != before {
+        let stored = answer.kvs.first();
+        if stored.map(|kv| &kv.value) != before {
             return Ok(false);
         }
-        let at = there.map_or(0, |kv| kv.mod_revision);
+
+        let at = stored.map_or(0, |kv| kv.mod_revision);
         swap(&self.channel, &self.codec, name, value, at)
             .await
             .map_err(failed)
@@ -100,15 +105,12 @@ pub(super) async fn swap(
         mod_revision: Some(at),
         ..Compare::default()
     };
-    let put = RequestOp {
-        put: Some(PutRequest { key, value, lease: 0 }),
-        ..RequestOp::default()
-    };
     let request = TxnRequest {
         compare: vec![compare],
-        success: vec![put],
+        success: vec![RequestOp::put(PutRequest { key, value, lease: 0 })],
         failure: Vec::new(),
     };
+
     let answer: TxnResponse = channel.call("/etcdserverpb.KV/Txn", &request).await?;
     Ok(answer.succeeded)
 }

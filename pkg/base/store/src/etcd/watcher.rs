@@ -13,13 +13,13 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::SYNC_TIMEOUT;
 use super::channel::{CallError, Channel, Stream};
 use super::codec::{Codec, DecodeError, Path};
 use super::wire::{
     KeyValue, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
+use super::{SYNC_TIMEOUT, open_error};
 use crate::error::OpenError;
 use crate::history::Event;
 use crate::key::Collection;
@@ -64,8 +64,7 @@ pub(crate) async fn list(channel: &Channel, codec: &Codec) -> Result<InitialList
             revision: at,
             ..RangeRequest::default()
         };
-        let answered = channel.call("/etcdserverpb.KV/Range", &request).await;
-        let answer: RangeResponse = match answered {
+        let answer: RangeResponse = match channel.call("/etcdserverpb.KV/Range", &request).await {
             // Start again if etcd compacted the revision in the meantime.
             Err(CallError::Refused {
                 code: OUT_OF_RANGE, ..
@@ -75,8 +74,9 @@ pub(crate) async fn list(channel: &Channel, codec: &Codec) -> Result<InitialList
                 listed.entries.iter_mut().for_each(BTreeMap::clear);
                 continue;
             }
-            answered => answered.map_err(|e| OpenError::Etcd(e.to_string()))?,
+            result => result.map_err(open_error)?,
         };
+
         if at == 0 {
             at = answer.header.map_or(0, |h| h.revision);
             listed.revision = codec.revisions.seen(at);
@@ -84,6 +84,7 @@ pub(crate) async fn list(channel: &Channel, codec: &Codec) -> Result<InitialList
         for kv in &answer.kvs {
             take(codec, kv, &mut listed)?;
         }
+
         match answer.kvs.last() {
             Some(last) if answer.more => key = [last.key.as_ref(), &[0]].concat().into(),
             _ => return Ok(listed),
@@ -95,6 +96,7 @@ fn take(codec: &Codec, kv: &KeyValue, listed: &mut InitialList) -> Result<(), Op
     let Some((collection, path)) = codec.place(&kv.key) else {
         return Ok(());
     };
+
     let revision = codec.revisions.seen(kv.mod_revision);
     let value = codec.decode(&kv.key, &kv.value, revision).map_err(|error| {
         let what = String::from_utf8_lossy(&kv.key).into_owned();
@@ -167,13 +169,15 @@ pub(crate) struct EtcdWatcher {
 
 impl EtcdWatcher {
     pub(crate) async fn run(mut self) {
-        let (mut wait, mut told) = (RETRY_FIRST, false);
+        let mut wait = RETRY_FIRST;
+        let mut is_reported = false;
         loop {
             let before = self.shared.read().revision;
-            let ended = self.follow(&mut told).await;
+            let ended = self.follow(&mut is_reported).await;
             if self.shared.read().revision > before {
                 wait = RETRY_FIRST;
             }
+
             let why = match ended {
                 WatchEnd::Compacted => match list(&self.channel, &self.codec).await {
                     Ok(listed) => {
@@ -188,19 +192,20 @@ impl EtcdWatcher {
                 },
                 WatchEnd::Broken(why) => why,
             };
-            if !told {
+
+            if !is_reported {
                 tracing::warn!(
                     reason = why,
                     "etcd is unreachable: only reads that accept stale data work"
                 );
-                told = true;
+                is_reported = true;
             }
             sleep(wait).await;
             wait = (wait * 2).min(RETRY_MAX);
         }
     }
 
-    async fn follow(&mut self, told: &mut bool) -> WatchEnd {
+    async fn follow(&mut self, is_reported: &mut bool) -> WatchEnd {
         let position = self.shared.read().revision;
         let (key, range_end) = self.codec.all_keys();
         let create = WatchRequest {
@@ -212,13 +217,15 @@ impl EtcdWatcher {
             }),
             ..WatchRequest::default()
         };
+
         let opened = self.channel.stream("/etcdserverpb.Watch/Watch", &create).await;
         // The stream lasts as long as its request body.
         let (requests, mut answers) = match opened {
             Ok(opened) => opened,
             Err(error) => return error.into(),
         };
-        let ended = self.read(position, &requests, &mut answers, told).await;
+
+        let ended = self.read(position, &requests, &mut answers, is_reported).await;
         if matches!(ended, WatchEnd::Broken(_)) {
             // Watch another member next, as this one may be disconnected or lag behind.
             self.channel.leave(answers.connection()).await;
@@ -231,7 +238,7 @@ impl EtcdWatcher {
         position: u64,
         requests: &mpsc::Sender<Bytes>,
         answers: &mut Stream,
-        told: &mut bool,
+        is_reported: &mut bool,
     ) -> WatchEnd {
         let mut deadlines = WatchDeadlines::new();
         loop {
@@ -263,6 +270,7 @@ impl EtcdWatcher {
                     continue;
                 }
             };
+
             match answer {
                 Err(error) => return error.into(),
                 Ok(None) => return WatchEnd::Broken("the watch was closed".to_string()),
@@ -273,7 +281,8 @@ impl EtcdWatcher {
                         tracing::error!("etcd's revision went backwards: was it restored from a backup?");
                         return WatchEnd::Compacted;
                     }
-                    if std::mem::take(told) {
+
+                    if std::mem::take(is_reported) {
                         tracing::info!("etcd is reachable again");
                     }
                     self.take(answer);
@@ -293,6 +302,7 @@ impl EtcdWatcher {
                 changes.push(change);
             }
         }
+
         if last > 0 {
             self.shared.apply(changes, last);
         }
@@ -301,18 +311,13 @@ impl EtcdWatcher {
     /// Writes a value that this watch will see after all earlier changes. etcd's own `WatchProgressRequest`
     /// is no alternative: before 3.4.25 and 3.5.8, its answer may overtake events (etcd issue 15220).
     fn tick(&self) {
-        let (channel, key) = (self.channel.clone(), self.codec.value_key("tick"));
+        let channel = self.channel.clone();
         let put = PutRequest {
-            key,
+            key: self.codec.value_key("tick"),
             ..PutRequest::default()
         };
-        let request = TxnRequest {
-            success: vec![RequestOp {
-                put: Some(put),
-                ..RequestOp::default()
-            }],
-            ..TxnRequest::default()
-        };
+        let request = TxnRequest::unconditional(vec![RequestOp::put(put)]);
+
         tokio::spawn(timeout(SYNC_TIMEOUT, async move {
             while channel
                 .call::<TxnResponse>("/etcdserverpb.KV/Txn", &request)
@@ -340,6 +345,7 @@ impl EtcdWatcher {
             }
             None => None,
         };
+
         // An unreadable object counts as deleted, with its last known state.
         let previous = self.shared.read().entry(collection, path).cloned();
         let deleted = deleted || value.is_none();
@@ -347,6 +353,7 @@ impl EtcdWatcher {
         if deleted && previous.is_none() {
             return None;
         }
+
         let event = Event {
             revision,
             path: path.into(),

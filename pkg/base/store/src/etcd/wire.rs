@@ -120,6 +120,22 @@ pub(crate) struct RequestOp {
     pub(crate) txn: Option<TxnRequest>,
 }
 
+impl RequestOp {
+    pub(crate) fn put(request: PutRequest) -> Self {
+        Self {
+            put: Some(request),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn delete(request: DeleteRangeRequest) -> Self {
+        Self {
+            delete: Some(request),
+            ..Self::default()
+        }
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct ResponseOp {
     #[prost(message, optional, tag = "1")]
@@ -134,6 +150,16 @@ pub(crate) struct TxnRequest {
     pub(crate) success: Vec<RequestOp>,
     #[prost(message, repeated, tag = "3")]
     pub(crate) failure: Vec<RequestOp>,
+}
+
+impl TxnRequest {
+    /// A transaction without comparisons, which always applies its operations.
+    pub(crate) fn unconditional(operations: Vec<RequestOp>) -> Self {
+        Self {
+            success: operations,
+            ..Self::default()
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

@@ -70,16 +70,19 @@ impl Builder {
             let following = self
                 .leaves
                 .range::<[u8], _>((Excluded(&key[..]), Unbounded))
-                .next();
-            let following = following.map(|(low, leaf)| (low.clone(), leaf.page));
-            let mut before = self.leaves.range::<[u8], _>((Unbounded, Included(&key[..])));
+                .next()
+                .map(|(low, leaf)| (low.clone(), leaf.page));
             #[expect(clippy::expect_used, reason = "no key is below the empty one")]
-            let (low, leaf) = before.next_back().expect("invariant: a leaf for each key");
-            let (low, page) = (low.clone(), leaf.page);
+            let (low, leaf) = self
+                .leaves
+                .range::<[u8], _>((Unbounded, Included(&key[..])))
+                .next_back()
+                .expect("invariant: a leaf for each key");
+            let first = (low.clone(), leaf.page);
 
             let mut records: Records = leaf.records.iter().cloned().collect();
-            let is_in_leaf = |key: &Vec<u8>| following.as_ref().is_none_or(|(high, _)| key < high);
-            while let Some((key, change)) = changes.next_if(|(key, _)| is_in_leaf(key)) {
+            let high = following.as_ref().map(|(high, _)| high);
+            while let Some((key, change)) = changes.next_if(|(key, _)| high.is_none_or(|high| key < high)) {
                 match change {
                     Some(record) => records.insert(key, record),
                     None => records.remove(&key),
@@ -88,7 +91,7 @@ impl Builder {
 
             let records: Vec<_> = records.into_iter().collect();
             let lengths = leaf_lengths(&records);
-            let nodes = self.split((low, page), following, records, lengths, Items::Leaf);
+            let nodes = self.split(first, following, records, lengths, Items::Leaf);
             for (page, node) in nodes {
                 if canceled.load(Ordering::Relaxed) {
                     return Err(io::ErrorKind::Interrupted.into());
@@ -99,19 +102,24 @@ impl Builder {
                 }
             }
         }
+
         self.log.sync_data()
     }
 
     pub(crate) fn records(&self) -> impl Iterator<Item = (&Vec<u8>, &Record)> {
-        let records = self.leaves.values().flat_map(|leaf| &leaf.records);
-        records.map(|(key, record)| (key, record))
+        self.leaves
+            .values()
+            .flat_map(|leaf| &leaf.records)
+            .map(|(key, record)| (key, record))
     }
 
     /// Writes the index and syncs all files. Returns the number of pages, which free pages raise to
     /// `pages_min`.
     pub(crate) fn finish(mut self, pages_min: PageId) -> io::Result<PageId> {
-        let leaves = std::mem::take(&mut self.leaves).into_iter();
-        let mut level: Vec<_> = leaves.map(|(low, leaf)| (low, leaf.page)).collect();
+        let mut level: Vec<_> = std::mem::take(&mut self.leaves)
+            .into_iter()
+            .map(|(low, leaf)| (low, leaf.page))
+            .collect();
         let root = loop {
             let first = (Vec::new(), self.allocate());
             let lengths = even_lengths(level.len(), level.len().div_ceil(INDEX_CHILDREN));
@@ -125,6 +133,7 @@ impl Builder {
                 break root;
             }
         };
+
         while self.page_count < pages_min {
             let page = self.allocate();
             self.append(Kind::Free, page, &[])?;
@@ -153,7 +162,10 @@ impl Builder {
         lengths: Vec<usize>,
         wrap: impl Fn(Vec<(Vec<u8>, T)>) -> Items,
     ) -> Vec<(PageId, Node)> {
-        let (mut items, mut nodes, mut current) = (items.into_iter(), Vec::new(), Some(first));
+        let mut items = items.into_iter();
+        let mut nodes = Vec::new();
+        let mut current = Some(first);
+
         for len in lengths {
             let part = items.by_ref().take(len).collect();
             let sibling = match items.as_slice().first() {
@@ -199,6 +211,7 @@ impl Builder {
         if self.segment.len() + MESSAGE_HEADER_MAX + body_len < MESSAGE_START_MAX {
             return Ok(());
         }
+
         let padding = vec![0; MESSAGE_START_MAX - self.segment.len()];
         self.encode(Kind::Padding, PageId::MAX, &padding);
         self.segment.resize(SEGMENT_LEN, 0);

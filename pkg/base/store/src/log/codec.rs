@@ -121,7 +121,10 @@ impl SegmentHeader {
             lsn: decoder.lsn()? ^ Lsn::MAX,
             stable: decoder.lsn()? ^ Lsn::MAX,
         };
-        (u32::from_le_bytes(*checksum) == !crc32fast::hash(fields)).then_some(header)
+        if u32::from_le_bytes(*checksum) != !crc32fast::hash(fields) {
+            return None;
+        }
+        Some(header)
     }
 
     pub(crate) fn encode(self, out: &mut Vec<u8>) {
@@ -136,7 +139,10 @@ impl<'a> Message<'a> {
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let kind = Kind::decode(*bytes.get(4)?)?;
         let mut decoder = Decoder(&bytes[5..]);
-        let (len, segment, page) = (decoder.varint()?, decoder.varint()?, decoder.varint()?);
+        let len = decoder.varint()?;
+        let segment = decoder.varint()?;
+        let page = decoder.varint()?;
+
         Some(Self {
             kind,
             segment,
@@ -205,10 +211,12 @@ impl Node {
 
     pub(crate) fn decode(body: &[u8]) -> Option<Self> {
         let mut decoder = Decoder(body);
-        let next = Some(decoder.varint()?).filter(|page| *page != 0);
-        let merging_child = Some(decoder.varint()?).filter(|page| *page != 0);
-        let (is_merging, prefix_len) = (decoder.byte()? != 0, usize::from(decoder.byte()?));
-        let (low, high) = (decoder.bytes()?, decoder.bytes()?);
+        let next = non_zero(decoder.varint()?);
+        let merging_child = non_zero(decoder.varint()?);
+        let is_merging = decoder.byte()? != 0;
+        let prefix_len = usize::from(decoder.byte()?);
+        let low = decoder.bytes()?;
+        let high = decoder.bytes()?;
         let prefix = low.get(..prefix_len)?;
 
         let is_leaf = decoder.byte()? == 0;
@@ -216,13 +224,19 @@ impl Node {
         for _ in 0..decoder.varint()? {
             keys.push([prefix, decoder.bytes()?].concat());
         }
-        let keys = keys.into_iter();
+
         let items = if is_leaf {
-            let records = keys.map(|key| Some((key, Record::decode(decoder.bytes()?)?)));
-            Items::Leaf(records.collect::<Option<_>>()?)
+            let records = keys
+                .into_iter()
+                .map(|key| Some((key, Record::decode(decoder.bytes()?)?)))
+                .collect::<Option<_>>()?;
+            Items::Leaf(records)
         } else {
-            let children = keys.map(|key| Some((key, decoder.varint()?)));
-            Items::Index(children.collect::<Option<_>>()?)
+            let children = keys
+                .into_iter()
+                .map(|key| Some((key, decoder.varint()?)))
+                .collect::<Option<_>>()?;
+            Items::Index(children)
         };
 
         Some(Self {
@@ -258,6 +272,7 @@ impl Node {
                 }
             }
         }
+
         out
     }
 
@@ -270,10 +285,18 @@ impl Node {
     }
 }
 
+/// A node encodes the absence of a page as 0.
+fn non_zero(page: PageId) -> Option<PageId> {
+    if page == 0 { None } else { Some(page) }
+}
+
 /// The length of the prefix that the keys of a node with these bounds omit.
 pub(crate) fn prefix_len(low: &[u8], high: &[u8]) -> usize {
-    let common = low.iter().zip(high).take_while(|(low, high)| low == high);
-    common.take(u8::MAX.into()).count()
+    low.iter()
+        .zip(high)
+        .take_while(|(low, high)| low == high)
+        .take(u8::MAX.into())
+        .count()
 }
 
 impl<'a> Link<'a> {
@@ -315,7 +338,8 @@ impl<'a> Decoder<'a> {
             241..=248 => 240 + u64::from(u16::from_be_bytes([first - 241, self.byte()?])),
             249 => 2288 + u64::from(u16::from_be_bytes([self.byte()?, self.byte()?])),
             _ => {
-                let (mut number, len) = ([0; 8], usize::from(first - 247));
+                let len = usize::from(first - 247);
+                let mut number = [0; 8];
                 number[..len].copy_from_slice(self.take(len)?);
                 u64::from_le_bytes(number)
             }

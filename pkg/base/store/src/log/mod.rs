@@ -107,9 +107,10 @@ impl LogFiles {
     pub(crate) fn segment_headers(&self) -> io::Result<Vec<(SegmentHeader, u64)>> {
         let mut headers = Vec::new();
         for offset in self.segment_offsets() {
-            if offset + SEGMENT_HEADER_LEN as u64 <= self.len {
-                let header = SegmentHeader::decode(&self.read(offset, SEGMENT_HEADER_LEN)?);
-                headers.extend(header.map(|header| (header, offset)));
+            if offset + SEGMENT_HEADER_LEN as u64 <= self.len
+                && let Some(header) = SegmentHeader::decode(&self.read(offset, SEGMENT_HEADER_LEN)?)
+            {
+                headers.push((header, offset));
             }
         }
         Ok(headers)

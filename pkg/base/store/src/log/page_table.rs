@@ -89,7 +89,8 @@ impl PageTable {
         let saved_end = table.end.unwrap_or(0);
 
         let first = segment_start(saved_end);
-        let (mut segments, mut stable) = (BTreeMap::new(), first);
+        let mut segments = BTreeMap::new();
+        let mut stable = first;
         for (header, offset) in files.segment_headers()? {
             if header.lsn >= first {
                 stable = stable.max(header.stable);
@@ -126,6 +127,7 @@ impl PageTable {
             }
             table.end = Some(end);
         }
+
         table.check(files, &replay.segments)?;
         Ok(table)
     }
@@ -163,8 +165,10 @@ impl PageTable {
         }
 
         let mut decoder = Decoder(body);
-        let end = Some(decoder.lsn()? - 1).filter(|end| *end >= 0);
+        let end = decoder.lsn()? - 1;
+        let end = (end >= 0).then_some(end);
         let _active_segment = decoder.varint()?;
+
         let mut pages = BTreeMap::new();
         while let Some(count) = decoder.byte() {
             let mut pointers = Vec::new();
@@ -179,12 +183,15 @@ impl PageTable {
             };
             pages.insert(pages.len() as PageId, page);
         }
+
         Some(Self { end, pages })
     }
 }
 
 fn decode_pointer(decoder: &mut Decoder<'_>) -> Option<Pointer> {
-    let (lsn, is_blob, offset) = (decoder.lsn()?, decoder.byte()? != 0, decoder.varint()?);
+    let lsn = decoder.lsn()?;
+    let is_blob = decoder.byte()? != 0;
+    let offset = decoder.varint()?;
     let blob = if is_blob { Some(decoder.lsn()?) } else { None };
     Some(Pointer {
         lsn,
@@ -260,6 +267,7 @@ impl Pass<'_> {
             if self.is_beyond(lsn) || is_truncated {
                 return Ok(false);
             }
+
             let segment = (start / SEGMENT_LSNS).unsigned_abs();
             let Some(message) = message.filter(|m| m.segment == segment && m.syndrome() == 0) else {
                 return Ok(self.on_damage == OnDamage::SkipSegment);
@@ -270,7 +278,7 @@ impl Pass<'_> {
                 lsn,
                 offset: offset + at as u64,
                 len: message.len(),
-                blob: number.filter(|_| message.kind.is_blob()),
+                blob: if message.kind.is_blob() { number } else { None },
             };
             let blob = pointer.blob.map(|number| self.blob(number)).transpose()?;
             match (message.kind, blob) {
@@ -292,6 +300,7 @@ impl Pass<'_> {
         if let Some(state) = self.blobs.get(&number) {
             return Ok(*state);
         }
+
         let state = match self.files.blob(number)? {
             None => BlobState::Missing,
             Some(file) if decode_blob(&file).is_some() => BlobState::Intact,

@@ -44,11 +44,9 @@ pub(crate) struct Scanned {
 pub(crate) fn scan(files: &LogFiles) -> Scan {
     let mut scan = Scan::default();
     for offset in files.segment_offsets() {
-        let bytes = files.read(offset, SEGMENT_LEN).unwrap_or_else(|_| {
-            let blocks = (offset..).step_by(BLOCK_LEN).take(SEGMENT_LEN / BLOCK_LEN);
-            let read = |at| files.read(at, BLOCK_LEN).unwrap_or_else(|_| vec![0; BLOCK_LEN]);
-            blocks.flat_map(read).collect()
-        });
+        let bytes = files
+            .read(offset, SEGMENT_LEN)
+            .unwrap_or_else(|_| read_blocks(files, offset));
         scan_segment(bytes, &mut scan.messages);
     }
 
@@ -65,6 +63,26 @@ pub(crate) fn scan(files: &LogFiles) -> Scan {
     scan
 }
 
+/// Reads a segment block by block. Unreadable blocks are zero.
+fn read_blocks(files: &LogFiles, offset: u64) -> Vec<u8> {
+    (offset..)
+        .step_by(BLOCK_LEN)
+        .take(SEGMENT_LEN / BLOCK_LEN)
+        .flat_map(|at| files.read(at, BLOCK_LEN).unwrap_or_else(|_| vec![0; BLOCK_LEN]))
+        .collect()
+}
+
+/// The message at the start of the bytes and the LSN of its segment, if both are valid.
+fn intact_message(bytes: &[u8]) -> Option<(Message<'_>, Lsn)> {
+    let message = Message::decode(bytes)?;
+    if message.syndrome() != 0 {
+        return None;
+    }
+
+    let start = Lsn::try_from(message.segment).ok()?.checked_mul(SEGMENT_LSNS)?;
+    (start < Lsn::MAX / 2).then_some((message, start))
+}
+
 fn scan_segment(mut bytes: Vec<u8>, messages: &mut BTreeMap<Lsn, Scanned>) {
     // The segment of the message that must begin at this offset, unless the log ends here.
     let mut expected = SegmentHeader::decode(&bytes).map(|header| (header.lsn / SEGMENT_LSNS).unsigned_abs());
@@ -74,9 +92,7 @@ fn scan_segment(mut bytes: Vec<u8>, messages: &mut BTreeMap<Lsn, Scanned>) {
         let is_corrected = expected
             .take()
             .is_some_and(|segment| correct_message(&mut bytes[at..], segment));
-        let message = Message::decode(&bytes[at..]).filter(|message| message.syndrome() == 0);
-        let start = message.and_then(|m| Lsn::try_from(m.segment).ok()?.checked_mul(SEGMENT_LSNS));
-        let (Some(message), Some(start)) = (message, start.filter(|start| *start < Lsn::MAX / 2)) else {
+        let Some((message, start)) = intact_message(&bytes[at..]) else {
             at += 1;
             continue;
         };
@@ -102,8 +118,10 @@ fn correct_message(bytes: &mut [u8], segment: u64) -> bool {
         if syndrome == 0 {
             return false;
         }
+
         // The checksum covers the body, then the header after the checksum itself.
-        let (header_len, body_len) = (message.header.len(), message.body.len());
+        let header_len = message.header.len();
+        let body_len = message.body.len();
         if message.segment == segment
             && let Some((index, mask)) = flipped_bit(syndrome, body_len + header_len - 4)
             && index < body_len

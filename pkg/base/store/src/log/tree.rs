@@ -12,11 +12,17 @@ pub(crate) fn records(files: &LogFiles, table: &PageTable) -> Result<Records, Re
     let tree = Tree { files, table };
     let mut records = Vec::new();
     // The low key and the page of each node that the level above refers to.
-    let mut referenced = Vec::from_iter(tree.root()?.map(|root| (Vec::new(), root)));
+    let mut referenced = match tree.root()? {
+        Some(root) => vec![(Vec::new(), root)],
+        None => Vec::new(),
+    };
 
     while let Some((_, leftmost)) = referenced.first() {
-        let (mut lows, mut children) = (HashMap::new(), Vec::new());
-        let (mut next, mut low) = (Some(*leftmost), Vec::new());
+        let mut lows = HashMap::new();
+        let mut children = Vec::new();
+        let mut next = Some(*leftmost);
+        let mut low = Vec::new();
+
         while let Some(page) = next {
             let node = tree.node(page)?;
             if node.low != low || node.next.is_none() != node.high.is_empty() {
@@ -25,26 +31,38 @@ pub(crate) fn records(files: &LogFiles, table: &PageTable) -> Result<Records, Re
             if lows.insert(page, node.low).is_some() {
                 return Err(inconsistent(page));
             }
+
             match node.items {
                 Items::Leaf(items) => records.extend(items),
                 Items::Index(items) => {
                     // After a crash, a child may be part of its sibling already. sled then completes the
                     // merge.
-                    node.merging_child.map(|child| tree.node(child)).transpose()?;
-                    children.extend(items.into_iter().filter(|(_, c)| Some(*c) != node.merging_child));
+                    if let Some(child) = node.merging_child {
+                        tree.node(child)?;
+                    }
+                    children.extend(
+                        items
+                            .into_iter()
+                            .filter(|(_, child)| Some(*child) != node.merging_child),
+                    );
                 }
             }
-            (next, low) = (node.next, node.high);
+
+            next = node.next;
+            low = node.high;
         }
 
         if let Some((_, page)) = referenced.iter().find(|(low, page)| lows.get(page) != Some(low)) {
             return Err(inconsistent(*page));
         }
-        if let Some((_, page)) = children.first().filter(|(_, page)| lows.contains_key(page)) {
+        if let Some((_, page)) = children.first()
+            && lows.contains_key(page)
+        {
             return Err(inconsistent(*page));
         }
         referenced = children;
     }
+
     Ok(records.into_iter().collect())
 }
 
@@ -56,20 +74,26 @@ struct Tree<'a> {
 impl Tree<'_> {
     /// `None` if sled has not created the tree yet.
     fn root(&self) -> Result<Option<PageId>, ReadError> {
-        let body = |page| match self.table.pages.get(&page) {
-            Some(Page::Present(pointers)) => self.body(pointers[0]),
-            _ => Ok(Vec::new()),
-        };
-        body(COUNTER_PAGE)?;
+        self.page_body(COUNTER_PAGE)?;
 
-        let meta = body(META_PAGE)?;
+        let meta = self.page_body(META_PAGE)?;
         let mut decoder = Decoder(&meta);
-        while let (Some(name), Some(root)) = (decoder.bytes(), decoder.varint()) {
+        while let Some(name) = decoder.bytes()
+            && let Some(root) = decoder.varint()
+        {
             if name == TREE_NAME {
                 return Ok(Some(root));
             }
         }
         Ok(None)
+    }
+
+    /// The body of a page without links. Empty if the page does not exist.
+    fn page_body(&self, page: PageId) -> Result<Vec<u8>, ReadError> {
+        match self.table.pages.get(&page) {
+            Some(Page::Present(pointers)) => self.body(pointers[0]),
+            _ => Ok(Vec::new()),
+        }
     }
 
     fn node(&self, page: PageId) -> Result<Node, ReadError> {
@@ -79,24 +103,35 @@ impl Tree<'_> {
         let mut node = Node::decode(&self.body(pointers[0])?).ok_or_else(|| inconsistent(page))?;
         for pointer in &pointers[1..] {
             let body = self.body(*pointer)?;
-            let applied = Link::decode(&body).and_then(|link| apply(&mut node, link));
-            applied.ok_or_else(|| inconsistent(page))?;
+            Link::decode(&body)
+                .and_then(|link| apply(&mut node, link))
+                .ok_or_else(|| inconsistent(page))?;
         }
         Ok(node)
     }
 
     fn body(&self, pointer: Pointer) -> Result<Vec<u8>, ReadError> {
         if let Some(number) = pointer.blob {
-            let damaged = |how| ReadError::Damaged(format!("{BLOB_DIR}/{number} is {how}"));
-            let file = self.files.blob(number)?.ok_or_else(|| damaged("missing"))?;
-            return Ok(decode_blob(&file).ok_or_else(|| damaged("unreadable"))?.to_vec());
+            let Some(file) = self.files.blob(number)? else {
+                return Err(ReadError::Damaged(format!("{BLOB_DIR}/{number} is missing")));
+            };
+            return match decode_blob(&file) {
+                Some(body) => Ok(body.to_vec()),
+                None => Err(ReadError::Damaged(format!("{BLOB_DIR}/{number} is unreadable"))),
+            };
         }
 
         let bytes = self.files.read(pointer.offset, pointer.len)?;
         let segment = (pointer.lsn / SEGMENT_LSNS).unsigned_abs();
-        let message = Message::decode(&bytes).filter(|m| m.segment == segment && m.syndrome() == 0);
-        let damaged = || ReadError::Damaged(format!("{LOG_FILE} is unreadable at byte {}", pointer.offset));
-        Ok(message.ok_or_else(damaged)?.body.to_vec())
+        match Message::decode(&bytes) {
+            Some(message) if message.segment == segment && message.syndrome() == 0 => {
+                Ok(message.body.to_vec())
+            }
+            _ => Err(ReadError::Damaged(format!(
+                "{LOG_FILE} is unreadable at byte {}",
+                pointer.offset
+            ))),
+        }
     }
 }
 
@@ -106,6 +141,7 @@ fn apply(node: &mut Node, link: Link<'_>) -> Option<()> {
         return None;
     }
     let prefix = &node.low[..node.prefix_len];
+
     match (link, &mut node.items) {
         (Link::Set(suffix, record), Items::Leaf(records)) => {
             let key = [prefix, suffix].concat();

@@ -70,36 +70,21 @@ pub fn salvage(
     look: impl Fn(&str, &str, &Entry) -> Result<(), String>,
 ) -> Result<Salvaged, OpenError> {
     let _lock = directory::lock_for_reading(dir)?;
-    let spec = |name: &str| specs.iter().find(|spec| spec.name == name);
-    let check =
-        |collection: &str, path: &str, record: &Record| match decrypt(keyring, collection, path, record) {
-            Ok(entry) => look(collection, path, &entry),
-            Err(DecryptError::Unknown(id)) => {
-                Err(format!("its encryption key (fingerprint {id}) is missing"))
-            }
-            Err(DecryptError::Broken) => Err("it cannot be decrypted".to_string()),
-        };
-    let replayed = read(dir, &|key, record| match RecordKey::parse(key) {
-        Some(RecordKey::Object { collection, path }) => {
-            spec(collection).is_some()
-                && key::object_path(path).is_some()
-                && check(collection, path, record).is_ok()
-        }
-        Some(RecordKey::LastChange { collection }) => spec(collection).is_some(),
-        other => other.is_some(),
-    })?;
+    let checker = Checker {
+        specs,
+        keyring,
+        look: &look,
+    };
+    let replayed = read(dir, &|key, record| checker.fits(key, record))?;
 
     let mut findings = Vec::new();
     for spec in specs.iter().filter(|spec| !spec.volatile) {
-        findings.extend(
-            replayed
-                .incomplete(&spec.name)
-                .into_iter()
-                .map(|problem| Finding {
-                    collection: spec.name.clone(),
-                    problem,
-                }),
-        );
+        for problem in replayed.incomplete(&spec.name) {
+            findings.push(Finding {
+                collection: spec.name.clone(),
+                problem,
+            });
+        }
     }
 
     let mut objects = Vec::new();
@@ -107,22 +92,21 @@ pub fn salvage(
         let Some(RecordKey::Object { collection, path }) = RecordKey::parse(key) else {
             continue;
         };
-        let checked = match spec(collection) {
+        let defect = match checker.spec(collection) {
             Some(spec) if spec.volatile => continue,
-            Some(_) => check(collection, path, &version.record),
-            None => Ok(()),
+            Some(_) => checker.defect(collection, path, &version.record),
+            None => None,
         };
-        if checked.is_ok() {
+
+        if defect.is_none() {
             objects.push(Object::new(collection, path, &version.record));
         }
-        findings.extend(
-            replayed
-                .problem(collection, path, version, checked)
-                .map(|problem| Finding {
-                    collection: collection.to_string(),
-                    problem,
-                }),
-        );
+        if let Some(problem) = replayed.problem(collection, path, version, defect) {
+            findings.push(Finding {
+                collection: collection.to_string(),
+                problem,
+            });
+        }
     }
 
     let (snapshot, contents) = snapshot::from_objects(dir, replayed.revision(), objects)?;
@@ -136,29 +120,70 @@ pub fn salvage(
     })
 }
 
+/// The caller's validation of an object, by its collection and path.
+type Look<'a> = &'a dyn Fn(&str, &str, &Entry) -> Result<(), String>;
+
+/// Validates the records that the replay finds.
+struct Checker<'a> {
+    specs: &'a [CollectionSpec],
+    keyring: Option<&'a Keyring>,
+    look: Look<'a>,
+}
+
+impl Checker<'_> {
+    fn spec(&self, collection: &str) -> Option<&CollectionSpec> {
+        self.specs.iter().find(|spec| spec.name == collection)
+    }
+
+    /// Why an object is unusable, if it is.
+    fn defect(&self, collection: &str, path: &str, record: &Record) -> Option<String> {
+        match decrypt(self.keyring, collection, path, record) {
+            Ok(entry) => (self.look)(collection, path, &entry).err(),
+            Err(DecryptError::Unknown(id)) => {
+                Some(format!("its encryption key (fingerprint {id}) is missing"))
+            }
+            Err(DecryptError::Broken) => Some("it cannot be decrypted".to_string()),
+        }
+    }
+
+    /// Whether a record can be the value of a key.
+    fn fits(&self, key: &[u8], record: &Record) -> bool {
+        match RecordKey::parse(key) {
+            Some(RecordKey::Object { collection, path }) => {
+                self.spec(collection).is_some()
+                    && key::object_path(path).is_some()
+                    && self.defect(collection, path, record).is_none()
+            }
+            Some(RecordKey::LastChange { collection }) => self.spec(collection).is_some(),
+            Some(RecordKey::Limit | RecordKey::Head) => true,
+            None => false,
+        }
+    }
+}
+
 /// The highest revision that is readable in a store, which the caller has locked.
 pub(crate) fn last_revision(dir: &Path) -> Option<u64> {
-    let is_meta =
-        |key: &[u8], _: &Record| matches!(RecordKey::parse(key), Some(RecordKey::Limit | RecordKey::Head));
-    read(dir, &is_meta).ok().map(|replayed| replayed.revision())
+    let replayed = read(dir, &|key, _| is_metadata(key)).ok()?;
+    Some(replayed.revision())
+}
+
+fn is_metadata(key: &[u8]) -> bool {
+    matches!(RecordKey::parse(key), Some(RecordKey::Limit | RecordKey::Head))
 }
 
 fn read(dir: &Path, fits: replay::Fits<'_>) -> Result<Replayed, OpenError> {
     directory::drop_cache(dir, Access::Read)?;
     let acknowledged = commit_marker::acknowledged(dir).ok().flatten();
-    if let (Some(_), Ok(verified)) = (acknowledged, Verified::read(dir, Format::Complete)) {
-        let version = |record| Version {
-            record,
-            written_before: 0,
-            is_corrected: false,
-            is_guessed: false,
-        };
+    if acknowledged.is_some()
+        && let Ok(verified) = Verified::read(dir, Format::Complete)
+    {
         let versions = verified
             .records
             .into_iter()
-            .map(|(key, record)| (key, version(record)));
+            .map(|(key, record)| (key, Version::verified(record)))
+            .collect();
         return Ok(Replayed {
-            versions: versions.collect(),
+            versions,
             doubts: BTreeMap::new(),
             has_last_batch: true,
         });
@@ -167,16 +192,19 @@ fn read(dir: &Path, fits: replay::Fits<'_>) -> Result<Replayed, OpenError> {
     let files = LogFiles::open(dir).map_err(|source| io(dir, source))?;
     let mut replayed = replay::replay(&files, acknowledged, fits);
     let totals = replayed.totals();
-    let is_confirmed = |head: Head| head.count == totals.count && head.marks == Some(totals.marks);
-    if replayed.last_head().is_some_and(is_confirmed) {
+
+    if let Some(head) = replayed.last_head()
+        && head.count == totals.count
+        && head.marks == Some(totals.marks)
+    {
         replayed.doubts.clear();
-        replayed
-            .versions
-            .values_mut()
-            .for_each(|version| version.is_guessed = false);
+        for version in replayed.versions.values_mut() {
+            version.is_guessed = false;
+        }
     } else if !replayed.explains_a_difference() {
         replayed.doubts = [(Vec::new(), Some(0))].into();
     }
+
     Ok(replayed)
 }
 
@@ -186,13 +214,16 @@ impl Replayed {
     }
 
     fn last_head(&self) -> Option<Head> {
-        let head = self.versions.get(KEY_HEAD).filter(|_| self.has_last_batch)?;
-        Some(Head::decode(&head.record))
+        if !self.has_last_batch {
+            return None;
+        }
+        Some(Head::decode(&self.versions.get(KEY_HEAD)?.record))
     }
 
     fn revision(&self) -> u64 {
-        let revisions = self.versions.iter().filter(|(key, _)| *key != KEY_HEAD);
-        revisions
+        self.versions
+            .iter()
+            .filter(|(key, _)| *key != KEY_HEAD)
             .map(|(_, version)| version.record.number)
             .max()
             .unwrap_or(0)
@@ -218,15 +249,21 @@ impl Replayed {
         collection: &str,
         path: &str,
         version: &Version,
-        checked: Result<(), String>,
+        defect: Option<String>,
     ) -> Option<Problem> {
         let doubt = self.doubt(&object_key(collection, path));
         let is_in_doubt = doubt.is_some_and(|since| self.may_have_changed(collection, since));
-        let (path, revision) = (path.to_string(), version.record.number);
-        match checked {
-            Err(why) => Some(Problem::Unusable { path, why }),
-            Ok(()) if is_in_doubt || version.is_guessed => Some(Problem::Unconfirmed { path, revision }),
-            Ok(()) => version.is_corrected.then_some(Problem::Corrected { path }),
+        let path = path.to_string();
+
+        if let Some(why) = defect {
+            Some(Problem::Unusable { path, why })
+        } else if is_in_doubt || version.is_guessed {
+            let revision = version.record.number;
+            Some(Problem::Unconfirmed { path, revision })
+        } else if version.is_corrected {
+            Some(Problem::Corrected { path })
+        } else {
+            None
         }
     }
 
@@ -238,15 +275,19 @@ impl Replayed {
             Some((Some(String::from_utf8_lossy(path).into_owned()), *doubt))
         });
 
-        let (mut problems, mut open) = (Vec::new(), None);
-        for (path, doubt) in [(None, self.doubt(&prefix))].into_iter().chain(bounds) {
+        let mut problems = Vec::new();
+        let mut open = None;
+        for (path, doubt) in std::iter::once((None, self.doubt(&prefix))).chain(bounds) {
             if doubt.is_some_and(|since| self.may_have_changed(collection, since)) {
                 open.get_or_insert(path);
             } else if let Some(from) = open.take() {
                 problems.push(Problem::Incomplete { from, to: path });
             }
         }
-        problems.extend(open.map(|from| Problem::Incomplete { from, to: None }));
+
+        if let Some(from) = open {
+            problems.push(Problem::Incomplete { from, to: None });
+        }
         problems
     }
 }

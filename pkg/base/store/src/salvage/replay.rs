@@ -37,6 +37,18 @@ pub(super) struct Version {
     pub(super) is_guessed: bool,
 }
 
+impl Version {
+    /// A value from a store that has passed all checks.
+    pub(super) fn verified(record: Record) -> Self {
+        Self {
+            record,
+            written_before: 0,
+            is_corrected: false,
+            is_guessed: false,
+        }
+    }
+}
+
 /// The leaf that last stated the content of a range.
 #[derive(Debug, Clone, Copy)]
 struct Origin {
@@ -69,12 +81,17 @@ struct Replay<'a> {
 /// `acknowledged` is the number of the last acknowledged batch, if it is known.
 pub(super) fn replay(files: &LogFiles, acknowledged: Option<u64>, fits: Fits<'_>) -> Replayed {
     let scan = scan::scan(files);
-    let batches = scan.messages.iter().filter(|(_, m)| m.kind == Kind::Batch);
+    let batches = scan
+        .messages
+        .iter()
+        .filter(|(_, message)| message.kind == Kind::Batch)
+        .map(|(lsn, _)| *lsn)
+        .collect();
     let mut replay = Replay {
         scan: &scan,
         fits,
         saved: PageTable::saved(files).unwrap_or_default(),
-        batches: batches.map(|(lsn, _)| *lsn).collect(),
+        batches,
         versions: BTreeMap::new(),
         origins: [(Vec::new(), None)].into(),
         pages: HashMap::new(),
@@ -90,12 +107,8 @@ pub(super) fn replay(files: &LogFiles, acknowledged: Option<u64>, fits: Fits<'_>
             is_torn = true;
         }
         if replay.message(files, *lsn, message).is_none() {
-            replay
-                .pages
-                .entry(message.page)
-                .or_default()
-                .lost
-                .get_or_insert(*lsn);
+            let page = replay.pages.entry(message.page).or_default();
+            page.lost.get_or_insert(*lsn);
         }
     }
 
@@ -193,14 +206,9 @@ impl Replay<'_> {
         match link {
             Link::Set(suffix, record) => {
                 let (key, is_guessed) = self.complete_key(origin, suffix, |key| (self.fits)(key, &record))?;
-                let version = self.version(origin.lsn, record, is_corrected);
-                self.versions.insert(
-                    key,
-                    Version {
-                        is_guessed,
-                        ..version
-                    },
-                );
+                let mut version = self.version(origin.lsn, record, is_corrected);
+                version.is_guessed = is_guessed;
+                self.versions.insert(key, version);
             }
             Link::Delete(suffix) => {
                 let (key, _) = self.complete_key(origin, suffix, |key| self.versions.contains_key(key))?;
@@ -220,29 +228,42 @@ impl Replay<'_> {
         is_possible: impl Fn(&[u8]) -> bool,
     ) -> Option<(Vec<u8>, bool)> {
         let page = self.pages.get(&link.page)?;
-        let is_intact = |origin| self.doubt(origin).is_none_or(|since| since > link.lsn);
         let base = Origin {
             page: link.page,
             lsn: page.replaced,
         };
-        if let Some(prefix) = page.prefix.as_ref().filter(|_| is_intact(base)) {
+        if let Some(prefix) = &page.prefix
+            && self.is_intact(base, link.lsn)
+        {
             return Some(([prefix, suffix].concat(), false));
         }
 
         let (low, high) = page.bounds.as_ref()?;
-        let with_prefix = |len: usize| [&low[..len], suffix].concat();
         let mut keys = Vec::new();
-        for key in (0..=low.len()).map(with_prefix) {
+        for len in 0..=low.len() {
+            let key = [&low[..len], suffix].concat();
             // A key in the range of an intact page is not this page's.
-            if key >= *low && !self.origin_of(&key).is_some_and(is_intact) && is_possible(&key) {
+            if key >= *low
+                && !self
+                    .origin_of(&key)
+                    .is_some_and(|origin| self.is_intact(origin, link.lsn))
+                && is_possible(&key)
+            {
                 keys.push(key);
             }
         }
-        let likeliest = with_prefix(prefix_len(low, high));
+
+        let likeliest = [&low[..prefix_len(low, high)], suffix].concat();
         match &keys[..] {
             [key] => Some((key.clone(), false)),
-            _ => keys.contains(&likeliest).then_some((likeliest, true)),
+            _ if keys.contains(&likeliest) => Some((likeliest, true)),
+            _ => None,
         }
+    }
+
+    /// Whether no change of a range can be missing up to and including `lsn`.
+    fn is_intact(&self, origin: Origin, lsn: Lsn) -> bool {
+        self.doubt(origin).is_none_or(|since| since > lsn)
     }
 
     fn origin_of(&self, key: &[u8]) -> Option<Origin> {
@@ -286,8 +307,15 @@ impl Replay<'_> {
             && pointers
                 .iter()
                 .all(|pointer| self.scan.messages.contains_key(&pointer.lsn));
-        let complete_until = saved.end.filter(|_| has_saved_messages).unwrap_or(origin.lsn);
-        page.lost.into_iter().chain(self.gap_after(complete_until)).min()
+        let complete_until = match saved.end {
+            Some(end) if has_saved_messages => end,
+            _ => origin.lsn,
+        };
+
+        match (page.lost, self.gap_after(complete_until)) {
+            (Some(lost), Some(gap)) => Some(lost.min(gap)),
+            (lost, gap) => lost.or(gap),
+        }
     }
 
     /// The first unreadable LSN from `lsn` on, before the end of the log.
@@ -301,14 +329,12 @@ impl Replay<'_> {
 type KeyRange<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
 fn key_range<'a>(low: &'a [u8], high: &'a [u8]) -> KeyRange<'a> {
-    (
-        Included(low),
-        if high.is_empty() {
-            Unbounded
-        } else {
-            Excluded(high)
-        },
-    )
+    let end = if high.is_empty() {
+        Unbounded
+    } else {
+        Excluded(high)
+    };
+    (Included(low), end)
 }
 
 fn take_range<T>(map: &mut BTreeMap<Vec<u8>, T>, range: KeyRange<'_>) -> BTreeMap<Vec<u8>, T> {
