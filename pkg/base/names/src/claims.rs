@@ -112,6 +112,7 @@ impl Claim {
         let (kind, key) = object.split_once('/')?;
         let (namespace, name) = key.split_once('/')?;
         let kind = Kind::ALL.into_iter().find(|known| known.name() == kind)?;
+
         Some(Self {
             claimant: Claimant::new(kind, ObjectKey::new(namespace, name)),
             standing: standing.unwrap_or(Standing::Plain),
@@ -123,6 +124,7 @@ impl Claims {
     /// Skips invalid words, so that a typing error affects only one claim.
     pub(crate) fn parse(text: &str) -> Self {
         let mut claims = Self::default();
+
         for line in text.lines() {
             let mut words = line.split_whitespace();
             let Some(name) = words.next() else { continue };
@@ -130,6 +132,7 @@ impl Claims {
                 claims.append(name, claim);
             }
         }
+
         claims
     }
 
@@ -143,6 +146,7 @@ impl Claims {
         if !parent.contains('.') {
             return None;
         }
+
         Some(&self.of(&format!("*.{parent}")).first()?.claimant)
     }
 
@@ -150,10 +154,15 @@ impl Claims {
         self.of(name).iter().find(|claim| claim.claimant == *claimant)
     }
 
+    /// Adds a claim after all others.
+    pub(crate) fn push(&mut self, name: String, claim: Claim) {
+        self.0.entry(name).or_default().push(claim);
+    }
+
     /// Adds a claim after all others, unless its object already has one.
     pub(crate) fn append(&mut self, name: &str, claim: Claim) {
         if self.find(name, &claim.claimant).is_none() {
-            self.0.entry(name.to_string()).or_default().push(claim);
+            self.push(name.to_string(), claim);
         }
     }
 

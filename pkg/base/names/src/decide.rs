@@ -77,12 +77,7 @@ pub(crate) fn decide(
             let request = requests.get(&claim.claimant);
             if request.is_some_and(|request| request.keeps(name)) || is_unknown(&claim.claimant) {
                 usage.add(name, &claim.claimant);
-                decision
-                    .claims
-                    .0
-                    .entry(name.to_string())
-                    .or_default()
-                    .push(claim.clone());
+                decision.claims.push(name.to_string(), claim.clone());
             }
         }
     }
@@ -100,13 +95,9 @@ pub(crate) fn decide(
             decision.refused.entry(claimant).or_default().insert(name, limit);
             continue;
         }
+
         let standing = standing(&candidate, past, &decision.claims);
-        decision
-            .claims
-            .0
-            .entry(name)
-            .or_default()
-            .push(Claim { claimant, standing });
+        decision.claims.push(name, Claim { claimant, standing });
     }
 
     if let Past::Claims(previous) = past {
@@ -114,6 +105,7 @@ pub(crate) fn decide(
             pass_on_positions(previous.of(name), claims);
         }
     }
+
     decision
 }
 
@@ -161,6 +153,7 @@ fn standing(candidate: &Candidate<'_>, past: Past<'_>, earlier: &Claims) -> Stan
 /// Requests that appear together have no order of their own, so the age of their objects decides.
 fn candidates<'a>(requests: &'a Requests, claims: &Claims) -> Vec<Candidate<'a>> {
     let mut candidates = Vec::new();
+
     for (claimant, request) in requests {
         for (name, addresses) in &request.names {
             if claims.find(name, claimant).is_none() {
@@ -174,6 +167,7 @@ fn candidates<'a>(requests: &'a Requests, claims: &Claims) -> Vec<Candidate<'a>>
             }
         }
     }
+
     candidates
         .compact_sort_by_key(|candidate| (!candidate.has_address, candidate.request.since(candidate.name)));
     candidates
@@ -190,6 +184,7 @@ impl Usage {
             .by_namespace
             .entry(claimant.key.namespace.clone())
             .or_default();
+
         namespace.local_names += usize::from(is_local(name));
         namespace.bytes += bytes;
         self.bytes += bytes;
@@ -207,8 +202,11 @@ impl Usage {
             .filter(|candidate| candidate.verdict.is_err())
         {
             let bytes = candidate.claimant.stored_bytes(candidate.name);
-            let namespace = self.by_namespace.get(&candidate.claimant.key.namespace);
-            let namespace = namespace.copied().unwrap_or_default();
+            let namespace = self
+                .by_namespace
+                .get(&candidate.claimant.key.namespace)
+                .copied()
+                .unwrap_or_default();
 
             candidate.verdict =
                 if is_local(candidate.name) && namespace.local_names >= LOCAL_NAMES_PER_NAMESPACE_MAX {

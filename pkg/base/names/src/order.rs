@@ -35,7 +35,7 @@ impl ClaimOrder {
 
     /// Reads an object of the watch [`Self::scope`].
     pub fn of(map: &DynamicObject) -> Self {
-        Self::parse(map.data["data"].text(KEY))
+        Self::parse(map.data.get("data").map_or("", |data| data.text(KEY)))
     }
 
     /// Reads the stored form: one line for each name, as in `shop.test Ingress/blue/web Ingress/red/web`.
@@ -50,6 +50,7 @@ impl ClaimOrder {
             Err(kube::Error::Api(status)) if status.is_forbidden() => None,
             map => map?,
         };
+
         let text = map.and_then(|map| map.data?.remove(KEY));
         Ok(Self::parse(&text.unwrap_or_default()))
     }

@@ -37,10 +37,8 @@ pub async fn record(context: &Context, orders_certificates: bool) {
     let mut tracker = Tracker::default();
     // In another Kubernetes cluster, svcnet orders none, and may not read ACME's ConfigMap.
     if orders_certificates {
-        let found = context
-            .shutdown
-            .run_until_cancelled(has_certificates(&context.client));
-        let Some(has_certificates) = found.await else {
+        let lookup = has_certificates(&context.client);
+        let Some(has_certificates) = context.shutdown.run_until_cancelled(lookup).await else {
             return;
         };
         tracker.has_certificates = has_certificates;
@@ -94,6 +92,7 @@ impl Reconciler for Recorder {
         if !self.tracker.is_synced() || !std::mem::take(&mut self.is_changed) {
             return Trigger::Nothing;
         }
+
         self.holders = self.tracker.update();
         Trigger::SyncWithin(WRITE_DELAY)
     }
@@ -104,7 +103,10 @@ impl Reconciler for Recorder {
 
     async fn sync(&mut self) -> Result<(), SyncError> {
         let result = self.write().await;
-        let problems = result.as_ref().err().map(problem).into_iter().collect();
+        let problems = match &result {
+            Ok(()) => Vec::new(),
+            Err(error) => vec![problem(error)],
+        };
         Feature::new(Vec::new(), problems).report(&self.health, COMPONENT);
         Ok(result?)
     }
@@ -122,18 +124,23 @@ impl Recorder {
             return Ok(());
         }
 
-        let mut map = json!({
-            "apiVersion": "v1", "kind": "ConfigMap",
-            "metadata": {"name": CONFIG_MAP_NAMES}, "data": {KEY: desired.to_string()},
+        let metadata = match record.and_then(|record| record.version.as_deref()) {
+            Some(version) => json!({"name": CONFIG_MAP_NAMES, "resourceVersion": version}),
+            None => json!({"name": CONFIG_MAP_NAMES}),
+        };
+        let map = json!({
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": metadata,
+            "data": {KEY: desired.to_string()},
         });
-        if let Some(version) = record.and_then(|record| record.version.as_deref()) {
-            map["metadata"]["resourceVersion"] = version.into();
-        }
+
         let request = Request::new(format!("/api/v1/namespaces/{NAMESPACE_SYSTEM}/configmaps")).patch(
             CONFIG_MAP_NAMES,
             &PatchParams::apply(MANAGER).force(),
             &Patch::Apply(&map),
         );
+
         match lenient::request::<Value>(&self.client, request).await {
             Ok(_) => Ok(()),
             // The watch will report the newer version, which triggers a new decision.
@@ -157,6 +164,7 @@ fn problem(error: &kube::Error) -> Problem {
         reason(error)
     );
     let remedy = "allow svcnet's controllers to write it: check policies, quotas and RBAC";
+
     Problem::new(
         ProblemId::LanNamesUnavailable,
         ("ConfigMap", &name),

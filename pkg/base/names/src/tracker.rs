@@ -75,6 +75,7 @@ impl Tracker {
             Source::View(event) => self.view.observe(event),
             Source::Record(change) => !self.records.take(change, |map| Some(Record::of(map))).is_empty(),
         };
+
         is_changed || !was_synced
     }
 
@@ -84,6 +85,7 @@ impl Tracker {
             .records
             .get(&ObjectKey::new(NAMESPACE_SYSTEM, CONFIG_MAP_NAMES))
             .cloned();
+
         let previous = match (&record, self.decided.take()) {
             // The recorded order comes first, so that an administrator can change it.
             (Some(record), decided) => {
@@ -95,6 +97,7 @@ impl Tracker {
             }
             (None, decided) => decided,
         };
+
         let unrecorded = Past::Unrecorded {
             has_certificates: self.has_certificates,
         };
@@ -103,6 +106,7 @@ impl Tracker {
         let requests = self.view.requests();
         let decision = decide(past, &requests, |claimant| self.view.is_unknown(claimant));
         self.decided = Some(decision.claims.clone());
+
         Holders {
             requests,
             record,
@@ -200,6 +204,7 @@ impl Holders {
         {
             return Ok(&first.claimant);
         }
+
         let limit = self
             .decision
             .refused

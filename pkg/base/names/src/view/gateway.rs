@@ -85,6 +85,7 @@ impl Parent {
             "ListenerSet" => Kind::ListenerSet,
             _ => return None,
         };
+
         Some(Self {
             kind,
             key: parent_key(reference, namespace),
@@ -96,8 +97,12 @@ impl Parent {
 
 impl Gateway {
     pub(super) fn of(gateway: &DynamicObject) -> Self {
-        let entries = gateway.data["status"].list("addresses").iter();
-        let addresses = parse_addresses(entries.map(|address| address.text("value")));
+        let addresses = parse_addresses(
+            gateway.data["status"]
+                .list("addresses")
+                .iter()
+                .map(|address| address.text("value")),
+        );
         let listeners = gateway.data["spec"].list("listeners");
 
         let mut request = Request::new(&gateway.metadata);
@@ -109,6 +114,7 @@ impl Gateway {
                     .insert(listener.text("hostname").to_ascii_lowercase());
             }
         }
+
         Self {
             request,
             addresses,
@@ -132,6 +138,7 @@ impl ListenerSet {
         } else {
             None
         };
+
         Some(Self {
             request,
             served_by,
@@ -145,12 +152,15 @@ impl ListenerSet {
         for listener in &self.listeners {
             request.add(&listener.hostname, self.addresses(gateways));
         }
+
         request
     }
 
     fn addresses<'a>(&self, gateways: &'a Index<Gateway>) -> &'a [IpAddr] {
-        let gateway = self.served_by.as_ref().and_then(|key| gateways.get(key));
-        gateway.map_or(&[], |gateway| &gateway.addresses)
+        self.served_by
+            .as_ref()
+            .and_then(|key| gateways.get(key))
+            .map_or(&[], |gateway| &gateway.addresses)
     }
 }
 
@@ -175,6 +185,7 @@ impl Listener {
             "TLS" => vec![Kind::TlsRoute],
             _ => Vec::new(),
         };
+
         let listed = allowed.list("kinds");
         if !listed.is_empty() {
             kinds.retain(|kind| listed.iter().any(|entry| entry.text("kind") == kind.name()));
@@ -188,6 +199,7 @@ impl Listener {
             }
             _ => Namespaces::Same,
         };
+
         Self {
             name: listener.text("name").to_string(),
             port: listener.number("port"),
@@ -205,6 +217,7 @@ impl Listener {
                 .as_ref()
                 .is_some_and(|selector| selector.matches_labels(labels)),
         };
+
         is_allowed
             && self.kinds.contains(&route.kind)
             && parent
@@ -217,68 +230,79 @@ impl Listener {
 
 impl Route {
     pub(super) fn of(route: &DynamicObject) -> Option<Self> {
-        let hostnames = route.data["spec"]
+        let namespace = route.metadata.namespace.as_deref()?;
+        let spec = &route.data["spec"];
+        let hostnames: Vec<String> = spec
             .list("hostnames")
             .iter()
-            .filter_map(Value::as_str);
-        let hostnames: Vec<String> = hostnames.map(str::to_string).collect();
-        let namespace = route.metadata.namespace.as_deref()?;
+            .filter_map(Value::as_str)
+            .map(str::to_string)
+            .collect();
 
         let mut request = Request::new(&route.metadata);
         request.listed = hostnames.iter().cloned().collect();
 
-        let statuses = route.data["status"].list("parents").iter();
-        let parents = statuses
+        let parents = route.data["status"]
+            .list("parents")
+            .iter()
             .filter(|status| has_condition(status, "Accepted"))
-            .filter_map(|status| Parent::of(&status["parentRef"], namespace));
-        let references = route.data["spec"].list("parentRefs").iter();
-        let references = references.filter_map(|reference| Parent::of(reference, namespace));
+            .filter_map(|status| Parent::of(&status["parentRef"], namespace))
+            .collect();
+        let references = spec
+            .list("parentRefs")
+            .iter()
+            .filter_map(|reference| Parent::of(reference, namespace))
+            .collect();
+
         Some(Self {
             request,
             hostnames,
-            parents: parents.collect(),
-            references: references.collect(),
+            parents,
+            references,
         })
     }
 
     /// `labels` are those of the route's namespace.
     pub(super) fn request(&self, route: &Claimant, labels: Option<&Labels>, parents: Parents<'_>) -> Request {
         let mut request = self.request.clone();
-        for (listeners, ..) in self
-            .references
-            .iter()
-            .filter_map(|reference| parents.get(reference))
-        {
-            let hostnames = listeners.iter().map(|listener| &listener.hostname);
-            request
-                .listed
-                .extend(hostnames.filter(|hostname| self.inherits(hostname)).cloned());
+
+        for reference in &self.references {
+            let Some((listeners, ..)) = parents.get(reference) else {
+                continue;
+            };
+            for listener in listeners {
+                if self.inherits(&listener.hostname) {
+                    request.listed.insert(listener.hostname.clone());
+                }
+            }
         }
 
         for parent in &self.parents {
             let Some((listeners, addresses, created)) = parents.get(parent) else {
                 continue;
             };
-            for listener in listeners
-                .iter()
-                .filter(|listener| listener.admits(route, labels, parent))
-            {
+
+            for listener in listeners {
+                if !listener.admits(route, labels, parent) {
+                    continue;
+                }
+
                 if parent.kind == Kind::Gateway {
                     request.gateways.insert(parent.key.clone());
                 }
-                for host in self
-                    .hostnames
-                    .iter()
-                    .filter(|host| covers(&listener.hostname, host))
-                {
-                    request.add(host, addresses);
+                for host in &self.hostnames {
+                    if covers(&listener.hostname, host) {
+                        request.add(host, addresses);
+                    }
                 }
+
                 if self.inherits(&listener.hostname) {
                     request.add(&listener.hostname, addresses);
                     request.inherited.insert(listener.hostname.clone(), created);
                 }
             }
         }
+
         request
     }
 
@@ -308,6 +332,8 @@ fn parent_key(reference: &Value, namespace: &str) -> ObjectKey {
 }
 
 fn has_condition(status: &Value, type_: &str) -> bool {
-    let mut conditions = status.list("conditions").iter();
-    conditions.any(|condition| condition.text("type") == type_ && condition.text("status") == "True")
+    status
+        .list("conditions")
+        .iter()
+        .any(|condition| condition.text("type") == type_ && condition.text("status") == "True")
 }

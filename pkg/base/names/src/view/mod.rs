@@ -92,11 +92,13 @@ pub(crate) fn subscribe(informers: &Informers) -> Events<Event> {
             Event::ListenerSet,
         ),
     ]);
+
     for (index, (kind, plural)) in ROUTES.into_iter().enumerate() {
         events.push(changes(informers, gateway_scope(kind, plural), move |change| {
             Event::Route(index, change)
         }));
     }
+
     events
 }
 
@@ -157,9 +159,11 @@ impl View {
                 requests.insert(Claimant::new(kind, key.clone()), request.clone());
             }
         }
+
         for (key, gateway) in self.gateways.iter() {
             requests.insert(Claimant::new(Kind::Gateway, key.clone()), gateway.request.clone());
         }
+
         for (key, set) in self.listener_sets.iter() {
             requests.insert(
                 Claimant::new(Kind::ListenerSet, key.clone()),
@@ -179,6 +183,7 @@ impl View {
                 requests.insert(claimant, request);
             }
         }
+
         requests
     }
 }
@@ -200,6 +205,7 @@ impl Request {
                 format!("{GROUP_GATEWAY}/v1")
             }
         };
+
         ObjectReference {
             api_version: Some(api_version),
             kind: Some(claimant.kind.name().to_string()),
@@ -213,8 +219,9 @@ impl Request {
     /// The earliest time at which the object can have requested a name. A route never precedes the listener
     /// from which it has the name.
     pub(crate) fn since(&self, name: &str) -> i64 {
-        let of_listener = self.inherited.get(name);
-        of_listener.map_or(self.created, |created| self.created.max(*created))
+        self.inherited
+            .get(name)
+            .map_or(self.created, |created| self.created.max(*created))
     }
 
     /// Whether an existing claim to the name stays.
@@ -255,31 +262,31 @@ impl Request {
             return None;
         }
 
-        let ingress = service::load_balancer_ingress(object).iter();
-        let addresses = parse_addresses(ingress.filter_map(|ingress| ingress.ip.as_deref()));
+        let addresses = parse_addresses(
+            service::load_balancer_ingress(object)
+                .iter()
+                .filter_map(|ingress| ingress.ip.as_deref()),
+        );
         let mut request = Self::new(&object.metadata);
         for host in hosts.split(',') {
             request.add(host, &addresses);
         }
+
         Some(request)
     }
 
     fn of_ingress(ingress: &Ingress) -> Option<Self> {
         let spec = ingress.spec.as_ref()?;
-        let status = ingress
+        let entries = ingress
             .status
             .as_ref()
-            .and_then(|status| status.load_balancer.as_ref());
-        let entries = status.iter().flat_map(|status| status.ingress.iter().flatten());
-        let addresses = parse_addresses(entries.filter_map(|entry| entry.ip.as_deref()));
+            .and_then(|status| status.load_balancer.as_ref()?.ingress.as_deref())
+            .unwrap_or_default();
+        let addresses = parse_addresses(entries.iter().filter_map(|entry| entry.ip.as_deref()));
 
         let mut request = Self::new(&ingress.metadata);
-        for host in spec
-            .rules
-            .iter()
-            .flatten()
-            .filter_map(|rule| rule.host.as_deref())
-        {
+        for rule in spec.rules.iter().flatten() {
+            let Some(host) = &rule.host else { continue };
             request.add(host, &addresses);
             if annotation(&ingress.metadata, ANNOTATION_WWW) == Some("true") {
                 let redirected = host
@@ -288,12 +295,12 @@ impl Request {
                 request.add(&redirected, &[]);
             }
         }
-        for alias in annotation(&ingress.metadata, ANNOTATION_ALIASES)
-            .unwrap_or_default()
-            .split(',')
-        {
+
+        let aliases = annotation(&ingress.metadata, ANNOTATION_ALIASES).unwrap_or_default();
+        for alias in aliases.split(',') {
             request.add(alias, &[]);
         }
+
         for host in spec
             .tls
             .iter()
@@ -305,6 +312,7 @@ impl Request {
                 request.certified.insert(host.to_ascii_lowercase());
             }
         }
+
         Some(request)
     }
 }
