@@ -10,6 +10,8 @@ use svcnet_runtime::join::TokenReach;
 use svcnet_text::config_file;
 
 const KEY: &str = "token";
+/// The ID of the server's own token.
+pub(crate) const SERVER_TOKEN_ID: &str = "server";
 
 /// A token in an agent's settings that admits other nodes, as reported at `/status`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,16 +56,22 @@ pub fn remove_token(
             ),
         }
     }
+
     let setting = settings.in_effect?;
     if is_removed && settings.is_in_file {
         return None;
     }
+
     let admits_others = match reach {
         Some(reach) => reach.node.is_none(),
         // Older servers did not report it. Their own token admits any node; the others expired long ago.
-        None => id == "server",
+        None => id == SERVER_TOKEN_ID,
     };
-    admits_others.then(|| LeftoverToken {
+    if !admits_others {
+        return None;
+    }
+
+    Some(LeftoverToken {
         setting: setting.to_string(),
         id: id.to_string(),
         expires: reach.and_then(|reach| reach.expires),
@@ -76,8 +84,9 @@ impl LeftoverToken {
         if self.expires.is_some_and(|end| end <= now) {
             return None;
         }
-        let (setting, id) = (&self.setting, &self.id);
-        let what = if id == "server" {
+
+        let Self { setting, id, .. } = self;
+        let what = if id == SERVER_TOKEN_ID {
             "the server's own token, which admits any node".to_string()
         } else {
             format!("the token {id}, which admits any node")

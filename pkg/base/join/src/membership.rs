@@ -11,6 +11,8 @@ use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::join::{self, ClusterFacts, JoinToken, TokenReach, join_as};
 use svcnet_runtime::{Component, HostId, reason, renew, servers};
 
+use crate::join_token_removal::SERVER_TOKEN_ID;
+
 /// The first retry delay. It is short, because the server may be starting at the same time.
 const RETRY_FIRST: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(5);
@@ -58,29 +60,37 @@ pub async fn establish(
     address: IpAddr,
     start: &Component,
 ) -> anyhow::Result<Option<Member>> {
-    let before = read(&membership.facts).filter(|_| membership.kubeconfig.exists());
+    let mut before = read(&membership.facts);
+    if !membership.kubeconfig.exists() {
+        before = None;
+    }
+
     let Some(server) = &membership.server else {
         return Ok(before.map(|joined| joined.member(None)));
     };
+
     let host = HostId::this(Some(address));
     let Some(token) = &membership.token else {
         let Some(joined) = before else { return Ok(None) };
         return Ok(Some(membership.without_token(server, joined)?.member(None)));
     };
-    let is_ours = |joined: &Joined| joined.ca_hash == token.ca_hash() && joined.node == membership.node;
+
     let is_new = before
         .as_ref()
         .is_none_or(|joined| joined.ca_hash != token.ca_hash());
-    let Some(joined) = before.filter(is_ours) else {
+    let Some(joined) = before.filter(|joined| !is_new && joined.node == membership.node) else {
         let got = until_joined(membership, server, token, &host, start).await?;
-        let member = membership.keep(server, token, got)?.member(Some(token));
+        let member = membership.save(server, token, got)?.member(Some(token));
         return Ok(Some(Member { is_new, ..member }));
     };
+
     let has_expired = renew::has_expired(&membership.kubeconfig);
-    if !has_expired && joined.token.as_ref().map_or("server", |(id, _)| id) == token.id() {
+    let last_token_id = joined.token.as_ref().map_or(SERVER_TOKEN_ID, |(id, _)| id);
+    if !has_expired && last_token_id == token.id() {
         let joined = membership.follow_servers(server, joined)?;
         return Ok(Some(joined.member(Some(token))));
     }
+
     // A new token requests a new certificate, for example after a revocation. The old one may still work,
     // even if it has expired by this host's clock.
     let got = if has_expired {
@@ -88,17 +98,20 @@ pub async fn establish(
     } else {
         join_as(server, token, &membership.node, &host).await
     };
+
     match got {
-        Ok(got) => Ok(Some(membership.keep(server, token, got)?.member(Some(token)))),
+        Ok(got) => Ok(Some(membership.save(server, token, got)?.member(Some(token)))),
         Err(error) => {
             let reason = reason(&error);
             tracing::warn!(
                 reason,
                 "cannot join with the token; keeping the existing certificate"
             );
+
             let joined = membership.follow_servers(server, joined)?;
             // The next start tries again, unless the server refused the token permanently.
-            Ok(Some(joined.member((!error.is_passing()).then_some(token))))
+            let unneeded_token = if error.is_passing() { None } else { Some(token) };
+            Ok(Some(joined.member(unneeded_token)))
         }
     }
 }
@@ -154,14 +167,16 @@ impl Membership {
     }
 
     /// Saves the result of a join.
-    fn keep(&self, server: &str, token: &JoinToken, got: join::Joined) -> anyhow::Result<Joined> {
+    fn save(&self, server: &str, token: &JoinToken, got: join::Joined) -> anyhow::Result<Joined> {
         got.write_kubeconfig(&self.kubeconfig, server)?;
+
         let ca_hash = token.ca_hash();
         let former = load(&self.facts).and_then(Result::ok);
         if former.as_ref().is_some_and(|former| former.ca_hash != ca_hash) {
             servers::forget_discovered(&self.kubeconfig)
                 .context("forget the servers of the former cluster")?;
         }
+
         let joined = Joined {
             server: server.to_string(),
             beside: former
@@ -172,6 +187,7 @@ impl Membership {
             facts: got.facts,
             token: got.token.map(|reach| (token.id().to_string(), reach)),
         };
+
         joined.write(&self.facts)?;
         tracing::info!(server, node = self.node, "joined the cluster");
         Ok(joined)
@@ -183,6 +199,7 @@ impl Membership {
         let remedy = format!(
             "To join again, create a token on the server (svcnet token create --role join --node {node}) and pass it with --token-file"
         );
+
         if joined.node != *node {
             bail!(
                 "this host joined as node {:?}, not {node:?}. `--node-name {}` keeps the old name and its \
@@ -191,9 +208,11 @@ impl Membership {
                 joined.node
             );
         }
+
         if renew::has_expired(&self.kubeconfig) {
             tracing::warn!("the certificate of this node has expired, unless a clock is wrong. {remedy}");
         }
+
         self.follow_servers(server, joined)
     }
 
@@ -202,11 +221,13 @@ impl Membership {
         if joined.server == server {
             return Ok(joined);
         }
+
         renew::set_servers(&self.kubeconfig, server)?;
         let joined = Joined {
             server: server.to_string(),
             ..joined
         };
+
         joined.write(&self.facts)?;
         Ok(joined)
     }
@@ -214,14 +235,16 @@ impl Membership {
 
 impl Joined {
     fn member(self, unneeded_token: Option<&JoinToken>) -> Member {
-        let reach = |id: &str| {
-            self.token
-                .clone()
-                .filter(|(known, _)| known == id)
-                .map(|(_, reach)| reach)
-        };
+        let unneeded_token = unneeded_token.map(|token| {
+            let reach = match self.token {
+                Some((id, reach)) if id == token.id() => Some(reach),
+                _ => None,
+            };
+            (token.id().to_string(), reach)
+        });
+
         Member {
-            unneeded_token: unneeded_token.map(|token| (token.id().to_string(), reach(token.id()))),
+            unneeded_token,
             facts: self.facts,
             is_new: false,
         }
@@ -248,12 +271,15 @@ fn load(path: &Path) -> Option<serde_json::Result<Joined>> {
 
 /// A damaged file counts as missing: joining writes a new one.
 fn read(path: &Path) -> Option<Joined> {
-    let warn = |error: &serde_json::Error| {
-        tracing::warn!(
-            "{} is damaged ({error}): using the address ranges of this node's flags until it joins again, \
-                with a token from `svcnet token create --role join --node NAME`",
-            path.display()
-        );
-    };
-    load(path)?.inspect_err(warn).ok()
+    match load(path)? {
+        Ok(joined) => Some(joined),
+        Err(error) => {
+            tracing::warn!(
+                "{} is damaged ({error}): using the address ranges of this node's flags until it joins again, \
+                 with a token from `svcnet token create --role join --node NAME`",
+                path.display()
+            );
+            None
+        }
+    }
 }

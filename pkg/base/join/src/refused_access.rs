@@ -20,13 +20,16 @@ impl AccessRefused {
                 &format!("expired at {at}"),
             )));
         }
+
         let is_unauthorized = error
             .chain()
             .filter_map(|cause| cause.downcast_ref::<kube::Error>())
             .any(|cause| matches!(cause, kube::Error::Api(status) if status.code == 401));
+
         if is_unauthorized {
             return Some(Self(client(user.as_deref(), kubeconfig, "was revoked")));
         }
+
         refused_certificate(error.as_ref()).map(Self)
     }
 }

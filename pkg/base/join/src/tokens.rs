@@ -2,7 +2,6 @@
 
 use http::Request;
 use serde::Deserialize;
-use serde_json::Value;
 
 pub const PATH: &str = "/svcnet/v1/tokens";
 
@@ -21,13 +20,22 @@ pub struct Token {
     nodes: Vec<String>,
 }
 
+#[derive(Default, Deserialize)]
+struct TokenList {
+    items: Vec<Token>,
+}
+
 /// The nodes that joined with the server's own token and may still hold it; empty if this user may not list
 /// tokens.
 pub async fn joined_with_server_token(client: &kube::Client) -> Vec<String> {
     let Ok(request) = Request::get(PATH).body(Vec::new()) else {
         return Vec::new();
     };
-    let all = client.request::<Value>(request).await.unwrap_or_default();
-    let items: Vec<Token> = serde_json::from_value(all["items"].clone()).unwrap_or_default();
-    items.into_iter().flat_map(|token| token.nodes).collect()
+
+    let all = client
+        .request::<serde_json::Value>(request)
+        .await
+        .unwrap_or_default();
+    let list: TokenList = serde_json::from_value(all).unwrap_or_default();
+    list.items.into_iter().flat_map(|token| token.nodes).collect()
 }
