@@ -57,8 +57,10 @@ pub fn negotiate<B>(request: &Request<B>, supported: Protocols) -> Result<Negoti
     if !upgrade.is_some_and(|protocol| protocol.eq_ignore_ascii_case(SPDY)) {
         return Err(NegotiationError::NoUpgrade);
     }
-    let values = headers.get_all(SPDY_PROTOCOL).into_iter();
-    let offered: Vec<&str> = values
+
+    let offered: Vec<&str> = headers
+        .get_all(SPDY_PROTOCOL)
+        .into_iter()
         .filter_map(|value| value.to_str().ok())
         .flat_map(|value| value.split(','))
         .map(str::trim)
@@ -71,6 +73,7 @@ pub fn negotiate<B>(request: &Request<B>, supported: Protocols) -> Result<Negoti
     if let Some(protocol) = protocol {
         headers.insert(SPDY_PROTOCOL, HeaderValue::from_static(protocol));
     }
+
     Ok(Negotiated {
         headers,
         is_websocket: false,
@@ -80,10 +83,10 @@ pub fn negotiate<B>(request: &Request<B>, supported: Protocols) -> Result<Negoti
 
 /// The client's first protocol that the server supports. `None` if the client offers none.
 fn choose(offered: &[&str], supported: &[&'static str]) -> Result<Option<&'static str>, NegotiationError> {
-    let mut common = offered
+    let common = offered
         .iter()
-        .filter_map(|name| supported.iter().find(|known| *known == name));
-    match common.next() {
+        .find_map(|name| supported.iter().find(|known| *known == name));
+    match common {
         Some(protocol) => Ok(Some(protocol)),
         None if offered.is_empty() => Ok(None),
         None => Err(NegotiationError::NoCommonProtocol {

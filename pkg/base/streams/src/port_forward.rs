@@ -24,11 +24,10 @@ where
     S: AsyncRead + AsyncWrite,
     F: Future<Output = Result<TcpStream, String>>,
 {
-    let session = |opened| run(pod, &connect, opened);
     if is_websocket {
-        websocket::serve_tunnel(client, session).await;
+        websocket::serve_tunnel(client, |opened| run(pod, &connect, opened)).await;
     } else {
-        spdy::serve(client, session).await;
+        spdy::serve(client, |opened| run(pod, &connect, opened)).await;
     }
 }
 
@@ -44,12 +43,14 @@ where
             stream = opened.recv() => stream,
             Some(()) = connections.next() => continue,
         };
+
         let Some(stream) = stream else { return };
         let is_data = match stream.headers.get("streamtype") {
             "data" => true,
             "error" => false,
             _ => continue,
         };
+
         let number = stream.headers.get("requestid").to_string();
         match first.remove(&number) {
             Some(other) if is_data => connections.push(forward(pod, connect, stream, other)),
@@ -73,6 +74,7 @@ where
         Ok(number @ 1..) => connect(number).await,
         _ => Err("not a port number".to_string()),
     };
+
     match connection {
         Ok(connection) => {
             _ = connection.set_nodelay(true);
@@ -93,6 +95,7 @@ where
             _ = error.output.send(why).await;
         }
     }
+
     output.end().await;
     error.output.end().await;
 }

@@ -109,11 +109,13 @@ pub(crate) async fn send_frames(
 ) -> io::Result<()> {
     let mut beats = interval_at(Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
     beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         let frame = tokio::select! {
             frame = frames.recv() => frame.unwrap_or(Frame::Finish),
             _ = beats.tick() => Frame::Heartbeat,
         };
+
         let is_last = frame == Frame::Finish;
         client.write_all(&encode(frame)).await?;
         client.flush().await?;
@@ -136,12 +138,14 @@ pub(crate) async fn serve(
         _ = frames.send(Frame::Finish).await;
         Ok(())
     };
+
     tokio::select! {
         () = &mut receiving => return,
         served = async { tokio::try_join!(session, sending) } => if served.is_err() {
             return;
         },
     }
+
     // If the server closes first, the last bytes may be lost in transit.
     _ = time::timeout(CLOSE_TIMEOUT, receiving).await;
 }

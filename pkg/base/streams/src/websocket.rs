@@ -70,6 +70,7 @@ where
         *input = Some(receiver);
         Some(sender)
     });
+
     let receiver = Receiver::Streams {
         senders,
         current: None,
@@ -78,6 +79,7 @@ where
         inputs,
         frames: frames.clone(),
     };
+
     let receiving = receive(reader, receiver, frames.clone());
     let sending = send_frames(writer, outgoing, |frame| encode(frame, true));
     stream::serve(receiving, sending, session(streams), frames).await;
@@ -91,13 +93,13 @@ where
 {
     let (near, far) = duplex(CHUNK_MAX);
     let (from, to) = split(far);
-    let tunnel = async |input, output| {
+
+    serve_bytes(client, async |input, output| {
         tokio::select! {
             _ = async { tokio::join!(spdy::serve(near, session), copy_out(from, &output, pending::<()>)) } => {}
             () = async { copy_in(input, to).await; pending().await } => {}
         }
-    };
-    serve_bytes(client, tunnel).await;
+}).await;
 }
 
 /// Serves a WebSocket whose messages are parts of one byte stream.
@@ -114,6 +116,7 @@ where
         frames: frames.clone(),
         is_reset: watch::channel(false).1,
     };
+
     let receiving = receive(reader, Receiver::Tunnel(sender), frames.clone());
     let sending = send_frames(writer, outgoing, |frame| encode(frame, false));
     stream::serve(receiving, sending, session(input, output), frames).await;
@@ -150,12 +153,14 @@ impl Receiver {
             }
             Self::Streams { senders, current } => (senders, current),
         };
+
         if is_first {
             *current = None;
         }
         if current.is_none() && !bytes.is_empty() {
             *current = Some(bytes.get_u8());
         }
+
         match *current {
             Some(END) => {
                 for ended in bytes {
@@ -183,10 +188,12 @@ fn message(kind: Message, first: &[u8], rest: &[u8]) -> Vec<u8> {
 
 fn encode(frame: Frame, has_streams: bool) -> Vec<u8> {
     match frame {
-        Frame::Data(stream, bytes) => {
-            let stream = has_streams.then(|| u8::try_from(stream).unwrap_or_default());
-            message(Message::Binary, stream.as_slice(), &bytes)
-        }
+        Frame::Data(stream, bytes) if has_streams => message(
+            Message::Binary,
+            &[u8::try_from(stream).unwrap_or_default()],
+            &bytes,
+        ),
+        Frame::Data(_, bytes) => message(Message::Binary, &[], &bytes),
         // The server's streams are closed with the connection.
         Frame::End(_) => Vec::new(),
         Frame::Raw(bytes) => bytes.into(),

@@ -100,8 +100,10 @@ impl OpenStreams {
         if stream <= self.last || stream & 1 == 0 || self.streams.len() >= STREAMS_MAX {
             return self.send(refuse(stream)).await;
         }
+
         let is_first = std::mem::replace(&mut self.last, stream) == 0;
         self.send(reply(stream, is_first)).await;
+
         let (sender, input) = mpsc::channel(WAITING_MAX);
         let (reset, is_reset) = watch::channel(false);
         let output = Output {
@@ -109,11 +111,15 @@ impl OpenStreams {
             frames: self.frames.clone(),
             is_reset,
         };
-        let open = OpenStream {
-            input: Some(sender).filter(|_| !is_last),
+        let mut open = OpenStream {
+            input: Some(sender),
             reset,
         };
+        if is_last {
+            open.input = None;
+        }
         self.streams.insert(stream, open);
+
         let stream = Stream {
             headers,
             input,
@@ -127,6 +133,7 @@ impl OpenStreams {
         let Some(open) = self.streams.get_mut(&stream) else {
             return;
         };
+
         if let Some(input) = &open.input
             && !bytes.is_empty()
         {

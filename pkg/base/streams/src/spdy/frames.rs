@@ -92,16 +92,22 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         if self.left > 0 {
             return self.data().await;
         }
-        let (first, second) = (self.client.read_u32().await?, self.client.read_u32().await?);
+
+        let first = self.client.read_u32().await?;
+        let second = self.client.read_u32().await?;
         let length = usize::try_from(second & LENGTH).unwrap_or(usize::MAX);
         let is_last = second.to_be_bytes()[0] & LAST != 0;
         if first & IS_CONTROL == 0 {
-            (self.stream, self.left, self.is_last) = (first, length, is_last);
+            self.stream = first;
+            self.left = length;
+            self.is_last = is_last;
             return self.data().await;
         }
+
         if length > CONTROL_MAX {
             return Err(invalid("a control frame is too long"));
         }
+
         let mut content = vec![0; length];
         self.client.read_exact(&mut content).await?;
         if first == CONTROL | REPLY {
@@ -121,6 +127,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         if read == 0 && most > 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         self.left -= read;
         Ok(Event::Data {
             stream: self.stream,
@@ -130,7 +137,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     }
 }
 
-fn invalid(why: &str) -> io::Error {
+pub(super) fn invalid(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
@@ -141,6 +148,7 @@ fn control(first: u32, is_last: bool, content: &[u8], headers: &mut HeaderReader
     if !matches!(kind, OPEN | REPLY | RESET | PING | LEAVE | HEADERS) {
         return Ok(Event::Other);
     }
+
     let (number, rest) = content
         .split_first_chunk()
         .ok_or_else(|| invalid("a control frame is too short"))?;
@@ -167,8 +175,11 @@ fn control(first: u32, is_last: bool, content: &[u8], headers: &mut HeaderReader
 
 pub(super) fn frame(kind: u32, words: &[u32], rest: &[u8]) -> Vec<u8> {
     let length = u32::try_from(words.len() * 4 + rest.len()).unwrap_or_default();
-    let words = [CONTROL | kind, length].into_iter().chain(words.iter().copied());
-    let mut frame: Vec<u8> = words.flat_map(u32::to_be_bytes).collect();
+    let mut frame: Vec<u8> = [CONTROL | kind, length]
+        .iter()
+        .chain(words)
+        .flat_map(|word| word.to_be_bytes())
+        .collect();
     frame.extend(rest);
     frame
 }
@@ -212,17 +223,18 @@ pub(crate) fn ping(id: u32) -> Vec<u8> {
     frame(PING, &[id], &[])
 }
 
+fn data_frame(stream: u32, flags: u8, bytes: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(bytes.len()).unwrap_or_default();
+    let head = [stream, u32::from(flags) << 24 | length];
+    let mut frame: Vec<u8> = head.into_iter().flat_map(u32::to_be_bytes).collect();
+    frame.extend(bytes);
+    frame
+}
+
 pub fn encode(frame: Frame) -> Vec<u8> {
-    let data = |stream: u32, last: u8, bytes: &[u8]| {
-        let length = u32::try_from(bytes.len()).unwrap_or_default();
-        let head = [stream, u32::from(last) << 24 | length];
-        let mut frame: Vec<u8> = head.into_iter().flat_map(u32::to_be_bytes).collect();
-        frame.extend(bytes);
-        frame
-    };
     match frame {
-        Frame::Data(stream, bytes) => data(stream, 0, &bytes),
-        Frame::End(stream) => data(stream, LAST, &[]),
+        Frame::Data(stream, bytes) => data_frame(stream, 0, &bytes),
+        Frame::End(stream) => data_frame(stream, LAST, &[]),
         Frame::Raw(bytes) => bytes.into(),
         // Servers use even IDs.
         Frame::Heartbeat => ping(2),

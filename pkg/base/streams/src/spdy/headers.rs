@@ -4,6 +4,8 @@ use std::io;
 
 use flate2::{Decompress, FlushDecompress, Status};
 
+use super::frames::invalid;
+
 /// Limit on the headers of a frame, in bytes. kubectl sends fewer than 100.
 const HEADERS_MAX: usize = 16 << 10;
 
@@ -42,8 +44,10 @@ pub struct Headers(Vec<(String, String)>);
 
 impl Headers {
     pub fn get(&self, name: &str) -> &str {
-        let found = self.0.iter().find(|(known, _)| known == name);
-        found.map_or("", |(_, value)| value)
+        self.0
+            .iter()
+            .find(|(known, _)| known == name)
+            .map_or("", |(_, value)| value)
     }
 }
 
@@ -89,21 +93,20 @@ impl HeaderReader {
                 inflate
             }
         };
+
         parse(&decompress(inflate, block)?).ok_or_else(|| invalid("incomplete headers"))
     }
-}
-
-fn invalid(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
 fn decompress(inflate: &mut Decompress, mut compressed: &[u8]) -> io::Result<Vec<u8>> {
     let mut text = Vec::with_capacity(4 << 10);
     loop {
-        let (read, written) = (inflate.total_in(), text.len());
+        let total_before = inflate.total_in();
+        let written = text.len();
         let status = inflate.decompress_vec(compressed, &mut text, FlushDecompress::Sync)?;
-        let read = usize::try_from(inflate.total_in() - read).unwrap_or(usize::MAX);
+        let read = usize::try_from(inflate.total_in() - total_before).unwrap_or(usize::MAX);
         compressed = compressed.get(read..).unwrap_or_default();
+
         let is_full = text.len() == text.capacity();
         if compressed.is_empty() && !is_full {
             return Ok(text);
@@ -114,6 +117,7 @@ fn decompress(inflate: &mut Decompress, mut compressed: &[u8]) -> io::Result<Vec
         {
             return Err(invalid("too many or malformed headers"));
         }
+
         text.reserve(text.capacity());
     }
 }
@@ -123,7 +127,8 @@ fn parse(mut text: &[u8]) -> Option<Headers> {
     let count = number(&mut text)?;
     let mut headers = Headers::default();
     for _ in 0..count {
-        let (name, value) = (string(&mut text)?, string(&mut text)?);
+        let name = string(&mut text)?;
+        let value = string(&mut text)?;
         headers.0.push((name, value));
     }
     Some(headers)

@@ -47,16 +47,22 @@ pub struct Channels {
 impl Channels {
     /// The channels that the kubelet expects a stream for, in ascending order, with their `streamType`.
     fn streams(self) -> Vec<(u32, &'static str)> {
-        let all = [
-            (self.stdin, STDIN, "stdin"),
-            (self.stdout, STDOUT, "stdout"),
-            // A terminal has one output.
-            (self.stderr && !self.tty, STDERR, "stderr"),
-            (true, ERROR, "error"),
-            (self.tty, RESIZE, "resize"),
-        ];
-        let requested = all.into_iter().filter(|(is_requested, ..)| *is_requested);
-        requested.map(|(_, channel, name)| (channel, name)).collect()
+        let mut streams = Vec::new();
+        if self.stdin {
+            streams.push((STDIN, "stdin"));
+        }
+        if self.stdout {
+            streams.push((STDOUT, "stdout"));
+        }
+        // A terminal has one output.
+        if self.stderr && !self.tty {
+            streams.push((STDERR, "stderr"));
+        }
+        streams.push((ERROR, "error"));
+        if self.tty {
+            streams.push((RESIZE, "resize"));
+        }
+        streams
     }
 
     /// The lowest channel that the client reads.
@@ -127,7 +133,10 @@ async fn run(streams: Streams, kubelet: Result<impl AsyncRead + AsyncWrite, Stri
 /// reports the failure.
 fn status_of(failure: Failure) -> Vec<u8> {
     let status = json!({
-        "metadata": {}, "status": "Failure", "reason": "InternalError", "code": 500,
+        "metadata": {},
+        "status": "Failure",
+        "reason": "InternalError",
+        "code": 500,
         "message": format!("Internal error occurred: {failure}"),
     });
     status.to_string().into_bytes()
@@ -169,6 +178,7 @@ async fn relay(
         unaccepted_until: Some((requested.len(), Instant::now() + OPEN_TIMEOUT)),
         pings,
     };
+
     for &(channel, _) in &requested {
         match channel {
             STDIN => sender.stdin = streams.input(STDIN),
@@ -267,6 +277,7 @@ impl Receiver {
                 Err(_) if !self.status.is_empty() => break,
                 Err(failure) => return Err(failure),
             };
+
             match event {
                 Event::Data {
                     stream,
@@ -330,8 +341,11 @@ impl Receiver {
     }
 
     async fn deliver(&mut self, stream: u32, bytes: Bytes) -> Result<(), Failure> {
-        let mut outputs = self.outputs.iter();
-        let Some(output) = outputs.find(|output| stream_of(output.stream) == stream) else {
+        let Some(output) = self
+            .outputs
+            .iter()
+            .find(|output| stream_of(output.stream) == stream)
+        else {
             return Ok(());
         };
 
@@ -344,6 +358,7 @@ impl Receiver {
             // Fails if the client has disconnected, which the other direction handles.
             _ = output.send(bytes).await;
         }
+
         Ok(())
     }
 

@@ -25,7 +25,8 @@ pub const PORT_FORWARD_SPDY: &str = "portforward.k8s.io";
 /// Relays the SPDY connection within a client's WebSocket to a kubelet, until either side disconnects.
 pub async fn port_forward(client: impl AsyncRead + AsyncWrite, kubelet: impl AsyncRead + AsyncWrite) {
     let (from_kubelet, to_kubelet) = split(kubelet);
-    let session = async |input, output| {
+
+    websocket::serve_bytes(client, async |input, output| {
         // The kubelet's last bytes are delivered even if it no longer reads.
         let sending = async {
             copy_in(input, to_kubelet).await;
@@ -35,6 +36,6 @@ pub async fn port_forward(client: impl AsyncRead + AsyncWrite, kubelet: impl Asy
             () = copy_out(from_kubelet, &output, pending::<()>) => {}
             () = sending => {}
         }
-    };
-    websocket::serve_bytes(client, session).await;
+    })
+    .await;
 }
