@@ -81,11 +81,14 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 bytes: self.chunk().await?,
             });
         }
-        let (kind, length) = (self.stream.read_u8().await?, self.stream.read_u8().await?);
+
+        let kind = self.stream.read_u8().await?;
+        let length = self.stream.read_u8().await?;
         // Clients must mask their frames, and servers must not (section 5.1).
         if (length & MASKED != 0) != self.is_of_client || kind & RESERVED != 0 {
             return Err(invalid("a frame has invalid masking, or uses an extension"));
         }
+
         self.left = match length & !MASKED {
             126 => u64::from(self.stream.read_u16().await?),
             127 => self.stream.read_u64().await?,
@@ -94,6 +97,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         if self.is_of_client {
             self.stream.read_exact(&mut self.mask).await?;
         }
+
         let opcode = kind & OPCODE;
         if opcode <= Frame::Binary as u8 {
             return Ok(Input::Data {
@@ -101,13 +105,16 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 bytes: self.chunk().await?,
             });
         }
+
         if self.left > CONTROL_MAX || kind & FIN == 0 {
             return Err(invalid("a control frame is too long, or fragmented"));
         }
+
         let mut content = BytesMut::new();
         while self.left > 0 {
             content.extend(self.chunk().await?);
         }
+
         match opcode {
             8 => Ok(Input::Close(content.freeze())),
             9 => Ok(Input::Ping(content.freeze())),
@@ -122,11 +129,13 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         if most == 0 {
             return Ok(Bytes::new());
         }
+
         self.buffer.resize(most, 0);
         let read = self.stream.read(&mut self.buffer).await?;
         if read == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         self.left -= read as u64;
         let mut chunk = self.buffer.split_to(read);
         for (byte, mask) in chunk.iter_mut().zip(self.mask.iter().cycle()) {
@@ -175,12 +184,14 @@ pub(crate) async fn write_masked<W: AsyncWrite + Unpin>(
     let mut bytes = head(frame, content.len());
     bytes[1] |= MASKED;
     bytes.extend(mask);
+
     bytes.extend(
         content
             .iter()
             .zip(mask.iter().cycle())
             .map(|(byte, mask)| byte ^ mask),
     );
+
     writer.write_all(&bytes).await?;
     writer.flush().await
 }

@@ -31,18 +31,22 @@ pub enum HandshakeError {
 
 /// Parses the handshake of a request; `None` if it is not a WebSocket upgrade.
 pub fn handshake(method: &Method, headers: &HeaderMap) -> Result<Option<Handshake>, HandshakeError> {
-    let has = |name: &HeaderName, word: &str| words(headers, name).any(|w| w.eq_ignore_ascii_case(word));
-    if method != Method::GET || !has(&UPGRADE, "websocket") || !has(&CONNECTION, "upgrade") {
+    if method != Method::GET
+        || !has_word(headers, &UPGRADE, "websocket")
+        || !has_word(headers, &CONNECTION, "upgrade")
+    {
         return Ok(None);
     }
     if words(headers, &VERSION).next() != Some("13") {
         return Err(HandshakeError::Version);
     }
+
     let key = words(headers, &KEY).next().ok_or(HandshakeError::Key)?;
     let hash = digest::digest(
         &digest::SHA1_FOR_LEGACY_USE_ONLY,
         format!("{key}{GUID}").as_bytes(),
     );
+
     Ok(Some(Handshake {
         protocols: words(headers, &PROTOCOL).map(str::to_string).collect(),
         accept: STANDARD.encode(hash),
@@ -59,18 +63,26 @@ pub fn request_headers(protocol: &str) -> HeaderMap {
         (KEY, &key),
         (PROTOCOL, protocol),
     ];
-    let valid = |(name, text)| Some((name, HeaderValue::from_str(text).ok()?));
-    headers.into_iter().filter_map(valid).collect()
+
+    headers
+        .into_iter()
+        .filter_map(|(name, text)| Some((name, HeaderValue::from_str(text).ok()?)))
+        .collect()
 }
 
 /// Returns the elements of a comma-separated header.
 fn words<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
-    let values = headers
+    headers
         .get_all(name)
         .into_iter()
-        .filter_map(|value| value.to_str().ok());
-    let words = values.flat_map(|value| value.split(',')).map(str::trim);
-    words.filter(|word| !word.is_empty())
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','))
+        .map(str::trim)
+        .filter(|word| !word.is_empty())
+}
+
+fn has_word(headers: &HeaderMap, name: &HeaderName, expected: &str) -> bool {
+    words(headers, name).any(|word| word.eq_ignore_ascii_case(expected))
 }
 
 impl Handshake {
@@ -79,10 +91,12 @@ impl Handshake {
         let mut headers = HeaderMap::new();
         headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
         headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-        for (name, text) in [(ACCEPT, Some(self.accept.as_str())), (PROTOCOL, protocol)] {
-            if let Some(Ok(value)) = text.map(HeaderValue::from_str) {
-                headers.insert(name, value);
-            }
+
+        if let Ok(accept) = HeaderValue::from_str(&self.accept) {
+            headers.insert(ACCEPT, accept);
+        }
+        if let Some(Ok(protocol)) = protocol.map(HeaderValue::from_str) {
+            headers.insert(PROTOCOL, protocol);
         }
         headers
     }

@@ -48,22 +48,26 @@ pub async fn relay(
     stream: impl AsyncRead + AsyncWrite,
     side: Side,
 ) -> io::Result<()> {
-    let ((from_socket, to_socket), (from_stream, to_stream)) = (split(socket), split(stream));
+    let (from_socket, to_socket) = split(socket);
+    let (from_stream, to_stream) = split(stream);
     let sender = Sender {
         socket: Mutex::new(to_socket),
         side,
     };
+
     if let Side::Server { port } = side {
         let [low, high] = port.to_le_bytes();
         for channel in [DATA, ERROR] {
             sender.send(Frame::Binary, &[channel, low, high]).await?;
         }
     }
+
     let mut reason = Vec::new();
     let ended = tokio::select! {
         ended = receive(from_socket, to_stream, &sender, &mut reason) => ended,
         ended = send(from_stream, &sender) => ended,
     };
+
     if reason.is_empty() {
         return ended;
     }
@@ -95,10 +99,13 @@ async fn receive(
         Side::Server { .. } => (Reader::new(socket), [0, 0]),
     };
     let mut channel = None;
+
     loop {
         let mut bytes = match reader.next().await? {
             Input::Data { is_first, bytes } => {
-                channel = channel.filter(|_| !is_first);
+                if is_first {
+                    channel = None;
+                }
                 bytes
             }
             Input::Ping(content) => {
@@ -108,12 +115,14 @@ async fn receive(
             Input::Pong => continue,
             Input::Close(_) => return Ok(()),
         };
+
         channel = channel.or_else(|| bytes.try_get_u8().ok());
         if let Some(left) = channel.and_then(|channel| numbers.get_mut(usize::from(channel))) {
             let skipped = bytes.len().min(*left);
             bytes.advance(skipped);
             *left -= skipped;
         }
+
         match channel {
             Some(DATA) => {
                 stream.write_all(&bytes).await?;
