@@ -101,6 +101,7 @@ impl<B: Body<Data = Bytes, Error = hyper::Error> + Unpin> Reader<B> {
         if self.next_bytes().await?.is_some() {
             return Err(Error::ExtraMessage);
         }
+
         M::decode(bytes).map_err(Error::Decode)
     }
 
@@ -128,6 +129,7 @@ impl<B: Body<Data = Bytes, Error = hyper::Error> + Unpin> Reader<B> {
         if !self.is_ok {
             return Err(Error::NoStatus);
         }
+
         Ok(None)
     }
 
@@ -140,7 +142,8 @@ impl<B: Body<Data = Bytes, Error = hyper::Error> + Unpin> Reader<B> {
             return Err(Error::Compressed);
         }
 
-        let (length, limit) = (u32::from_be_bytes(length) as usize, self.message_bytes_max);
+        let length = u32::from_be_bytes(length) as usize;
+        let limit = self.message_bytes_max;
         if length > limit {
             return Err(Error::TooLarge { length, limit });
         }
@@ -158,8 +161,12 @@ fn check_status(headers: &HeaderMap) -> Result<bool, Error> {
     let Some(status) = headers.get("grpc-status") else {
         return Ok(false);
     };
-    let code = status.to_str().ok().and_then(|code| code.parse().ok());
-    let code = code.unwrap_or(code::UNKNOWN);
+
+    let code = status
+        .to_str()
+        .ok()
+        .and_then(|code| code.parse().ok())
+        .unwrap_or(code::UNKNOWN);
     if code == code::OK {
         return Ok(true);
     }
