@@ -15,6 +15,7 @@ use kube::client::Body;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use svcnet_api::Fields as _;
 use svcnet_api::read::pod;
 use svcnet_api::types::Pod;
 use svcnet_runtime::lenient::Lenient as _;
@@ -61,6 +62,12 @@ pub enum AskError {
 }
 
 impl AskError {
+    fn no_agent(node: &str) -> Self {
+        Self::NoAgent {
+            node: node.to_string(),
+        }
+    }
+
     fn silent(node: &str, why: impl ToString) -> Self {
         Self::Silent {
             node: node.to_string(),
@@ -78,12 +85,16 @@ impl AskError {
     /// Classifies an error response of the API server. `is_through_kubelet` is whether the agent has a Pod.
     fn of_response(node: &str, status: StatusCode, body: &[u8], is_through_kubelet: bool) -> Self {
         let refusal: Value = serde_json::from_slice(body).unwrap_or_default();
-        let why = refusal["message"].as_str().unwrap_or(status.as_str());
+        let why = refusal
+            .get("message")
+            .and_then(Value::as_str)
+            .unwrap_or(status.as_str());
 
         // Kubernetes reports a failed webhook as an InternalError, and an unreachable kubelet without a reason.
-        if is_through_kubelet && status.is_server_error() && refusal["reason"] != "InternalError" {
+        if is_through_kubelet && status.is_server_error() && refusal.text("reason") != "InternalError" {
             return Self::silent(node, why);
         }
+
         Self::failed(node, format!("the API server rejected it: {why}"))
     }
 }
@@ -150,43 +161,45 @@ impl Agents {
     async fn ask(&self, node: &str, question: &Question<'_>) -> Result<Bytes, AskError> {
         // Try the API server first: the kubeconfig may belong to another cluster with a node of the same
         // name.
-        let opened = timeout(CONNECT_TIMEOUT, self.open(node)).await;
-        let error = match opened.unwrap_or_else(|_| Err(AskError::silent(node, "the connection timed out"))) {
-            Ok(socket) => return forward(node, socket, question).await,
-            Err(error) => error,
+        let error = match timeout(CONNECT_TIMEOUT, self.open(node)).await {
+            Ok(Ok(socket)) => return forward(node, socket, question).await,
+            Ok(Err(error)) => error,
+            Err(_) => AskError::silent(node, "the connection timed out"),
         };
-        match self.local.as_ref().filter(|(local, _)| local == node) {
-            Some((_, address)) => direct(node, *address, question).await.map_err(|_| error),
-            None => Err(error),
+
+        match &self.local {
+            Some((local, address)) if local == node => {
+                direct(node, *address, question).await.map_err(|_| error)
+            }
+            _ => Err(error),
         }
     }
 
     /// Opens a WebSocket to the agent's operations port.
     async fn open(&self, node: &str) -> Result<Upgraded, AskError> {
-        let no_agent = || AskError::NoAgent {
-            node: node.to_string(),
-        };
-        let is_of_names = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '.';
-        if node.is_empty() || !node.chars().all(is_of_names) {
-            return Err(no_agent());
+        if node.is_empty() || !node.chars().all(is_node_name_char) {
+            return Err(AskError::no_agent(node));
         }
+
         let pod = self.pod_on(node).await;
         let is_through_kubelet = pod.is_some();
         let pod = pod.unwrap_or_else(|| format!("{AGENT_PREFIX}{node}"));
+
         let path = format!("/api/v1/namespaces/{NAMESPACE}/pods/{pod}/portforward?ports={POD_PORT}");
-        let request = Request::get(path).body(Body::empty());
-        let mut request = request.map_err(|error| AskError::silent(node, error))?;
+        let mut request = Request::get(path)
+            .body(Body::empty())
+            .map_err(|error| AskError::silent(node, error))?;
         *request.headers_mut() = svcnet_websocket::request_headers(port_forward::PROTOCOL);
-        let response = self.client.send(request).await;
-        let unreachable = |error| format!("cannot reach the API server: {}", reason(&error));
-        let response = response.map_err(|error: kube::Error| AskError::failed(node, unreachable(error)))?;
+
+        let response = self.client.send(request).await.map_err(|error| {
+            AskError::failed(node, format!("cannot reach the API server: {}", reason(&error)))
+        })?;
         match response.status() {
-            StatusCode::SWITCHING_PROTOCOLS => {
-                let upgraded = hyper::upgrade::on(response).await;
-                upgraded.map_err(|error| AskError::silent(node, reason(&error)))
-            }
+            StatusCode::SWITCHING_PROTOCOLS => hyper::upgrade::on(response)
+                .await
+                .map_err(|error| AskError::silent(node, reason(&error))),
             StatusCode::FORBIDDEN => Err(AskError::Forbidden),
-            StatusCode::NOT_FOUND => Err(no_agent()),
+            StatusCode::NOT_FOUND => Err(AskError::no_agent(node)),
             status => {
                 let body = response.into_body().collect_bytes().await.unwrap_or_default();
                 Err(AskError::of_response(node, status, &body, is_through_kubelet))
@@ -205,6 +218,7 @@ impl Agents {
             let api = Api::<Pod>::namespaced(self.client.clone(), NAMESPACE);
             let listed = api.list_leniently(&ListParams::default().labels(SELECTOR)).await;
             let mut pods = listed.map(|list| list.items).unwrap_or_default();
+
             // During a rollout, a node's last Pod in this order is used.
             pods.compact_sort_by_key(|pod| {
                 (
@@ -212,14 +226,23 @@ impl Agents {
                     pod.metadata.deletion_timestamp.is_none(),
                 )
             });
-            let named = |pod: &Pod| Some((pod::node_name(pod)?.to_string(), pod.metadata.name.clone()?));
+
+            let by_node = pods
+                .iter()
+                .filter_map(|pod| Some((pod::node_name(pod)?.to_string(), pod.metadata.name.clone()?)))
+                .collect();
             *known = Some(AgentPods {
                 listed: Instant::now(),
-                by_node: pods.iter().filter_map(named).collect(),
+                by_node,
             });
         }
+
         known.as_ref()?.by_node.get(node).cloned()
     }
+}
+
+fn is_node_name_char(c: char) -> bool {
+    c.is_ascii_alphanumeric() || c == '-' || c == '.'
 }
 
 /// Queries the agent of this host, without the API server. `node` is its name, for error messages.
@@ -255,6 +278,7 @@ async fn forward(node: &str, socket: Upgraded, question: &Question<'_>) -> Resul
 fn body_of(node: &str, answer: Option<anyhow::Result<Answer>>) -> Result<Bytes, AskError> {
     let answer = answer.ok_or_else(|| AskError::silent(node, "the request timed out"))?;
     let Answer { status, body } = answer.map_err(|error| AskError::silent(node, reason(&*error)))?;
+
     let node = node.to_string();
     match status {
         StatusCode::OK => Ok(body),
@@ -268,16 +292,16 @@ fn body_of(node: &str, answer: Option<anyhow::Result<Answer>>) -> Result<Bytes, 
 }
 
 fn encode(node: &str, parameters: &impl Serialize) -> Result<Bytes, AskError> {
-    let encoded = serde_json::to_vec(parameters);
-    encoded
+    serde_json::to_vec(parameters)
         .map(Bytes::from)
         .map_err(|error| AskError::silent(node, error))
 }
 
 fn parse<T: DeserializeOwned>(node: &str, body: &[u8]) -> Result<T, AskError> {
-    let why =
-        |error| format!("its response has an unexpected format, probably from another release: {error}");
-    serde_json::from_slice(body).map_err(|error| AskError::silent(node, why(error)))
+    serde_json::from_slice(body).map_err(|error| {
+        let why = format!("its response has an unexpected format, probably from another release: {error}");
+        AskError::silent(node, why)
+    })
 }
 
 #[cfg(test)]

@@ -38,7 +38,9 @@ pub(crate) async fn exchange(
         .header(HOST, "localhost")
         .header(CONTENT_TYPE, "application/json")
         .body(Full::new(question.body.clone().unwrap_or_default()))?;
+
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+
     let answer = async {
         let (head, body) = sender.send_request(request).await?.into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
@@ -47,6 +49,7 @@ pub(crate) async fn exchange(
             body: body.map_err(anyhow::Error::from_boxed)?.to_bytes(),
         })
     };
+
     // The request reports the errors of the connection.
     let drive = async {
         _ = connection.await;

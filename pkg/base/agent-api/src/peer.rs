@@ -11,25 +11,41 @@ const ESTABLISHED: &str = "01";
 /// The user ID of the socket at `from` that is connected to `to`.
 pub(crate) fn user(from: SocketAddr, to: SocketAddr) -> Option<u32> {
     // An IPv6 socket can carry an IPv4 connection.
-    let mapped = |ip: IpAddr| match ip {
+    user_in_table("tcp", from, to, |ip| ip.to_canonical())
+        .or_else(|| user_in_table("tcp6", from, to, to_ipv6_mapped))
+}
+
+/// Searches one of the kernel's socket tables. `convert` maps an address to the family of that table.
+fn user_in_table(
+    table: &str,
+    from: SocketAddr,
+    to: SocketAddr,
+    convert: fn(IpAddr) -> IpAddr,
+) -> Option<u32> {
+    let from = text(convert(from.ip()), from.port());
+    let to = text(convert(to.ip()), to.port());
+
+    let file = File::open(format!("/proc/thread-self/net/{table}")).ok()?;
+    BufReader::new(file)
+        .lines()
+        .map_while(Result::ok)
+        .find_map(|line| owner(&line, &from, &to))
+}
+
+fn to_ipv6_mapped(ip: IpAddr) -> IpAddr {
+    match ip {
         IpAddr::V4(ip) => ip.to_ipv6_mapped().into(),
-        v6 @ IpAddr::V6(_) => v6,
-    };
-    let canonical = |ip: IpAddr| ip.to_canonical();
-    let tables: [(&str, &dyn Fn(IpAddr) -> IpAddr); 2] = [("tcp", &canonical), ("tcp6", &mapped)];
-    tables.into_iter().find_map(|(table, form)| {
-        let [from, to] = [from, to].map(|at| text(form(at.ip()), at.port()));
-        let file = File::open(format!("/proc/thread-self/net/{table}")).ok()?;
-        let mut lines = BufReader::new(file).lines().map_while(Result::ok);
-        lines.find_map(|line| owner(&line, &from, &to))
-    })
+        IpAddr::V6(_) => ip,
+    }
 }
 
 fn owner(line: &str, from: &str, to: &str) -> Option<u32> {
     let words: Vec<&str> = line.split_ascii_whitespace().collect();
     match words[..] {
-        [_, local, remote, ESTABLISHED, _, _, _, user, _, inode, ..] if (local, remote) == (from, to) => {
-            user.parse().ok().filter(|_| inode != "0")
+        [_, local, remote, ESTABLISHED, _, _, _, user, _, inode, ..]
+            if local == from && remote == to && inode != "0" =>
+        {
+            user.parse().ok()
         }
         _ => None,
     }
@@ -41,10 +57,13 @@ fn text(ip: IpAddr, port: u16) -> String {
         IpAddr::V4(ip) => ip.octets().to_vec(),
         IpAddr::V6(ip) => ip.octets().to_vec(),
     };
+
     let mut text = String::new();
+
     for word in octets.as_chunks::<4>().0 {
         _ = write!(text, "{:08X}", u32::from_ne_bytes(*word));
     }
+
     format!("{text}:{port:04X}")
 }
 

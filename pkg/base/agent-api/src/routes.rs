@@ -102,40 +102,43 @@ impl Routes {
         needs: Access,
         handler: impl Fn(P) -> anyhow::Result<Response> + Send + Sync + 'static,
     ) {
-        let handler = move |body: &[u8]| {
-            let parameters = serde_json::from_slice(body);
-            let invalid = |error| (StatusCode::BAD_REQUEST, format!("invalid parameters: {error}"));
-            let answer = handler(parameters.map_err(invalid)?);
-            answer.map_err(|error| (StatusCode::UNPROCESSABLE_ENTITY, format!("{error:#}")))
-        };
+        let handler: Handler = Arc::new(move |body| {
+            let parameters = serde_json::from_slice(body)
+                .map_err(|error| (StatusCode::BAD_REQUEST, format!("invalid parameters: {error}")))?;
+            handler(parameters).map_err(|error| (StatusCode::UNPROCESSABLE_ENTITY, format!("{error:#}")))
+        });
+
         let mut handlers = self.handlers.write().unwrap_or_else(PoisonError::into_inner);
-        handlers.insert(path, (needs, Arc::new(handler)));
+        handlers.insert(path, (needs, handler));
     }
 
     /// Returns the routes for the operations port, which every user of the host can reach. The handlers
     /// expose connections and enter pods, so only root and the agent's own user may call them. Container
     /// runtimes forward ports as root.
     pub fn for_root(&self) -> Router {
-        let guarded = async |State(routes): State<Self>, request: Request| {
-            let peer = request.extensions().get::<Peer>().copied();
-            let user = spawn_blocking(move || peer.and_then(|peer| peer::user(peer.from, peer.to))).await;
-            match user {
-                Ok(Some(user)) if user == 0 || user == nix::unistd::geteuid().as_raw() => {
-                    routes.answer(request, Access::Full).await
-                }
-                _ => (StatusCode::FORBIDDEN, "forbidden: requires root\n").into_response(),
-            }
-        };
         Router::new()
-            .route(PATTERN, any(guarded))
+            .route(PATTERN, any(Self::answer_root))
             .with_state(self.clone())
+    }
+
+    async fn answer_root(State(routes): State<Self>, request: Request) -> Response {
+        let peer = request.extensions().get::<Peer>().copied();
+        let user = spawn_blocking(move || peer.and_then(|peer| peer::user(peer.from, peer.to))).await;
+
+        match user {
+            Ok(Some(user)) if user == 0 || user == nix::unistd::geteuid().as_raw() => {
+                routes.answer(request, Access::Full).await
+            }
+            _ => (StatusCode::FORBIDDEN, "forbidden: requires root\n").into_response(),
+        }
     }
 
     /// Returns the routes for clients that the API server has authorized.
     pub(crate) fn for_authorized(&self, access: Access) -> Router {
-        let answer =
-            async move |State(routes): State<Self>, request: Request| routes.answer(request, access).await;
-        Router::new().route(PATTERN, any(answer)).with_state(self.clone())
+        let route = any(async move |State(routes): State<Self>, request: Request| {
+            routes.answer(request, access).await
+        });
+        Router::new().route(PATTERN, route).with_state(self.clone())
     }
 
     async fn answer(&self, request: Request, access: Access) -> Response {
@@ -147,6 +150,7 @@ impl Routes {
 
     async fn try_answer(&self, request: Request, access: Access) -> Result<Response, Refusal> {
         let (needs, handler) = self.handler(request.uri().path())?;
+
         if needs == Access::Full && access != Access::Full {
             // Not 403, which clients report as a local user who is not root.
             let why = "only administrators of the cluster may make this request";
@@ -155,21 +159,23 @@ impl Routes {
 
         let body = match *request.method() {
             Method::GET => "{}".into(),
-            Method::POST => {
-                let body = to_bytes(request.into_body(), REQUEST_BYTES_MAX).await;
-                let why = |_| format!("the parameters are incomplete, or exceed {REQUEST_BYTES_MAX} bytes");
-                body.map_err(|error| (StatusCode::BAD_REQUEST, why(error)))?
-            }
+            Method::POST => to_bytes(request.into_body(), REQUEST_BYTES_MAX)
+                .await
+                .map_err(|_| {
+                    let why = format!("the parameters are incomplete, or exceed {REQUEST_BYTES_MAX} bytes");
+                    (StatusCode::BAD_REQUEST, why)
+                })?,
             _ => return Err((StatusCode::METHOD_NOT_ALLOWED, "use GET or POST".to_string())),
         };
+
         // The thread keeps the permit, because it continues after the client disconnects.
         let permit = self.running.clone().acquire_owned().await;
-        let answer = spawn_blocking(move || {
+        spawn_blocking(move || {
             let _permit = permit;
             handler(&body)
-        });
-        let answer = answer.await;
-        answer.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?
+        })
+        .await
+        .map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?
     }
 
     fn handler(&self, path: &str) -> Result<(Access, Handler), Refusal> {

@@ -23,7 +23,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::{Routes, STANDBY_PATH, STANDBY_PROTOCOL};
 
-const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+const RETRY_FIRST: Duration = Duration::from_millis(200);
+const RETRY_MAX: Duration = Duration::from_secs(5);
 /// How often to check whether a server that refuses the connection has been upgraded.
 const UNSUPPORTED_INTERVAL: Duration = Duration::from_secs(30);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,22 +60,24 @@ impl Access {
 
 /// Serves `/status` and the routes through the API server, until shutdown.
 pub async fn stand_by(context: Context, routes: Routes) -> Result<(), Infallible> {
-    let router = |access| {
-        let health = context.health.clone();
-        routes
-            .for_authorized(access)
-            .route("/status", get(async move || health.status()))
-    };
-    let standing_by = keep(&context.client, router);
-    context.shutdown.run_until_cancelled(standing_by).await;
+    context
+        .shutdown
+        .run_until_cancelled(accept_clients(&context, &routes))
+        .await;
     Ok(())
 }
 
-async fn keep(client: &kube::Client, router: impl Fn(Access) -> Router) {
-    let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+async fn accept_clients(context: &Context, routes: &Routes) {
+    let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
     loop {
-        match next_client(client, &mut backoff).await {
-            Ok(Some((stream, access))) => drop(svcnet_runtime::task::spawn(serve(stream, router(access)))),
+        match next_client(&context.client, &mut backoff).await {
+            Ok(Some((stream, access))) => {
+                let health = context.health.clone();
+                let router = routes
+                    .for_authorized(access)
+                    .route("/status", get(async move || health.status()));
+                svcnet_runtime::task::spawn(serve(stream, router));
+            }
             Ok(None) => sleep(UNSUPPORTED_INTERVAL).await,
             Err(error) => {
                 // The watches already report an unreachable server.
@@ -95,24 +98,30 @@ async fn next_client(
         .header(CONNECTION, "Upgrade")
         .header(UPGRADE, STANDBY_PROTOCOL)
         .body(Body::empty())?;
-    let response = timeout(OPEN_TIMEOUT, client.send(request)).await;
-    let response = response.context("the API server is not responding")??;
+    let response = timeout(OPEN_TIMEOUT, client.send(request))
+        .await
+        .context("the API server is not responding")??;
+
     match response.status() {
         StatusCode::SWITCHING_PROTOCOLS => {}
         StatusCode::NOT_FOUND | StatusCode::FORBIDDEN => return Ok(None),
         status => bail!("the API server returned {status}"),
     }
+
     let mut stream = TokioIo::new(hyper::upgrade::on(response).await?);
     backoff.reset();
+
     let greeting = stream.read_u8().await?;
     stream.write_u8(greeting).await?;
     stream.flush().await?;
+
     Ok(Some((stream, Access::of(greeting))))
 }
 
 async fn serve(stream: TokioIo<Upgraded>, router: Router) {
     let mut http = hyper::server::conn::http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEADERS_TIMEOUT);
+
     let served = http.serve_connection(stream.into_inner(), TowerToHyperService::new(router));
     if let Err(error) = served.await {
         tracing::debug!(%error, "a forwarded connection failed");
